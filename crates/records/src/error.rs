@@ -88,6 +88,7 @@ impl From<DataError> for ExecutionError {
         let (is_retryable, is_host_specific) = (error.is_retryable(), error.is_host_specific());
         match error {
             DataError::Job(error) => error.into(),
+            fenced @ DataError::Fenced { .. } => ExecutionError::internal(fenced),
             other => {
                 let kind = if is_retryable { ExecutionErrorKind::Internal } else { ExecutionErrorKind::Data };
                 ExecutionError {

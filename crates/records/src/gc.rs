@@ -163,7 +163,7 @@ impl GarbageCollector<'_> {
                 self.remove(&directory, file).await?;
             }
             self.summary.jobs.push(job.clone());
-            return self.prune(&directory);
+            return self.prune(&directory).await;
         }
         // A job that may be running can have written documents that nothing references yet, so move the horizon back to
         // its start.
@@ -184,7 +184,7 @@ impl GarbageCollector<'_> {
             self.reachable.extend(referenced);
         }
         self.reachable.extend(documents);
-        if is_unfinished { Ok(()) } else { self.prune(&directory) }
+        if is_unfinished { Ok(()) } else { self.prune(&directory).await }
     }
 
     /// Returns the versions that are always retained: those with an alias, those that one rollback restores, and the
@@ -315,7 +315,7 @@ impl GarbageCollector<'_> {
     }
 
     /// Removes the empty directories of a finished job. Object stores have no directories.
-    fn prune(&self, directory: &str) -> Result<(), ExecutionError> {
+    async fn prune(&self, directory: &str) -> Result<(), ExecutionError> {
         fn prune(directory: &Path) {
             let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
             entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).for_each(|entry| prune(&entry.path()));
@@ -323,7 +323,9 @@ impl GarbageCollector<'_> {
             let _ = std::fs::remove_dir(directory);
         }
         if !self.policy.dry_run && !is_remote(&self.store.base) {
-            prune(&self.store.stores.resolve_local_path(&self.store.location(directory))?);
+            let location = self.store.location(directory);
+            self.store.stores.check_write_fence(&location).await?;
+            prune(&self.store.stores.resolve_local_path(&location)?);
         }
         Ok(())
     }

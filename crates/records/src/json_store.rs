@@ -8,7 +8,7 @@ use sheaf_storage::error::DataError;
 use sheaf_storage::stores::{ObjectEntry, StoreRegistry};
 
 use crate::error::ExecutionError;
-use crate::retry;
+use crate::{record_checksum, retry};
 
 /// Reads and writes the files under one store location. It is cheap to clone.
 #[derive(Clone)]
@@ -55,7 +55,12 @@ impl JsonStore {
 
     /// Writes a JSON file unless it exists, and returns whether it was written.
     pub async fn create<T: Serialize>(&self, name: &str, value: &T) -> Result<bool, ExecutionError> {
-        let (location, bytes) = (self.location(name), to_bytes(value)?);
+        self.create_bytes(name, to_bytes(value)?).await
+    }
+
+    /// Writes raw bytes unless the file exists, and returns whether they were written.
+    pub async fn create_bytes(&self, name: &str, bytes: Bytes) -> Result<bool, ExecutionError> {
+        let location = self.location(name);
         Ok(retry::with_store_retries(|| self.stores.put_if_absent(&location, bytes.clone())).await?)
     }
 
@@ -80,11 +85,12 @@ impl JsonStore {
     }
 }
 
-/// Serializes a value as indented JSON.
+/// Serializes a value as indented JSON, with its checksum if it has a key for one.
 fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, ExecutionError> {
-    serde_json::to_vec_pretty(value)
-        .map(Bytes::from)
-        .map_err(|e| ExecutionError::internal(format!("failed to serialize a record: {e}")))
+    let mut file =
+        serde_json::to_vec_pretty(value).map_err(|e| ExecutionError::internal(format!("failed to serialize a record: {e}")))?;
+    record_checksum::fill_in(&mut file);
+    Ok(file.into())
 }
 
 /// Joins a base location and a relative path.

@@ -23,6 +23,7 @@ pub mod output;
 pub mod portable;
 mod predict_request;
 pub mod profile;
+mod record_checksum;
 pub mod registry;
 pub mod retry;
 pub mod stage_spec;

@@ -4,7 +4,11 @@
 //! ([`OutputMarker`]) records the files and their owner. Existing output is replaced only if the same job wrote it. In
 //! append mode it is retained.
 //!
-//! A *run* is one execution of a job, and is identified by its `token`.
+//! A *run* is one execution of a job, and is identified by its `token`. Each leader that works on a run makes its own
+//! *attempt*, numbered by its epoch, with its own staging directory. A leader records a [`StagedCommit`] in the Raft log
+//! before it commits, and a later leader completes that commit instead of making another attempt. Whatever a deposed
+//! leader still does therefore either concerns files that nobody needs, or is a step of the commit that its successor
+//! makes too.
 
 mod delta;
 mod directory;
@@ -18,10 +22,16 @@ use sheaf_job::{JobError, TableFormat, WriteMode};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 
+use self::delta::DeltaCommitter;
+use self::directory::DirectoryCommitter;
+use self::objects::ObjectCommitter;
 use crate::error::{ExecutionError, ExecutionErrorKind};
 
 /// The name of the commit marker, which lists the files of an output.
 const MARKER: &str = "_sheaf.json";
+
+/// The number of the attempt of a run that is never resumed, and of the attempts of older releases.
+const SOLE_ATTEMPT: u64 = 0;
 
 /// Returns whether a file is a commit marker: `_sheaf.json` from an overwrite, or `_sheaf-TOKEN.json` from an append.
 fn is_marker(name: &str) -> bool {
@@ -54,6 +64,17 @@ pub struct StagedFile {
     pub delta: Option<FileDescription>,
 }
 
+/// Everything that another process needs to commit the files of an attempt.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct StagedCommit {
+    /// The number of the attempt that staged the files.
+    pub attempt: u64,
+    /// The staged files, in order.
+    pub files: Vec<StagedFile>,
+    /// The layout of the files, if the output is a Delta table.
+    pub layout: Option<DeltaLayout>,
+}
+
 /// The destination of an output, and its owner.
 #[derive(Debug, Clone)]
 pub struct OutputTarget {
@@ -73,11 +94,11 @@ pub struct OutputTarget {
 #[derive(Debug)]
 pub enum OutputCommitter {
     /// A local directory that is replaced by a rename.
-    Directory(directory::DirectoryCommitter),
+    Directory(DirectoryCommitter),
     /// Files that are copied one by one into a directory or an object store.
-    Objects(objects::ObjectCommitter),
+    Objects(ObjectCommitter),
     /// A new version of a Delta table.
-    Delta(delta::DeltaCommitter),
+    Delta(DeltaCommitter),
 }
 
 /// The protocol by which files are committed.
@@ -133,11 +154,48 @@ impl OutputTarget {
 
     /// Starts writing. Fails if the location is not allowed, or if it would replace another owner's output.
     pub async fn open(&self, stores: &StoreRegistry) -> Result<OutputCommitter, ExecutionError> {
+        self.open_attempt(stores, SOLE_ATTEMPT).await
+    }
+
+    /// Like [`Self::open`], for a run that can be resumed. Attempts are numbered from 1 in ascending order.
+    ///
+    /// The files of earlier attempts are removed, so none of them may have a commit that can still be completed.
+    pub async fn open_attempt(&self, stores: &StoreRegistry, attempt: u64) -> Result<OutputCommitter, ExecutionError> {
         Ok(match self.commit_protocol(stores).await? {
-            CommitProtocol::Directory => OutputCommitter::Directory(directory::DirectoryCommitter::open(stores, self)?),
-            CommitProtocol::Objects => OutputCommitter::Objects(objects::ObjectCommitter::open(stores, self).await?),
-            CommitProtocol::Delta => OutputCommitter::Delta(delta::DeltaCommitter::open(stores, self).await?),
+            CommitProtocol::Directory => OutputCommitter::Directory(DirectoryCommitter::open(stores, self, attempt).await?),
+            CommitProtocol::Objects => OutputCommitter::Objects(ObjectCommitter::open(stores, self, attempt).await?),
+            CommitProtocol::Delta => OutputCommitter::Delta(DeltaCommitter::open(stores, self, attempt).await?),
         })
+    }
+
+    /// Completes the commit of an earlier attempt, however far it got, and returns the location of the output.
+    ///
+    /// `attempt` is the caller's own number. Returns `None` if the output is not committed and the staged files are
+    /// gone, as in a store that was restored from a backup. The caller must then write them again.
+    pub async fn resume_commit(
+        &self,
+        stores: &StoreRegistry,
+        commit: StagedCommit,
+        attempt: u64,
+    ) -> Result<Option<String>, ExecutionError> {
+        match self.commit_protocol(stores).await? {
+            CommitProtocol::Directory => directory::resume_commit(stores, self, commit, attempt).await,
+            CommitProtocol::Objects => objects::resume_commit(stores, self, commit).await,
+            CommitProtocol::Delta => delta::resume_commit(stores, self, commit).await,
+        }
+    }
+
+    /// Returns the name of an attempt's staging directory.
+    fn attempt_name(&self, attempt: u64) -> String {
+        if attempt == SOLE_ATTEMPT { self.token.clone() } else { format!("{}-{attempt}", self.token) }
+    }
+
+    /// Returns the number of the attempt of this run whose staging directory is called `name`.
+    fn parse_attempt(&self, name: &str) -> Option<u64> {
+        match name.strip_prefix(&self.token)? {
+            "" => Some(SOLE_ATTEMPT),
+            suffix => suffix.strip_prefix('-')?.parse().ok(),
+        }
     }
 
     /// Returns the location and row count of the output if this run committed it before it was interrupted.
@@ -171,11 +229,9 @@ impl OutputCommitter {
 
     /// Commits the files and returns their location.
     pub async fn commit(self, files: Vec<StagedFile>) -> Result<String, ExecutionError> {
-        let rows = files.iter().map(|file| file.rows).sum();
-        let names = || files.iter().map(|file| file.name.clone()).collect();
         match self {
-            Self::Directory(directory) => directory.commit(rows, names()).map(|path| path.to_string_lossy().into_owned()),
-            Self::Objects(objects) => objects.commit(rows, names()).await,
+            Self::Directory(directory) => directory.commit(&files).await,
+            Self::Objects(objects) => objects.commit(&files).await,
             Self::Delta(committer) => committer.commit(files).await,
         }
     }
@@ -183,8 +239,7 @@ impl OutputCommitter {
     /// Removes the staged files after a failure.
     pub async fn discard(self) {
         match self {
-            // Dropping the committer removes its staging directory.
-            Self::Directory(_) => {}
+            Self::Directory(directory) => directory.discard().await,
             Self::Objects(objects) => objects.discard().await,
             Self::Delta(committer) => committer.discard().await,
         }

@@ -8,6 +8,7 @@
 //! its own ID, and a resumed job checks this claim first.
 
 mod aliases;
+mod latest;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -220,7 +221,7 @@ impl ModelRegistry {
                 let versions = self.versions(name).await?;
                 let highest_version = versions.last().copied().unwrap_or(0);
                 if let Some(equivalent) = self.find_equivalent(name, &versions, &record).await {
-                    self.store.write(&latest_file(name, highest_version), &equivalent.version).await?;
+                    self.set_latest(name, highest_version, equivalent.version.unwrap_or(highest_version), &record.job_id).await?;
                     return Ok(equivalent);
                 }
                 highest_version + 1
@@ -322,9 +323,7 @@ impl ModelRegistry {
         let Some(highest_version) = versions.last().copied() else { return Ok(None) };
         let version = match selector.parse::<u32>() {
             Ok(version) => version,
-            Err(_) if selector == "latest" => {
-                self.store.read(&latest_file(name, highest_version)).await?.unwrap_or(highest_version)
-            }
+            Err(_) if selector == "latest" => self.latest_version(name, highest_version).await?,
             Err(_) => *self.aliases(name).await?.get(selector).ok_or_else(|| {
                 RegistryError::NotFound(format!(
                     "model `{name}` has no alias `{selector}`; it has {}",
@@ -353,12 +352,6 @@ pub fn model_name(reference: &str) -> &str {
 
 pub(crate) fn version_file(name: &str, version: u32) -> String {
     format!("models/{name}/{version:06}.json")
-}
-
-/// Returns the path of the file that overrides `latest`. It is written when an existing version is published again, and
-/// applies only while `highest_version` is the highest version.
-fn latest_file(name: &str, highest_version: u32) -> String {
-    format!("models/{name}/latest-{highest_version:06}.json")
 }
 
 fn describe_versions(versions: &[u32]) -> String {
@@ -451,6 +444,22 @@ mod tests {
         let mut with_other_query = record("a");
         with_other_query.job.prepare = Some("SELECT * FROM t WHERE x > 0".into());
         assert_eq!(registry.publish("m", with_other_query).await.unwrap().version, Some(4));
+    }
+
+    #[tokio::test]
+    async fn a_delayed_write_does_not_move_latest_back() {
+        let directory = tempfile::tempdir().unwrap();
+        let registry = registry(directory.path());
+        let publish = async |job, hash: &str| registry.publish("m", ModelRecord { sha256: hash.into(), ..record(job) }).await;
+        publish("1", "a").await.unwrap();
+        publish("2", "b").await.unwrap();
+        // An older release publishes the first model again.
+        registry.store.write("models/m/latest-000002.json", &1).await.unwrap();
+        assert_eq!(registry.resolve_version("m").await.unwrap(), Some(1));
+        publish("3", "b").await.unwrap();
+        registry.store.write("models/m/latest-000002.json", &1).await.unwrap();
+        assert_eq!(registry.resolve_version("m").await.unwrap(), Some(2));
+        assert_eq!(registry.versions("m").await.unwrap(), [1, 2]);
     }
 
     #[tokio::test]

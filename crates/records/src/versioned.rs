@@ -8,16 +8,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::ExecutionError;
 use crate::json_store::JsonStore;
+use crate::record_checksum;
 
 /// The version that this release writes, and the newest that it reads. Increase it when an older release would misread
 /// a file; adding an optional key does not require that.
 pub const RECORD_FORMAT_VERSION: u32 = 1;
 
-/// A record as it is stored, with the format version beside its own keys.
+/// A record as it is stored, with the format version and the checksum of the file beside its own keys.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct VersionedRecord<T> {
     #[serde(default)]
     format_version: Option<u32>,
+    #[serde(default)]
+    file_crc32: Option<String>,
     #[serde(flatten)]
     pub record: T,
 }
@@ -25,7 +28,7 @@ pub(crate) struct VersionedRecord<T> {
 impl<T> VersionedRecord<T> {
     /// Labels a record with the current format version.
     pub fn new(record: T) -> Self {
-        Self { format_version: Some(RECORD_FORMAT_VERSION), record }
+        Self { format_version: Some(RECORD_FORMAT_VERSION), file_crc32: Some(record_checksum::PLACEHOLDER.to_owned()), record }
     }
 }
 
@@ -43,7 +46,7 @@ impl JsonStore {
     /// Reads a versioned file. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// Returns an error if the store fails, the file is malformed, or it has a newer format than this release reads.
+    /// Returns an error if the store fails, the file is corrupt, or it has a newer format than this release reads.
     pub(crate) async fn read_versioned<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, ExecutionError> {
         let Some(bytes) = self.read_bytes(name).await? else { return Ok(None) };
         parse_versioned(&bytes)
@@ -53,6 +56,11 @@ impl JsonStore {
 }
 
 fn parse_versioned<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    if !record_checksum::is_intact(bytes) {
+        return Err("the file is corrupt: its content does not match its checksum; restore it from a backup, or remove its \
+                    `file_crc32` line if it was edited on purpose"
+            .to_owned());
+    }
     let header: VersionHeader = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
     let version = header.change.map_or(header.format_version, |change| change.format_version).unwrap_or(1);
     if version > RECORD_FORMAT_VERSION {
@@ -88,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_missing_version_means_one_and_a_newer_version_is_rejected() {
+    async fn a_missing_version_means_one_and_a_corrupt_or_newer_file_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let stores =
             StoreRegistry::new(StoreOptions { local_roots: vec![directory.path().to_owned()], ..StoreOptions::default() });
@@ -107,7 +115,13 @@ mod tests {
             [("models/m/000001.json", ""), ("models/m/aliases-000001.json", "/@change"), ("monitor/m/000000001.json", "")]
         {
             let path = directory.path().join(file);
-            let mut stored: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+            let text = std::fs::read_to_string(&path).unwrap();
+            // Flipping the lowest bit of a number leaves the JSON valid.
+            std::fs::write(&path, text.replace("\": 1", "\": 0")).unwrap();
+            let error = read_all(&registry).await.unwrap_err();
+            assert!(error.contains(file) && error.contains("checksum"), "{error}");
+
+            let mut stored: Value = serde_json::from_str(&text).unwrap();
             let version = stored.pointer_mut(pointer).unwrap().as_object_mut().unwrap().remove("format_version");
             assert_eq!(version, Some(json!(1)), "{file}");
 

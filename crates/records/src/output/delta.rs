@@ -1,7 +1,8 @@
 //! Commits output as a new version of a Delta table.
 //!
 //! The files become visible in a single commit, and the rows that they replace stay in the table's history. A failed
-//! run removes its files. The files of a killed run are not part of the table, and `VACUUM` removes them.
+//! run removes its files. The files of a killed run are not part of the table; the run's next attempt or `VACUUM`
+//! removes them.
 
 use std::collections::HashSet;
 
@@ -10,8 +11,8 @@ use sheaf_formats::delta::DeltaLayout;
 use sheaf_formats::delta::write::{self, DeltaWriteOptions, NewDataFile};
 use sheaf_storage::stores::StoreRegistry;
 
-use super::objects::remove_empty_directories;
-use super::{OutputTarget, StagedFile, cannot_overwrite, denied_to_job_error};
+use super::objects::{has_staged_files, remove_earlier_attempts, remove_empty_directories};
+use super::{OutputTarget, SOLE_ATTEMPT, StagedCommit, StagedFile, cannot_overwrite, denied_to_job_error};
 use crate::error::{ExecutionError, ExecutionErrorKind};
 use crate::retry;
 
@@ -21,11 +22,12 @@ pub struct DeltaCommitter {
     stores: StoreRegistry,
     location: String,
     target: OutputTarget,
+    attempt: u64,
     /// The layout of the files, once the schema of the rows is known.
     layout: Option<Box<DeltaLayout>>,
 }
 
-/// The prefix of the subdirectory of the table to which one run (one execution of a job) writes its files.
+/// The prefix of the subdirectory of the table to which an attempt of a run (one execution of a job) writes its files.
 const RUN_PREFIX: &str = "run-";
 
 fn write_options(target: &OutputTarget) -> DeltaWriteOptions {
@@ -70,11 +72,37 @@ pub(super) async fn find_committed(
     Ok(write::find_committed_rows(stores, &location, &target.token).await?.map(|rows| (location, rows)))
 }
 
+/// Completes the commit of an earlier attempt. Returns `None` if its files are gone.
+pub(super) async fn resume_commit(
+    stores: &StoreRegistry,
+    target: &OutputTarget,
+    commit: StagedCommit,
+) -> Result<Option<String>, ExecutionError> {
+    if let Some((location, _)) = find_committed(stores, target).await? {
+        return Ok(Some(location));
+    }
+    let committer =
+        DeltaCommitter { layout: commit.layout.map(Box::new), ..DeltaCommitter::new(stores, target, commit.attempt)? };
+    match has_staged_files(stores, &committer.staging_directory(), &commit.files).await? {
+        true => committer.commit(commit.files).await.map(Some),
+        false => Ok(None),
+    }
+}
+
 impl DeltaCommitter {
-    pub(super) async fn open(stores: &StoreRegistry, target: &OutputTarget) -> Result<Self, ExecutionError> {
-        check(stores, target).await?;
+    fn new(stores: &StoreRegistry, target: &OutputTarget, attempt: u64) -> Result<Self, ExecutionError> {
         let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
-        Ok(Self { stores: stores.clone(), location, target: target.clone(), layout: None })
+        Ok(Self { stores: stores.clone(), location, target: target.clone(), attempt, layout: None })
+    }
+
+    pub(super) async fn open(stores: &StoreRegistry, target: &OutputTarget, attempt: u64) -> Result<Self, ExecutionError> {
+        check(stores, target).await?;
+        let committer = Self::new(stores, target, attempt)?;
+        // The table refers to the files of a run that has committed.
+        if attempt != SOLE_ATTEMPT && find_committed(stores, target).await?.is_none() {
+            remove_earlier_attempts(stores, target, (&committer.location, RUN_PREFIX), attempt).await?;
+        }
+        Ok(committer)
     }
 
     /// Returns the layout of the files, or rejects rows that do not fit the table.
@@ -84,9 +112,9 @@ impl DeltaCommitter {
         Ok(layout)
     }
 
-    /// Returns the name of the run's directory inside the table.
+    /// Returns the name of the attempt's directory inside the table.
     fn run_directory(&self) -> String {
-        format!("{RUN_PREFIX}{}", self.target.token)
+        format!("{RUN_PREFIX}{}", self.target.attempt_name(self.attempt))
     }
 
     pub(super) fn staging_directory(&self) -> String {
@@ -154,6 +182,6 @@ impl DeltaCommitter {
         if let Err(error) = self.stores.delete_directory(&staging).await {
             tracing::warn!(directory = staging, %error, "failed to remove the files of an uncommitted Delta version");
         }
-        remove_empty_directories(&self.stores, &staging);
+        remove_empty_directories(&self.stores, &staging).await;
     }
 }

@@ -1,9 +1,9 @@
 //! Commits output file by file, for object stores, which cannot rename a directory, and for appends.
 //!
-//! Workers write to `_temporary/TOKEN/` under the destination, which readers ignore. The token identifies the run,
-//! which is one execution of a job. When every file is staged, the run writes a commit plan. From then on the commit
-//! will complete: if the run is killed, the next run finishes it. A run always uses the same file names, so replaying a
-//! plan is idempotent.
+//! Workers write to `_temporary/TOKEN-ATTEMPT/` under the destination, which readers ignore. The token identifies the
+//! run, which is one execution of a job. When every file is staged, the run writes a commit plan. From then on the
+//! commit will complete: if the run is killed, the next run finishes it. A run always uses the same file names, so
+//! replaying a plan is idempotent.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,9 @@ use sheaf_job::WriteMode;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
-use super::{MARKER, OutputMarker, OutputTarget, cannot_overwrite, denied_to_job_error, is_marker};
+use super::{
+    MARKER, OutputMarker, OutputTarget, SOLE_ATTEMPT, StagedCommit, StagedFile, cannot_overwrite, denied_to_job_error, is_marker,
+};
 use crate::error::ExecutionError;
 use crate::json_store::join;
 use crate::retry;
@@ -47,6 +49,7 @@ pub struct ObjectCommitter {
     stores: StoreRegistry,
     location: String,
     target: OutputTarget,
+    attempt: u64,
 }
 
 /// Checks that the destination is allowed and, unless rows are appended, may be replaced.
@@ -70,26 +73,81 @@ pub(super) async fn find_committed(
     Ok(marker.map(|marker| (location, marker.rows)))
 }
 
+/// Completes the commit of an earlier attempt. Returns `None` if its files are gone.
+pub(super) async fn resume_commit(
+    stores: &StoreRegistry,
+    target: &OutputTarget,
+    commit: StagedCommit,
+) -> Result<Option<String>, ExecutionError> {
+    if let Some((location, _)) = find_committed(stores, target).await? {
+        return Ok(Some(location));
+    }
+    let committer = ObjectCommitter::new(stores, target, commit.attempt)?;
+    match has_staged_files(stores, &committer.staging_directory(), &commit.files).await? {
+        true => committer.commit(&commit.files).await.map(Some),
+        false => Ok(None),
+    }
+}
+
+/// Returns whether all `files` exist in a staging directory.
+pub(super) async fn has_staged_files(
+    stores: &StoreRegistry,
+    staging: &str,
+    files: &[StagedFile],
+) -> Result<bool, ExecutionError> {
+    let existing = retry::with_store_retries(|| stores.list(staging)).await?;
+    let names: BTreeSet<&str> = existing.iter().filter_map(|location| location.rsplit('/').next()).collect();
+    Ok(files.iter().all(|file| names.contains(file.name.as_str())))
+}
+
+/// Removes the staging directories of the attempts before `attempt`. They are in `parent`, and their names start with
+/// `prefix`.
+pub(super) async fn remove_earlier_attempts(
+    stores: &StoreRegistry,
+    target: &OutputTarget,
+    (parent, prefix): (&str, &str),
+    attempt: u64,
+) -> Result<(), ExecutionError> {
+    if attempt == SOLE_ATTEMPT {
+        return Ok(());
+    }
+    for name in retry::with_store_retries(|| stores.list_subdirectories(parent)).await? {
+        if name.strip_prefix(prefix).and_then(|name| target.parse_attempt(name)).is_some_and(|earlier| earlier < attempt) {
+            let staging = join(parent, &name);
+            retry::with_store_retries(|| stores.delete_directory(&staging)).await?;
+            remove_empty_directories(stores, &staging).await;
+        }
+    }
+    Ok(())
+}
+
 impl ObjectCommitter {
-    pub(super) async fn open(stores: &StoreRegistry, target: &OutputTarget) -> Result<Self, ExecutionError> {
-        check(stores, target).await?;
+    fn new(stores: &StoreRegistry, target: &OutputTarget, attempt: u64) -> Result<Self, ExecutionError> {
         let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
-        Ok(Self { stores: stores.clone(), location, target: target.clone() })
+        Ok(Self { stores: stores.clone(), location, target: target.clone(), attempt })
+    }
+
+    pub(super) async fn open(stores: &StoreRegistry, target: &OutputTarget, attempt: u64) -> Result<Self, ExecutionError> {
+        check(stores, target).await?;
+        let committer = Self::new(stores, target, attempt)?;
+        remove_earlier_attempts(stores, target, (&join(&committer.location, TEMPORARY), ""), attempt).await?;
+        Ok(committer)
     }
 
     pub(super) fn staging_directory(&self) -> String {
-        format!("{}/{TEMPORARY}/{}", self.location, self.target.token)
+        format!("{}/{TEMPORARY}/{}", self.location, self.target.attempt_name(self.attempt))
     }
 
     /// Writes the commit plan, applies it, and returns the location of the output.
-    pub(super) async fn commit(self, rows: u64, files: Vec<String>) -> Result<String, ExecutionError> {
+    pub(super) async fn commit(self, files: &[StagedFile]) -> Result<String, ExecutionError> {
+        let rows = files.iter().map(|file| file.rows).sum();
         recover_commits(&self.stores, &self.location).await?;
         let final_name = |file: &String| match self.target.mode {
             // Add the run's token, so that names do not collide with those of other runs.
             WriteMode::Append => file.replacen("part-", &format!("part-{}-", self.target.token), 1),
             _ => file.clone(),
         };
-        let moves: Vec<_> = files.iter().map(|file| (file.clone(), final_name(file))).collect();
+        let moves: Vec<_> = files.iter().map(|file| (file.name.clone(), final_name(&file.name))).collect();
         let files: Vec<String> = moves.iter().map(|(_, name)| name.clone()).collect();
         let replaced = match self.target.mode {
             WriteMode::Append => Vec::new(),
@@ -100,7 +158,7 @@ impl ObjectCommitter {
         let marker_content = OutputMarker { writer: self.target.writer.clone(), token: self.target.token.clone(), rows, files };
         let plan = CommitPlan { marker: marker_name(&self.target), marker_content, moves, replaced };
         write_json(&self.stores, &format!("{}/{PLAN_FILE}", self.staging_directory()), &plan).await?;
-        apply_plan(&self.stores, &self.location, &self.target.token, &plan).await?;
+        apply_plan(&self.stores, &self.location, &self.staging_directory(), &plan).await?;
         Ok(self.location)
     }
 
@@ -109,7 +167,7 @@ impl ObjectCommitter {
         if let Err(error) = self.stores.delete_directory(&staging).await {
             tracing::warn!(directory = staging, %error, "failed to remove the staging directory");
         }
-        remove_empty_directories(&self.stores, &staging);
+        remove_empty_directories(&self.stores, &staging).await;
     }
 }
 
@@ -156,23 +214,26 @@ async fn replaceable_files(stores: &StoreRegistry, location: &str, writer: &str)
 /// Completes the commits of runs that were killed after writing their plan.
 async fn recover_commits(stores: &StoreRegistry, location: &str) -> Result<(), ExecutionError> {
     let temporary = format!("{location}/{TEMPORARY}");
-    for file in retry::with_store_retries(|| stores.list(&temporary)).await? {
-        let token =
-            file.strip_prefix(&temporary).and_then(|rest| rest.trim_start_matches('/').strip_suffix(&format!("/{PLAN_FILE}")));
-        if let Some(token) = token
-            && let Some(plan) = read_json::<CommitPlan>(stores, &file).await?
-        {
-            apply_plan(stores, location, token, &plan).await?;
+    let files = retry::with_store_retries(|| stores.list(&temporary)).await?;
+    for file in &files {
+        let Some(staging) = file.strip_suffix(&format!("/{PLAN_FILE}")) else { continue };
+        let Some(plan) = read_json::<CommitPlan>(stores, file).await? else { continue };
+        // Staged files are deleted only after the marker is written. A plan without any of them is therefore complete,
+        // even if a deposed leader has written it again, and applying it could undo a later commit.
+        if plan.moves.is_empty() || plan.moves.iter().any(|(name, _)| files.binary_search(&join(staging, name)).is_ok()) {
+            apply_plan(stores, location, staging, &plan).await?;
+        } else {
+            retry::with_store_retries(|| stores.delete(file)).await?;
+            remove_empty_directories(stores, staging).await;
         }
     }
     Ok(())
 }
 
 /// Copies the staged files, deletes the replaced ones, writes the marker and removes the staging directory.
-async fn apply_plan(stores: &StoreRegistry, location: &str, token: &str, plan: &CommitPlan) -> Result<(), ExecutionError> {
-    let staging = format!("{location}/{TEMPORARY}/{token}");
+async fn apply_plan(stores: &StoreRegistry, location: &str, staging: &str, plan: &CommitPlan) -> Result<(), ExecutionError> {
     for batch in plan.moves.chunks(CONCURRENT_COPIES) {
-        try_join_all(batch.iter().map(|(from, to)| copy_staged_file(stores, join(&staging, from), join(location, to)))).await?;
+        try_join_all(batch.iter().map(|(from, to)| copy_staged_file(stores, join(staging, from), join(location, to)))).await?;
     }
     for old in &plan.replaced {
         let old = join(location, old);
@@ -180,12 +241,12 @@ async fn apply_plan(stores: &StoreRegistry, location: &str, token: &str, plan: &
     }
     write_json(stores, &join(location, &plan.marker), &plan.marker_content).await?;
     // Delete the plan last, so that an interrupted cleanup is resumed by the next run.
-    let mut remaining = retry::with_store_retries(|| stores.list(&staging)).await?;
+    let mut remaining = retry::with_store_retries(|| stores.list(staging)).await?;
     remaining.sort_by_key(|file| file.ends_with(&format!("/{PLAN_FILE}")));
     for file in &remaining {
         retry::with_store_retries(|| stores.delete(file)).await?;
     }
-    remove_empty_directories(stores, &staging);
+    remove_empty_directories(stores, staging).await;
     Ok(())
 }
 
@@ -198,8 +259,11 @@ async fn copy_staged_file(stores: &StoreRegistry, from: String, to: String) -> R
 }
 
 /// Removes a local staging directory and its parent if they are empty. Object stores have no directories.
-pub(super) fn remove_empty_directories(stores: &StoreRegistry, staging: &str) {
+pub(super) async fn remove_empty_directories(stores: &StoreRegistry, staging: &str) {
     let Ok(directory) = stores.resolve_local_path(staging) else { return };
+    if let Err(error) = stores.check_write_fence(staging).await {
+        return tracing::debug!(%error, "an empty staging directory is left to the next leader");
+    }
     for directory in directory.ancestors().take(2) {
         // Ignore errors, because another run may be using the directory or may have removed it.
         let _ = std::fs::remove_dir(directory);

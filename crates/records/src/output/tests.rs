@@ -35,7 +35,7 @@ async fn write_to(folder: &Path, target: &OutputTarget, text: &str, files: usize
 
 /// Opens the object store committer on a local directory, so that it can be tested without an object store.
 async fn objects(folder: &Path, target: &OutputTarget) -> Result<OutputCommitter, ExecutionError> {
-    Ok(OutputCommitter::Objects(objects::ObjectCommitter::open(&stores(folder), target).await?))
+    Ok(OutputCommitter::Objects(ObjectCommitter::open(&stores(folder), target, SOLE_ATTEMPT).await?))
 }
 
 /// Returns the name and content of each data file in `to`, ignoring names that start with an underscore.
@@ -208,6 +208,90 @@ async fn a_former_leader_does_not_remove_the_files_that_its_successor_committed(
     let mut next = OutputTarget { token: "2".into(), ..table }.open(&stores).await.unwrap();
     next.plan_layout(rows.schema()).await.unwrap();
     assert!(next.commit(vec![staged]).await.unwrap_err().message.contains("run-2/part-00000.parquet not found"));
+}
+
+/// Stages one file in an attempt, and returns the commit that a leader would record.
+async fn stage(stores: &StoreRegistry, target: &OutputTarget, attempt: u64, text: &str) -> (OutputCommitter, StagedCommit) {
+    let output = target.open_attempt(stores, attempt).await.unwrap();
+    std::fs::create_dir_all(output.staging_directory()).unwrap();
+    std::fs::write(Path::new(&output.staging_directory()).join("part-00000.parquet"), text).unwrap();
+    let files = vec![StagedFile { name: "part-00000.parquet".to_owned(), rows: 1, delta: None }];
+    (output, StagedCommit { attempt, files, layout: None })
+}
+
+#[tokio::test]
+async fn a_successor_completes_a_decided_commit_and_former_leaders_cannot_disturb_it() {
+    for mode in [WriteMode::Overwrite, WriteMode::Append] {
+        let folder = tempfile::tempdir().unwrap();
+        let (to, stores) = (folder.path().join("out"), stores(folder.path()));
+        let run = target(&to, mode, "a", "t");
+        let (undecided, abandoned_commit) = stage(&stores, &run, 1, "abandoned").await;
+        let (decided, commit) = stage(&stores, &run, 2, "decided").await;
+        assert!(!Path::new(&undecided.staging_directory()).exists(), "{mode:?}: an earlier attempt must be removed");
+        assert_eq!(run.resume_commit(&stores, abandoned_commit, 1).await.unwrap(), None, "{mode:?}");
+        undecided.discard().await;
+        for attempt in [3, 4] {
+            assert!(run.resume_commit(&stores, commit.clone(), attempt).await.unwrap().is_some(), "{mode:?}");
+        }
+        // The directory protocol fails, and the other one finds its files in place.
+        assert_eq!(decided.commit(commit.files).await.is_ok(), mode == WriteMode::Append);
+        assert_eq!(rows(&to).into_iter().map(|(_, text)| text).collect::<Vec<_>>(), ["decided"], "{mode:?}");
+        assert_eq!((std::fs::read_dir(folder.path()).unwrap().count(), to.join("_temporary").exists()), (1, false), "{mode:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_commit_that_stopped_between_its_renames_is_completed() {
+    let folder = tempfile::tempdir().unwrap();
+    let (to, stores) = (folder.path().join("out"), stores(folder.path()));
+    write_to(folder.path(), &target(&to, WriteMode::Overwrite, "a", "s"), "old", 2).await.unwrap();
+    let run = target(&to, WriteMode::Overwrite, "a", "t");
+    let (output, commit) = stage(&stores, &run, 1, "new").await;
+    std::fs::rename(&to, Path::new(&output.staging_directory()).with_file_name("old")).unwrap();
+    drop(output);
+    assert!(run.resume_commit(&stores, commit, 2).await.unwrap().is_some());
+    assert_eq!(rows(&to), [("part-00000.parquet".to_owned(), "new".to_owned())]);
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+}
+
+#[tokio::test]
+async fn a_plan_that_is_written_again_after_its_commit_is_not_applied() {
+    let folder = tempfile::tempdir().unwrap();
+    let to = folder.path().join("out");
+    let later = target(&to, WriteMode::Overwrite, "a", "2");
+    write(&later, objects(folder.path(), &later).await.unwrap(), "two", 2).await.unwrap();
+    let written = serde_json::json!({"writer": "a", "token": "1", "rows": 1, "files": ["part-00000.parquet"]});
+    let (moves, replaced) = ([["part-00000.parquet"; 2]], ["part-00001.parquet"]);
+    let plan = serde_json::json!({"marker": "_sheaf.json", "written": written, "moves": moves, "replaced": replaced});
+    std::fs::create_dir_all(to.join("_temporary/1-1")).unwrap();
+    std::fs::write(to.join("_temporary/1-1/commit.json"), plan.to_string()).unwrap();
+    assert!(objects::find_committed(&stores(folder.path()), &later).await.unwrap().is_some());
+    assert_eq!((rows(&to).len(), to.join("_temporary").exists()), (2, false));
+}
+
+#[tokio::test]
+async fn a_successor_commits_the_files_of_a_decided_delta_version_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let stores = stores(folder.path());
+    let table =
+        OutputTarget { format: Some(TableFormat::Delta), ..target(&folder.path().join("out"), WriteMode::Append, "a", "1") };
+    let (abandoned, _) = stage(&stores, &table, 1, "abandoned").await;
+    let (mut former, mut commit) = stage(&stores, &table, 2, "").await;
+    assert!(!Path::new(&abandoned.staging_directory()).exists());
+    let rows = RecordBatch::try_from_iter([("id", Arc::new(Int64Array::from(vec![7])) as ArrayRef)]).unwrap();
+    let layout = former.plan_layout(rows.schema()).await.unwrap().unwrap();
+    let file = Path::new(&former.staging_directory()).join("part-00000.parquet");
+    let mut writer = ArrowWriter::try_new(std::fs::File::create(&file).unwrap(), rows.schema(), None).unwrap();
+    writer.write(&rows).unwrap();
+    let (footer, size) = (writer.close().unwrap(), file.metadata().unwrap().len());
+    commit.files[0].delta = Some(layout.describe_file(rows.schema_ref(), &footer, &Default::default(), size).unwrap());
+    commit.layout = Some(layout);
+    let stored = serde_json::from_str(&serde_json::to_string(&commit).unwrap()).unwrap();
+    assert!(table.resume_commit(&stores, stored, 3).await.unwrap().is_some());
+    former.commit(commit.files).await.unwrap();
+    assert_eq!(table.find_committed(&stores).await.unwrap().unwrap().1, 1);
+    assert_eq!(std::fs::read_dir(folder.path().join("out/_delta_log")).unwrap().count(), 1);
+    assert!(file.exists());
 }
 
 #[tokio::test]
