@@ -27,6 +27,12 @@ pub const MAX_ENDED_JOBS: usize = 10_000;
 pub const ENDED_JOB_RETENTION: Millis = Millis(30 * 24 * 3_600 * 1_000);
 
 /// An entry of the Raft log.
+///
+/// Entries are stored with postcard, which identifies variants and fields by position, and every member must apply an
+/// entry in the same way. An existing variant therefore never changes its fields or its effect. A new one is appended,
+/// with a new storage format version. The members of a group are upgraded one at a time, so a leader may propose a new
+/// variant only once every member can decode it. All releases that can form a group of several members know the
+/// variants below.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterLogEntry {
     /// A new leader took over, which increments the term.
@@ -128,6 +134,27 @@ pub enum ClusterLogEntry {
         /// Leader's time.
         now: Millis,
     },
+    /// A compare-and-set of the key-value state. It is rejected unless all keys in `expected` have the given values.
+    KeyValuesCompared {
+        /// The values that the proposer has read. `None` means that the key does not exist.
+        expected: Vec<(String, Option<String>)>,
+        /// The changes, as in [`Self::KeyValuesUpdated`].
+        changes: Vec<(String, Option<String>)>,
+        /// Leader's time.
+        now: Millis,
+    },
+    /// The current phase will make changes that users can see: it publishes a model, moves an alias or commits an
+    /// output. The entry is rejected if the job's cancellation was requested before it.
+    CommitDecided {
+        /// The job.
+        job: JobId,
+        /// Sequence number of the phase.
+        phase: u32,
+        /// A reference to a stored document that describes the commit, if another leader needs one to complete it.
+        document: Option<String>,
+        /// Leader's time.
+        now: Millis,
+    },
 }
 
 /// The location of a checkpoint's bytes.
@@ -137,7 +164,7 @@ pub enum CheckpointLocation {
     Inline(Vec<u8>),
     /// In the object store.
     Object {
-        /// Content hash, which is also the object's name.
+        /// The object's name: its content hash, which newer releases follow with a `-` and a suffix.
         hash: String,
         /// Size in bytes.
         bytes: u64,
@@ -229,6 +256,15 @@ pub struct CheckpointRecord {
     pub committed_at: Millis,
 }
 
+/// The decision to commit the changes of a phase. See [`ClusterLogEntry::CommitDecided`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitDecision {
+    /// Sequence number of the phase.
+    pub phase: u32,
+    /// A reference to the stored document that describes the commit.
+    pub document: Option<String>,
+}
+
 /// The replicated record of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRecord {
@@ -261,6 +297,9 @@ pub struct JobRecord {
     /// The latest checkpoint of each stage in the current phase. Cleared when the phase ends.
     #[serde(default)]
     pub checkpoints: BTreeMap<u32, CheckpointRecord>,
+    /// The latest commit decision.
+    #[serde(default)]
+    pub commit_decision: Option<CommitDecision>,
 }
 
 /// The replicated state.
@@ -281,7 +320,7 @@ pub struct ReplicatedState {
     /// Used join tokens by digest, retained until they expire.
     #[serde(rename = "tokens")]
     pub used_tokens: BTreeMap<String, UsedToken>,
-    /// The key-value state written by [`ClusterLogEntry::KeyValuesUpdated`].
+    /// The key-value state written by [`ClusterLogEntry::KeyValuesUpdated`] and [`ClusterLogEntry::KeyValuesCompared`].
     #[serde(default)]
     #[serde(rename = "kept")]
     pub key_values: BTreeMap<String, String>,
@@ -354,17 +393,32 @@ impl ReplicatedState {
                 Ok(reply)
             }
             ClusterLogEntry::TokenUsed { token, key, expires, now } => self.use_token(token, UsedToken { key, expires }, now),
-            ClusterLogEntry::KeyValuesUpdated { changes, now } => {
-                self.advance_clock(now);
-                for (name, value) in changes {
-                    match value {
-                        Some(value) => self.key_values.insert(name, value),
-                        None => self.key_values.remove(&name),
-                    };
-                }
-                Ok(LogEntryReply::Ok)
+            ClusterLogEntry::KeyValuesUpdated { changes, now } => self.compare_and_set(&[], changes, now),
+            ClusterLogEntry::KeyValuesCompared { expected, changes, now } => self.compare_and_set(&expected, changes, now),
+            ClusterLogEntry::CommitDecided { job, phase, document, now } => {
+                self.update_job(&job, now, |record, _| record.decide_commit(CommitDecision { phase, document }))
             }
         }
+    }
+
+    /// Applies `changes` to the key-value state if all keys in `expected` have the given values.
+    fn compare_and_set(
+        &mut self,
+        expected: &[(String, Option<String>)],
+        changes: Vec<(String, Option<String>)>,
+        now: Millis,
+    ) -> Result<LogEntryReply, String> {
+        self.advance_clock(now);
+        if let Some((name, _)) = expected.iter().find(|(name, value)| self.key_values.get(name) != value.as_ref()) {
+            return Err(format!("{name} has changed since it was read"));
+        }
+        for (name, value) in changes {
+            match value {
+                Some(value) => self.key_values.insert(name, value),
+                None => self.key_values.remove(&name),
+            };
+        }
+        Ok(LogEntryReply::Ok)
     }
 
     /// Advances the monotonic clock to `now`, unless it is already later, and returns its value.
@@ -474,12 +528,20 @@ impl JobRecord {
             cancel_requested: false,
             phases: BTreeMap::new(),
             checkpoints: BTreeMap::new(),
+            commit_decision: None,
         }
     }
 
     /// Returns whether the job has reached its final state.
     pub fn has_ended(&self) -> bool {
         matches!(self.state, JobState::Ended(_))
+    }
+
+    /// Returns whether the job has decided a commit and has not entered another phase since. Its driver must then run,
+    /// even if the job has been cancelled or its deadline has passed.
+    pub fn is_committing(&self) -> bool {
+        let last_phase = self.phases.keys().next_back();
+        !self.has_ended() && self.commit_decision.as_ref().is_some_and(|decision| Some(&decision.phase) == last_phase)
     }
 
     fn ensure_running(&self) -> Result<(), String> {
@@ -550,6 +612,22 @@ impl JobRecord {
         }
         // An earlier step may replace a later one: that happens when a leader finds the latest checkpoint corrupt.
         self.checkpoints.insert(checkpoint.stage, checkpoint);
+        Ok(())
+    }
+
+    fn decide_commit(&mut self, decision: CommitDecision) -> Result<(), String> {
+        self.ensure_running()?;
+        // A new leader repeats the decision of the phase that it resumes.
+        if self.commit_decision.as_ref() == Some(&decision) {
+            return Ok(());
+        }
+        if self.cancel_requested {
+            return Err("cancellation was requested".to_owned());
+        }
+        if self.phases.last_key_value().is_none_or(|(number, phase)| *number != decision.phase || phase.finished.is_some()) {
+            return Err(format!("phase {} is not in progress", decision.phase));
+        }
+        self.commit_decision = Some(decision);
         Ok(())
     }
 

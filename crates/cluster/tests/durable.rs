@@ -53,6 +53,9 @@ fn entry() -> impl Strategy<Value = ClusterLogEntry> {
         3 => (job(), 0_u32..2, 0_u64..4, pointer(), now()).prop_map(|(job, stage, step, state, now)| {
             ClusterLogEntry::Checkpoint { job, stage, step, state, now }
         }),
+        2 => (job(), 0_u32..3, prop::option::of(spec()), now()).prop_map(|(job, phase, document, now)| {
+            ClusterLogEntry::CommitDecided { job, phase, document, now }
+        }),
         1 => (job(), now()).prop_map(|(job, now)| ClusterLogEntry::CancelRequested { job, now }),
         2 => (job(), outcome(), now()).prop_map(|(job, outcome, now)| ClusterLogEntry::JobEnded { job, outcome, now }),
         2 => (0_u8..3, 0_u8..2, now(), now()).prop_map(|(token, key, expires, now)| ClusterLogEntry::TokenUsed {
@@ -77,6 +80,7 @@ fn assert_acknowledged_state_is_preserved(before: &ReplicatedState, after: &Repl
             assert_eq!(old, new, "job {id} changed after its end");
         }
         assert!(old.state == JobState::Queued || new.state != JobState::Queued, "job {id} is queued again");
+        assert!(!old.cancel_requested || new.commit_decision == old.commit_decision, "job {id} decided after its cancellation");
         for (number, phase) in &old.phases {
             assert!(phase.finished.is_none() || new.phases[number] == *phase);
         }
@@ -282,4 +286,60 @@ fn a_join_token_is_valid_once() {
         (used("b", "l", 20, 5), again()),
     ]);
     assert_eq!(state.used_tokens.keys().collect::<Vec<_>>(), ["b", "c"]);
+}
+
+#[test]
+fn a_commit_is_decided_only_before_cancellation_and_then_stays_decided() {
+    let (job, now) = (|| JobId("a".to_owned()), Millis(1));
+    let entered = |number| ClusterLogEntry::PhaseEntered { job: job(), phase: "write".to_owned(), number, now };
+    let decided =
+        |phase, document: &str| ClusterLogEntry::CommitDecided { job: job(), phase, document: Some(document.into()), now };
+    let mut state = check(&[
+        (submit("a", None, "s", 1), fresh("a")),
+        (ClusterLogEntry::JobStarted { job: job(), now }, LogEntryReply::Ok),
+        (decided(0, "d"), rejected("job a: phase 0 is not in progress")),
+        (entered(0), LogEntryReply::Ok),
+        (decided(0, "d"), LogEntryReply::Ok),
+        (ClusterLogEntry::CancelRequested { job: job(), now }, LogEntryReply::Ok),
+        (decided(0, "d"), LogEntryReply::Ok),
+        (decided(0, "other"), rejected("job a: cancellation was requested")),
+        (ClusterLogEntry::PhaseFinished { job: job(), number: 0, document: "r".to_owned(), now }, LogEntryReply::Ok),
+    ]);
+    assert!(state.jobs[&job()].is_committing());
+    assert_eq!(state.apply(entered(1)), LogEntryReply::Ok);
+    assert!(!state.jobs[&job()].is_committing());
+    assert_eq!(state.apply(decided(1, "d")), rejected("job a: cancellation was requested"));
+}
+
+#[test]
+fn a_compare_and_set_applies_all_changes_or_none() {
+    let pair = |key: &str, value: Option<&str>| (key.to_owned(), value.map(str::to_owned));
+    let fire = |old, new, alert| ClusterLogEntry::KeyValuesCompared {
+        expected: vec![pair("trigger", old)],
+        changes: vec![pair(alert, Some("text")), pair("trigger", new)],
+        now: Millis(1),
+    };
+    let conflict = || rejected("trigger has changed since it was read");
+    let state = check(&[
+        (fire(None, Some("1"), "a"), LogEntryReply::Ok),
+        (fire(None, Some("1"), "b"), conflict()),
+        (fire(Some("1"), Some("2"), "c"), LogEntryReply::Ok),
+        (fire(Some("1"), Some("2"), "d"), conflict()),
+        (fire(Some("2"), None, "e"), LogEntryReply::Ok),
+        (fire(Some("2"), Some("3"), "f"), conflict()),
+    ]);
+    assert_eq!(state.key_values.keys().collect::<Vec<_>>(), ["a", "c", "e"]);
+}
+
+/// A variant is stored as its position, so moving one would change the meaning of existing logs.
+#[test]
+fn the_stored_form_of_entries_is_stable() {
+    let (changes, now) = (|| vec![("k".to_owned(), None)], Millis(5));
+    let encode = |entry: ClusterLogEntry| postcard::to_stdvec(&entry).unwrap();
+    assert_eq!(encode(ClusterLogEntry::KeyValuesUpdated { changes: changes(), now }), [9, 1, 1, b'k', 0, 5]);
+    assert_eq!(
+        encode(ClusterLogEntry::KeyValuesCompared { expected: Vec::new(), changes: changes(), now }),
+        [10, 0, 1, 1, b'k', 0, 5]
+    );
+    assert_eq!(encode(ClusterLogEntry::CommitDecided { job: "j".into(), phase: 3, document: None, now }), [11, 1, b'j', 3, 0, 5]);
 }
