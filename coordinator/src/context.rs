@@ -12,11 +12,12 @@ use sheaf_records::error::ExecutionError;
 use sheaf_records::gc_roots::{JobGcRoots, ROOTS_FILE};
 use sheaf_records::job_request::{ExistingModelJob, JobRequest, ModelId};
 use sheaf_records::registry::ModelRegistry;
+use sheaf_runtime::leader::not_leader_status;
 use sheaf_storage::stores::StoreRegistry;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use crate::consensus::{ConsensusError, ConsensusLog};
+use crate::consensus::{ConsensusError, ConsensusLog, Leadership};
 use crate::event_loop::LoopHandle;
 use crate::job_events::JobFeeds;
 use crate::merge_pool::MergePool;
@@ -25,16 +26,21 @@ use crate::plan_cache::JobPlanCache;
 use crate::query_registry::QueryRegistry;
 use crate::replicated_state::ReplicatedJobs;
 
-/// The state shared by services and drivers. It is cheap to clone.
+/// The state shared by services and drivers during one leadership term. It is cheap to clone.
 #[derive(Clone)]
 pub struct CoordinatorContext {
-    /// The Raft log.
+    /// The Raft log. Proposals and reads fail once the term has ended.
     pub log: ConsensusLog<ReplicatedJobs>,
+    /// The leader's lease.
+    pub leadership: Leadership,
+    /// The number of this term in the replicated state. It grows with every leader, and is part of the names of the
+    /// objects that only this leader may overwrite or delete.
+    pub epoch: u64,
     /// The content-addressed documents in the store.
     pub documents: DocumentStore,
     /// The model registry.
     pub registry: ModelRegistry,
-    /// Object stores that jobs may read.
+    /// Object stores that jobs may read. Every change first checks the lease.
     pub stores: StoreRegistry,
     /// The distributed query engine.
     pub queries: DistributedQueryRunner,
@@ -56,7 +62,7 @@ pub struct CoordinatorContext {
     pub checkpoint_interval: Duration,
     /// Whether the Raft log outlives the process. It does not in an embedded cluster.
     pub is_durable: bool,
-    /// Triggered when the coordinator shuts down: new requests are rejected and streams end.
+    /// Triggered when the coordinator steps down or shuts down: new requests are rejected and streams end.
     pub closing: CancellationToken,
 }
 
@@ -143,12 +149,20 @@ impl CoordinatorContext {
     /// Proposes an entry to the log. A rejected entry is an internal error.
     ///
     /// If the log has stopped, this never returns: the process is about to exit, and the caller must not proceed as if
-    /// the entry had been rejected. The entry is written even if the returned future is dropped.
+    /// the entry had been rejected. The entry is written even if the returned future is dropped. If the call fails
+    /// because the term has ended, the next leader may still commit the entry.
     pub async fn propose(&self, entry: ClusterLogEntry) -> Result<LogEntryReply, ExecutionError> {
+        match self.try_propose(entry).await? {
+            LogEntryReply::Rejected(reason) => Err(ExecutionError::internal(format!("the log rejected an entry: {reason}"))),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Like [`Self::propose`], but returns a rejection as a reply.
+    pub async fn try_propose(&self, entry: ClusterLogEntry) -> Result<LogEntryReply, ExecutionError> {
         let log = self.log.clone();
         let proposal = tokio::spawn(async move { log.propose(entry).await });
         match proposal.await.map_err(|e| ExecutionError::internal(format!("the task that proposes a log entry failed: {e}")))? {
-            Ok(LogEntryReply::Rejected(reason)) => Err(ExecutionError::internal(format!("the log rejected an entry: {reason}"))),
             Ok(reply) => Ok(reply),
             Err(ConsensusError::Stopped { .. }) => std::future::pending().await,
             Err(error) => Err(ExecutionError::internal(error)),
@@ -169,16 +183,58 @@ impl CoordinatorContext {
         self.registry.json_store().write(&format!("jobs/{job}/{ROOTS_FILE}"), &JobGcRoots { documents, finished: ended }).await
     }
 
-    /// Returns an error if the coordinator is shutting down.
+    /// Returns whether this coordinator has stepped down or is shutting down, which is final for this context.
+    ///
+    /// The end of a term can surface as any error. Code that is about to report an error, or to act on one, therefore
+    /// asks this first.
+    pub async fn has_term_ended(&self) -> bool {
+        self.closing.is_cancelled() || self.leadership.ensure_lease().await.is_err()
+    }
+
+    /// Logs the failure of a task that is not essential, unless it is due to the end of the term.
+    pub async fn warn_unless_term_ended(&self, job: &JobId, message: &str, result: Result<(), ExecutionError>) {
+        if let Err(error) = result
+            && !self.has_term_ended().await
+        {
+            tracing::warn!(%job, %error, "{message}");
+        }
+    }
+
+    /// Returns an error if the coordinator has stepped down or is shutting down.
     pub fn check_accepting(&self) -> Result<(), Status> {
         match self.closing.is_cancelled() {
-            true => Err(stopping_status()),
+            true => Err(self.step_down_status()),
             false => Ok(()),
         }
     }
+
+    /// Runs a call that only the leader may answer. If the term ends first, the client is redirected instead of
+    /// receiving whatever error that caused.
+    pub async fn serve_as_leader<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        if self.has_term_ended().await {
+            return Err(self.step_down_status());
+        }
+        let result = tokio::select! {
+            biased;
+            result = call => result,
+            () = self.closing.cancelled() => Err(self.step_down_status()),
+        };
+        match result {
+            Err(status) => Err(if self.has_term_ended().await { self.step_down_status() } else { status }),
+            Ok(response) => Ok(response),
+        }
+    }
+
+    /// Returns the not-leader status with which calls and streams end when the term does.
+    pub fn step_down_status(&self) -> Status {
+        self.leadership.leader_address().map_or_else(stopping_status, |leader| not_leader_status(Some(&leader)))
+    }
 }
 
-/// Returns the status that clients receive while the coordinator is shutting down.
+/// Returns the not-leader status of a coordinator that does not know its successor, with a message that also fits a
+/// group of one.
 pub fn stopping_status() -> Status {
-    Status::unavailable("the coordinator is stopping; its jobs will resume when it restarts")
+    let status = not_leader_status(None);
+    let message = "the coordinator is stopping or is no longer the leader; its jobs resume when a coordinator takes over";
+    Status::with_metadata(status.code(), message, status.metadata().clone())
 }

@@ -12,6 +12,7 @@
 //! | `before-pointer` | the pointer to a checkpoint is about to be logged |
 //! | `after-pointer` | the pointer is logged, and the previous checkpoint is still in the store |
 //! | `after-trial` | the results of some search trials on a fold are in the store |
+//! | `after-decision` | the decision to publish a model or commit an output is in the log, but nothing is visible yet |
 //! | `after-publish` | a model version is in the registry, but not in the log |
 //! | `after-output` | an output directory is committed, but not in the log |
 //! | `before-end` | all phases are done, but the job's end is not in the log |

@@ -5,6 +5,7 @@
 //! is bounded: a long job drops old progress and step events, but never phase events or its end.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -90,19 +91,15 @@ impl JobFeed {
         }
     }
 
-    /// Ends the feed of a job that ended before the coordinator restarted. The last log line is `stored_line`, or else
-    /// a new one with the time at which the job ended.
-    pub fn restore_end(&self, end_event: v1::JobEnded, stored_line: Option<v1::LogLine>, time_ms: u64) {
+    /// Ends the feed with a given last log line, which is the one in the store.
+    pub fn end_with_line(&self, end_event: v1::JobEnded, last_line: v1::LogLine) {
         let mut state = self.lock();
         if state.ended {
             return;
         }
-        let event = Event::Ended(end_event);
-        if let Some(line) = stored_line.or_else(|| Some(v1::LogLine { time_ms, ..derive_log_line(&event, None)? })) {
-            state.append_line(line, /* derived */ true);
-        }
+        state.append_line(last_line, /* derived */ true);
         state.ended = true;
-        state.retain_event(event);
+        state.retain_event(Event::Ended(end_event));
         let last_sequence = state.last_sequence;
         drop(state);
         self.changes.send_replace(last_sequence);
@@ -127,6 +124,11 @@ impl JobFeed {
         let state = self.lock();
         let lines = state.lines.iter().filter(|l| l.sequence > cursor).map(|l| l.line.clone()).collect();
         (lines, state.last_sequence, state.ended)
+    }
+
+    /// Returns the name of the current phase, or an empty string between phases.
+    pub fn phase_name(&self) -> String {
+        self.lock().phase.as_ref().map_or_else(String::new, |(phase, _)| phase.clone())
     }
 
     /// Returns whether the feed has no events yet.
@@ -275,13 +277,21 @@ fn derive_log_line(event: &Event, previous_step: Option<&v1::StepFinished>) -> O
             Some(text) => line("warn", "", None, text.to_owned()),
             None => line("info", "", None, e.text.clone()),
         },
-        Event::Ended(e) => {
-            let level = if e.state == "failed" { "error" } else { "info" };
-            let reason = if e.message.is_empty() { String::new() } else { format!(": {}", e.message) };
-            line(level, "", None, format!("job {}{reason}", e.state))
-        }
+        Event::Ended(e) => Some(describe_end(e, now().0)),
         Event::PhaseProgress(_) | Event::Log(_) => None,
     }
+}
+
+/// Returns the last log line of a job that ended at `time_ms`.
+pub fn describe_end(end_event: &v1::JobEnded, time_ms: u64) -> v1::LogLine {
+    let level = if end_event.state == "failed" { "error" } else { "info" }.to_owned();
+    let reason = if end_event.message.is_empty() { String::new() } else { format!(": {}", end_event.message) };
+    v1::LogLine { time_ms, level, text: format!("job {}{reason}", end_event.state), ..Default::default() }
+}
+
+/// Returns whether [`describe_end`] produced a line.
+pub fn is_end_line(line: &v1::LogLine) -> bool {
+    ["job succeeded", "job failed", "job cancelled"].iter().any(|start| line.text.starts_with(start))
 }
 
 /// Returns the level and text of a step's log line.
@@ -316,12 +326,24 @@ fn format_significant_digits(value: f64) -> String {
 pub struct JobFeeds {
     feeds: Arc<Mutex<BTreeMap<JobId, Arc<JobFeed>>>>,
     store_lock: Arc<tokio::sync::Mutex<()>>,
+    ended_job_count: Arc<AtomicU64>,
 }
 
 impl JobFeeds {
     /// Locks the writing of job logs, so that an older version of a log never overwrites a newer one.
     pub async fn lock_for_storing(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.store_lock.lock().await
+    }
+
+    /// Counts a job whose end has been committed to the Raft log.
+    pub fn record_job_end(&self) {
+        self.ended_job_count.fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns the number of jobs that have ended in this term. A task that waits for jobs to end need not read the
+    /// Raft log again until it changes.
+    pub fn count_ended_jobs(&self) -> u64 {
+        self.ended_job_count.load(Ordering::Acquire)
     }
 
     /// Returns the feed of a job, creating it on first use.

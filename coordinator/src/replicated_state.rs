@@ -100,6 +100,7 @@ impl From<JobRecordV2> for JobRecord {
             cancel_requested: old.cancel_requested,
             phases: old.phases,
             checkpoints: old.checkpoint.into_iter().map(|checkpoint| (checkpoint.stage, checkpoint)).collect(),
+            commit_decision: None,
         }
     }
 }
@@ -141,7 +142,7 @@ mod tests {
         }
         // The first iteration writes a snapshot in the current format, which the second one reads.
         for log_format in ["original format", "current format"] {
-            let options = ConsensusOptions { dir: directory.path().into(), node_id: 1, rank: 0, snapshot_after: 1000 };
+            let options = ConsensusOptions::in_directory(directory.path());
             let log: ConsensusLog<ReplicatedJobs> = ConsensusLog::open(options).await.unwrap();
             let ReplicatedState { jobs, jobs_by_key: keys, .. } = log.read(|jobs| jobs.0.clone()).await.unwrap();
             let has_ended: Vec<bool> = jobs.values().map(|job| matches!(job.state, JobState::Ended(_))).collect();

@@ -10,11 +10,12 @@ use sheaf_cluster::id::{JobId, Millis};
 use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_proto::v1;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_records::gc_roots::ROOTS_FILE;
 use tokio::sync::{Mutex, MutexGuard, oneshot};
 use tonic::Status;
 
 use crate::clock::now;
-use crate::context::{AcceptedJobSpec, CoordinatorContext};
+use crate::context::{AcceptedJobSpec, CoordinatorContext, stopping_status};
 use crate::crash;
 use crate::event_loop::LoopInput;
 use crate::validate::{PinnedModels, ValidatedRequest, validate};
@@ -182,6 +183,7 @@ async fn enqueue(
     context.write_gc_roots(&job, vec![spec.clone()], /* ended */ false).await?;
     let deadline = deadline_ms.map(|ms| accepted_at.plus(Millis(ms)));
     let key = Some(key);
+    let new_job = job.clone();
     let entry =
         ClusterLogEntry::JobSubmitted { job, key, spec, priority, namespace: namespace.clone(), deadline, now: accepted_at };
     let context = context.clone();
@@ -195,6 +197,10 @@ async fn enqueue(
         if is_new {
             let queued = SchedulerEvent::JobQueued { job: job.clone(), namespace, priority, deadline, submitted: accepted_at };
             context.events.send(LoopInput::Event(queued));
+        } else {
+            // An earlier attempt with the same key was still in flight, so the new ID is not used.
+            let removal = context.registry.json_store().remove(&format!("jobs/{new_job}/{ROOTS_FILE}")).await;
+            context.warn_unless_term_ended(&new_job, "could not remove the directory of a duplicate submission", removal).await;
         }
         Ok((job, is_new))
     });
@@ -213,5 +219,5 @@ fn validation_errors_to_proto(error: ExecutionError) -> Vec<v1::JobError> {
 pub(crate) async fn list_workers(context: &CoordinatorContext) -> Result<Vec<v1::WorkerSummary>, Status> {
     let (reply, workers) = oneshot::channel();
     context.events.send(LoopInput::ListWorkers(reply));
-    workers.await.map_err(|_| Status::unavailable("the coordinator is stopping"))
+    workers.await.map_err(|_| stopping_status())
 }

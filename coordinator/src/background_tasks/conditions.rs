@@ -69,6 +69,13 @@ fn invalid_trigger(message: String) -> ExecutionError {
     ExecutionError::new(ExecutionErrorKind::Job, message)
 }
 
+/// Returns the error for a trigger's file that does not match the hash in its name.
+pub fn corrupt_file_error(file: &str) -> ExecutionError {
+    ExecutionError::internal(format!(
+        "{file} in the store is corrupt: its content does not match its checksum; remove the trigger and add it again"
+    ))
+}
+
 /// Returns whether a path component is hidden or marks a file that is still being written. The `_delta_log` directory
 /// of a Delta Lake table does not count as hidden.
 pub fn is_hidden(component: &str) -> bool {
@@ -102,10 +109,16 @@ impl ConditionEvaluator<'_> {
                     )));
                 }
                 let (name, listing) = self.list_files(directory).await?;
-                self.context.registry.json_store().write(&name, &listing).await?;
-                cursor.files = Some(name);
+                cursor.files = Some(self.store_listing(&name, &listing).await?);
             }
-            TriggerCondition::JobSucceeded { .. } => cursor.processed_jobs.0 = now(),
+            // End times come from the log's clock, which an earlier leader may have advanced beyond this one's.
+            TriggerCondition::JobSucceeded { .. } => {
+                let read = self.context.read(|jobs| {
+                    let ended_now = jobs.0.ended_jobs.range((jobs.0.clock, JobId(String::new()))..);
+                    (jobs.0.clock, ended_now.map(|(_, job)| job.clone()).collect())
+                });
+                cursor.processed_jobs = read.await?;
+            }
             TriggerCondition::ThresholdViolated { model, .. } => {
                 let current = self.context.registry.resolve(model).await?.pinned_reference();
                 let history = ObservationLog::for_model(self.context.registry.json_store(), model_name(model));
@@ -149,8 +162,26 @@ impl ConditionEvaluator<'_> {
         let files = retry::with_store_retries(|| self.context.stores.list_entries(directory)).await?.into_iter();
         let files = files.filter(|file| file.bytes > 0 && !file.name.split('/').any(is_hidden));
         let listing: FileListing = files.map(|file| (file.name, file.bytes, file.modified_ms)).collect();
-        let hash = hash_bytes(&serde_json::to_vec(&listing).map_err(ExecutionError::internal)?);
-        Ok((format!("{}/files-{}.json", self.directory, &hash[..32]), listing))
+        Ok((self.name_listing(&listing)?, listing))
+    }
+
+    fn name_listing(&self, listing: &FileListing) -> Result<String, ExecutionError> {
+        let hash = hash_bytes(&serde_json::to_vec(listing).map_err(ExecutionError::internal)?);
+        Ok(format!("{}/files-{}", self.directory, &hash[..32]))
+    }
+
+    /// Stores a listing and returns its file. The same listing can recur, so the file's name includes the epoch;
+    /// otherwise a deposed leader could delete one that is in use again.
+    async fn store_listing(&self, name: &str, listing: &FileListing) -> Result<String, ExecutionError> {
+        let file = format!("{name}-{}.json", self.context.epoch);
+        self.context.registry.json_store().write(&file, listing).await?;
+        Ok(file)
+    }
+
+    /// Reads a stored listing and verifies it against the hash in its name. A missing listing is empty.
+    async fn load_listing(&self, file: &str) -> Result<FileListing, ExecutionError> {
+        let Some(listing) = self.context.registry.json_store().read(file).await? else { return Ok(FileListing::new()) };
+        if file.starts_with(&self.name_listing(&listing)?) { Ok(listing) } else { Err(corrupt_file_error(file)) }
     }
 
     /// Returns an event if there are new files and the listing has been stable for `settle_ms`.
@@ -160,8 +191,7 @@ impl ConditionEvaluator<'_> {
         settle_ms: i64,
         cursor: &mut TriggerCursor,
     ) -> Result<Option<TriggerEvent>, ExecutionError> {
-        let ((name, listing), now_ms, store) =
-            (self.list_files(directory).await?, now().0 as i64, self.context.registry.json_store());
+        let ((name, listing), now_ms) = (self.list_files(directory).await?, now().0 as i64);
         // The wait restarts whenever the listing changes.
         let stable_since_ms = cursor
             .pending_listing
@@ -169,12 +199,14 @@ impl ConditionEvaluator<'_> {
             .filter(|(pending_name, _)| *pending_name == name)
             .map_or(now_ms, |(_, stable_since_ms)| stable_since_ms);
         // There is nothing to do if the listing equals the stored one.
-        let Some(previous_name) = cursor.files.as_ref().filter(|previous_name| **previous_name != name) else { return Ok(None) };
+        let Some(previous_name) = cursor.files.as_ref().filter(|previous_name| !previous_name.starts_with(&name)) else {
+            return Ok(None);
+        };
         if now_ms - stable_since_ms < settle_ms {
             cursor.pending_listing = Some((name, stable_since_ms));
             return Ok(None);
         }
-        let previous_listing: FileListing = store.read(previous_name).await?.unwrap_or_default();
+        let previous_listing = self.load_listing(previous_name).await?;
         let new_files: Vec<_> = listing.difference(&previous_listing).collect();
         // Keep the old listing if files only disappeared, so that a temporarily unmounted disk does not fire the
         // trigger when it returns.
@@ -182,8 +214,7 @@ impl ConditionEvaluator<'_> {
             cursor.pending_listing = Some((name, stable_since_ms));
             return Ok(None);
         };
-        store.write(&name, &listing).await?;
-        cursor.files = Some(name);
+        cursor.files = Some(self.store_listing(&name, &listing).await?);
         Ok(event_at(
             now_ms,
             if new_files.len() == 1 {

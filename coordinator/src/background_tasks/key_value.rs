@@ -14,20 +14,34 @@ use crate::context::CoordinatorContext;
 /// A key with its new value, or with `None` to delete it.
 pub type KeyValueChange = (String, Option<String>);
 
+/// A value with its stored text, against which a compare-and-set compares.
+#[derive(Clone)]
+pub struct StoredValue<T> {
+    pub value: T,
+    pub text: String,
+}
+
 /// Returns all values whose keys start with `prefix`, keyed by the rest of the key.
 pub async fn scan_prefix<T: DeserializeOwned>(
     context: &CoordinatorContext,
     prefix: &str,
 ) -> Result<BTreeMap<String, T>, ExecutionError> {
-    let parse_entry = |(key, text): (&String, &String)| {
-        let suffix = key.strip_prefix(prefix)?.to_owned();
-        Some(
-            serde_json::from_str(text)
-                .map(|value| (suffix, value))
-                .map_err(|e| ExecutionError::internal(format!("read {key} in the log: {e}"))),
-        )
+    Ok(scan_stored(context, prefix).await?.into_iter().map(|(key, stored)| (key, stored.value)).collect())
+}
+
+/// Like [`scan_prefix`], but also returns the stored text of each value.
+pub async fn scan_stored<T: DeserializeOwned>(
+    context: &CoordinatorContext,
+    prefix: &str,
+) -> Result<BTreeMap<String, StoredValue<T>>, ExecutionError> {
+    let copy_entry = |(key, text): (&String, &String)| Some((key.strip_prefix(prefix)?.to_owned(), text.clone()));
+    let entries: Vec<_> =
+        context.read(|jobs| jobs.0.key_values.range(prefix.to_owned()..).map_while(copy_entry).collect()).await?;
+    let parse_entry = |(key, text): (String, String)| match serde_json::from_str(&text) {
+        Ok(value) => Ok((key, StoredValue { value, text })),
+        Err(error) => Err(ExecutionError::internal(format!("read {prefix}{key} in the log: {error}"))),
     };
-    context.read(|jobs| jobs.0.key_values.range(prefix.to_owned()..).map_while(parse_entry).collect()).await?
+    entries.into_iter().map(parse_entry).collect()
 }
 
 /// Returns the change that sets a key to a value.
@@ -35,7 +49,18 @@ pub fn set<T: Serialize>(key: String, value: &T) -> Result<KeyValueChange, Execu
     Ok((key, Some(serde_json::to_string(value).map_err(ExecutionError::internal)?)))
 }
 
-/// Applies the changes atomically.
+/// Applies the changes atomically if each key in `expected` has the given text, or is absent for `None`. Fails
+/// otherwise.
+pub async fn compare_and_set(
+    context: &CoordinatorContext,
+    expected: Vec<(String, Option<String>)>,
+    changes: Vec<KeyValueChange>,
+) -> Result<(), ExecutionError> {
+    context.propose(ClusterLogEntry::KeyValuesCompared { expected, changes, now: now() }).await.map(drop)
+}
+
+/// Applies the changes atomically, whatever the current values are. A change that was computed from a value needs
+/// [`compare_and_set`] instead.
 pub async fn commit(context: &CoordinatorContext, changes: Vec<KeyValueChange>) -> Result<(), ExecutionError> {
     context.propose(ClusterLogEntry::KeyValuesUpdated { changes, now: now() }).await.map(drop)
 }

@@ -20,6 +20,7 @@ use tracing::{info, warn};
 pub use triggers::TriggerManager;
 
 use crate::context::CoordinatorContext;
+use crate::driver;
 
 /// The time between two evaluations of the triggers.
 const TRIGGER_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,20 +51,25 @@ pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, 
     let sender = alerts::AlertSender::default();
     let collect_garbage = || async {
         let Some(retention) = &options.retention else { return Ok(()) };
+        // A deposed leader may have marked a job as running after its end, which would hold back the collection.
+        let ended_jobs = context.read(|jobs| jobs.0.ended_jobs.iter().map(|(_, job)| job.clone()).collect()).await?;
+        driver::clean_up_ended_jobs(context.clone(), ended_jobs).await;
         let report = collect_garbage(&context.registry, retention).await?;
         info!(files = report.files, bytes = report.bytes, oldest_running_job = report.oldest_running_job, "store cleaned");
         Ok(())
     };
     tokio::select! {
-        never = run_periodically(TRIGGER_INTERVAL.min(poll_interval), "could not evaluate triggers", || triggers.advance_all()) => never,
-        never = run_periodically(poll_interval, "could not read monitoring observations", || observations.poll(context, options)), if context.is_durable => never,
-        never = run_periodically(poll_interval, "could not deliver alerts; they remain queued", || sender.send(context, options)) => never,
-        never = run_periodically(GC_INTERVAL, "garbage collection of the store failed", collect_garbage) => never,
+        never = run_periodically(context, TRIGGER_INTERVAL.min(poll_interval), "could not evaluate triggers", || triggers.advance_all()) => never,
+        never = run_periodically(context, poll_interval, "could not read monitoring observations", || observations.poll(context, options)), if context.is_durable => never,
+        never = run_periodically(context, poll_interval, "could not deliver alerts; they remain queued", || sender.send(context, options)) => never,
+        never = run_periodically(context, GC_INTERVAL, "garbage collection of the store failed", collect_garbage) => never,
     }
 }
 
-/// Runs `task` forever with a pause between runs. Consecutive identical errors are logged once.
+/// Runs `task` forever with a pause between runs. Consecutive identical errors are logged once, and those that are due
+/// to the end of the term not at all.
 async fn run_periodically<F: Future<Output = Result<(), ExecutionError>>>(
+    context: &CoordinatorContext,
     pause: Duration,
     failure_message: &str,
     task: impl Fn() -> F,
@@ -71,7 +77,9 @@ async fn run_periodically<F: Future<Output = Result<(), ExecutionError>>>(
     let mut last_error = None;
     loop {
         let failure = task().await.err();
-        if let Some(error) = failure.as_ref().filter(|_| failure != last_error) {
+        if let Some(error) = failure.as_ref().filter(|_| failure != last_error)
+            && !context.has_term_ended().await
+        {
             warn!(%error, "{failure_message}");
         }
         last_error = failure;

@@ -3,15 +3,20 @@
 //! A job is submitted exactly once for each event, and no event is skipped silently. A single entry of the Raft log
 //! advances the trigger's cursor and records the firing as due. The job is then submitted with an idempotency key
 //! derived from the firing, so the submission can be retried. The next event is not processed until that job has ended.
+//!
+//! Every change is a compare-and-set against the state that it was computed from. The leader can therefore evaluate the
+//! triggers from a copy in memory, and does not use the log while nothing is due.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::id::JobId;
+use sheaf_cluster::id::{JobId, Millis};
 use sheaf_cluster::replicated_state::{JobOutcome, JobState};
 use sheaf_job::Job;
 use sheaf_job::file::is_registry_name;
 use sheaf_records::alert::WebhookAlert;
+use sheaf_records::canonical_json::hash_bytes;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use sheaf_records::job_request::JobRequest;
 use sheaf_records::job_result::JobResult;
@@ -20,14 +25,24 @@ use sheaf_records::{format_rfc3339, now_ns};
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
-use super::conditions::{ConditionEvaluator, TriggerCursor, is_hidden};
+use super::conditions::{ConditionEvaluator, TriggerCursor, corrupt_file_error, is_hidden};
+use super::key_value::{KeyValueChange, StoredValue};
 use super::{BackgroundTaskOptions, alerts, key_value};
+use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
 use crate::crash;
 use crate::submit::{SubmitLocks, SubmitOptions, submit};
 
 /// The key prefix of triggers in the log.
 const PREFIX: &str = "trigger/";
+/// The key prefix of the IDs of removed triggers whose files may still be in the store.
+const REMOVED_PREFIX: &str = "removed-trigger/";
+/// The key prefix of the idempotency keys of recent changes, each with its time.
+const REQUEST_PREFIX: &str = "trigger-request/";
+/// The time for which an idempotency key is remembered: one hour.
+const REQUEST_RETENTION: Millis = Millis(3_600_000);
+/// The number of hexadecimal digits of a template's hash in the name of its file.
+const TEMPLATE_HASH_DIGITS: usize = 32;
 const MAX_TRIGGERS: usize = 1000;
 /// The maximum number of state transitions per trigger and round: a job's end, a skipped event, a new event, and its
 /// submission.
@@ -53,13 +68,41 @@ struct TriggerState {
     status: TriggerStatus,
 }
 
+impl TriggerState {
+    /// Returns whether only the end of a job can change this state.
+    fn waits_for_job(&self) -> bool {
+        self.status.error.is_none()
+            && match self.status.firings.last().map(|firing| firing.state) {
+                Some(FiringState::Due) => false,
+                Some(FiringState::Started) => true,
+                _ => matches!(self.status.trigger.condition, TriggerCondition::JobSucceeded { .. }),
+            }
+    }
+}
+
+/// A trigger as the leader last read or wrote it.
+struct CachedTrigger {
+    stored: StoredValue<TriggerState>,
+    /// The number of jobs that had ended in this term when the trigger last had nothing to do.
+    idle_at_ended_jobs: Option<u64>,
+}
+
+/// The state that is carried from one round of evaluation to the next.
+#[derive(Default)]
+struct EvaluationState {
+    /// The time at which stores were last polled.
+    last_poll: Option<Instant>,
+    /// The triggers by name, or `None` if they must be read from the log.
+    triggers: Option<BTreeMap<String, CachedTrigger>>,
+}
+
 /// Manages and evaluates the triggers of a coordinator.
 pub struct TriggerManager {
     context: CoordinatorContext,
     options: BackgroundTaskOptions,
     submit_locks: SubmitLocks,
-    /// Serializes changes to triggers, and holds the time at which stores were last polled.
-    update_lock: Mutex<Option<Instant>>,
+    /// Serializes changes to triggers.
+    update_lock: Mutex<EvaluationState>,
 }
 
 impl TriggerManager {
@@ -68,39 +111,69 @@ impl TriggerManager {
         Self { context, options, submit_locks: SubmitLocks::default(), update_lock: Mutex::default() }
     }
 
+    /// Returns the context of the leadership term.
+    pub fn context(&self) -> &CoordinatorContext {
+        &self.context
+    }
+
     /// Returns the status of all triggers, sorted by name.
     pub async fn list(&self) -> Result<Vec<TriggerStatus>, ExecutionError> {
         Ok(key_value::scan_prefix(&self.context, PREFIX).await?.into_values().map(|state: TriggerState| state.status).collect())
     }
 
-    /// Adds a trigger, or replaces the one with the same name.
+    /// Adds a trigger, or replaces the one with the same name. A repeated call with the same `request_key` changes
+    /// nothing.
     pub async fn put(
         &self,
         trigger: JobTrigger,
         template: &JobTemplate,
         added_by: String,
+        request_key: Option<String>,
     ) -> Result<TriggerStatus, ExecutionError> {
-        let _guard = self.update_lock.lock().await;
-        let mut others = key_value::scan_prefix::<TriggerState>(&self.context, PREFIX).await?;
-        let previous = others.remove(&trigger.name);
+        let mut evaluation = self.update_lock.lock().await;
+        evaluation.triggers = None;
+        let mut others = key_value::scan_stored::<TriggerState>(&self.context, PREFIX).await?;
+        let stored = others.remove(&trigger.name);
+        let previous = stored.as_ref().map(|stored| &stored.value);
+        let Some(request_changes) = self.register_request(request_key).await? else {
+            // The trigger may have been removed since the first call.
+            let removed = TriggerStatus { trigger, created_by: added_by, next_ms: None, error: None, firings: Vec::new() };
+            return Ok(previous.map_or(removed, |previous| previous.status.clone()));
+        };
         let job = template.instantiate(now_ns()).map_err(|reason| ExecutionError::new(ExecutionErrorKind::Job, reason))?;
         self.check_output_locations(&trigger, &job)?;
         let job_name = job.name;
-        validate_trigger(&trigger, &job_name, &others.into_values().collect::<Vec<_>>())
+        validate_trigger(&trigger, &job_name, &others.into_values().map(|other| other.value).collect::<Vec<_>>())
             .map_err(|reason| ExecutionError::new(ExecutionErrorKind::Job, reason))?;
-        let id = previous.as_ref().map_or_else(|| ulid::Ulid::new().to_string(), |previous| previous.id.clone());
+        let id = previous.map_or_else(|| ulid::Ulid::new().to_string(), |previous| previous.id.clone());
         // Keep the cursor if the condition is unchanged, so that no event is repeated or lost.
-        let cursor = match previous.as_ref().filter(|previous| previous.status.trigger.condition == trigger.condition) {
+        let cursor = match previous.filter(|previous| previous.status.trigger.condition == trigger.condition) {
             Some(previous) => previous.cursor.clone(),
             None => self.evaluator(&id, &trigger).initial_cursor().await?,
         };
-        let file = format!("{}/job-{}.json", trigger_directory(&id), ulid::Ulid::new());
-        self.context.registry.json_store().write(&file, template).await?;
-        let firings = previous.as_ref().map(|previous| previous.status.firings.clone()).unwrap_or_default();
+        let json = serde_json::to_vec_pretty(template).map_err(ExecutionError::internal)?;
+        let hash = hash_bytes(&json);
+        let file = format!("{}/job-{}.{}.json", trigger_directory(&id), ulid::Ulid::new(), &hash[..TEMPLATE_HASH_DIGITS]);
+        self.context.registry.json_store().write_bytes(&file, json.into()).await?;
+        let firings = previous.map(|previous| previous.status.firings.clone()).unwrap_or_default();
         let status = TriggerStatus { trigger, created_by: added_by, next_ms: cursor.next_ms, error: None, firings };
         let state = TriggerState { id, template: file, job_name, cursor, status };
-        self.commit(previous.as_ref(), &state, None).await?;
-        Ok(state.status)
+        Ok(self.commit(stored.as_ref(), state, request_changes).await?.value.status)
+    }
+
+    /// Returns the changes that record an idempotency key and forget the expired ones, or `None` if it is already
+    /// recorded.
+    async fn register_request(&self, request_key: Option<String>) -> Result<Option<Vec<KeyValueChange>>, ExecutionError> {
+        let Some(request_key) = request_key else { return Ok(Some(Vec::new())) };
+        let (requests, time) = (key_value::scan_prefix::<Millis>(&self.context, REQUEST_PREFIX).await?, now());
+        if requests.contains_key(&request_key) {
+            return Ok(None);
+        }
+        // Forgetting two keys for each new one keeps both the entry and the state small.
+        let expired = requests.iter().filter(|(_, recorded_at)| time.since(**recorded_at) > REQUEST_RETENTION).take(2);
+        let mut changes: Vec<_> = expired.map(|(key, _)| (format!("{REQUEST_PREFIX}{key}"), None)).collect();
+        changes.push(key_value::set(format!("{REQUEST_PREFIX}{request_key}"), &time)?);
+        Ok(Some(changes))
     }
 
     /// Rejects a job that writes to the directory that its trigger watches, because it would retrigger itself.
@@ -129,40 +202,91 @@ impl TriggerManager {
         Ok(())
     }
 
-    /// Removes a trigger. Returns `false` if it does not exist.
-    pub async fn remove(&self, name: &str) -> Result<bool, ExecutionError> {
-        let _guard = self.update_lock.lock().await;
-        let Some(state) = key_value::scan_prefix::<TriggerState>(&self.context, PREFIX).await?.remove(name) else {
+    /// Removes a trigger. Returns `false` if it does not exist, unless a call with the same `request_key` removed it.
+    pub async fn remove(&self, name: &str, request_key: Option<String>) -> Result<bool, ExecutionError> {
+        let mut evaluation = self.update_lock.lock().await;
+        evaluation.triggers = None;
+        let Some(mut changes) = self.register_request(request_key).await? else { return Ok(true) };
+        let Some(stored) = key_value::scan_stored::<TriggerState>(&self.context, PREFIX).await?.remove(name) else {
             return Ok(false);
         };
-        key_value::commit(&self.context, vec![(format!("{PREFIX}{name}"), None)]).await?;
-        self.context.stores.delete_directory(&self.context.registry.json_store().location(&trigger_directory(&state.id))).await?;
+        let key = format!("{PREFIX}{name}");
+        changes.extend([(key.clone(), None), key_value::set(format!("{REMOVED_PREFIX}{}", stored.value.id), &name)?]);
+        key_value::compare_and_set(&self.context, vec![(key, Some(stored.text))], changes).await?;
+        self.delete_removed_triggers().await;
         Ok(true)
+    }
+
+    /// Deletes the files of removed triggers. After a failure, the next change of a trigger or the next leader tries
+    /// again.
+    async fn delete_removed_triggers(&self) {
+        let delete = async {
+            for id in key_value::scan_prefix::<String>(&self.context, REMOVED_PREFIX).await?.into_keys() {
+                let directory = self.context.registry.json_store().location(&trigger_directory(&id));
+                self.context.stores.delete_directory(&directory).await?;
+                key_value::commit(&self.context, vec![(format!("{REMOVED_PREFIX}{id}"), None)]).await?;
+            }
+            Ok::<_, ExecutionError>(())
+        };
+        if let Err(error) = delete.await
+            && !self.context.has_term_ended().await
+        {
+            warn!(%error, "could not delete the files of a removed trigger");
+        }
     }
 
     /// Advances every trigger as far as currently possible.
     pub(super) async fn advance_all(&self) -> Result<(), ExecutionError> {
-        let mut last_poll = self.update_lock.lock().await;
-        let should_poll = last_poll.is_none_or(|time| time.elapsed() >= self.options.poll_interval);
-        *last_poll = should_poll.then(Instant::now).or(*last_poll);
-        for (name, mut state) in key_value::scan_prefix::<TriggerState>(&self.context, PREFIX).await? {
+        let mut evaluation = self.update_lock.lock().await;
+        let should_poll = evaluation.last_poll.is_none_or(|time| time.elapsed() >= self.options.poll_interval);
+        evaluation.last_poll = should_poll.then(Instant::now).or(evaluation.last_poll);
+        // The copy is put back only after a round without errors, so a failed compare-and-set leads to a new read.
+        let mut triggers: BTreeMap<String, CachedTrigger> = match evaluation.triggers.take() {
+            Some(triggers) => triggers,
+            None => {
+                self.delete_removed_triggers().await;
+                let triggers = key_value::scan_stored(&self.context, PREFIX).await?;
+                triggers.into_iter().map(|(name, stored)| (name, CachedTrigger { stored, idle_at_ended_jobs: None })).collect()
+            }
+        };
+        for (name, trigger) in &mut triggers {
             // Create the counters at zero, so that a Prometheus `rate` includes the first firing.
             ["started", "refused", "skipped"]
                 .into_iter()
-                .for_each(|outcome| drop(self.context.metrics.background().firings.with_labels([&name, outcome])));
-            // Retry a blocked trigger only once per polling interval.
-            if state.status.error.is_some() && !should_poll {
-                continue;
-            }
-            for _ in 0..MAX_TRANSITIONS_PER_ROUND {
-                let (next, alert) =
-                    self.next_state(&state, should_poll).await.unwrap_or_else(|error| record_error(&state, &error));
-                if next == state {
-                    break;
+                .for_each(|outcome| drop(self.context.metrics.background().firings.with_labels([name, outcome])));
+            self.advance(trigger, should_poll).await?;
+        }
+        evaluation.triggers = Some(triggers);
+        Ok(())
+    }
+
+    /// Advances one trigger as far as currently possible.
+    async fn advance(&self, trigger: &mut CachedTrigger, should_poll: bool) -> Result<(), ExecutionError> {
+        let ended_jobs = Some(self.context.feeds.count_ended_jobs());
+        // Retry a blocked trigger only once per polling interval, and look at jobs only if another one has ended.
+        if (trigger.stored.value.status.error.is_some() && !should_poll)
+            || (trigger.stored.value.waits_for_job() && trigger.idle_at_ended_jobs == ended_jobs)
+        {
+            return Ok(());
+        }
+        trigger.idle_at_ended_jobs = None;
+        for _ in 0..MAX_TRANSITIONS_PER_ROUND {
+            let state = &trigger.stored.value;
+            let (next, alert) = match self.next_state(state, should_poll).await {
+                Ok(transition) => transition,
+                Err(error) => {
+                    if self.context.has_term_ended().await {
+                        return Err(error);
+                    }
+                    record_error(state, &error)
                 }
-                self.commit(Some(&state), &next, alert).await?;
-                state = next;
+            };
+            if next == *state {
+                trigger.idle_at_ended_jobs = ended_jobs;
+                break;
             }
+            let alert = alert.map(|alert| alerts::prepare_alert(&self.options, &alert)).transpose()?.flatten();
+            trigger.stored = self.commit(Some(&trigger.stored), next, alert.into_iter().collect()).await?;
         }
         Ok(())
     }
@@ -171,23 +295,28 @@ impl TriggerManager {
         ConditionEvaluator { context: &self.context, trigger, directory: trigger_directory(id) }
     }
 
-    /// Commits a trigger's new state with an optional alert, and deletes the files that only the old state referenced.
+    /// Commits a trigger's new state together with other `changes` if the log still has the `old` one, and deletes the
+    /// files that only the old state referenced.
     async fn commit(
         &self,
-        old: Option<&TriggerState>,
-        new: &TriggerState,
-        alert: Option<WebhookAlert>,
-    ) -> Result<(), ExecutionError> {
-        let alert = alert.map(|alert| alerts::prepare_alert(&self.options, &alert)).transpose()?.flatten();
-        let state = key_value::set(format!("{PREFIX}{}", new.status.trigger.name), new)?;
-        key_value::commit(&self.context, alert.into_iter().chain([state]).collect()).await?;
+        old: Option<&StoredValue<TriggerState>>,
+        new: TriggerState,
+        mut changes: Vec<KeyValueChange>,
+    ) -> Result<StoredValue<TriggerState>, ExecutionError> {
+        let key = format!("{PREFIX}{}", new.status.trigger.name);
+        let text = serde_json::to_string(&new).map_err(ExecutionError::internal)?;
+        changes.push((key.clone(), Some(text.clone())));
+        key_value::compare_and_set(&self.context, vec![(key, old.map(|old| old.text.clone()))], changes).await?;
         let files = |state: &TriggerState| state.cursor.files.iter().chain([&state.template]).cloned().collect::<Vec<_>>();
-        for file in old.map(files).unwrap_or_default() {
-            if !files(new).contains(&file) {
-                self.context.registry.json_store().remove(&file).await?;
+        for file in old.map(|old| files(&old.value)).unwrap_or_default() {
+            if !files(&new).contains(&file)
+                && let Err(error) = self.context.registry.json_store().remove(&file).await
+                && !self.context.has_term_ended().await
+            {
+                warn!(file, %error, "could not delete an outdated file of a trigger; it will be removed with the trigger");
             }
         }
-        Ok(())
+        Ok(StoredValue { value: new, text })
     }
 
     /// Computes one state transition: submits a due firing, checks on a started one, or looks for a new event.
@@ -240,9 +369,10 @@ impl TriggerManager {
             (firing.state, firing.job) = (FiringState::Started, Some(job.0));
             return Ok(());
         }
-        let template: Option<JobTemplate> = self.context.registry.json_store().read(&state.template).await?;
-        let template = template
+        let json = self.context.registry.json_store().read_bytes(&state.template).await?;
+        let json = json
             .ok_or_else(|| ExecutionError::internal("the trigger's job file is missing from the store; add the trigger again"))?;
+        let template = decode_template(&state.template, &json)?;
         (firing.state, firing.job, firing.message) = match template.instantiate(now_ns) {
             Err(reason) => (FiringState::Rejected, None, reason),
             Ok(job) => {
@@ -330,6 +460,15 @@ fn trigger_directory(id: &str) -> String {
     format!("triggers/{id}")
 }
 
+/// Decodes the template in `job-ID.HASH.json`. Older releases wrote `job-ID.json`, which cannot be verified.
+fn decode_template(file: &str, json: &[u8]) -> Result<JobTemplate, ExecutionError> {
+    let hash = file.strip_suffix(".json").and_then(|stem| stem.rsplit_once('.')).map_or("", |(_, hash)| hash);
+    if !hash_bytes(json).starts_with(hash) {
+        return Err(corrupt_file_error(file));
+    }
+    serde_json::from_slice(json).map_err(|e| ExecutionError::internal(format!("failed to parse {file}: {e}")))
+}
+
 fn submit_options(trigger: &JobTrigger, key: String) -> Result<SubmitOptions, String> {
     SubmitOptions::new(key, trigger.namespace.clone(), trigger.priority, trigger.deadline_ms)
         .map_err(|status| status.message().to_owned())
@@ -376,4 +515,19 @@ fn validate_trigger(trigger: &JobTrigger, job_name: &str, others: &[TriggerState
         pending_jobs.extend(downstream.map(|other| other.job_name.as_str()));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_template_is_verified_against_the_hash_in_its_name() {
+        let json = r#"{"file": "job.yaml", "text": "seed: 1", "base": "/", "set": [], "tables": [], "env": {}}"#;
+        let file = format!("triggers/T/job-J.{}.json", &hash_bytes(json.as_bytes())[..TEMPLATE_HASH_DIGITS]);
+        assert!(decode_template(&file, json.as_bytes()).is_ok());
+        assert!(decode_template("triggers/T/job-J.json", json.as_bytes()).is_ok(), "a file of an older release");
+        let damaged = decode_template(&file, json.replace("seed: 1", "seed: 3").as_bytes());
+        assert!(damaged.is_err_and(|error| error.message.contains("is corrupt")));
+    }
 }

@@ -7,6 +7,9 @@
 //! Small checkpoints are stored inline in the log. Larger ones are objects in their job's directory, so that jobs never
 //! share one and it is deleted with the job. If an object is missing or fails its hash check, the stage restarts from
 //! the beginning, which takes longer but gives the same model.
+//!
+//! An object is named `HASH-STAGE-EPOCH`, so a deposed leader cannot delete one that its successor wrote. Older
+//! releases named it `HASH`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -62,31 +65,28 @@ pub(super) fn checkpoint_directory(context: &CoordinatorContext, job: &JobId) ->
     join(&context.store_root, &format!("jobs/{job}/checkpoints"))
 }
 
-fn location(context: &CoordinatorContext, job: &JobId, hash: &str) -> String {
-    format!("{}/{hash}", checkpoint_directory(context, job))
+fn location(context: &CoordinatorContext, job: &JobId, name: &str) -> String {
+    format!("{}/{name}", checkpoint_directory(context, job))
+}
+
+/// Returns whether the content of an object has the hash that its name starts with.
+fn matches_name(bytes: &[u8], name: &str) -> bool {
+    hash_bytes(bytes) == name.split_once('-').map_or(name, |(hash, _)| hash)
 }
 
 /// Reads a checkpoint. The error is a user-facing explanation of why it cannot be used.
 pub async fn load(context: &CoordinatorContext, job: &JobId, record: &CheckpointRecord) -> Result<ResumePoint, String> {
     match &record.state {
         CheckpointLocation::Inline(bytes) => decode(bytes),
-        CheckpointLocation::Object { hash, .. } => {
-            let location = location(context, job, hash);
+        CheckpointLocation::Object { hash: name, .. } => {
+            let location = location(context, job, name);
             let bytes = retry::with_store_retries(|| context.stores.get(&location)).await;
             let bytes = bytes.map_err(|e| sheaf_records::error::format_error_chain(&e))?;
-            if hash_bytes(&bytes) != *hash {
+            if !matches_name(&bytes, name) {
                 return Err(format!("{location} is corrupt: its content does not match its hash"));
             }
             decode(&bytes)
         }
-    }
-}
-
-/// Removes all checkpoint objects of a job.
-pub async fn delete_all(context: &CoordinatorContext, job: &JobId) {
-    let directory = checkpoint_directory(context, job);
-    if let Err(error) = retry::with_store_retries(|| context.stores.delete_directory(&directory)).await {
-        warn!(%job, directory, %error, "could not delete the job's checkpoints");
     }
 }
 
@@ -95,7 +95,7 @@ pub struct CheckpointWriter {
     context: CoordinatorContext,
     stage: StageId,
     schedule: Option<Arc<CheckpointSchedule>>,
-    /// The hash of the checkpoint object that the log currently points to.
+    /// The name of the checkpoint object that the log currently points to.
     current_object: Option<String>,
 }
 
@@ -114,7 +114,8 @@ impl CheckpointWriter {
         Self { context, stage, schedule, current_object }
     }
 
-    /// Writes a checkpoint for each state that the stage thread serializes. Returns only if writing to the log fails.
+    /// Writes a checkpoint for each state that the stage thread serializes. Returns only if writing to the log fails or
+    /// the term has ended.
     pub async fn run(mut self, mut position: watch::Receiver<StagePosition>) -> ExecutionError {
         while position.changed().await.is_ok() {
             let Some(snapshot) = position.borrow_and_update().snapshot.clone() else { continue };
@@ -122,6 +123,9 @@ impl CheckpointWriter {
                 Ok(()) => {}
                 Err(CheckpointError::Log(error)) => return error.context("write checkpoint"),
                 Err(CheckpointError::Store(reason)) => {
+                    if self.context.has_term_ended().await {
+                        return ExecutionError::internal(reason);
+                    }
                     // The job can continue without this checkpoint. A later step tries again.
                     warn!(job = %self.stage.job, stage = self.stage.number, reason, "could not write a checkpoint; a coordinator failure would lose more work than usual");
                 }
@@ -139,12 +143,12 @@ impl CheckpointWriter {
         let (state, object) = if size <= MAX_INLINE_CHECKPOINT_BYTES {
             (CheckpointLocation::Inline(bytes.to_vec()), None)
         } else {
-            let hash = hash_bytes(&bytes);
-            let location = location(&self.context, &self.stage.job, &hash);
+            let name = format!("{}-{}-{}", hash_bytes(&bytes), self.stage.number, self.context.epoch);
+            let location = location(&self.context, &self.stage.job, &name);
             let result = retry::with_store_retries(|| self.context.stores.put_atomic(&location, bytes.clone())).await;
             result.map_err(|e| CheckpointError::Store(sheaf_records::error::format_error_chain(&e)))?;
             crash::crash_point("after-checkpoint-object");
-            (CheckpointLocation::Object { hash: hash.clone(), bytes: size as u64 }, Some(hash))
+            (CheckpointLocation::Object { hash: name.clone(), bytes: size as u64 }, Some(name))
         };
         crash::crash_point("before-pointer");
         let entry =
@@ -161,11 +165,11 @@ impl CheckpointWriter {
         Ok(())
     }
 
-    async fn remove(&self, hash: &str) {
-        let location = location(&self.context, &self.stage.job, hash);
-        if let Err(error) = retry::with_store_retries(|| self.context.stores.delete(&location)).await {
-            warn!(location, %error, "could not delete a superseded checkpoint; it will be removed when the job ends");
-        }
+    async fn remove(&self, name: &str) {
+        let location = location(&self.context, &self.stage.job, name);
+        let result = retry::with_store_retries(|| self.context.stores.delete(&location)).await.map_err(ExecutionError::from);
+        let message = "could not delete a superseded checkpoint; it will be removed when the job ends";
+        self.context.warn_unless_term_ended(&self.stage.job, message, result).await;
     }
 }
 
@@ -201,6 +205,13 @@ mod tests {
         assert_eq!((resume.step, resume.state), (6, Some(original.state.to_vec())));
         assert_eq!(resume.reports, original.reports);
         assert_eq!(resume.reports.len(), 3);
+    }
+
+    #[test]
+    fn objects_are_verified_under_current_and_released_names() {
+        for name in [hash_bytes(b"state"), format!("{}-30000-7", hash_bytes(b"state"))] {
+            assert!(matches_name(b"state", &name) && !matches_name(b"stale", &name), "{name}");
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Job completion: stores the result, logs the outcome, deletes temporary files, and notifies the scheduler and
 //! watchers.
+//!
+//! Nothing is deleted before the end is committed, because the next leader would need it to resume the job.
 
 use std::collections::BTreeSet;
 
@@ -13,50 +15,60 @@ use sheaf_records::gc_roots::{ROOTS_FILE, RUNNING_FILE};
 use sheaf_records::retry;
 use tracing::{error, info, warn};
 
-use super::{DriverOutput, checkpoint};
+use super::DriverOutput;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::crash;
 use crate::event_loop::{DriverStopReason, LoopInput};
-use crate::job_log;
+use crate::job_events::describe_end;
+use crate::job_log::{self, RUNNING_LOGS_DIR};
 
-/// Completes a job with the given result.
+/// Completes a job with the given result. If the term ends before the job's end is committed, the next leader resumes
+/// the job.
 pub async fn complete_job(context: &CoordinatorContext, job: &JobId, result: Result<DriverOutput, DriverStopReason>) {
-    let (outcome, mut end_event) = match store_result(context, result).await {
+    let (outcome, end_event) = match store_result(context, result).await {
         Ok(stored) => stored,
         Err(failure) => {
+            if context.has_term_ended().await {
+                return;
+            }
             error!(%job, error = %failure, "the job's result could not be stored");
             failure_outcome(failure)
         }
     };
-    store_log(context, job).await;
+    job_log::store_log(context, job).await;
     crash::crash_point("before-end");
+    let scheduler_event = LoopInput::Event(SchedulerEvent::JobEnded { job: job.clone() });
     if let Err(failure) = context.propose(ClusterLogEntry::JobEnded { job: job.clone(), outcome, now: now() }).await {
-        error!(%job, error = %failure, "could not record the job's end in the log");
-        end_event = failure_outcome(failure.context("record the job's end")).1;
+        if !context.has_term_ended().await {
+            // Release the job's slot and its watchers, but keep its files, because the log still lists it as
+            // unfinished.
+            error!(%job, error = %failure, "could not record the job's end in the log");
+            context.events.send(scheduler_event);
+            context.feeds.for_job(job).send(WatchEvent::Ended(failure_outcome(failure.context("record the job's end")).1));
+        }
+        return;
     }
+    context.feeds.record_job_end();
     context.metrics.job_ended(job, &end_event.state);
     info!(%job, state = end_event.state, "job ended");
     delete_temporary_files(context, job).await;
-    context.events.send(LoopInput::Event(SchedulerEvent::JobEnded { job: job.clone() }));
-    context.feeds.for_job(job).send(WatchEvent::Ended(end_event));
-    // Store the job log again, now including its final line.
-    store_log(context, job).await;
+    context.events.send(scheduler_event);
+    job_log::end_log(context, job, end_event).await;
 }
 
-/// Deletes the checkpoints and intermediate data of a job.
+/// Deletes the checkpoints and intermediate data of a job whose end is committed.
 async fn delete_temporary_files(context: &CoordinatorContext, job: &JobId) {
-    checkpoint::delete_all(context, job).await;
     // The `exchange` directory holds the shuffle data of the job's queries.
-    for subdirectory in ["prepared", "exchange"] {
+    for subdirectory in ["checkpoints", "prepared", "exchange"] {
         let directory = join(&context.store_root, &format!("jobs/{job}/{subdirectory}"));
-        if let Err(error) = retry::with_store_retries(|| context.stores.delete_directory(&directory)).await {
-            warn!(%job, directory, %error, "could not delete the job's intermediate data");
-        }
+        let result = retry::with_store_retries(|| context.stores.delete_directory(&directory)).await;
+        let result = result.map(drop).map_err(ExecutionError::from);
+        context.warn_unless_term_ended(job, "could not delete the job's intermediate data", result).await;
     }
-    if let Err(error) = release_gc_roots(context, job).await {
-        warn!(%job, %error, "could not mark the job as ended in the store; it counts as running until the coordinator restarts");
-    }
+    let result = release_gc_roots(context, job).await;
+    let message = "could not mark the job as ended in the store; it counts as running until the coordinator restarts";
+    context.warn_unless_term_ended(job, message, result).await;
 }
 
 /// Updates the garbage collection roots of a job whose end is logged, and removes its running marker.
@@ -72,7 +84,7 @@ async fn release_gc_roots(context: &CoordinatorContext, job: &JobId) -> Result<(
     context.registry.json_store().remove(&format!("jobs/{job}/{RUNNING_FILE}")).await
 }
 
-/// Deletes the temporary files of jobs that a previous leader ended but did not clean up.
+/// Deletes the temporary files of jobs that a previous leader ended but did not clean up, or wrote to after their end.
 pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended_jobs: BTreeSet<JobId>) {
     // An embedded cluster has no ended jobs in its log, and its store may hold thousands of other jobs, so skip the
     // listing.
@@ -89,11 +101,14 @@ pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended_jobs: BTreeS
     // Older releases did not write garbage collection roots, so jobs without them are cleaned up too.
     let with_gc_roots: BTreeSet<&str> =
         objects.iter().filter_map(|object| object.strip_suffix(ROOTS_FILE)?.rsplit('/').nth(1)).collect();
+    let running_logs = format!("/{RUNNING_LOGS_DIR}");
+    let with_running_log: BTreeSet<&str> =
+        objects.iter().filter_map(|object| object.rsplit_once('/')?.0.strip_suffix(&running_logs)?.rsplit('/').next()).collect();
     let job_to_clean = |object: &String| {
         let mut parts = object.rsplit_once("/jobs/")?.1.split('/');
         let (job, entry_name) = (JobId(parts.next()?.to_owned()), parts.next()?);
         // Clean an ended job if it still has temporary files or has no garbage collection roots.
-        ((matches!(entry_name, "prepared" | "exchange" | "checkpoints" | RUNNING_FILE)
+        ((matches!(entry_name, "prepared" | "exchange" | "checkpoints" | RUNNING_LOGS_DIR | RUNNING_FILE)
             || !with_gc_roots.contains(job.0.as_str()))
             && ended_jobs.contains(&job))
         .then_some(job)
@@ -102,14 +117,25 @@ pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended_jobs: BTreeS
     for job in jobs {
         info!(%job, "removing the job's leftover files");
         delete_temporary_files(&context, &job).await;
+        if with_running_log.contains(job.0.as_str()) {
+            let result = finalize_log(&context, &job).await;
+            context.warn_unless_term_ended(&job, "could not store the job's final log", result).await;
+        }
     }
 }
 
-/// Stores the job log. A failure is only logged, and does not change the job's outcome.
-async fn store_log(context: &CoordinatorContext, job: &JobId) {
-    if let Err(failure) = job_log::store_log(context, job).await {
-        warn!(%job, error = %failure, "the job's log lines cannot be stored");
-    }
+/// Replaces the running logs of a job whose end is committed by its final log.
+async fn finalize_log(context: &CoordinatorContext, job: &JobId) -> Result<(), ExecutionError> {
+    let record = context.read(|jobs| jobs.0.jobs.get(job).cloned()).await?;
+    let Some(JobRecord { state: JobState::Ended(outcome), ended: Some(ended_at), .. }) = record else { return Ok(()) };
+    let (state, message) = match outcome {
+        JobOutcome::Succeeded { .. } => ("succeeded", String::new()),
+        JobOutcome::Failed { message, .. } => ("failed", message),
+        JobOutcome::Cancelled => ("cancelled", String::new()),
+    };
+    let last_line = describe_end(&v1::JobEnded { state: state.to_owned(), message, ..Default::default() }, ended_at.0);
+    let _guard = context.feeds.lock_for_storing().await;
+    job_log::finalize_stored_log(context.registry.json_store(), job, last_line).await
 }
 
 /// Stores the job's result, and returns its outcome for the log and its final event for watchers.

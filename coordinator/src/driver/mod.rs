@@ -1,11 +1,13 @@
 //! Job drivers: one asynchronous task per running job, which takes the job through its phases.
 //!
 //! A phase, such as prepare, train or evaluate, runs one or more stages on the workers. The result of each phase is
-//! journaled in the Raft log, so that a new leader (a restarted coordinator) resumes after the last finished phase.
+//! journaled in the Raft log, so that a new leader resumes after the last finished phase. When a leader's term ends,
+//! its drivers stop without recording or removing anything.
 
 mod calibration;
 pub mod checkpoint;
 mod checks;
+mod commit_decision;
 mod completion;
 mod evaluation_requests;
 mod existing_model;
@@ -42,7 +44,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::id::{JobId, StageId};
-use sheaf_cluster::replicated_state::{CheckpointRecord, ClusterLogEntry};
+use sheaf_cluster::replicated_state::{CheckpointRecord, ClusterLogEntry, CommitDecision, JobRecord};
 use sheaf_cluster::stage::StagePlan;
 use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
 use sheaf_records::error::ExecutionError;
@@ -52,7 +54,7 @@ use sheaf_records::job_result::JobResult;
 use sheaf_records::stage_spec::{StageSpecWriter, StageSpecification};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tracing::{Instrument as _, error_span, info, warn};
+use tracing::{Instrument as _, debug, error_span, info, warn};
 
 use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
@@ -62,6 +64,7 @@ use crate::stage_aggregator::{ResumePoint, StageAggregator};
 use crate::stage_timings::StageTimings;
 
 use self::checkpoint::CheckpointWriter;
+use self::commit_decision::StopGate;
 use self::journal::{JournaledPhase, PhaseJournal};
 use self::write_output::StagedOutput;
 use crate::stage_progress::{CheckpointSchedule, StagePosition};
@@ -71,7 +74,7 @@ const STAGES_PER_PHASE: u32 = 10_000;
 
 /// Starts and stops drivers as the event loop commands, until the event loop ends.
 ///
-/// Dropping this future aborts all drivers. Their jobs resume from the log at the next start.
+/// Dropping this future aborts all drivers. Their jobs resume from the log under the next leader.
 pub async fn supervise(context: CoordinatorContext, mut commands: mpsc::UnboundedReceiver<DriverCommand>) {
     let mut drivers = JoinSet::new();
     let mut stop_senders: BTreeMap<JobId, oneshot::Sender<DriverStopReason>> = BTreeMap::new();
@@ -80,34 +83,62 @@ pub async fn supervise(context: CoordinatorContext, mut commands: mpsc::Unbounde
             command = commands.recv() => command,
             Some(_) = drivers.join_next() => continue,
         };
-        match command {
+        let (stop, stop_receiver) = oneshot::channel();
+        let job = match command {
             None => return,
             Some(DriverCommand::Start(job)) => {
-                let (stop, stop_receiver) = oneshot::channel();
                 stop_senders.insert(job.clone(), stop);
-                let span = error_span!("job", %job, phase = tracing::field::Empty);
-                drivers.spawn(drive_job(context.clone(), job, stop_receiver).instrument(span).boxed());
+                job
             }
             Some(DriverCommand::Stop(job, reason)) => match stop_senders.remove(&job) {
-                // A driver that has just finished no longer receives the signal, which is harmless.
-                Some(stop) => drop(stop.send(reason)),
-                None => completion::complete_job(&context, &job, Err(reason)).await,
+                Some(stop) => {
+                    // A driver that has just finished no longer receives the signal, which is harmless.
+                    drop(stop.send(reason));
+                    continue;
+                }
+                // A job that is stopped in the queue still gets a driver, because it may have a commit to complete.
+                None => {
+                    drop(stop.send(reason));
+                    job
+                }
             },
-        }
+        };
+        let span = error_span!("job", %job, phase = tracing::field::Empty);
+        drivers.spawn(drive_job(context.clone(), job, stop_receiver).instrument(span).boxed());
     }
 }
 
-/// Runs a job until it finishes, panics or is stopped. Then discards any uncommitted output and records the outcome.
+/// Runs a job. Then discards any uncommitted output and records the outcome, unless the term has ended.
 async fn drive_job(context: CoordinatorContext, job: JobId, stop_receiver: oneshot::Receiver<DriverStopReason>) {
     let staged_output = StagedOutput::default();
-    let result = tokio::select! {
-        result = AssertUnwindSafe(JobDriver::run(context.clone(), job.clone(), staged_output.clone())).catch_unwind() => {
-            result.unwrap_or_else(|_| Err(ExecutionError::internal("the job's driver panicked"))).map_err(DriverStopReason::Fail)
-        }
-        Ok(reason) = stop_receiver => Err(reason),
-    };
+    let result = run_until_stopped(&context, &job, &staged_output, stop_receiver).await;
+    if context.has_term_ended().await {
+        return debug!("the job is left to the next leader");
+    }
     staged_output.discard().await;
     completion::complete_job(&context, &job, result).await;
+}
+
+/// Runs a job until it finishes, panics or is stopped.
+async fn run_until_stopped(
+    context: &CoordinatorContext,
+    job: &JobId,
+    staged_output: &StagedOutput,
+    stop_receiver: oneshot::Receiver<DriverStopReason>,
+) -> Result<DriverOutput, DriverStopReason> {
+    let record = context.read(|jobs| jobs.0.jobs.get(job).cloned()).await.map_err(DriverStopReason::Fail)?;
+    let record =
+        record.ok_or_else(|| DriverStopReason::Fail(ExecutionError::internal(format!("job {job} not found in the log"))))?;
+    let stop_gate = StopGate::new(record.is_committing());
+    let run = JobDriver::run(context.clone(), (job.clone(), record), staged_output.clone(), stop_gate.clone());
+    tokio::select! {
+        // A job that is already stopped must not start.
+        biased;
+        Some(reason) = stop_gate.wait_for_stop(stop_receiver) => Err(reason),
+        result = AssertUnwindSafe(Box::pin(run)).catch_unwind() => {
+            result.unwrap_or_else(|_| Err(ExecutionError::internal("the job's driver panicked"))).map_err(DriverStopReason::Fail)
+        }
+    }
 }
 
 /// The output of a driver that completed its phases.
@@ -151,6 +182,9 @@ struct JobDriver {
     journal: PhaseJournal,
     /// The latest checkpoints written by a previous leader, by stage number.
     checkpoints: BTreeMap<u32, CheckpointRecord>,
+    /// The latest commit decision of a previous leader.
+    commit_decision: Option<CommitDecision>,
+    stop_gate: StopGate,
     /// The number of the current phase.
     phase_number: u32,
     /// The number of the next stage.
@@ -184,11 +218,13 @@ impl OpenPhase {
 }
 
 impl JobDriver {
-    /// Loads the job from the log, marks it as running, and runs the phases for its kind of request.
-    async fn run(context: CoordinatorContext, job: JobId, staged: StagedOutput) -> Result<DriverOutput, ExecutionError> {
-        let job_id = job.clone();
-        let record = context.read(move |jobs| jobs.0.jobs.get(&job_id).cloned()).await?;
-        let record = record.ok_or_else(|| ExecutionError::internal(format!("job {job} not found in the log")))?;
+    /// Marks the job as running, and runs the phases for its kind of request.
+    async fn run(
+        context: CoordinatorContext,
+        (job, record): (JobId, JobRecord),
+        staged: StagedOutput,
+        stop_gate: StopGate,
+    ) -> Result<DriverOutput, ExecutionError> {
         let spec: AcceptedJobSpec = context.documents.get(&record.spec).await?;
         context
             .registry
@@ -207,6 +243,8 @@ impl JobDriver {
             dataset_role: DatasetRole::Job,
             journal: PhaseJournal::new(record.phases),
             checkpoints: record.checkpoints,
+            commit_decision: record.commit_decision,
+            stop_gate,
             phase_number: 0,
             next_stage_number: 0,
             open_phase: None,
@@ -288,6 +326,10 @@ impl JobDriver {
             self.timings.extend(timings);
             self.leave_phase(seconds);
             return Ok(Some(value));
+        }
+        // The job may be stopped again, unless this is the phase whose commit a previous leader has decided.
+        if self.commit_decision.as_ref().is_none_or(|decision| decision.phase != self.phase_number) {
+            self.stop_gate.open();
         }
         let entry = ClusterLogEntry::PhaseEntered {
             job: self.job.clone(),
@@ -376,6 +418,8 @@ impl JobDriver {
         use_checkpoints: bool,
         is_concurrent: bool,
     ) -> Result<FinishedStage, ExecutionError> {
+        // The scheduler does not run the stages of a job that it has stopped, so a stop command must get through.
+        self.stop_gate.open();
         let phase = self.phase_name();
         let stage = StageId { job: self.job.clone(), number };
         let (resume, record) = if use_checkpoints { self.load_checkpoint(&stage).await } else { Default::default() };
@@ -412,8 +456,8 @@ impl JobDriver {
         tokio::select! {
             stage_result = stage_result => match stage_result {
                 Ok(stage_result) => stage_result,
-                // The reply is dropped only if the event loop has ended. The process is then exiting, and the job
-                // resumes after the restart.
+                // The reply is dropped only if the event loop has ended. The term is then over, and the job resumes
+                // under the next leader.
                 Err(_) => std::future::pending().await,
             },
             error = checkpoint_writer.run(position_receiver) => Err(error),

@@ -52,7 +52,9 @@ pub async fn prepare(driver: &mut JobDriver, job: &Job, planned: &DatasetPlan) -
 /// Prepares the planned rows as shards, counting filtered rows or materializing them as the plan requires.
 pub async fn prepare_allowing_empty(driver: &mut JobDriver, job: &Job, planned: &DatasetPlan) -> Result<Dataset, ExecutionError> {
     if let Some(dataset) = driver.enter_phase::<Dataset>("prepare", "").await? {
-        return Ok(dataset);
+        // The store may have been restored from a backup since the rows were written.
+        let directory = driver.prepared_directory();
+        return Ok(dataset.relocate(&driver.context.stores, &driver.context.store_root, &directory).await?);
     }
     let source = planned.dataset.clone();
     let dataset = match planned.required_pass {
@@ -122,7 +124,7 @@ async fn run_prepare_query(
     result_bytes: Option<u64>,
 ) -> Result<Dataset, ExecutionError> {
     // Replicas of the query's shuffle data are stored under `exchange`.
-    let replica_dir = format!("jobs/{}/exchange/{}", driver.job, driver.phase_number);
+    let replica_dir = format!("jobs/{}/exchange/{}-{}", driver.job, driver.phase_number, driver.context.epoch);
     let (output_dir, replica_dir) =
         (join(&driver.context.store_root, &driver.prepared_directory()), join(&driver.context.store_root, &replica_dir));
     let options = PrepareQueryOptions { output_dir, replica_dir, partitions: None, result_bytes };

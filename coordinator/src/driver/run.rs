@@ -487,6 +487,7 @@ async fn publish(
     }
     if let (Some(publish_spec), None) = (&job.publish, &violation) {
         let name = publish_spec.model.clone().unwrap_or_else(|| job.name.clone());
+        driver.decide_commit(None).await?;
         let exports = export_model(driver, publish_spec, &name, artifact).await?;
         let published = registry.publish(&name, ModelRecord { exports, ..record }).await.map_err(ExecutionError::internal)?;
         crash::crash_point("after-publish");

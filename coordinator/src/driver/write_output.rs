@@ -90,8 +90,16 @@ pub async fn write(
         writer: destination_spec.writer.clone(),
         token: driver.job.0.clone(),
     };
-    // A previous leader may have committed the output without journaling the phase.
-    let written = match destination.find_committed(&stores).await? {
+    let committed = match driver.decided_document() {
+        Some(document) => {
+            let commit: output::StagedCommit = driver.context.documents.get(document).await?;
+            let rows: u64 = commit.files.iter().map(|file| file.rows).sum();
+            destination.resume_commit(&stores, commit, driver.context.epoch).await?.map(|path| (path, rows))
+        }
+        // An older release logged no decision, and may have committed the output without journaling the phase.
+        None => destination.find_committed(&stores).await?,
+    };
+    let written = match committed {
         Some((path, row_count)) => WrittenOutput { path, rows: row_count, drift_counts: None },
         None => write_and_commit(driver, dataset, row_count, &destination).await?,
     };
@@ -100,7 +108,8 @@ pub async fn write(
     Ok(written)
 }
 
-/// Has the workers write the files to a staging directory, verifies the row count, and commits the output.
+/// Has the workers write the files to a staging directory, verifies the row count, logs the decision, and commits the
+/// output.
 async fn write_and_commit(
     driver: &mut JobDriver,
     dataset: &Dataset,
@@ -108,15 +117,23 @@ async fn write_and_commit(
     destination: &output::OutputTarget,
 ) -> Result<WrittenOutput, ExecutionError> {
     let (rows, schema) = choose_timestamp_unit(driver, dataset, rows).await?;
-    let mut output = destination.open(&driver.context.stores).await?;
+    let (stores, attempt) = (&driver.context.stores, driver.context.epoch);
+    let mut output = match driver.context.is_durable {
+        true => destination.open_attempt(stores, attempt).await?,
+        // No other leader can resume this job, so its files need not survive an interruption.
+        false => destination.open(stores).await?,
+    };
     // A Delta Lake table requires its own file layout.
-    let rows = match output.plan_layout(schema).await {
-        Ok(Some(layout)) => OutputRows::Delta { rows: Box::new(rows), layout: Box::new(layout) },
-        Ok(None) => rows,
+    let layout = match output.plan_layout(schema).await {
+        Ok(layout) => layout,
         Err(error) => {
             output.discard().await;
             return Err(error);
         }
+    };
+    let rows = match layout.clone() {
+        Some(layout) => OutputRows::Delta { rows: Box::new(rows), layout: Box::new(layout) },
+        None => rows,
     };
     // There is one task per output file. `chunks` holds the boundaries of the files, so it has one more entry.
     let chunks = file_boundaries(dataset.boundaries(), dataset.shard_count());
@@ -134,11 +151,19 @@ async fn write_and_commit(
     if rows != dataset.rows() {
         return Err(ExecutionError::internal(format!("{rows} rows were written, but {} were prepared", dataset.rows())));
     }
+    let commit = output::StagedCommit { attempt, files, layout };
+    let document = driver.context.documents.put(&commit).await?;
+    // If the term ends here, the decision may be logged nevertheless. The supervisor then leaves the files alone.
+    driver.decide_commit(Some(document)).await?;
     let output = driver
         .staged_output
         .replace(None)
         .ok_or_else(|| ExecutionError::internal("the output was discarded before its commit"))?;
-    Ok(WrittenOutput { path: output.commit(files).await?, rows, drift_counts: extract_monitoring_counts(&finished_stage)? })
+    Ok(WrittenOutput {
+        path: output.commit(commit.files).await?,
+        rows,
+        drift_counts: extract_monitoring_counts(&finished_stage)?,
+    })
 }
 
 /// Scores the rows to collect monitoring counts, without writing anything.

@@ -15,18 +15,17 @@ use std::sync::Arc;
 
 use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::id::{JobId, WorkerId};
-use sheaf_cluster::replicated_state::{ClusterLogEntry, JobOutcome, JobRecord, JobState};
+use sheaf_cluster::replicated_state::{ClusterLogEntry, JobOutcome, JobRecord, JobState, LogEntryReply};
 use sheaf_proto::v1::{self, job_service_server::JobService, watch_job_response::Event as WatchEvent};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
-use crate::job_events::{JobFeed, TRACE};
+use crate::job_events::{JobFeed, TRACE, describe_end, is_end_line};
 use crate::job_log;
 use crate::query_registry::is_query_id;
 use crate::submit::list_workers;
@@ -46,12 +45,56 @@ pub struct JobServiceImpl {
 type JobEventStream = Pin<Box<dyn Stream<Item = Result<v1::WatchJobResponse, Status>> + Send>>;
 type LogLineStream = Pin<Box<dyn Stream<Item = Result<v1::GetJobLogResponse, Status>> + Send>>;
 
+/// Every call is answered only while this coordinator is the leader.
 #[tonic::async_trait]
 impl JobService for JobServiceImpl {
     type WatchJobStream = JobEventStream;
     type GetJobLogStream = LogLineStream;
 
     async fn submit_job(&self, request: Request<v1::SubmitJobRequest>) -> Result<Response<v1::SubmitJobResponse>, Status> {
+        self.context.serve_as_leader(self.handle_submit_job(request)).await
+    }
+
+    async fn retry_job(&self, request: Request<v1::RetryJobRequest>) -> Result<Response<v1::RetryJobResponse>, Status> {
+        self.context.serve_as_leader(self.handle_retry_job(request)).await
+    }
+
+    async fn watch_job(&self, request: Request<v1::WatchJobRequest>) -> Result<Response<JobEventStream>, Status> {
+        self.context.serve_as_leader(self.handle_watch_job(request)).await
+    }
+
+    async fn get_job_log(&self, request: Request<v1::GetJobLogRequest>) -> Result<Response<LogLineStream>, Status> {
+        self.context.serve_as_leader(self.handle_get_job_log(request)).await
+    }
+
+    async fn get_job(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::GetJobResponse>, Status> {
+        self.context.serve_as_leader(self.handle_get_job(request)).await
+    }
+
+    async fn list_jobs(&self, request: Request<v1::ListJobsRequest>) -> Result<Response<v1::ListJobsResponse>, Status> {
+        self.context.serve_as_leader(self.handle_list_jobs(request)).await
+    }
+
+    async fn cancel_job(&self, request: Request<v1::CancelJobRequest>) -> Result<Response<v1::CancelJobResponse>, Status> {
+        self.context.serve_as_leader(self.handle_cancel_job(request)).await
+    }
+
+    async fn get_cluster(&self, _: Request<v1::GetClusterRequest>) -> Result<Response<v1::GetClusterResponse>, Status> {
+        self.context.serve_as_leader(self.handle_get_cluster()).await
+    }
+
+    async fn drain_worker(&self, request: Request<v1::DrainWorkerRequest>) -> Result<Response<v1::DrainWorkerResponse>, Status> {
+        self.context.serve_as_leader(self.handle_drain_worker(request)).await
+    }
+}
+
+impl JobServiceImpl {
+    /// Creates the service for a leader that has just started.
+    pub fn new(context: CoordinatorContext) -> Self {
+        Self { context, summaries: JobSummarizer::default(), submit_locks: SubmitLocks::default(), started_ms: now().0 }
+    }
+
+    async fn handle_submit_job(&self, request: Request<v1::SubmitJobRequest>) -> Result<Response<v1::SubmitJobResponse>, Status> {
         let request = request.into_inner();
         let job_request =
             serde_json::from_str(&request.order).map_err(|e| Status::invalid_argument(format!("malformed job request: {e}")))?;
@@ -67,7 +110,7 @@ impl JobService for JobServiceImpl {
         }))
     }
 
-    async fn retry_job(&self, request: Request<v1::RetryJobRequest>) -> Result<Response<v1::RetryJobResponse>, Status> {
+    async fn handle_retry_job(&self, request: Request<v1::RetryJobRequest>) -> Result<Response<v1::RetryJobResponse>, Status> {
         let request = request.into_inner();
         let (job, record) = lookup::find_job(&self.context, &request.job).await?;
         match &record.state {
@@ -93,7 +136,7 @@ impl JobService for JobServiceImpl {
         }))
     }
 
-    async fn watch_job(&self, request: Request<v1::WatchJobRequest>) -> Result<Response<JobEventStream>, Status> {
+    async fn handle_watch_job(&self, request: Request<v1::WatchJobRequest>) -> Result<Response<JobEventStream>, Status> {
         let (job, record) = lookup::find_job(&self.context, &request.into_inner().job).await?;
         let feed = self.context.feeds.for_job(&job);
         if record.has_ended() && feed.is_empty() {
@@ -103,31 +146,32 @@ impl JobService for JobServiceImpl {
             return Ok(Response::new(Box::pin(tokio_stream::once(Ok::<_, Status>(end)))));
         }
         let (events, stream) = mpsc::channel(64);
-        tokio::spawn(forward_events(feed, events, self.context.closing.clone()));
+        tokio::spawn(forward_events(feed, events, self.context.clone()));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 
-    async fn get_job_log(&self, request: Request<v1::GetJobLogRequest>) -> Result<Response<LogLineStream>, Status> {
+    async fn handle_get_job_log(&self, request: Request<v1::GetJobLogRequest>) -> Result<Response<LogLineStream>, Status> {
         let request = request.into_inner();
         let (job, record) = lookup::find_job(&self.context, &request.job).await?;
         let feed = self.context.feeds.for_job(&job);
         if record.has_ended() && feed.is_empty() {
             // The job ended under a previous leader. Its lines are in the store, and its outcome is in the Raft log.
-            let mut lines = job_log::load_log(&self.context, &job).await.map_err(internal_status)?;
+            let mut lines = job_log::load_log(self.context.registry.json_store(), &job).await.map_err(internal_status)?;
             // The final line is added below, whether or not the previous leader managed to store it.
-            let final_line_prefix = format!("job {}", state_name(&record.state));
-            let stored_final_line = lines.pop_if(|line| line.text.starts_with(&final_line_prefix));
+            let stored_line = lines.pop_if(|line| is_end_line(line));
             let end_event = self.build_end_event(&record).await?;
+            let last_line =
+                stored_line.unwrap_or_else(|| describe_end(&end_event, record.ended.map_or(0, |end_time| end_time.0)));
             feed.restore(lines);
-            feed.restore_end(end_event, stored_final_line, record.ended.map_or(0, |end_time| end_time.0));
+            feed.end_with_line(end_event, last_line);
         }
         let (lines, stream) = mpsc::channel(64);
-        let follow = request.follow.then(|| self.context.closing.clone());
+        let follow = request.follow.then(|| self.context.clone());
         tokio::spawn(forward_lines(feed, lines, follow, request.tail as usize, request.trace));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 
-    async fn get_job(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::GetJobResponse>, Status> {
+    async fn handle_get_job(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::GetJobResponse>, Status> {
         if is_query_id(&request.get_ref().job) {
             let query = self.context.query_registry.find_query(&request.get_ref().job)?;
             return Ok(Response::new(v1::GetJobResponse { job: None, question: Some(query) }));
@@ -140,7 +184,7 @@ impl JobService for JobServiceImpl {
         Ok(Response::new(v1::GetJobResponse { job: Some(summary), question: None }))
     }
 
-    async fn list_jobs(&self, request: Request<v1::ListJobsRequest>) -> Result<Response<v1::ListJobsResponse>, Status> {
+    async fn handle_list_jobs(&self, request: Request<v1::ListJobsRequest>) -> Result<Response<v1::ListJobsResponse>, Status> {
         let queries = lookup::list_queries(&self.context, request.get_ref());
         let (records, matched) = lookup::list_jobs(&self.context, request.into_inner()).await?;
         let mut jobs = Vec::with_capacity(records.len());
@@ -150,25 +194,29 @@ impl JobService for JobServiceImpl {
         Ok(Response::new(v1::ListJobsResponse { jobs, matched, questions: queries }))
     }
 
-    async fn cancel_job(&self, request: Request<v1::CancelJobRequest>) -> Result<Response<v1::CancelJobResponse>, Status> {
+    async fn handle_cancel_job(&self, request: Request<v1::CancelJobRequest>) -> Result<Response<v1::CancelJobResponse>, Status> {
         if is_query_id(&request.get_ref().job) {
             let previous = self.context.query_registry.cancel(&request.get_ref().job)?;
             return Ok(Response::new(v1::CancelJobResponse { job: previous.question, state: previous.state, question: true }));
         }
-        let (job, record) = lookup::find_job(&self.context, &request.into_inner().job).await?;
+        let (job, mut record) = lookup::find_job(&self.context, &request.into_inner().job).await?;
         if !record.has_ended() {
-            // The entry is rejected only if the job has ended in the meantime, and then there is nothing to cancel.
-            self.context
-                .log
-                .propose(ClusterLogEntry::CancelRequested { job: job.clone(), now: now() })
-                .await
-                .map_err(unavailable_status)?;
-            self.context.events.send(LoopInput::Event(SchedulerEvent::CancelRequested { job: job.clone() }));
+            let (context, job_id) = (self.context.clone(), job.clone());
+            // Use a separate task, so that a client disconnect cannot leave a cancellation logged but not carried out.
+            let cancel_task = tokio::spawn(async move {
+                let reply = context.log.propose(ClusterLogEntry::CancelRequested { job: job_id.clone(), now: now() }).await;
+                reply.inspect(|_| context.events.send(LoopInput::Event(SchedulerEvent::CancelRequested { job: job_id })))
+            });
+            let reply = cancel_task.await.map_err(unavailable_status)?.map_err(unavailable_status)?;
+            // The entry is rejected only if the job has ended in the meantime. Report that, as a repeated call would.
+            if matches!(reply, LogEntryReply::Rejected(_)) {
+                record = lookup::find_job(&self.context, &job.0).await?.1;
+            }
         }
         Ok(Response::new(v1::CancelJobResponse { job: job.0, state: state_name(&record.state).to_owned(), question: false }))
     }
 
-    async fn get_cluster(&self, _: Request<v1::GetClusterRequest>) -> Result<Response<v1::GetClusterResponse>, Status> {
+    async fn handle_get_cluster(&self) -> Result<Response<v1::GetClusterResponse>, Status> {
         let (mut workers, running_tasks) =
             (list_workers(&self.context).await?, self.context.query_registry.count_running_tasks());
         let excluded = self.context.queries.scheduler().excluded_workers();
@@ -194,20 +242,16 @@ impl JobService for JobServiceImpl {
         }))
     }
 
-    async fn drain_worker(&self, request: Request<v1::DrainWorkerRequest>) -> Result<Response<v1::DrainWorkerResponse>, Status> {
+    async fn handle_drain_worker(
+        &self,
+        request: Request<v1::DrainWorkerRequest>,
+    ) -> Result<Response<v1::DrainWorkerResponse>, Status> {
         let worker = request.into_inner().worker;
         if !list_workers(&self.context).await?.iter().any(|summary| summary.worker == worker) {
             return Err(Status::not_found(format!("worker {worker} not found")));
         }
         self.context.events.send(LoopInput::Event(SchedulerEvent::DrainRequested { worker: WorkerId(worker) }));
         Ok(Response::new(v1::DrainWorkerResponse {}))
-    }
-}
-
-impl JobServiceImpl {
-    /// Creates the service for a leader that has just started.
-    pub fn new(context: CoordinatorContext) -> Self {
-        Self { context, summaries: JobSummarizer::default(), submit_locks: SubmitLocks::default(), started_ms: now().0 }
     }
 
     /// Builds the final event of a job that has ended, from its record in the Raft log.
@@ -221,11 +265,11 @@ impl JobServiceImpl {
     }
 }
 
-/// Streams a job's events until the job ends, the client disconnects or the coordinator stops.
+/// Streams a job's events until the job ends, the client disconnects or the term ends.
 async fn forward_events(
     feed: Arc<JobFeed>,
     events: mpsc::Sender<Result<v1::WatchJobResponse, Status>>,
-    closing: CancellationToken,
+    context: CoordinatorContext,
 ) {
     let mut changes = feed.subscribe();
     let mut cursor = 0;
@@ -243,17 +287,17 @@ async fn forward_events(
             changed = changes.changed() => if changed.is_err() { return },
             () = events.closed() => return,
             // The client may already have disconnected.
-            () = closing.cancelled() => return drop(events.send(Err(stopping_status())).await),
+            () = context.closing.cancelled() => return drop(events.send(Err(context.step_down_status())).await),
         }
     }
 }
 
-/// Streams a job's log lines. With `follow`, continues until the job ends or that token is cancelled. A nonzero `tail`
+/// Streams a job's log lines. With `follow`, continues until the job ends or that context's term does. A nonzero `tail`
 /// keeps only that many of the existing lines, and `trace` includes trace-level lines.
 async fn forward_lines(
     feed: Arc<JobFeed>,
     lines: mpsc::Sender<Result<v1::GetJobLogResponse, Status>>,
-    follow: Option<CancellationToken>,
+    follow: Option<CoordinatorContext>,
     tail: usize,
     trace: bool,
 ) {
@@ -273,11 +317,11 @@ async fn forward_lines(
                 return;
             }
         }
-        let Some(closing) = follow.as_ref().filter(|_| !ended) else { return };
+        let Some(context) = follow.as_ref().filter(|_| !ended) else { return };
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             () = lines.closed() => return,
-            () = closing.cancelled() => return drop(lines.send(Err(stopping_status())).await),
+            () = context.closing.cancelled() => return drop(lines.send(Err(context.step_down_status())).await),
         }
     }
 }
@@ -286,5 +330,5 @@ async fn forward_lines(
 async fn waiting_reason(context: &CoordinatorContext, job: &JobId) -> Result<String, Status> {
     let (reply, waiting) = oneshot::channel();
     context.events.send(LoopInput::GetWaitReason(job.clone(), reply));
-    Ok(waiting.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?.unwrap_or_default())
+    Ok(waiting.await.map_err(|_| stopping_status())?.unwrap_or_default())
 }

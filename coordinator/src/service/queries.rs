@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::clock::now;
-use crate::context::{CoordinatorContext, stopping_status};
+use crate::context::CoordinatorContext;
 use crate::query_registry::{AdHocQueryInfo, QueryEndState, QueryOwner, QueryRegistration};
 use crate::wire::job_error_to_proto;
 
@@ -58,7 +58,9 @@ impl QueryService for QueryServiceImpl {
     type RunQueryStream = Pin<Box<dyn Stream<Item = Result<v1::RunQueryResponse, Status>> + Send>>;
 
     async fn run_query(&self, request: Request<v1::RunQueryRequest>) -> Result<Response<Self::RunQueryStream>, Status> {
-        self.context.check_accepting()?;
+        if self.context.has_term_ended().await {
+            return Err(self.context.step_down_status());
+        }
         let info = AdHocQueryInfo::from_request(&request);
         let query = DecodedQuery::decode(request.into_inner())?;
         let limit_error = |_| {
@@ -102,7 +104,7 @@ impl DecodedQuery {
     }
 }
 
-/// Runs a query until it completes, the client disconnects, it is cancelled, or the coordinator stops.
+/// Runs a query until it completes, the client disconnects, it is cancelled, or the term ends.
 async fn serve_query(
     context: CoordinatorContext,
     query: DecodedQuery,
@@ -114,11 +116,15 @@ async fn serve_query(
     let outcome = tokio::select! {
         biased;
         () = responses.closed() => return,
-        () = context.closing.cancelled() => Err(stopping_status()),
+        () = context.closing.cancelled() => Err(context.step_down_status()),
         () = registration.cancel.cancelled() => {
             Err(Status::cancelled(format!("query {} was cancelled with `sheaf jobs cancel` or in `sheaf top`", registration.id)))
         }
-        outcome = execute_query(&runner, query, &responses) => outcome,
+        outcome = execute_query(&runner, query, &responses) => match outcome {
+            // Workers leave a deposed leader, which can fail the query before the term is closed.
+            Err(status) => Err(if context.has_term_ended().await { context.step_down_status() } else { status }),
+            Ok(end_state) => Ok(end_state),
+        },
     };
     registration.end(outcome.clone().unwrap_or_else(|status| QueryEndState::Failed(status.message().to_owned())));
     // Release the permit first, because a client that is not reading may never receive the last message.

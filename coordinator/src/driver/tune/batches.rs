@@ -22,7 +22,8 @@ use sheaf_learn::trees::trial_pruning;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use tokio::sync::OnceCell;
 
-use super::load_or_compute;
+use super::open_saved_values;
+use super::saved_values::ValueKind;
 use crate::driver::JobDriver;
 use crate::driver::evaluation_requests::EvaluationData;
 use crate::driver::holdout::{HoldoutEvaluator, HoldoutResult};
@@ -209,15 +210,9 @@ fn add_to_family(families: &mut Vec<TrialFamily>, trial: usize, job: Job, train:
 impl TrialBatch<'_> {
     /// Returns the batch with its result, which is loaded from the store if the batch ran before a restart.
     async fn run(&self, trial_context: &TrialContext<'_>) -> Result<(&Self, BatchResult), ExecutionError> {
-        Ok((
-            self,
-            load_or_compute(
-                trial_context.driver,
-                &format!("trials-{}", self.runner_index),
-                Box::pin(self.train_and_evaluate(trial_context)),
-            )
-            .await?,
-        ))
+        let (name, compute) = (format!("trials-{}", self.runner_index), Box::pin(self.train_and_evaluate(trial_context)));
+        let result = open_saved_values(trial_context.driver).load_or_compute(&name, ValueKind::Reproducible, compute).await?;
+        Ok((self, result))
     }
 
     /// Trains and evaluates the batch. Parameter and data errors fail only its trials; any other error fails the job.

@@ -6,23 +6,21 @@
 
 mod batches;
 mod leaderboard;
+mod saved_values;
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use sheaf_dataflow::target::TargetSpec;
 use sheaf_job::{FOLDS, Job, TuneSpec};
 use sheaf_learn::search::{HyperparameterSearch, SearchCandidate, SearchConfig};
 use sheaf_learn::shard::DataSplit;
 use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
-use sheaf_records::documents::join;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::job_result::TuningSummary;
-use sheaf_records::retry;
-use sheaf_storage::error::DataError;
+use sheaf_records::json_store::JsonStore;
 
 use self::batches::{TrialContext, TrialRunner};
 use self::leaderboard::Leaderboard;
+use self::saved_values::{SavedValues, ValueKind};
 use super::evaluation_requests::EvaluationData;
 use super::folds::FoldResults;
 use super::stage_runner::MAX_CONCURRENT_RUNNERS;
@@ -117,28 +115,12 @@ fn metric_names(job: &Job, tune: &TuneSpec) -> Vec<String> {
 async fn is_within_budget(driver: &JobDriver, tune: &TuneSpec, round: u32) -> Result<bool, ExecutionError> {
     let Some(budget) = tune.budget_s else { return Ok(true) };
     let elapsed_seconds = driver.open_phase.as_ref().map_or(0.0, OpenPhase::seconds);
-    load_or_compute(driver, &format!("round-{round}"), async { Ok(elapsed_seconds < budget as f64) }).await
+    let decide = async { Ok(elapsed_seconds < budget as f64) };
+    open_saved_values(driver).load_or_compute(&format!("round-{round}"), ValueKind::TimeDependent, decide).await
 }
 
-/// Returns the value that a previous leader stored under `name`. Otherwise computes it and stores it with the job's
-/// checkpoints.
-async fn load_or_compute<T: Serialize + DeserializeOwned>(
-    driver: &JobDriver,
-    name: &str,
-    compute: impl Future<Output = Result<T, ExecutionError>>,
-) -> Result<T, ExecutionError> {
-    let stores = &driver.context.stores;
-    let name = format!("{name}-of-{}.json", sheaf_records::NUMERIC_VERSION);
-    let location = join(&checkpoint::checkpoint_directory(&driver.context, &driver.job), &name);
-    match retry::with_store_retries(|| stores.get(&location)).await.map(|bytes| serde_json::from_slice(&bytes)) {
-        Ok(Ok(stored)) => return Ok(stored),
-        Ok(Err(parse_error)) => driver.log("warn", None, format!("{location} is corrupt and will be recomputed: {parse_error}")),
-        Err(DataError::NotFound { .. }) => {}
-        Err(error) => return Err(error.into()),
-    }
-    let value = compute.await?;
-    let bytes = bytes::Bytes::from(json!(value).to_string());
-    retry::with_store_retries(|| stores.put_atomic(&location, bytes.clone())).await?;
-    crate::crash::crash_point("after-trial");
-    Ok(value)
+/// Returns the saved values of the job's search.
+fn open_saved_values(driver: &JobDriver) -> SavedValues {
+    let base = checkpoint::checkpoint_directory(&driver.context, &driver.job);
+    SavedValues(JsonStore { stores: driver.context.stores.clone(), base })
 }

@@ -8,7 +8,7 @@ use sheaf_proto::v1;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use crate::context::CoordinatorContext;
+use crate::context::{CoordinatorContext, stopping_status};
 use crate::driver::timing_report::summarize_timings;
 use crate::event_loop::LoopInput;
 use crate::stage_timings::StageTimings;
@@ -19,7 +19,7 @@ use crate::stage_timings::StageTimings;
 pub async fn add_timings(context: &CoordinatorContext, job: &JobId, summary: &mut v1::JobSummary) -> Result<(), Status> {
     let (reply, timings) = oneshot::channel();
     context.events.send(LoopInput::GetTimings(job.clone(), reply));
-    let timings = timings.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
+    let timings = timings.await.map_err(|_| stopping_status())?;
     summary.times = timings.iter().flat_map(|(phase, stage_timings)| to_time_splits(phase, stage_timings)).collect();
     if !timings.is_empty() {
         summary.work = json!(summarize_timings(&timings)).to_string();
