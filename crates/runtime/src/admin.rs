@@ -3,6 +3,10 @@
 //! The server has neither encryption nor authentication, so it only listens on loopback. To collect its metrics, run a
 //! scraping agent on the same machine.
 
+mod probe;
+
+pub use probe::{HealthCheckError, HealthProbe, check_health};
+
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -272,6 +276,27 @@ mod tests {
         assert!(metrics.starts_with("HTTP/1.1 200") && metrics.contains("openmetrics-text"), "{metrics}");
         assert!(get(admin.address, "/", &host).await.starts_with("HTTP/1.1 404"));
         assert!(get(admin.address, "/metrics", "rebound.example:80").await.starts_with("HTTP/1.1 403"));
+    }
+
+    #[tokio::test]
+    async fn health_probe_reports_readiness_and_liveness() {
+        let readiness = ReadinessState::new_not_ready("the worker is draining");
+        let admin = AdminServer::start(([127, 0, 0, 1], 0).into(), Arc::new(StubEndpoints(readiness.clone()))).await.unwrap();
+        let address = admin.address.to_string();
+        check_health(&address, HealthProbe::Liveness).await.unwrap();
+        let error = check_health(&address, HealthProbe::Readiness).await.unwrap_err();
+        assert_eq!(error.to_string(), format!("the process at {address} is not ready: the worker is draining"));
+        readiness.set_ready();
+        check_health(&address, HealthProbe::Readiness).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn health_probe_fails_without_a_server() {
+        // The socket reserves the port, and refuses connections because it does not listen.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let error = check_health(&socket.local_addr().unwrap().to_string(), HealthProbe::Liveness).await.unwrap_err();
+        assert!(matches!(error, HealthCheckError::NoAnswer { .. }), "{error}");
     }
 
     #[test]

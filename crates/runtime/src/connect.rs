@@ -1,20 +1,35 @@
 //! Authenticated gRPC connections over tonic, used by workers, the embedded cluster and clients.
 //!
-//! A [`ConnectionTarget`] holds an address and credentials. Connecting to it returns a channel that authenticates every
-//! call.
+//! A [`ConnectionTarget`] holds addresses and credentials. Connecting to it returns a channel that authenticates every
+//! call. [`connect`] reaches one server, and [`connect_to_leader`] whichever coordinator leads at the time of each call.
 //!
+//! * `address_list` parses addresses and comma-separated lists of them.
+//! * `channel` gives the channels to one server and to the leader a common type.
 //! * `dial` opens one connection: DNS, TCP, TLS, and the server's first bytes.
+//! * `discovery` probes a list of coordinators for the leader, and follows leader hints.
 //! * `enrollment` exchanges a join token for a certificate, stores the certificate and renews it.
+//! * `failover` retries a client's calls when the leader changes.
+//! * `locator` connects to the leader, and detects when it has been replaced.
 //! * `peers` connects to workers, for shuffle data and partial results.
 //! * `transport` provides the plain or TLS stream under a connection.
 
+mod address_list;
+mod channel;
 mod dial;
+mod discovery;
 mod enrollment;
+mod failover;
+mod locator;
 mod peers;
 mod transport;
 
+pub use address_list::split_addresses;
+pub use channel::ChannelTransport;
 use enrollment::spawn_renewal;
 pub use enrollment::{JoinError, join, join_with_retry};
+use failover::FailoverChannel;
+pub use failover::FailoverOptions;
+pub use locator::{LeaderConnection, LeaderLocator};
 pub use peers::ClusterPeers;
 pub use transport::TransportStream;
 
@@ -29,13 +44,13 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 use tonic::transport::server::Server;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
 use crate::secret::{ClusterSecret, MalformedSecretError};
 use crate::tls::{TlsError, TlsFiles};
 
 /// An authenticated channel for any generated gRPC client. It is cheap to clone and reconnects automatically.
-pub type ClusterChannel = InterceptedService<tonic::transport::Channel, AuthInterceptor>;
+pub type ClusterChannel = InterceptedService<ChannelTransport, AuthInterceptor>;
 
 /// The HTTP/2 flow-control window of one stream, in bytes. It is large so that the partial results of a training step
 /// do not wait for acknowledgments.
@@ -58,7 +73,8 @@ const MAX_HEADER_BYTES: u32 = 64 << 10;
 /// The address of a coordinator or worker, and the credentials to use with it.
 #[derive(Debug, Clone)]
 pub struct ConnectionTarget {
-    /// `HOST:PORT`, with an IPv6 address in brackets.
+    /// `HOST:PORT`, with an IPv6 address in brackets. The functions that choose among coordinators also accept a
+    /// comma-separated list.
     pub address: String,
     /// The credentials.
     pub credentials: ClusterCredentials,
@@ -104,6 +120,17 @@ pub enum ConnectError {
         /// The cause.
         reason: String,
     },
+    /// No coordinator answered as the leader in time. A later attempt may succeed.
+    #[error(
+        "found no leader within {} s: {answers}; check that a majority of the coordinators is running and connected",
+        waited.as_secs_f64()
+    )]
+    NoLeader {
+        /// The time that was spent waiting.
+        waited: Duration,
+        /// Each address with its last answer.
+        answers: String,
+    },
     /// The server's certificate failed verification.
     #[error("the server at {address} is not trusted: {reason}")]
     Untrusted {
@@ -112,7 +139,7 @@ pub enum ConnectError {
         /// The cause.
         reason: String,
     },
-    /// The server aborted the TLS handshake, usually because it rejected the client certificate.
+    /// The server rejected the secret, or aborted the TLS handshake, usually because of the client certificate.
     #[error("the coordinator at {address} refused the connection: {reason}")]
     Refused {
         /// The server's address.
@@ -125,62 +152,73 @@ pub enum ConnectError {
 impl ConnectError {
     /// Returns whether a later attempt may succeed.
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::Unreachable { .. })
+        matches!(self, Self::Unreachable { .. } | Self::NoLeader { .. })
     }
 
     /// Returns the process exit code for this error.
     pub fn exit_reason(&self) -> ExitReason {
         match self {
             Self::Address(_) | Self::Secret(_) | Self::NotLoopback { .. } | Self::Tls(_) => ExitReason::Usage,
-            Self::Unreachable { .. } => ExitReason::Unreachable,
+            Self::Unreachable { .. } | Self::NoLeader { .. } => ExitReason::Unreachable,
             Self::Untrusted { .. } | Self::Refused { .. } => ExitReason::Denied,
         }
     }
 }
 
-/// Connects to a coordinator and waits until it has accepted the connection.
+/// Converts the error with which a leader-following channel gives up. It remains available as the status's source.
+impl From<ConnectError> for Status {
+    fn from(error: ConnectError) -> Self {
+        let code = match error.exit_reason() {
+            ExitReason::Unreachable => Code::Unavailable,
+            ExitReason::Denied => Code::PermissionDenied,
+            _ => Code::InvalidArgument,
+        };
+        let mut status = Status::new(code, error.to_string());
+        status.set_source(Arc::new(error));
+        status
+    }
+}
+
+/// Connects to one coordinator, whether or not it is the leader, and waits until it has accepted the connection.
 ///
 /// The certificate of an enrolled node is renewed over the channel for as long as the channel or a clone of it exists.
 pub async fn connect(target: &ConnectionTarget) -> Result<ClusterChannel, ConnectError> {
-    connect_with_keep_alive(target, KEEP_ALIVE_TIMEOUT).await
+    let ClusterCredentials::Tls(files) = &target.credentials else {
+        return open_coordinator_channel(&target.address, &target.credentials, KEEP_ALIVE_TIMEOUT).await;
+    };
+    let channel = open_channel(dial::TransportDialer::tls(&target.address, files)?, KEEP_ALIVE_TIMEOUT).await?;
+    let renewal = spawn_renewal(files, InterceptedService::new(channel.clone(), AuthInterceptor::default()));
+    Ok(InterceptedService::new(channel, AuthInterceptor { header: None, _renewal: renewal.map(Arc::new) }))
 }
 
-/// Opens a worker's control connection to its coordinator. It works like [`connect`], but has a shorter keep-alive
-/// timeout.
-pub async fn connect_worker_control(target: &ConnectionTarget) -> Result<ClusterChannel, ConnectError> {
-    connect_with_keep_alive(target, WORKER_KEEP_ALIVE_TIMEOUT).await
+/// Returns a client's channel that sends each call to the current leader of a list of coordinators.
+///
+/// A call that fails transiently before its response begins is sent again, so it must be idempotent. Without a leader,
+/// this function and each call wait for the timeout in `options`. A single address that cannot be reached in the first
+/// place fails immediately.
+pub async fn connect_to_leader(target: &ConnectionTarget, options: FailoverOptions) -> Result<ClusterChannel, ConnectError> {
+    let transport = ChannelTransport::to_leader(FailoverChannel::connect(target, options).await?);
+    // The connection to each coordinator adds the credentials itself.
+    Ok(InterceptedService::new(transport, AuthInterceptor::default()))
 }
 
 /// Opens a worker's second connection to its coordinator, which carries all large data, so that heartbeats never wait behind it.
 /// The first connection renews the certificate.
 pub async fn connect_worker_data(target: &ConnectionTarget) -> Result<ClusterChannel, ConnectError> {
-    match &target.credentials {
-        ClusterCredentials::Secret(_) => connect(target).await,
-        ClusterCredentials::Tls(files) => Ok(InterceptedService::new(
-            open_channel(dial::TransportDialer::tls(&target.address, files)?, KEEP_ALIVE_TIMEOUT).await?,
-            AuthInterceptor::default(),
-        )),
-    }
+    open_coordinator_channel(&target.address, &target.credentials, KEEP_ALIVE_TIMEOUT).await
 }
 
-async fn connect_with_keep_alive(
-    target: &ConnectionTarget,
+/// Opens an authenticated connection to one coordinator, without certificate renewal.
+async fn open_coordinator_channel(
+    address: &str,
+    credentials: &ClusterCredentials,
     keep_alive_timeout: Duration,
 ) -> Result<ClusterChannel, ConnectError> {
-    match &target.credentials {
-        ClusterCredentials::Secret(secret) => {
-            let interceptor = AuthInterceptor { header: Some(secret.header()?), _renewal: None };
-            Ok(InterceptedService::new(
-                open_channel(dial::TransportDialer::plain(&target.address)?, keep_alive_timeout).await?,
-                interceptor,
-            ))
-        }
-        ClusterCredentials::Tls(files) => {
-            let channel = open_channel(dial::TransportDialer::tls(&target.address, files)?, keep_alive_timeout).await?;
-            let renewal = spawn_renewal(files, InterceptedService::new(channel.clone(), AuthInterceptor::default()));
-            Ok(InterceptedService::new(channel, AuthInterceptor { header: None, _renewal: renewal.map(Arc::new) }))
-        }
-    }
+    let (header, dialer) = match credentials {
+        ClusterCredentials::Secret(secret) => (Some(secret.header()?), dial::TransportDialer::plain(address)?),
+        ClusterCredentials::Tls(files) => (None, dial::TransportDialer::tls(address, files)?),
+    };
+    Ok(InterceptedService::new(open_channel(dialer, keep_alive_timeout).await?, AuthInterceptor { header, _renewal: None }))
 }
 
 /// Connects to a worker. If the target holds a secret, it must be the one that workers are given.
@@ -209,10 +247,7 @@ pub async fn connect_for_enrollment(address: &str, fingerprint: &str) -> Result<
     ))
 }
 
-async fn open_channel(
-    dialer: dial::TransportDialer,
-    keep_alive_timeout: Duration,
-) -> Result<tonic::transport::Channel, ConnectError> {
+async fn open_channel(dialer: dial::TransportDialer, keep_alive_timeout: Duration) -> Result<ChannelTransport, ConnectError> {
     let address = dialer.address().to_owned();
     let unreachable = |reason: String| ConnectError::Unreachable { address: address.clone(), reason };
     // The connector handles TLS itself, so tonic sees a plain `http` endpoint.
@@ -231,7 +266,7 @@ async fn open_channel(
         async move { dialer.dial().await }
     });
     let channel = endpoint.connect_with_connector(connector).await;
-    channel.map_err(|error| {
+    channel.map(ChannelTransport::to_server).map_err(|error| {
         find_connect_error(&error).unwrap_or_else(|| unreachable(sheaf_records::error::format_error_chain(&error)))
     })
 }

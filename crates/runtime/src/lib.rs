@@ -4,7 +4,9 @@
 pub mod admin;
 pub mod auth;
 pub mod broadcast;
+pub mod compatibility;
 pub mod connect;
+pub mod leader;
 pub mod listen;
 pub mod memory;
 pub mod metrics;

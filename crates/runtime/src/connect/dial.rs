@@ -15,6 +15,7 @@ use tokio_rustls::TlsConnector;
 use tonic::codegen::http::uri::Authority;
 
 use super::ConnectError;
+use super::address_list::parse_address;
 use super::transport::TransportStream;
 use crate::role::PeerRole;
 use crate::tls::{CertificateInfo, TlsFiles, client_config, enrollment_config, peer_config};
@@ -68,12 +69,7 @@ impl TransportDialer {
     }
 
     fn new(address: &str, mode: DialMode) -> Result<Self, ConnectError> {
-        let invalid = || ConnectError::Address(address.to_owned());
-        let authority: Authority = address.parse().map_err(|_| invalid())?;
-        let port = authority.port_u16().filter(|port| *port > 0).ok_or_else(invalid)?;
-        if authority.host().is_empty() || authority.as_str().contains('@') {
-            return Err(invalid());
-        }
+        let (authority, port) = parse_address(address)?;
         Ok(Self { authority, port, mode })
     }
 

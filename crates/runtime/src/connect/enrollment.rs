@@ -1,7 +1,7 @@
 //! Node enrollment and certificate renewal.
 //!
 //! A node exchanges a join token for a certificate, and stores it with its key in its state directory. It renews the
-//! certificate at least once a day over its existing connection to the coordinator.
+//! certificate at least once a day over its existing connection to the leader.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -10,13 +10,16 @@ use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use sheaf_proto::v1::node_service_client::NodeServiceClient;
-use sheaf_proto::v1::{EnrollNodeRequest, RenewCertificateRequest};
+use sheaf_proto::v1::{EnrollNodeRequest, EnrollNodeResponse, RenewCertificateRequest};
 use sheaf_records::exit::ExitReason;
 use sheaf_records::retry::ExponentialBackoff;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
 use tracing::{info, warn};
 
+use super::discovery::{CandidateList, DiscoveredLeader, LeaderProbe};
 use crate::connect::{ClusterChannel, ClusterCredentials, ConnectError, ConnectionTarget, connect_for_enrollment};
+use crate::leader::is_transient;
 use crate::pki::authority::BACKDATE_SECONDS;
 use crate::pki::store::create_private_dir;
 use crate::pki::{JoinToken, PkiError, TokenError, unix_now, write_atomically};
@@ -33,6 +36,8 @@ const MAX_AGE_BEFORE_RENEWAL_SECONDS: i64 = 86_400;
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// The delay after a failed renewal. A tenth of the certificate's remaining lifetime is used if that is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// The time for which one enrollment attempt looks for the leader.
+const ENROLLMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An error while enrolling a node.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -50,8 +55,6 @@ pub enum JoinError {
         address: String,
         /// The cause, usually the coordinator's error message.
         reason: String,
-        /// Whether a later attempt may succeed.
-        retry: bool,
     },
     /// The files in the state directory cannot be read or written.
     #[error(transparent)]
@@ -71,8 +74,7 @@ impl JoinError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Connect(error) => error.is_retryable(),
-            Self::Refused { retry, .. } => *retry,
-            Self::Token(_) | Self::State(_) | Self::TokenFile { .. } => false,
+            Self::Token(_) | Self::Refused { .. } | Self::State(_) | Self::TokenFile { .. } => false,
         }
     }
 
@@ -80,7 +82,6 @@ impl JoinError {
     pub fn exit_reason(&self) -> ExitReason {
         match self {
             Self::Connect(error) => error.exit_reason(),
-            Self::Refused { retry: true, .. } => ExitReason::Unreachable,
             Self::Token(_) | Self::Refused { .. } => ExitReason::Denied,
             Self::State(_) | Self::TokenFile { .. } => ExitReason::Usage,
         }
@@ -90,25 +91,44 @@ impl JoinError {
 /// Returns a connection target that uses this node's certificate, enrolling with the join token if necessary.
 ///
 /// A valid certificate in `state_dir` is reused. A restart therefore needs no new token, and a used token file can be
-/// deleted.
+/// deleted. `address` may be a comma-separated list of coordinators.
 pub async fn join(address: &str, token_file: &Path, name: &str, state_dir: &Path) -> Result<ConnectionTarget, JoinError> {
+    join_with_retry(address, token_file, name, state_dir, Some(Duration::ZERO)).await
+}
+
+/// The state that all attempts to enroll a node share.
+struct PendingEnrollment {
+    candidates: CandidateList,
+    /// The node's new key. A token that was used by an attempt whose response was lost is only accepted again with the
+    /// same key.
+    key: KeyPair,
+    signing_request: Vec<u8>,
+}
+
+/// Makes one attempt to obtain this node's certificate, and returns its files.
+async fn load_or_enroll(
+    enrollment: &PendingEnrollment,
+    token_file: &Path,
+    name: &str,
+    state_dir: &Path,
+) -> Result<TlsFiles, JoinError> {
     let files = TlsFiles { ca: state_dir.join(CA_FILE), certificate: state_dir.join(NODE_FILE), key: state_dir.join(NODE_FILE) };
     match std::fs::read_to_string(token_file) {
         Ok(text) => {
             let token = JoinToken::parse(&text)?;
             if !has_valid_certificate(&files, &token)? {
-                enroll(address, &token, name, state_dir, &files).await?;
+                enroll(enrollment, &token, name, state_dir, &files).await?;
             }
         }
         // The token file was deleted after enrollment, and the stored certificate is still valid.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && files.load_for_role(PeerRole::Worker).is_ok() => {}
         Err(error) => return Err(JoinError::TokenFile { path: token_file.to_owned(), reason: error.to_string() }),
     }
-    Ok(ConnectionTarget { address: address.to_owned(), credentials: ClusterCredentials::Tls(files) })
+    Ok(files)
 }
 
-/// Calls [`join`], retrying with backoff while the coordinator is unavailable, so that a worker can start before its
-/// coordinator. Stops retrying after `timeout`, if given.
+/// Works like [`join`], but retries with backoff while no leader is available, so that a worker can start before its
+/// coordinators. Stops retrying after `timeout`, if given.
 pub async fn join_with_retry(
     address: &str,
     token_file: &Path,
@@ -117,16 +137,18 @@ pub async fn join_with_retry(
     timeout: Option<Duration>,
 ) -> Result<ConnectionTarget, JoinError> {
     let mut backoff = ExponentialBackoff::new(Duration::from_millis(100), Duration::from_secs(2));
+    let (key, signing_request) = generate_key_and_request()?;
+    let enrollment = PendingEnrollment { candidates: CandidateList::parse(address)?, key, signing_request };
     let start = Instant::now();
     loop {
-        match join(address, token_file, name, state_dir).await {
+        match load_or_enroll(&enrollment, token_file, name, state_dir).await {
             Err(error) if error.is_retryable() && timeout.is_none_or(|limit| start.elapsed() < limit) => {
                 if backoff.attempts() == 0 {
                     warn!(%error, "not enrolled yet; trying again");
                 }
                 tokio::time::sleep(backoff.next_delay()).await;
             }
-            result => return result,
+            result => return Ok(ConnectionTarget { address: address.to_owned(), credentials: ClusterCredentials::Tls(result?) }),
         }
     }
 }
@@ -155,24 +177,55 @@ fn has_valid_certificate(files: &TlsFiles, token: &JoinToken) -> Result<bool, Jo
     }
 }
 
+/// Sends the enrollment request to each candidate. A node without a certificate may call no other method, so the request
+/// itself has to find the leader. Repeating it is safe.
+#[derive(Clone)]
+struct EnrollmentProbe {
+    ca_fingerprint: String,
+    request: EnrollNodeRequest,
+}
+
+#[tonic::async_trait]
+impl LeaderProbe for EnrollmentProbe {
+    /// The certificate, or the leader's reason for not issuing one.
+    type Answer = Result<EnrollNodeResponse, Status>;
+
+    async fn open(&self, address: &str) -> Result<ClusterChannel, ConnectError> {
+        connect_for_enrollment(address, &self.ca_fingerprint).await
+    }
+
+    async fn ask(&self, channel: ClusterChannel) -> Result<Self::Answer, Status> {
+        match NodeServiceClient::new(channel).enroll_node(self.request.clone()).await {
+            Err(status) if is_transient(&status) => Err(status),
+            answer => Ok(answer.map(tonic::Response::into_inner)),
+        }
+    }
+}
+
 /// Exchanges the join token for a certificate, and stores the certificate and its new key in `files`.
-async fn enroll(address: &str, token: &JoinToken, name: &str, state_dir: &Path, files: &TlsFiles) -> Result<(), JoinError> {
+async fn enroll(
+    enrollment: &PendingEnrollment,
+    token: &JoinToken,
+    name: &str,
+    state_dir: &Path,
+    files: &TlsFiles,
+) -> Result<(), JoinError> {
     create_private_dir(state_dir)?;
-    let channel = connect_for_enrollment(address, token.ca_fingerprint()).await?;
-    let (key, request) = generate_key_and_request()?;
-    let request = EnrollNodeRequest { token: token.expose().to_owned(), request, name: name.to_owned() };
-    let refused = |reason: String, retry| JoinError::Refused { address: address.to_owned(), reason, retry };
-    let response = NodeServiceClient::new(channel).enroll_node(request).await;
-    let response =
-        response.map_err(|status| refused(status.message().to_owned(), status.code() == tonic::Code::Unavailable))?.into_inner();
+    let PendingEnrollment { candidates, key, signing_request } = enrollment;
+    let request = EnrollNodeRequest { token: token.expose().to_owned(), request: signing_request.clone(), name: name.to_owned() };
+    let probe = EnrollmentProbe { ca_fingerprint: token.ca_fingerprint().to_owned(), request };
+    let search = tokio::time::timeout(ENROLLMENT_TIMEOUT, candidates.search(&probe, None)).await;
+    let DiscoveredLeader { address, answer, .. } = search.map_err(|_| candidates.no_leader_error(ENROLLMENT_TIMEOUT))??;
+    let refused = |reason: String| JoinError::Refused { address: address.clone(), reason };
+    let response = answer.map_err(|status| refused(status.message().to_owned()))?;
     let authority = response.authority.as_bytes();
     let matches_token = CertificateDer::pem_slice_iter(authority)
         .filter_map(Result::ok)
         .any(|ca_certificate| fingerprint(&ca_certificate) == token.ca_fingerprint());
     if !matches_token {
-        return Err(refused("its certificate authority does not match the token".to_owned(), /* retry */ false));
+        return Err(refused("its certificate authority does not match the token".to_owned()));
     }
-    install_certificate(files, &response.authority, &response.certificate, &key, token.role())?;
+    install_certificate(files, &response.authority, &response.certificate, key, token.role())?;
     info!(name, "enrolled");
     Ok(())
 }
