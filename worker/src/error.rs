@@ -2,6 +2,7 @@
 
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
+use sheaf_runtime::compatibility::VersionMismatch;
 use sheaf_runtime::connect::ConnectError;
 
 /// A fatal error of a worker.
@@ -10,6 +11,9 @@ pub enum WorkerError {
     /// Connecting failed with an error that a retry cannot fix, such as an untrusted certificate.
     #[error(transparent)]
     Connect(ConnectError),
+    /// The worker and the coordinator are of incompatible versions.
+    #[error(transparent)]
+    Incompatible(VersionMismatch),
     /// The coordinator rejected this build or machine.
     #[error("{0}")]
     Rejected(String),
@@ -36,7 +40,7 @@ impl WorkerError {
             Self::Connect(error) => error.exit_reason(),
             Self::Denied(_) => ExitReason::Denied,
             Self::ReconnectTimeout { .. } => ExitReason::Unreachable,
-            Self::Rejected(_) | Self::Orphan(_) => ExitReason::Failed,
+            Self::Incompatible(_) | Self::Rejected(_) | Self::Orphan(_) => ExitReason::Failed,
         }
     }
 }

@@ -10,7 +10,7 @@ use sheaf_storage::stores::StoreOptions;
 /// The configuration of a worker.
 #[derive(Debug, Clone)]
 pub struct WorkerOptions {
-    /// The coordinator's address and the credentials to use.
+    /// The comma-separated addresses of the coordinators, and the credentials to use.
     pub join: ConnectionTarget,
     /// The number of threads for reading and computing. At least one is used.
     pub threads: usize,

@@ -202,9 +202,19 @@ fn wildcard_address(address: IpAddr) -> SocketAddr {
     if address.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() }
 }
 
+/// Resolves the address of a coordinator, preferring one on another machine. Names that do not resolve are skipped,
+/// because some members of a group may be down.
 fn resolve_coordinator(target: &ConnectionTarget) -> anyhow::Result<SocketAddr> {
-    let coordinator = target.address.to_socket_addrs().context("resolve the coordinator's address")?.next();
-    coordinator.context("the coordinator's address resolves to nothing")
+    let mut result = Err(anyhow::anyhow!("the coordinator's address resolves to nothing"));
+    for address in connect::split_addresses(&target.address)? {
+        match address.to_socket_addrs().map(|mut resolved| resolved.next()) {
+            Ok(Some(resolved)) if !resolved.ip().is_loopback() => return Ok(resolved),
+            Ok(Some(loopback)) => result = result.or(Ok(loopback)),
+            Ok(None) => {}
+            Err(error) => result = result.or(Err(error).with_context(|| format!("resolve the coordinator's address {address}"))),
+        }
+    }
+    result
 }
 
 /// Returns the address to advertise: the listen address or, if that is a wildcard, the local address of the route to

@@ -1,8 +1,10 @@
 //! Worker startup and the reconnect loop.
 //!
-//! A worker runs one session after another. When it loses its coordinator, it reconnects with backoff and keeps its
-//! shard cache. It exits when it is drained or stopped, when the coordinator rejects it, or when the reconnect timeout
-//! expires.
+//! A worker runs one session after another. When it loses its coordinator, it finds the leader again and keeps its shard
+//! cache. It exits when it is drained or stopped, when the coordinator rejects it, or when the reconnect timeout expires.
+//!
+//! During a rolling upgrade, the next leader may accept a worker whose version the present one does not. Such a worker
+//! stays up and not ready, and keeps trying. Only a worker that is too old and has never joined exits.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,13 +26,19 @@ use crate::metrics::{WorkerAdminPages, WorkerMetrics};
 pub use crate::options::WorkerOptions;
 use crate::queries::WorkerQueryService;
 use crate::resources::WorkerResources;
-use crate::session::{SessionOutcome, run_session};
+use crate::session::{KnownCoordinators, SessionOutcome, run_session};
 
 /// The default time that a worker has to finish its work when it is drained.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A session that lasts at least this long resets the reconnect backoff.
 const STABLE_SESSION: Duration = Duration::from_secs(2);
+
+/// The longest delay between two sessions if there are several coordinators, of which another may be leading already.
+const MAX_FAILOVER_DELAY: Duration = Duration::from_millis(250);
+
+/// The delay before a worker of an incompatible version asks to join again.
+const INCOMPATIBLE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The interval between warnings while the coordinator is unreachable.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -109,20 +117,18 @@ async fn run_reconnect_loop(
 ) -> anyhow::Result<WorkerExit> {
     let mut backoff = ExponentialBackoff::new(Duration::from_millis(100), Duration::from_secs(2));
     let mut outage = CoordinatorOutage::default();
+    let mut coordinators = KnownCoordinators::new(&options.join).map_err(WorkerError::Connect)?;
     let mut has_joined = false;
     loop {
         let session_start = Instant::now();
-        let outcome = run_session(options, resources, queries, &mut shutdown).await;
-        resources.metrics.record_disconnect(outcome.not_ready_reason());
+        let outcome = run_session(options, resources, queries, &mut coordinators, &mut shutdown).await;
+        resources.metrics.record_disconnect(&outcome.not_ready_reason());
+        let is_incompatible = matches!(outcome, SessionOutcome::Rejected(WorkerError::Incompatible(_)));
         // Decide whether to exit or to reconnect.
         let (reason, joined) = match outcome {
             SessionOutcome::Drained => return Ok(WorkerExit::Drained),
             SessionOutcome::Stopped => return Ok(WorkerExit::Stopped),
-            // If the worker has joined before, treat a denial as temporary: credentials may be being rotated, or
-            // another process may have the port for now.
-            SessionOutcome::Rejected(error) if has_joined && error.exit_reason() == ExitReason::Denied => {
-                (error.to_string(), false)
-            }
+            SessionOutcome::Rejected(error) if is_temporary_rejection(&error, has_joined) => (error.to_string(), false),
             SessionOutcome::Rejected(error) => return Err(error.into()),
             SessionOutcome::Disconnected { reason, joined } => (reason, joined),
         };
@@ -140,12 +146,26 @@ async fn run_reconnect_loop(
         if let Some(timeout) = options.reconnect_timeout.filter(|timeout| outage.since.elapsed() >= *timeout) {
             return Err(WorkerError::ReconnectTimeout { after_s: timeout.as_secs(), last: reason }.into());
         }
-        let delay = backoff.next_delay();
+        let delay = match (is_incompatible, coordinators.locator.has_several_addresses()) {
+            (true, _) => INCOMPATIBLE_RETRY_DELAY,
+            (false, true) => backoff.next_delay().min(MAX_FAILOVER_DELAY),
+            (false, false) => backoff.next_delay(),
+        };
         outage.log_retry(&reason, delay);
         tokio::select! {
             () = tokio::time::sleep(delay) => {}
-            _ = shutdown.wait_for(ShutdownRequest::Graceful) => {}
+            _ = shutdown.wait_for(ShutdownRequest::Graceful) => return Ok(WorkerExit::Drained),
         }
+    }
+}
+
+/// Returns whether a worker that was rejected should keep trying. `has_joined` tells whether it was ever accepted.
+fn is_temporary_rejection(error: &WorkerError, has_joined: bool) -> bool {
+    match error {
+        // The coordinators may be about to be upgraded, or an upgraded one may hand leadership back.
+        WorkerError::Incompatible(mismatch) => has_joined || !mismatch.is_worker_older,
+        // Credentials may be being rotated, or another process may have the port for now.
+        _ => has_joined && error.exit_reason() == ExitReason::Denied,
     }
 }
 
@@ -201,4 +221,23 @@ fn exit_with_parent(parent: u32) -> anyhow::Result<()> {
 fn check_parent(parent: u32) -> anyhow::Result<()> {
     anyhow::ensure!(std::os::unix::process::parent_id() == parent, WorkerError::Orphan(parent));
     Ok(())
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use sheaf_runtime::compatibility::{BuildVersions, check_compatibility};
+
+    use super::*;
+
+    #[test]
+    fn only_an_outdated_worker_that_never_joined_exits_on_a_version_mismatch() {
+        let old = BuildVersions::current();
+        let new = BuildVersions { numeric: old.numeric + 1, ..old.clone() };
+        let too_old = WorkerError::Incompatible(check_compatibility(Some(&old), Some(&new)).unwrap_err());
+        let too_new = WorkerError::Incompatible(check_compatibility(Some(&new), Some(&old)).unwrap_err());
+        assert!(!is_temporary_rejection(&too_old, false));
+        assert!(is_temporary_rejection(&too_old, true) && is_temporary_rejection(&too_new, false));
+        assert!(!is_temporary_rejection(&WorkerError::Rejected("the kernels differ".to_owned()), true));
+    }
 }

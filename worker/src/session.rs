@@ -1,5 +1,7 @@
-//! Worker session: one control stream to the coordinator, from the `Hello` message until either side ends it.
+//! Worker session: one control stream to the leading coordinator, from the `Hello` message until either side ends it or
+//! another coordinator becomes the leader.
 
+mod admission;
 mod schema_tasks;
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -10,7 +12,8 @@ use sheaf_learn::kernels::SimdLevel;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::worker_service_client::WorkerServiceClient;
 use sheaf_proto::v1::{self, join_cluster_request::Report, join_cluster_response::Command};
-use sheaf_runtime::connect::{ClusterChannel, ConnectError, connect_worker_control, connect_worker_data};
+use sheaf_runtime::compatibility::{BuildVersions, qualify_kernel_hash};
+use sheaf_runtime::connect::{ConnectError, ConnectionTarget, LeaderConnection, LeaderLocator, connect_worker_data};
 use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -19,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status, Streaming};
 use tracing::{info, warn};
 
+use self::admission::{TermFence, check_coordinator_versions, is_term_confirmed};
 use crate::cache::ShardCache;
 use crate::control_client::{CoordinatorClient, wrap_report};
 use crate::dispatcher::CommandDispatcher;
@@ -29,6 +33,23 @@ use crate::resources::WorkerResources;
 
 /// A random ID by which the coordinator recognizes this process across sessions.
 static INSTANCE_ID: LazyLock<u64> = LazyLock::new(|| RandomState::new().build_hasher().finish());
+
+/// The time for which one session looks for the leader of a group, before the failure is logged and the next one begins.
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The knowledge about the coordinators that a worker keeps between sessions.
+#[derive(Debug)]
+pub(crate) struct KnownCoordinators {
+    pub(crate) locator: LeaderLocator,
+    fence: TermFence,
+}
+
+impl KnownCoordinators {
+    /// Starts with the configured addresses.
+    pub(crate) fn new(target: &ConnectionTarget) -> Result<Self, ConnectError> {
+        Ok(Self { locator: LeaderLocator::for_worker(target)?, fence: TermFence::default() })
+    }
+}
 
 /// The way in which a session ended.
 #[derive(Debug)]
@@ -50,94 +71,139 @@ pub(crate) enum SessionOutcome {
 
 impl SessionOutcome {
     /// Returns the reason that the readiness endpoint reports.
-    pub(crate) fn not_ready_reason(&self) -> &str {
-        match self {
+    pub(crate) fn not_ready_reason(&self) -> String {
+        let reason = match self {
             SessionOutcome::Drained => "the worker has left the cluster",
             SessionOutcome::Stopped => "the worker is stopping",
             SessionOutcome::Disconnected { .. } => "the worker has lost its coordinator and is reconnecting",
+            SessionOutcome::Rejected(WorkerError::Incompatible(mismatch)) => return mismatch.to_string(),
             SessionOutcome::Rejected(_) => "the coordinator rejected the worker",
-        }
+        };
+        reason.to_owned()
     }
 }
 
-/// Joins the coordinator and executes its commands until either side ends the session.
+/// Joins the leader and executes its commands until the session ends.
 pub(crate) async fn run_session(
     options: &WorkerOptions,
     resources: &WorkerResources,
     queries: &WorkerQueryService,
+    coordinators: &mut KnownCoordinators,
     shutdown: &mut ShutdownSignal,
 ) -> SessionOutcome {
-    let mut shutdown_watch = shutdown.clone();
-    tokio::select! {
-        joined = join(options, resources, queries) => match joined {
-            Ok(((client, data_client), channel, reports, commands)) => {
-                let session = WorkerSession { options, resources, queries, client, data_client, channel, reports, commands, dispatcher: None, heartbeat: None, query_executor: None, schema_inference: None, query_drain: None };
-                session.run(shutdown).await
-            }
-            Err(outcome) => outcome,
-        },
+    let joined = tokio::select! {
+        joined = find_leader_and_join(options, resources, queries, coordinators) => joined,
         // No work is in progress before the worker has joined, so a shutdown request ends the session immediately.
-        _ = shutdown_watch.wait_for(ShutdownRequest::Graceful), if shutdown.current() == ShutdownRequest::NotRequested => SessionOutcome::Drained,
-    }
+        _ = shutdown.wait_for(ShutdownRequest::Graceful) => return SessionOutcome::Drained,
+    };
+    let (leader, SessionStreams { client, data_client, reports, commands, is_term_confirmed }) = match joined {
+        Ok(joined) => joined,
+        Err(outcome) => return outcome,
+    };
+    let session = WorkerSession {
+        options,
+        resources,
+        queries,
+        fence: &mut coordinators.fence,
+        leader,
+        is_term_confirmed,
+        client,
+        data_client,
+        reports,
+        commands,
+        dispatcher: None,
+        heartbeat: None,
+        query_executor: None,
+        schema_inference: None,
+        query_drain: None,
+    };
+    session.run(shutdown).await
 }
 
-/// The control and data clients, the control channel, and both directions of the control stream.
-type SessionConnections = (
-    (CoordinatorClient, CoordinatorClient),
-    ClusterChannel,
-    mpsc::Sender<v1::JoinClusterRequest>,
-    Streaming<v1::JoinClusterResponse>,
-);
+/// The control and data clients, and both directions of the control stream.
+struct SessionStreams {
+    client: CoordinatorClient,
+    data_client: CoordinatorClient,
+    reports: mpsc::Sender<v1::JoinClusterRequest>,
+    commands: Streaming<v1::JoinClusterResponse>,
+    /// Whether a quorum confirmed the coordinator's term after it received `Hello`.
+    is_term_confirmed: bool,
+}
 
-/// Opens the control and data connections, sends `Hello`, and opens the control stream.
-async fn join(
+/// Opens the control connection to the leader and joins it, unless it is replaced in the meantime.
+async fn find_leader_and_join(
     options: &WorkerOptions,
     resources: &WorkerResources,
     queries: &WorkerQueryService,
-) -> Result<SessionConnections, SessionOutcome> {
-    let disconnected = |reason: String| SessionOutcome::Disconnected { reason, joined: false };
-    let classify = |error: ConnectError| match error.is_retryable() {
-        true => disconnected(error.to_string()),
-        false => SessionOutcome::Rejected(WorkerError::Connect(error)),
+    coordinators: &KnownCoordinators,
+) -> Result<(LeaderConnection, SessionStreams), SessionOutcome> {
+    let timeout = options.reconnect_timeout.map_or(LEADER_SEARCH_TIMEOUT, |timeout| timeout.min(LEADER_SEARCH_TIMEOUT));
+    let leader = coordinators.locator.connect(timeout).await.map_err(classify_connect_error)?;
+    let hello = hello(options, resources.instruction_set, &queries.address, coordinators.fence.term());
+    let streams = tokio::select! {
+        streams = join(options, resources, &coordinators.locator, &leader, hello) => streams?,
+        status = leader.wait_until_replaced() => return Err(classify_join_error(&status)),
     };
-    let channel = connect_worker_control(&options.join).await.map_err(classify)?;
+    Ok((leader, streams))
+}
+
+/// Opens the data connection, sends `Hello`, and opens the control stream.
+async fn join(
+    options: &WorkerOptions,
+    resources: &WorkerResources,
+    locator: &LeaderLocator,
+    leader: &LeaderConnection,
+    hello: v1::Hello,
+) -> Result<SessionStreams, SessionOutcome> {
+    let disconnected = |reason: String| SessionOutcome::Disconnected { reason, joined: false };
     // A connection is driven by the runtime that opens it, so open the data connection on the network runtime.
-    let target = options.join.clone();
-    let data_connection =
+    let target = ConnectionTarget { address: leader.address.clone(), credentials: options.join.credentials.clone() };
+    let data_channel =
         AbortOnDropHandle::new(resources.network_runtime.spawn(async move { connect_worker_data(&target).await })).await;
-    let data_connection =
-        data_connection.map_err(|error| disconnected(format!("open the data connection: {error}")))?.map_err(classify)?;
-    let [client, data_connection] = [channel.clone(), data_connection].map(|channel| {
+    let data_channel = data_channel.map_err(|error| disconnected(format!("open the data connection: {error}")))?;
+    let [client, data_client] = [leader.channel.clone(), data_channel.map_err(classify_connect_error)?].map(|channel| {
         WorkerServiceClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     });
     let (reports, outgoing) = mpsc::channel(64);
-    reports
-        .send(wrap_report(Report::Hello(hello(options, resources.instruction_set, &queries.address))))
-        .await
-        .map_err(|_| disconnected("the control stream is closed".to_owned()))?;
-    let commands =
-        client.clone().join_cluster(ReceiverStream::new(outgoing)).await.map_err(|status| classify_join_error(&status))?;
-    Ok(((client, data_connection), channel, reports, commands.into_inner()))
+    reports.send(wrap_report(Report::Hello(hello))).await.map_err(|_| disconnected("the control stream is closed".to_owned()))?;
+    let mut request = tonic::Request::new(ReceiverStream::new(outgoing));
+    BuildVersions::current().write_to(request.metadata_mut());
+    let response = client.clone().join_cluster(request).await.map_err(|status| {
+        locator.record_failure(&leader.address, &status);
+        classify_join_error(&status)
+    })?;
+    check_coordinator_versions(response.metadata())
+        .map_err(|mismatch| SessionOutcome::Rejected(WorkerError::Incompatible(mismatch)))?;
+    let is_term_confirmed = is_term_confirmed(response.metadata());
+    Ok(SessionStreams { client, data_client, reports, commands: response.into_inner(), is_term_confirmed })
+}
+
+fn classify_connect_error(error: ConnectError) -> SessionOutcome {
+    match error.is_retryable() {
+        true => SessionOutcome::Disconnected { reason: error.to_string(), joined: false },
+        false => SessionOutcome::Rejected(WorkerError::Connect(error)),
+    }
 }
 
 /// Classifies an error that the coordinator returned in response to `Hello`.
 fn classify_join_error(status: &Status) -> SessionOutcome {
     let reason = format!("the coordinator ended the control stream: {}", status.message());
-    match status.code() {
-        Code::FailedPrecondition | Code::InvalidArgument => SessionOutcome::Rejected(WorkerError::Rejected(reason)),
-        Code::Unauthenticated | Code::PermissionDenied => SessionOutcome::Rejected(WorkerError::Denied(reason)),
+    match (status.code(), check_coordinator_versions(status.metadata())) {
+        (Code::FailedPrecondition, Err(mismatch)) => SessionOutcome::Rejected(WorkerError::Incompatible(mismatch)),
+        (Code::FailedPrecondition | Code::InvalidArgument, _) => SessionOutcome::Rejected(WorkerError::Rejected(reason)),
+        (Code::Unauthenticated | Code::PermissionDenied, _) => SessionOutcome::Rejected(WorkerError::Denied(reason)),
         _ => SessionOutcome::Disconnected { reason, joined: false },
     }
 }
 
 /// Builds the first message of a session. `kernels` is the result of the numeric self-test, and `level` names the SIMD
 /// instruction set.
-fn hello(options: &WorkerOptions, level: SimdLevel, peer_address: &str) -> v1::Hello {
+fn hello(options: &WorkerOptions, level: SimdLevel, peer_address: &str, last_term: u64) -> v1::Hello {
     v1::Hello {
         build: env!("CARGO_PKG_VERSION").to_owned(),
-        kernels: sheaf_learn::kernels::self_test_at(level),
+        kernels: qualify_kernel_hash(&sheaf_learn::kernels::self_test_at(level)),
         threads: options.threads as u32,
         memory_bytes: options.memory_bytes,
         pid: std::process::id(),
@@ -145,6 +211,7 @@ fn hello(options: &WorkerOptions, level: SimdLevel, peer_address: &str) -> v1::H
         name: options.name.clone(),
         instance: *INSTANCE_ID,
         peer_address: peer_address.to_owned(),
+        last_term,
     }
 }
 
@@ -153,10 +220,13 @@ struct WorkerSession<'a> {
     options: &'a WorkerOptions,
     resources: &'a WorkerResources,
     queries: &'a WorkerQueryService,
+    fence: &'a mut TermFence,
+    /// The control connection.
+    leader: LeaderConnection,
+    is_term_confirmed: bool,
     client: CoordinatorClient,
     /// A second connection, for partials and broadcasts.
     data_client: CoordinatorClient,
-    channel: ClusterChannel,
     reports: mpsc::Sender<v1::JoinClusterRequest>,
     commands: Streaming<v1::JoinClusterResponse>,
     /// Present once the coordinator's `Welcome` has arrived.
@@ -192,6 +262,10 @@ impl WorkerSession<'_> {
                     }
                     Some(outcome) => return outcome,
                     None => {}
+                },
+                status = self.leader.wait_until_replaced() => return match is_released {
+                    true => SessionOutcome::Drained,
+                    false => self.disconnected(status.message()),
                 },
                 () = wait_for_task(&mut self.query_drain), if is_released => return SessionOutcome::Drained,
                 request = shutdown.wait_for(next_request) => {
@@ -235,6 +309,9 @@ impl WorkerSession<'_> {
         };
         match command {
             Command::Welcome(welcome) if !joined => {
+                if let Err(reason) = self.fence.admit(welcome.term, self.is_term_confirmed) {
+                    return Some(self.disconnected(reason));
+                }
                 self.handle_welcome(&welcome);
                 None
             }
@@ -252,12 +329,13 @@ impl WorkerSession<'_> {
 
     /// Starts the session's background tasks after the coordinator has accepted the worker.
     fn handle_welcome(&mut self, welcome: &v1::Welcome) {
-        info!(worker = welcome.worker, coordinator = self.options.join.address, "joined");
+        info!(worker = welcome.worker, coordinator = self.leader.address, term = welcome.term, "joined");
         self.resources.metrics.record_join();
         let interval = Duration::from_millis(welcome.heartbeat_ms.max(10));
         let heartbeats = send_heartbeats(self.reports.clone(), self.resources.cache.clone(), interval);
         self.heartbeat = Some(AbortOnDropHandle::new(tokio::spawn(heartbeats)));
-        let executor = self.queries.clone().run_executor(*INSTANCE_ID, welcome.worker, self.client.clone(), self.channel.clone());
+        let executor =
+            self.queries.clone().run_executor(*INSTANCE_ID, welcome.worker, self.client.clone(), self.leader.channel.clone());
         self.query_executor = Some(AbortOnDropHandle::new(tokio::spawn(executor)));
         let inference = schema_tasks::serve(self.options.name.clone(), self.data_client.clone(), self.resources.clone());
         self.schema_inference = Some(AbortOnDropHandle::new(self.resources.network_runtime.spawn(inference)));

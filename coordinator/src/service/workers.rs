@@ -9,7 +9,7 @@
 //! starting at offset `from`.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,12 +21,16 @@ use sheaf_proto::v1::{self, join_cluster_request::Report, worker_service_server:
 use sheaf_query::{QueryScheduler, QuerySignal, QueryWorker};
 use sheaf_records::documents::slice_clamped;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_runtime::auth::ConnectionOrigin;
+use sheaf_runtime::auth::{ConnectionOrigin, LogDecision, LogRateLimiter};
 use sheaf_runtime::broadcast::is_transient_key;
+use sheaf_runtime::compatibility::{BuildVersions, check_compatibility, qualify_kernel_hash};
+use sheaf_runtime::leader::{TERM_CONFIRMED_KEY, not_leader_status};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
+use tracing::{debug, warn};
 
 use super::reassembly::PartialAssembler;
 use super::schema_pool::SchemaPool;
@@ -36,6 +40,9 @@ use crate::merge_pool::{QueueTicket, SMALL_PARTIAL_BYTES};
 
 /// The time without a new piece after which an incomplete partial loses its reservation in the merge queue.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
+
+/// Limits the warnings about rejected workers, which keep asking to join during a rolling upgrade.
+static REJECTION_LOG_LIMITER: LazyLock<LogRateLimiter> = LazyLock::new(LogRateLimiter::default);
 
 /// Implements [`WorkerService`] using the event loop.
 pub struct WorkerServiceImpl {
@@ -51,6 +58,28 @@ pub struct WorkerServiceImpl {
 }
 
 impl WorkerServiceImpl {
+    /// Returns the reason why a worker with these versions and this kernel self-test may not join, if there is one.
+    fn check_worker_build(&self, versions: Option<&BuildVersions>, kernels: &str) -> Result<(), String> {
+        check_compatibility(versions, Some(&BuildVersions::current())).map_err(|mismatch| mismatch.to_string())?;
+        let expected = qualify_kernel_hash(&self.kernel_hash);
+        if kernels != expected {
+            return Err(format!(
+                "the worker's numerical kernels give different results than the coordinator's (self-test {kernels} instead \
+                 of {expected}); use the same build and a supported processor"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Asks a quorum whether this node is still the leader.
+    async fn confirm_leadership(&self) -> Result<(), Status> {
+        let leadership = &self.context.leadership;
+        leadership.confirm().await.map_err(|error| {
+            debug!(%error, "a worker has served a later term, and no quorum confirms this one");
+            not_leader_status(leadership.leader_address().as_deref())
+        })
+    }
+
     /// Waits until the merge queue has capacity for the partials that begin with this request, and reserves it.
     ///
     /// Returns `None` without waiting if the partials are small, or if the request continues a partial that was already
@@ -95,16 +124,23 @@ impl WorkerService for WorkerServiceImpl {
     async fn join_cluster(&self, request: Request<Streaming<v1::JoinClusterRequest>>) -> Result<Response<CommandStream>, Status> {
         self.context.check_accepting()?;
         let address = request.extensions().get::<ConnectionOrigin>().map_or_else(String::new, |origin| origin.address.clone());
+        let versions = BuildVersions::read_from(request.metadata());
         let mut reports = request.into_inner();
         let Some(Report::Hello(hello)) = reports.message().await?.and_then(|r| r.report) else {
             return Err(Status::invalid_argument("the first message from a worker must be a hello"));
         };
-        if hello.kernels != self.kernel_hash {
-            return Err(Status::failed_precondition(format!(
-                "the worker's numerical kernels give different results than the coordinator's (self-test {} instead of \
-                 {}); use the same build and a supported processor",
-                hello.kernels, self.kernel_hash
-            )));
+        if let Err(reason) = self.check_worker_build(versions.as_ref(), &hello.kernels) {
+            if REJECTION_LOG_LIMITER.record_event() != LogDecision::Suppress {
+                warn!(name = hello.name, from = address, reason, "worker rejected");
+            }
+            let mut status = Status::failed_precondition(reason);
+            BuildVersions::current().write_to(status.metadata_mut());
+            return Err(status);
+        }
+        // If the worker has served a later term, this node was deposed, or the cluster was restored or created again.
+        let needs_confirmation = hello.last_term > self.context.epoch;
+        if needs_confirmation {
+            self.confirm_leadership().await?;
         }
         let (commands, outgoing) = mpsc::unbounded_channel();
         let (reply, assigned_id) = oneshot::channel();
@@ -119,7 +155,12 @@ impl WorkerService for WorkerServiceImpl {
         // End the stream at shutdown, or it would keep the coordinator from stopping.
         let outgoing = UnboundedReceiverStream::new(outgoing);
         let until_closing = futures::StreamExt::take_until(outgoing, self.context.closing.clone().cancelled_owned());
-        Ok(Response::new(Box::pin(until_closing)))
+        let mut response = Response::new(Box::pin(until_closing) as CommandStream);
+        BuildVersions::current().write_to(response.metadata_mut());
+        if needs_confirmation {
+            response.metadata_mut().insert(TERM_CONFIRMED_KEY, MetadataValue::from_static("1"));
+        }
+        Ok(response)
     }
 
     async fn fetch_document(
