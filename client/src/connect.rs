@@ -1,14 +1,16 @@
-//! Cluster connection: resolves the coordinator address and credentials, and opens gRPC clients (tonic).
+//! Cluster connection: resolves the coordinator addresses and credentials, and opens gRPC clients (tonic) that follow
+//! the leader.
 //!
 //! Flags take precedence over environment variables, which take precedence over the context file.
 
 use std::path::Path;
 
+use sheaf_job::file::parse_duration;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
 use sheaf_records::exit::ExitReason;
-use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget};
+use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget, FailoverOptions, connect_to_leader};
 use sheaf_runtime::secret::ClusterSecret;
 use sheaf_runtime::tls::TlsFiles;
 
@@ -16,6 +18,7 @@ use crate::cli::{ConnectArgs, CredentialArgs, TlsArgs};
 use crate::context::{self, ClusterContext, ContextFile, ContextTlsFiles, read_secret};
 use crate::embedded::{JobClient, QueryClient};
 use crate::error::CommandError;
+use crate::render::escape::escape_message;
 
 /// A function that looks up an environment variable.
 pub type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -23,7 +26,7 @@ pub type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// The resolved settings for connecting to a cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterConnection {
-    /// The coordinator's address and the credentials for it.
+    /// The comma-separated addresses of the coordinators, and the credentials for them.
     pub target: ConnectionTarget,
     /// Default namespace for jobs.
     pub namespace: String,
@@ -136,15 +139,36 @@ pub fn credentials_from_env(env: EnvLookup) -> Result<Option<ClusterCredentials>
         .map(|secret| ClusterCredentials::Secret(ClusterSecret::from_text(secret))))
 }
 
-/// Connects to the coordinator's job service. Fails without retrying if it is unreachable.
+/// Returns the failover settings of a command. `SHEAF_LEADER_TIMEOUT` overrides the time that a call waits for a leader.
+pub fn read_failover_options(env: EnvLookup) -> Result<FailoverOptions, CommandError> {
+    let timeout = env("SHEAF_LEADER_TIMEOUT").map(|text| parse_duration(&text)).transpose();
+    let timeout = timeout.map_err(|reason| CommandError::usage(format!("SHEAF_LEADER_TIMEOUT: {reason}")))?;
+    let on_wait: fn(&str) = |message| eprintln!("{}", escape_message(message));
+    Ok(FailoverOptions { timeout: timeout.unwrap_or(FailoverOptions::default().timeout), on_wait: Some(on_wait) })
+}
+
+/// Opens a channel for any service of the coordinators. It sends each call to the leader and repeats it after a failover,
+/// so the call must be idempotent. A single address that is unreachable fails without a retry.
+pub async fn connect_channel(connection: &ClusterConnection) -> Result<ClusterChannel, CommandError> {
+    let options = read_failover_options(&env_var)?;
+    Ok(connect_to_leader(&connection.target, options).await?)
+}
+
+/// Connects to the leader's job service, as [`connect_channel`] does.
 pub async fn connect(connection: &ClusterConnection) -> Result<JobClient, CommandError> {
-    let channel = sheaf_runtime::connect::connect(&connection.target).await?;
+    let options = read_failover_options(&env_var)?;
+    connect_with_options(connection, options).await
+}
+
+/// Works like [`connect`], with the given failover settings.
+pub async fn connect_with_options(connection: &ClusterConnection, options: FailoverOptions) -> Result<JobClient, CommandError> {
+    let channel = connect_to_leader(&connection.target, options).await?;
     Ok(JobServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES))
 }
 
-/// Connects to the coordinator's service for ad-hoc queries.
+/// Connects to the leader's service for ad-hoc queries, as [`connect_channel`] does.
 pub async fn connect_query_service(connection: &ClusterConnection) -> Result<QueryClient, CommandError> {
-    let channel = sheaf_runtime::connect::connect(&connection.target).await?;
+    let channel = connect_channel(connection).await?;
     Ok(QueryServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES))
 }
 
@@ -207,6 +231,19 @@ mod tests {
         // `--addr` overrides a context's address but keeps its credentials, as for an SSH tunnel.
         let args = ConnectArgs { addr: Some("tunnel:1".into()), ..context_args("two") };
         assert_eq!(resolve_for_test(args, &[]), expected_connection("tunnel:1", "second", "of-second"));
+    }
+
+    #[test]
+    fn a_list_of_addresses_uses_the_context_of_one_of_its_members() {
+        assert_eq!(resolve_for_test(address_args("h:9,h:2"), &[]), expected_connection("h:9,h:2", "second", "of-second"));
+        assert_eq!(resolve_for_test(address_args("h:8,h:9"), &[]), Err(ExitReason::Denied));
+    }
+
+    #[test]
+    fn leader_timeout_comes_from_the_environment() {
+        assert_eq!(read_failover_options(&|_| None).unwrap().timeout.as_secs(), 30);
+        assert_eq!(read_failover_options(&|_| Some("2m".into())).unwrap().timeout.as_secs(), 120);
+        assert!(read_failover_options(&|_| Some("soon".into())).unwrap_err().message.starts_with("SHEAF_LEADER_TIMEOUT: "));
     }
 
     #[test]

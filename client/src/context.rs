@@ -2,7 +2,7 @@
 //!
 //! The file contains secrets. It is written with mode 600 and rejected if other users can read it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
@@ -35,7 +35,7 @@ pub struct ContextFile {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterContext {
-    /// Coordinator address as `HOST:PORT`.
+    /// Coordinator address as `HOST:PORT`, or a comma-separated list of such addresses.
     pub address: String,
     /// Shared secret of a loopback cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -179,11 +179,14 @@ impl ContextFile {
         })
     }
 
-    /// Returns a context with the given address, preferring the current one.
-    pub fn find_by_address(&self, address: &str) -> Option<&ClusterContext> {
+    /// Returns a context with the given comma-separated addresses or, failing that, with some of them. Among equal
+    /// matches, the current context is preferred.
+    pub fn find_by_address(&self, addresses: &str) -> Option<&ClusterContext> {
         let current = self.current.as_ref().and_then(|name| self.contexts.get(name));
-        let normalized = normalize_address(address);
-        current.into_iter().chain(self.contexts.values()).find(|context| normalize_address(&context.address) == normalized)
+        let wanted = normalize_addresses(addresses);
+        let contexts = || current.into_iter().chain(self.contexts.values());
+        let exact_match = contexts().find(|context| normalize_addresses(&context.address) == wanted);
+        exact_match.or_else(|| contexts().find(|context| !normalize_addresses(&context.address).is_disjoint(&wanted)))
     }
 
     /// Adds or replaces a context. It becomes the current context if there is none.
@@ -208,12 +211,13 @@ impl ContextFile {
     }
 }
 
-/// Replaces `localhost` with 127.0.0.1, which is the form that coordinators save.
-fn normalize_address(address: &str) -> String {
-    match address.strip_prefix("localhost:") {
+/// Splits a list of addresses, and replaces `localhost` with 127.0.0.1, which is the form that coordinators save.
+fn normalize_addresses(list: &str) -> BTreeSet<String> {
+    let normalize = |address: &str| match address.strip_prefix("localhost:") {
         Some(port) => format!("127.0.0.1:{port}"),
         None => address.to_owned(),
-    }
+    };
+    list.split(',').map(str::trim).filter(|address| !address.is_empty()).map(normalize).collect()
 }
 
 #[cfg(test)]
@@ -256,6 +260,18 @@ mod tests {
         assert_eq!(contexts.get_by_name("b").unwrap_err().exit, ExitReason::NotFound);
         contexts.remove("a").unwrap();
         assert_eq!(contexts.current, None);
+    }
+
+    #[test]
+    fn a_context_with_the_same_addresses_is_preferred_to_one_that_overlaps() {
+        let mut contexts = ContextFile { version: 1, ..ContextFile::default() };
+        contexts.put("member", context("h:1")).unwrap();
+        contexts.put("group", context("h:1,h:2,h:3")).unwrap();
+        let find = |addresses: &str| contexts.find_by_address(addresses).map(|context| context.address.as_str());
+        assert_eq!(find("h:3, h:2,h:1"), Some("h:1,h:2,h:3"));
+        assert_eq!(find("h:2"), Some("h:1,h:2,h:3"));
+        assert_eq!(find("h:1"), Some("h:1"));
+        assert_eq!(find("h:4,"), None);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use sheaf_records::exit::ExitReason;
 use sheaf_records::registry::RegistryError;
 use sheaf_runtime::admin::AdminAddressError;
 use sheaf_runtime::connect::{ConnectError, JoinError, ListenError};
+pub use sheaf_runtime::leader::is_transient;
 use sheaf_runtime::pki::PkiError;
 use sheaf_runtime::tls::TlsError;
 use sheaf_storage::error::DataError;
@@ -110,6 +111,9 @@ impl From<RegistryError> for CommandError {
 
 impl From<tonic::Status> for CommandError {
     fn from(status: tonic::Status) -> Self {
+        if let Some(error) = find_connect_error(&status) {
+            return error.clone().into();
+        }
         let exit = match status.code() {
             tonic::Code::NotFound => ExitReason::NotFound,
             tonic::Code::Unauthenticated | tonic::Code::PermissionDenied => ExitReason::Denied,
@@ -134,11 +138,28 @@ pub fn exit_code_for_kind(kind: ExecutionErrorKind) -> ExitReason {
     }
 }
 
-/// Returns whether the call may succeed on a new connection.
-pub fn is_transient(status: &Status) -> bool {
-    use tonic::Code;
-    // Transport errors have a source error, but statuses that a service returns do not.
-    let is_transport_error = std::error::Error::source(status).is_some();
-    status.code() == Code::Unavailable
-        || (is_transport_error && matches!(status.code(), Code::Unknown | Code::Cancelled | Code::Internal))
+/// Returns the error with which the channel gave up looking for the leader, if that is why the call failed.
+fn find_connect_error(status: &Status) -> Option<&ConnectError> {
+    std::error::Error::source(status)?.downcast_ref()
+}
+
+/// Returns whether a response was cut off by a transient failure, so that repeating the call is worthwhile. That is not
+/// the case if the channel has already waited for a leader in vain.
+pub fn is_interrupted_response(status: &Status) -> bool {
+    is_transient(status) && find_connect_error(status).is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_search_for_the_leader_keeps_its_message() {
+        let error = ConnectError::NoLeader { waited: std::time::Duration::from_secs(30), answers: "h:1 (no answer)".into() };
+        let status = Status::from(error.clone());
+        assert!(is_transient(&status) && !is_interrupted_response(&status));
+        assert!(is_interrupted_response(&Status::unavailable("the coordinator is stopping")));
+        let failure = CommandError::from(status);
+        assert_eq!((failure.exit, failure.message), (ExitReason::Unreachable, error.to_string()));
+    }
 }

@@ -1,6 +1,6 @@
 //! Follows a job's event stream, shows its progress on stderr, and returns its outcome.
 //!
-//! If the connection to the coordinator is lost, [`follow`] reconnects and resumes without repeating any output.
+//! If the connection to the coordinator is lost, [`follow`] resumes with the current leader without repeating any output.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -10,7 +10,6 @@ use sheaf_records::exit::ExitReason;
 use sheaf_records::job_result::JobResult;
 use tonic::Status;
 
-use crate::connect::{ClusterConnection, connect};
 use crate::embedded::JobClient;
 use crate::error::{CommandError, is_transient};
 use crate::render::{PhaseTracker, ProgressReporter};
@@ -18,9 +17,8 @@ use crate::render::{PhaseTracker, ProgressReporter};
 /// Time after which the client stops trying to reconnect to the coordinator.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The delay before the first reconnection attempt. It doubles after each failure, up to [`MAX_BACKOFF`].
-const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(2);
+/// The delay before each reconnection, which keeps a stream that fails repeatedly from causing a busy loop.
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// Interval between two requests for the reason why a job is waiting.
 const STATUS_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,7 +39,7 @@ pub struct WatchOutcome {
 /// Watches a job until it finishes, without reconnecting.
 pub async fn watch(client: &mut JobClient, job: &str, progress: &ProgressReporter) -> Result<WatchOutcome, CommandError> {
     let mut viewer = EventViewer::new(progress);
-    match consume_events(client, job, &mut viewer, None).await? {
+    match consume_events(client, job, &mut viewer, /* poll_status */ false).await? {
         Some(end) => parse_outcome(end),
         None => {
             Err(CommandError::new(ExitReason::Unreachable, "the coordinator closed the event stream before the job finished"))
@@ -49,80 +47,76 @@ pub async fn watch(client: &mut JobClient, job: &str, progress: &ProgressReporte
     }
 }
 
-/// Watches a job until it finishes, reconnecting if the coordinator restarts.
-pub async fn follow(
-    connection: &ClusterConnection,
-    client: JobClient,
-    job: &str,
-    progress: &ProgressReporter,
-) -> Result<WatchOutcome, CommandError> {
+/// Watches a job until it finishes, reconnecting if the coordinator restarts or another one becomes the leader.
+pub async fn follow(mut client: JobClient, job: &str, progress: &ProgressReporter) -> Result<WatchOutcome, CommandError> {
     let mut viewer = EventViewer::new(progress);
     viewer.detach_on_drop = true;
-    let mut client = client;
     loop {
-        let reason = match consume_events(&mut client, job, &mut viewer, Some(STATUS_POLL_INTERVAL)).await {
+        let reason = match consume_events(&mut client, job, &mut viewer, /* poll_status */ true).await {
             Ok(Some(end)) => return parse_outcome(end),
             Ok(None) => "the event stream was closed".to_owned(),
             Err(status) if is_transient(&status) => status.message().to_owned(),
             Err(status) => return Err(status.into()),
         };
         viewer.print_message(&format!(
-            "lost the connection to the coordinator at {} ({reason}); the job resumes when the coordinator is back, reconnecting",
-            connection.target.address
+            "lost the connection to the coordinator ({reason}); the job resumes when a coordinator is available, reconnecting"
         ));
-        client = reconnect(connection, &reason).await?;
+        reconnect(&mut client, job, &reason).await?;
         viewer.print_message("reconnected");
     }
 }
 
-/// Reconnects with exponential backoff. `reason` says why the last connection ended.
-pub async fn reconnect(connection: &ClusterConnection, reason: &str) -> Result<JobClient, CommandError> {
-    let (start, mut backoff) = (Instant::now(), INITIAL_BACKOFF);
+/// Waits until a leader answers a request for `job`, for much longer than a single call does, and returns the job's
+/// summary. `reason` says why the last stream ended.
+pub async fn reconnect(client: &mut JobClient, job: &str, reason: &str) -> Result<v1::JobSummary, CommandError> {
+    let start = Instant::now();
     loop {
-        tokio::time::sleep(backoff).await;
-        match connect(connection).await {
-            Ok(client) => return Ok(client),
-            Err(failure) if failure.exit != ExitReason::Unreachable => return Err(failure),
-            Err(failure) if start.elapsed() > RECONNECT_TIMEOUT => {
-                let message = format!(
-                    "{}; the connection was lost {} minutes ago: {reason}",
-                    failure.message,
-                    RECONNECT_TIMEOUT.as_secs() / 60
-                );
+        tokio::time::sleep(RECONNECT_DELAY).await;
+        match client.get_job(v1::GetJobRequest { job: job.to_owned() }).await {
+            Ok(response) => return Ok(response.into_inner().job.unwrap_or_default()),
+            Err(status) if !is_transient(&status) => return Err(status.into()),
+            Err(status) if start.elapsed() > RECONNECT_TIMEOUT => {
+                let minutes = start.elapsed().as_secs() / 60;
+                let message = format!("{}; the connection was lost {minutes} minutes ago: {reason}", status.message());
                 return Err(CommandError::new(ExitReason::Unreachable, message));
             }
-            Err(_) => backoff = (backoff * 2).min(MAX_BACKOFF),
+            Err(_) => {}
         }
     }
 }
 
+/// Returns the reason why a job is waiting, after `delay`. It is empty if the job is making progress.
+async fn fetch_wait_reason(mut client: JobClient, job: &str, delay: Duration) -> Result<String, Status> {
+    tokio::time::sleep(delay).await;
+    Ok(client.get_job(v1::GetJobRequest { job: job.to_owned() }).await?.into_inner().job.unwrap_or_default().waiting)
+}
+
 /// Consumes the events of one connection. Returns the final event, or `None` if the stream ends without it.
 ///
-/// If `poll_interval` is set, also polls for the reason why the job is waiting.
+/// With `poll_status`, also polls for the reason why the job is waiting.
 async fn consume_events(
     client: &mut JobClient,
     job: &str,
     viewer: &mut EventViewer<'_>,
-    poll_interval: Option<Duration>,
+    poll_status: bool,
 ) -> Result<Option<v1::JobEnded>, Status> {
     let mut events = client.watch_job(v1::WatchJobRequest { job: job.to_owned() }).await?.into_inner();
     viewer.begin_replay();
-    // Without a poll interval the timer's branch is disabled, so its period is irrelevant.
-    let mut poll_timer = tokio::time::interval(poll_interval.unwrap_or(RECONNECT_TIMEOUT));
-    poll_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    // A poll runs concurrently with the stream, because it may have to wait for a new leader.
+    let mut wait_reason = std::pin::pin!(fetch_wait_reason(client.clone(), job, Duration::ZERO));
     loop {
         let event = tokio::select! {
             event = events.message() => event?,
-            _ = poll_timer.tick(), if poll_interval.is_some() => {
-                let response = client.get_job(v1::GetJobRequest { job: job.to_owned() }).await?.into_inner();
-                viewer.report_wait_reason(&response.job.unwrap_or_default().waiting);
+            reason = &mut wait_reason, if poll_status => {
+                viewer.report_wait_reason(&reason?);
+                wait_reason.set(fetch_wait_reason(client.clone(), job, STATUS_POLL_INTERVAL));
                 continue;
             }
         };
         match event.map(|event| event.event) {
             None => return Ok(None),
             Some(Some(Event::Ended(end))) => {
-                viewer.finish_job();
+                viewer.finish_job(end.state == "succeeded");
                 return Ok(Some(end));
             }
             Some(Some(event)) => viewer.handle_event(event),
@@ -200,8 +194,11 @@ impl<'a> EventViewer<'a> {
     }
 
     /// Ends the active phase, if any, because the job has finished.
-    fn finish_job(&mut self) {
-        drop(self.active_phase.take());
+    fn finish_job(&mut self, has_succeeded: bool) {
+        // A new leader has no events of a job that ended before its term, so the end of the last phase may be missing.
+        if let (Some(phase), true) = (self.active_phase.take(), has_succeeded) {
+            phase.finish();
+        }
     }
 
     fn handle_event(&mut self, event: Event) {
@@ -341,10 +338,21 @@ mod tests {
         }
         assert_eq!(viewer.last_step, Some(3));
         viewer.handle_event(finished("train"));
-        viewer.finish_job();
+        viewer.finish_job(true);
         let text = captured.text();
         let lines: Vec<&str> = text.lines().map(|l| l.split(" in ").next().unwrap_or(l)).collect();
         assert_eq!(lines, ["plan: done", "worker 1 lost", "worker 1 lost", "train: done"], "{text}");
+    }
+
+    #[test]
+    fn the_last_phase_is_done_if_the_job_succeeded_during_a_failover() {
+        let (progress, captured) = capture_progress();
+        let mut viewer = EventViewer::new(&progress);
+        viewer.handle_event(started("publish"));
+        viewer.begin_replay();
+        viewer.finish_job(true);
+        let text = captured.text();
+        assert!(text.starts_with("publish: done") && text.lines().count() == 1, "{text}");
     }
 
     #[test]

@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import tempfile
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -17,11 +17,16 @@ from ._program import SheafError, program
 
 
 class Cluster:
-    """An existing cluster, identified by a context name (see `sheaf context list`) or the coordinator's address."""
+    """An existing cluster, identified by a context name (see `sheaf context list`) or its coordinators' addresses."""
 
-    def __init__(self, context: str | None = None, *, address: str | None = None) -> None:
+    def __init__(self, context: str | None = None, *, address: str | Sequence[str] | None = None) -> None:
         if (context is None) == (address is None):
             raise ValueError("pass exactly one of `context` and `address`")
+        if address is not None and not isinstance(address, str):
+            address = ",".join(address)
+        # An empty `SHEAF_ADDR` counts as unset, and would select the current context instead.
+        if address == "":
+            raise ValueError("`address` is empty; pass HOST:PORT, or a list of such addresses")
         self._name = context or address or ""
         self._env = {"SHEAF_CONTEXT": context} if context else {"SHEAF_ADDR": address or ""}
 
@@ -163,7 +168,7 @@ def session() -> Session:
 def cluster(
     context: str | None = None,
     *,
-    address: str | None = None,
+    address: str | Sequence[str] | None = None,
     workers: int | None = None,
     memory: str | None = None,
     threads: int | None = None,
@@ -178,8 +183,9 @@ def cluster(
     ----------
     context : str, optional
         The name of a saved connection, as listed by `sheaf context list`.
-    address : str, optional
-        The address of a coordinator.
+    address : str or list of str, optional
+        The address of a coordinator. For replicated coordinators, give all of their addresses, as a list or separated
+        by commas. Every call then finds the leader, and continues after a failover.
     workers : int, optional
         The number of local worker processes.
     memory : str, optional

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use sheaf_records::exit::ExitReason;
-use sheaf_runtime::connect::ClusterCredentials;
+use sheaf_runtime::connect::{ClusterCredentials, split_addresses};
 
 use super::{print, print_json};
 use crate::cli::{ContextAddArgs, ContextCommand, OutputFormat};
@@ -38,11 +38,8 @@ pub fn context(command: ContextCommand) -> Result<ExitReason, CommandError> {
 }
 
 fn context_from_args(args: ContextAddArgs) -> Result<ClusterContext, CommandError> {
-    let valid = args.addr.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
-    if !valid {
-        return Err(CommandError::usage(format!("expected HOST:PORT, got `{}`", args.addr)));
-    }
-    let mut context = ClusterContext { address: args.addr, namespace: args.namespace, ..ClusterContext::default() };
+    let address = split_addresses(&args.addr)?.join(",");
+    let mut context = ClusterContext { address, namespace: args.namespace, ..ClusterContext::default() };
     match credentials_from_flags(&args.credentials)? {
         Some(ClusterCredentials::Secret(secret)) => context.secret = Some(secret.expose().to_owned()),
         Some(ClusterCredentials::Tls(files)) => {

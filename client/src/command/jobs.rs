@@ -16,7 +16,8 @@ use super::{print, print_json, print_raw, with_timeout};
 use crate::cli::{CancelArgs, JobsListArgs, LogsArgs, OutputFormat, ReportArgs, ShowJobArgs};
 use crate::connect::{connect, resolve_connection};
 use crate::embedded::JobClient;
-use crate::error::{CommandError, is_transient};
+use crate::error::{CommandError, is_interrupted_response, is_transient};
+use crate::render::escape::escape_message;
 use crate::render::jobs::{job_card, job_table, log_line};
 use crate::render::queries::{query_card, query_json, query_table, stages_json};
 use crate::render::{OutputStyle, ProgressReporter};
@@ -24,6 +25,9 @@ use crate::watch::{follow, interrupted, reconnect};
 
 /// Number of log lines remembered for deduplication after a reconnect. The coordinator retains fewer than this.
 const MAX_REMEMBERED_LINES: usize = 20_000;
+
+/// Number of times that a log is requested without `--follow`, if the coordinator is lost while it sends the lines.
+const MAX_LOG_ATTEMPTS: u32 = 3;
 
 /// Log levels in order of increasing severity.
 const LEVELS: [&str; 5] = ["trace", "debug", "info", "warn", "error"];
@@ -90,7 +94,7 @@ pub async fn report(args: ReportArgs) -> Result<ExitReason, CommandError> {
     print(&format!("wrote {}", file.display()))
 }
 
-/// Prints a job's log. With `--follow`, it reconnects if the coordinator restarts.
+/// Prints a job's log. It continues with the current leader if the coordinator is lost.
 pub async fn logs(args: LogsArgs) -> Result<ExitReason, CommandError> {
     tokio::select! {
         biased;
@@ -99,24 +103,31 @@ pub async fn logs(args: LogsArgs) -> Result<ExitReason, CommandError> {
     }
 }
 
-/// Streams the job's log until it ends, reconnecting after transient failures if `--follow` is set.
+/// Streams the job's log until it ends, reconnecting after transient failures.
 async fn print_lines(args: &LogsArgs) -> Result<ExitReason, CommandError> {
-    let connection = resolve_connection(&args.connect)?;
-    let mut client = connect(&connection).await?;
-    let job = fetch_job(&mut client, &args.job).await?.job;
+    let mut client = connect(&resolve_connection(&args.connect)?).await?;
+    let mut summary = fetch_job(&mut client, &args.job).await?;
+    let job = summary.job.clone();
     let mut printer = LogPrinter::new(args);
+    let mut attempts = 0;
     loop {
+        attempts += 1;
         let request =
             v1::GetJobLogRequest { job: job.clone(), follow: args.follow, tail: printer.tail(), trace: args.level == "trace" };
         let reason = match stream_log(&mut client, request, &mut printer).await {
             Ok(true) => return Ok(ExitReason::Success),
+            // The job had ended before the request, so there are no more lines.
+            Ok(false) if !matches!(summary.state.as_str(), "queued" | "running") => return Ok(ExitReason::Success),
             Ok(false) => "the log stream was closed".to_owned(),
+            // A new leader may give the final line another timestamp, so it would be printed again.
+            Err(LogStreamError::Lost(_)) if printer.has_final_line => return Ok(ExitReason::Success),
             Err(LogStreamError::Lost(status)) if args.follow => status.message().to_owned(),
+            Err(LogStreamError::Lost(status)) if is_interrupted_response(&status) && attempts < MAX_LOG_ATTEMPTS => continue,
             Err(LogStreamError::Lost(status)) => return Err(status.into()),
             Err(LogStreamError::Failed(failure)) => return Err(failure),
         };
-        eprintln!("lost the connection to the coordinator at {} ({reason}); reconnecting", connection.target.address);
-        client = reconnect(&connection, &reason).await?;
+        eprintln!("lost the connection to the coordinator ({}); reconnecting", escape_message(&reason));
+        summary = reconnect(&mut client, &job, &reason).await?;
     }
 }
 
@@ -134,22 +145,24 @@ impl From<tonic::Status> for LogStreamError {
     }
 }
 
-/// Prints the log lines of one connection. Returns false if the stream closed while the followed job is still active.
+/// Prints the log lines of one connection. Returns false if a followed log closed before its final line.
 async fn stream_log(
     client: &mut JobClient,
     request: v1::GetJobLogRequest,
     printer: &mut LogPrinter,
 ) -> Result<bool, LogStreamError> {
-    let (job, follow) = (request.job.clone(), request.follow);
+    let follow = request.follow;
     let mut lines = client.get_job_log(request).await?.into_inner();
     while let Some(response) = lines.message().await? {
         printer.print(response.line.unwrap_or_default()).map_err(LogStreamError::Failed)?;
     }
-    if !follow {
-        return Ok(true);
-    }
-    let job = client.get_job(v1::GetJobRequest { job }).await?.into_inner().job.unwrap_or_default();
-    Ok(!matches!(job.state.as_str(), "queued" | "running"))
+    Ok(!follow || printer.has_final_line)
+}
+
+/// Returns whether this is the last line of a job's log, such as `job succeeded` or `job failed: REASON`.
+fn is_final_line(line: &v1::LogLine) -> bool {
+    let summary = line.text.split_once(": ").map_or(line.text.as_str(), |(summary, _)| summary);
+    matches!(summary, "job succeeded" | "job failed" | "job cancelled")
 }
 
 /// Prints log lines at or above a minimum level, skipping duplicates.
@@ -161,12 +174,14 @@ struct LogPrinter {
     tail: u32,
     /// The timestamp and text of each line received so far.
     seen_lines: BTreeSet<(u64, String)>,
+    /// Whether the line that reports the end of the job has been received.
+    has_final_line: bool,
 }
 
 impl LogPrinter {
     fn new(args: &LogsArgs) -> Self {
         let min_level = LEVELS.iter().position(|level| *level == args.level).unwrap_or(0);
-        Self { min_level, output: args.output, tail: args.tail, seen_lines: BTreeSet::new() }
+        Self { min_level, output: args.output, tail: args.tail, seen_lines: BTreeSet::new(), has_final_line: false }
     }
 
     /// Returns the number of recent lines to request. After a reconnect it is 0 (all), so that no line is missed.
@@ -177,7 +192,9 @@ impl LogPrinter {
     fn print(&mut self, line: v1::LogLine) -> Result<(), CommandError> {
         // After a reconnect the whole log is sent again. Skip the lines that `--tail` excluded the first time.
         let is_before_tail = self.tail > 0 && self.seen_lines.first().is_some_and(|(first, _)| line.time_ms < *first);
-        if is_before_tail || !self.seen_lines.insert((line.time_ms, line.text.clone())) {
+        // The final line is never one of them, even if the clock of a new leader is behind.
+        self.has_final_line |= is_final_line(&line);
+        if (is_before_tail && !is_final_line(&line)) || !self.seen_lines.insert((line.time_ms, line.text.clone())) {
             return Ok(());
         }
         if self.seen_lines.len() > MAX_REMEMBERED_LINES {
@@ -207,9 +224,8 @@ pub async fn cancel(args: CancelArgs) -> Result<ExitReason, CommandError> {
         "cancelled".to_owned()
     } else if !has_ended && args.wait {
         let consequence = format!("job {job} is still being cancelled");
-        with_timeout(args.wait_args.timeout, &consequence, follow(&connection, client.clone(), &job, &ProgressReporter::quiet()))
-            .await?;
-        fetch_job(&mut connect(&connection).await?, &job).await?.state
+        with_timeout(args.wait_args.timeout, &consequence, follow(client.clone(), &job, &ProgressReporter::quiet())).await?;
+        fetch_job(&mut client, &job).await?.state
     } else {
         previous_state.clone()
     };
@@ -319,5 +335,17 @@ fn kind_name(kind: v1::FailKind) -> &'static str {
         v1::FailKind::Limit => "limit",
         v1::FailKind::Deadline => "deadline",
         v1::FailKind::Internal => "internal",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_final_log_line_is_recognized() {
+        let is_final = |text: &str| is_final_line(&v1::LogLine { text: text.into(), ..Default::default() });
+        assert!(["job succeeded", "job cancelled", "job failed: input changed: a.csv"].into_iter().all(is_final));
+        assert!(!["job 01KM (daily) has succeeded", "phase done", "worker 1 lost: job failed"].into_iter().any(is_final));
     }
 }

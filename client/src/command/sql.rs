@@ -1,6 +1,7 @@
 //! Ad-hoc SQL queries: `sheaf sql` sends a query to a cluster and streams the result.
 //!
-//! Dropping the gRPC stream cancels the query.
+//! Dropping the gRPC stream cancels the query. A query does not survive a failover: it is run again on the new leader if
+//! none of its rows has been received, and fails otherwise.
 
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
@@ -12,9 +13,11 @@ use sheaf_job::{JobParam, TableSpec};
 use sheaf_proto::v1::{self, run_query_response::Part};
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
+use sheaf_runtime::connect::split_addresses;
+use sheaf_runtime::leader::is_not_leader;
 use sheaf_sql::functions::catalog::SqlFunctionInfo;
 use sheaf_sql::session::list_functions;
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 
 use super::result_writer::{ResultSummary, ResultWriter};
 use super::run::job_error_from_proto;
@@ -24,7 +27,7 @@ use super::{print, print_json, print_warning, setup};
 use crate::cli::{CsvArgs, RowFormat, SqlArgs};
 use crate::connect::{connect_query_service, resolve_connection};
 use crate::embedded::{EmbeddedCluster, QueryClient};
-use crate::error::{CommandError, is_transient};
+use crate::error::{CommandError, is_interrupted_response};
 use crate::render::{ColumnAlign, OutputStyle, PhaseTracker, ProgressReporter, format, table as table_of};
 use crate::watch::interrupted;
 
@@ -33,6 +36,9 @@ const DEFAULT_TABLE_ROWS: u64 = 1_000;
 
 /// Maximum number of bytes read from standard input. The cluster rejects statements of this length with its own error.
 const MAX_SQL_BYTES: u64 = 2 << 20;
+
+/// Number of times that a query is started, if the leader changes while it runs.
+const MAX_QUERY_ATTEMPTS: u32 = 5;
 
 /// Runs an ad-hoc query and writes its result.
 pub async fn sql(args: SqlArgs) -> Result<ExitReason, CommandError> {
@@ -200,8 +206,9 @@ async fn execute_query(
             _ => failure,
         })?;
         let client = connect_query_service(&connection).await?;
+        let is_replicated = split_addresses(&connection.target.address)?.len() > 1;
         return tokio::select! {
-            outcome = receive_result(client, request, writer, progress) => outcome,
+            outcome = run_query(client, request, is_replicated, writer, progress) => outcome,
             () = interrupted() => Err(cancelled()),
         };
     };
@@ -212,7 +219,7 @@ async fn execute_query(
         Err(error) => Err(error.into()),
         Ok(client) => tokio::select! {
             biased;
-            outcome = receive_result(client, request, writer, progress) => outcome,
+            outcome = run_query(client, request, /* is_replicated */ false, writer, progress) => outcome,
             reason = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, reason)),
             // Do not return early: the cluster is stopped below, so that no process is left behind.
             () = interrupted() => Err(cancelled()),
@@ -238,30 +245,72 @@ fn allowed_roots(args: &SqlArgs) -> Result<Vec<PathBuf>, CommandError> {
     Ok(std::iter::once(current_dir).chain(args.allow_root.iter().cloned()).chain(table_roots).collect())
 }
 
-/// Sends the query and passes the streamed result to `writer`.
-async fn receive_result(
+/// The reason why one attempt to run a query failed.
+enum QueryFailure {
+    /// The coordinator was lost while the query was running.
+    Interrupted { status: Status, rows_received: u64 },
+    /// Another attempt would not help.
+    Failed(CommandError),
+}
+
+impl<E: Into<CommandError>> From<E> for QueryFailure {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+/// Runs the query, and runs it again if the leader changes before the first row arrives.
+async fn run_query(
     mut client: QueryClient,
     request: v1::RunQueryRequest,
+    is_replicated: bool,
     writer: &mut ResultWriter,
     progress: &ProgressReporter,
 ) -> Result<QueryOutcome, CommandError> {
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        match receive_result(&mut client, request.clone(), writer, progress).await {
+            Ok(outcome) => return Ok(outcome),
+            Err(QueryFailure::Failed(error)) => return Err(error),
+            Err(QueryFailure::Interrupted { status, rows_received: 0 })
+                if (is_replicated || is_not_leader(&status)) && attempts < MAX_QUERY_ATTEMPTS =>
+            {
+                progress.note(&format!("lost the connection to the coordinator ({}); running the query again", status.message()));
+            }
+            Err(QueryFailure::Interrupted { status, rows_received: 0 }) => return Err(status.into()),
+            Err(QueryFailure::Interrupted { status, rows_received }) => {
+                let message = format!(
+                    "lost the connection to the coordinator after {} rows of the result ({}); the result is incomplete, so run \
+                     the query again",
+                    format::count(rows_received),
+                    status.message()
+                );
+                return Err(CommandError::new(ExitReason::Unreachable, message));
+            }
+        }
+    }
+}
+
+/// Sends the query and passes the streamed result to `writer`, which is not touched before the first row or the end.
+async fn receive_result(
+    client: &mut QueryClient,
+    request: v1::RunQueryRequest,
+    writer: &mut ResultWriter,
+    progress: &ProgressReporter,
+) -> Result<QueryOutcome, QueryFailure> {
     let mut responses: Streaming<v1::RunQueryResponse> = client.run_query(request).await?.into_inner();
-    let (mut decoder, mut plan) = (QueryResultDecoder::default(), None);
+    let (mut decoder, mut plan, mut rows_received) = (QueryResultDecoder::default(), None, 0);
     let phase = progress.phase("query", None, "tasks");
     let end = loop {
-        let Some(response) = responses.message().await.map_err(stream_failure)? else {
-            return Err(CommandError::new(
-                ExitReason::Unreachable,
-                "the coordinator closed the stream before the result was complete",
-            ));
-        };
-        match response.part {
+        let response = responses.message().await.and_then(|response| {
+            response.ok_or_else(|| Status::unavailable("the coordinator closed the stream before the result was complete"))
+        });
+        match response.map_err(|status| stream_failure(status, rows_received))?.part {
             Some(Part::Rows(chunk)) => {
-                for rows in decoder.decode(chunk)? {
+                for rows in decoder.decode(chunk)?.into_iter().filter(|rows| rows.num_rows() > 0) {
+                    rows_received += rows.num_rows() as u64;
                     writer.add(&rows)?;
-                }
-                if let Some(schema) = decoder.schema() {
-                    writer.start(&schema)?;
                 }
                 if writer.is_reader_closed() {
                     break QueryOutcome::ReaderClosed;
@@ -272,7 +321,13 @@ async fn receive_result(
             Some(Part::End(v1::QueryEnd { error: Some(error), .. })) => {
                 return Err(ExecutionError::from(job_error_from_proto(error)).into());
             }
-            Some(Part::End(end)) => break plan.map_or(QueryOutcome::Rows(end), QueryOutcome::Plan),
+            Some(Part::End(end)) => {
+                // A result without rows still has a header.
+                if let Some(schema) = decoder.schema() {
+                    writer.start(&schema)?;
+                }
+                break plan.map_or(QueryOutcome::Rows(end), QueryOutcome::Plan);
+            }
             // Ignore message types from a newer coordinator.
             None => {}
         }
@@ -281,10 +336,11 @@ async fn receive_result(
     Ok(end)
 }
 
-/// Converts the gRPC status of an interrupted result stream to a command error.
-fn stream_failure(status: tonic::Status) -> CommandError {
+/// Classifies the gRPC status with which a result stream failed.
+fn stream_failure(status: Status, rows_received: u64) -> QueryFailure {
     match status.code() {
-        tonic::Code::Cancelled if !is_transient(&status) => CommandError::new(ExitReason::Cancelled, status.message()),
+        _ if is_interrupted_response(&status) => QueryFailure::Interrupted { status, rows_received },
+        tonic::Code::Cancelled => CommandError::new(ExitReason::Cancelled, status.message()).into(),
         _ => status.into(),
     }
 }

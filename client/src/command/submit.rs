@@ -1,9 +1,9 @@
 //! Job submission: `sheaf submit`, `sheaf jobs retry` and `sheaf jobs watch`.
 //!
-//! Every request carries an idempotency key, so it can be retried after a connection failure and still creates exactly
-//! one job.
+//! Every request carries an idempotency key, so the channel can repeat it after a connection failure or a failover, and
+//! it still creates exactly one job.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::json;
 use sheaf_job::JobError;
@@ -11,23 +11,16 @@ use sheaf_proto::v1;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::job_request::JobRequest;
-use tonic::Status;
 
 use super::run::{job_error_from_proto, job_exit};
 use super::{print, print_job_result, print_json, setup, with_timeout};
 use crate::cli::{OutputFormat, RetryArgs, SubmitArgs, WatchArgs};
-use crate::connect::{ClusterConnection, connect, resolve_connection};
+use crate::connect::{connect, resolve_connection};
 use crate::embedded::JobClient;
-use crate::error::{CommandError, is_transient};
+use crate::error::CommandError;
 use crate::render::ProgressReporter;
 use crate::render::jobs::estimate_text;
 use crate::watch::{WatchOutcome, follow, interrupted};
-
-/// Total time for which a submission is retried after connection failures.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Delay between attempts.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Submits a job file.
 pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
@@ -44,18 +37,14 @@ pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to serialize the job request: {e}")))?;
     // The protocol's `order` field holds the job request as JSON.
     let request = v1::SubmitJobRequest {
-        idempotency_key: args.key.clone().unwrap_or_else(new_idempotency_key),
+        idempotency_key: choose_idempotency_key(args.key.as_deref()),
         order: request_json,
         priority: args.priority,
         namespace: args.namespace.clone().unwrap_or_else(|| connection.namespace.clone()),
         deadline_ms: args.deadline.map_or(0, |d| d.as_millis() as u64),
     };
     let mut client = connect(&connection).await?;
-    let response = send_with_retries(&connection, &mut client, |mut client| {
-        let request = request.clone();
-        async move { Ok(client.submit_job(request).await?.into_inner()) }
-    });
-    let response = response.await?;
+    let response = client.submit_job(request).await?.into_inner();
     let report_errors = |errors: Vec<v1::JobError>| {
         let errors: Vec<JobError> = errors.into_iter().map(job_error_from_proto).collect();
         loaded.report_job_errors(&errors, ExitReason::Usage)
@@ -63,41 +52,37 @@ pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
     if !response.errors.is_empty() {
         return Err(report_errors(response.errors));
     }
-    let submitted = SubmittedJob { job: response.job, is_new: response.fresh, estimate: response.estimate, retry_of: None };
+    let is_new = is_new_job(response.fresh, args.key.as_deref());
+    let submitted = SubmittedJob { job: response.job, is_new, estimate: response.estimate, retry_of: None };
     let quiet = args.quiet;
     submitted.announce(quiet);
     if !args.watch && !args.wait {
         return submitted.print(args.request.output);
     }
     let waiter = JobWaiter { timeout: args.wait_args.timeout, output: args.request.output, quiet: quiet || args.wait };
-    waiter.wait_for(&connection, client, &submitted.job, |error| loaded.report_job_errors(&[error], ExitReason::Usage)).await
+    waiter.wait_for(client, &submitted.job, |error| loaded.report_job_errors(&[error], ExitReason::Usage)).await
 }
 
 /// Resubmits the request of an earlier job as a new job.
 pub async fn retry(args: RetryArgs) -> Result<ExitReason, CommandError> {
     let connection = resolve_connection(&args.request.connect)?;
     let mut client = connect(&connection).await?;
-    let request =
-        v1::RetryJobRequest { job: args.job.clone(), idempotency_key: args.key.clone().unwrap_or_else(new_idempotency_key) };
-    let response = send_with_retries(&connection, &mut client, |mut client| {
-        let request = request.clone();
-        async move { Ok(client.retry_job(request).await?.into_inner()) }
-    });
-    let response = response.await?;
+    let request = v1::RetryJobRequest { job: args.job.clone(), idempotency_key: choose_idempotency_key(args.key.as_deref()) };
+    let response = client.retry_job(request).await?.into_inner();
     if !response.errors.is_empty() {
         return Err(CommandError {
             exit: ExitReason::Usage,
             ..ExecutionError::job(response.errors.into_iter().map(job_error_from_proto).collect()).into()
         });
     }
-    let retry_of = Some(response.retry_of);
-    let submitted = SubmittedJob { job: response.job, is_new: response.fresh, estimate: response.estimate, retry_of };
+    let (retry_of, is_new) = (Some(response.retry_of), is_new_job(response.fresh, args.key.as_deref()));
+    let submitted = SubmittedJob { job: response.job, is_new, estimate: response.estimate, retry_of };
     submitted.announce(args.quiet);
     if !args.watch {
         return submitted.print(args.request.output);
     }
     let waiter = JobWaiter { timeout: None, output: args.request.output, quiet: args.quiet };
-    waiter.wait_for(&connection, client, &submitted.job, |error| ExecutionError::from(error).into()).await
+    waiter.wait_for(client, &submitted.job, |error| ExecutionError::from(error).into()).await
 }
 
 /// Watches an existing job until it ends.
@@ -107,45 +92,19 @@ pub async fn watch(args: WatchArgs) -> Result<ExitReason, CommandError> {
     let response = client.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
     let job = response.job.map_or(args.job, |job| job.job);
     let waiter = JobWaiter { timeout: args.wait_args.timeout, output: args.request.output, quiet: args.quiet };
-    waiter.wait_for(&connection, client, &job, |error| ExecutionError::from(error).into()).await
+    waiter.wait_for(client, &job, |error| ExecutionError::from(error).into()).await
 }
 
-/// Returns a unique idempotency key, so that the job is created only once however often the request is sent.
-fn new_idempotency_key() -> String {
-    format!("once-{}", ulid::Ulid::new())
+/// Returns the user's idempotency key or a unique one, so that the job is created only once however often the request is
+/// sent. The coordinator would treat an empty key as a different one each time.
+fn choose_idempotency_key(user_key: Option<&str>) -> String {
+    user_key.filter(|key| !key.is_empty()).map_or_else(|| format!("once-{}", ulid::Ulid::new()), str::to_owned)
 }
 
-/// Sends a request, and reconnects and retries after transient errors. The idempotency key makes that safe.
-async fn send_with_retries<T, F>(
-    connection: &ClusterConnection,
-    client: &mut JobClient,
-    call: impl Fn(JobClient) -> F,
-) -> Result<T, CommandError>
-where
-    F: Future<Output = Result<T, Status>>,
-{
-    let start = Instant::now();
-    loop {
-        let status = match call(client.clone()).await {
-            Ok(response) => return Ok(response),
-            Err(status) => status,
-        };
-        if !is_transient(&status) || start.elapsed() > RETRY_TIMEOUT {
-            return Err(status.into());
-        }
-        eprintln!(
-            "lost the connection to the coordinator at {} ({}); retrying with the same idempotency key",
-            connection.target.address,
-            status.message()
-        );
-        tokio::time::sleep(RETRY_DELAY).await;
-        match connect(connection).await {
-            Ok(new_client) => *client = new_client,
-            Err(failure) if failure.exit != ExitReason::Unreachable || start.elapsed() > RETRY_TIMEOUT => return Err(failure),
-            // The next attempt fails on the old connection and reports the error.
-            Err(_) => {}
-        }
-    }
+/// Returns whether this command created the job. A generated key can only have been used by an earlier attempt of this
+/// command, whose response was lost.
+fn is_new_job(is_fresh: bool, user_key: Option<&str>) -> bool {
+    is_fresh || user_key.is_none_or(str::is_empty)
 }
 
 /// A job that the cluster has accepted.
@@ -214,7 +173,6 @@ impl JobWaiter {
     /// ended.
     async fn wait_for(
         self,
-        connection: &ClusterConnection,
         client: JobClient,
         job: &str,
         report_error: impl FnOnce(JobError) -> CommandError,
@@ -223,7 +181,7 @@ impl JobWaiter {
         let consequence = format!("the job is still running; reattach with `sheaf jobs watch {job}`");
         let outcome = tokio::select! {
             biased;
-            outcome = with_timeout(self.timeout, &consequence, follow(connection, client, job, &progress)) => outcome?,
+            outcome = with_timeout(self.timeout, &consequence, follow(client, job, &progress)) => outcome?,
             () = interrupted() => {
                 eprintln!("detached: {consequence}");
                 return Ok(ExitReason::Interrupted);
@@ -238,5 +196,20 @@ impl JobWaiter {
             print_job_result(self.output, result)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_or_empty_key_is_generated_and_always_names_a_new_job() {
+        for user_key in [None, Some("")] {
+            assert_ne!(choose_idempotency_key(user_key), choose_idempotency_key(user_key));
+            assert!(is_new_job(false, user_key));
+        }
+        assert_eq!(choose_idempotency_key(Some("nightly")), "nightly");
+        assert!(is_new_job(true, Some("nightly")) && !is_new_job(false, Some("nightly")));
     }
 }

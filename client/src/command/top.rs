@@ -3,12 +3,13 @@
 use std::io::IsTerminal as _;
 
 use sheaf_records::exit::ExitReason;
+use sheaf_runtime::connect::FailoverOptions;
 
 use super::{block_on, print, print_json};
 use crate::cli::{OutputFormat, TopArgs};
-use crate::connect::{ClusterConnection, connect, resolve_connection};
+use crate::connect::{ClusterConnection, connect, connect_with_options, env_var, read_failover_options, resolve_connection};
 use crate::error::CommandError;
-use crate::top::{ClusterSnapshot, ConnectFn, ScreenState, SnapshotHistory, draw, fetch_snapshot, run_dashboard};
+use crate::top::{ClusterSnapshot, ScreenState, SnapshotHistory, draw, fetch_snapshot, run_dashboard};
 
 /// Number of log lines in a printed snapshot.
 const SNAPSHOT_LOG_LINES: usize = 10;
@@ -33,22 +34,19 @@ pub fn top(args: TopArgs) -> Result<ExitReason, CommandError> {
              for scripts";
         return Err(CommandError::usage(message));
     }
-    let address = connection.target.address.clone();
-    block_on(run_dashboard(address, connector(connection)))?;
+    // A message on standard error would corrupt the screen. The dashboard shows the state of the connection itself.
+    let options = FailoverOptions { on_wait: None, ..read_failover_options(&env_var)? };
+    block_on(async {
+        // Connect before taking over the terminal, so that a failure is reported as in any other command.
+        let client = connect_with_options(&connection, options).await?;
+        run_dashboard(connection.target.address.clone(), client).await
+    })?;
     Ok(ExitReason::Success)
 }
 
 async fn connect_and_fetch(connection: &ClusterConnection) -> Result<ClusterSnapshot, CommandError> {
     let mut client = connect(connection).await?;
     Ok(fetch_snapshot(&mut client, &connection.target.address, None).await?)
-}
-
-/// Returns the function with which the dashboard connects and reconnects to the coordinator.
-fn connector(connection: ClusterConnection) -> ConnectFn {
-    Box::new(move || {
-        let connection = connection.clone();
-        Box::pin(async move { connect(&connection).await })
-    })
 }
 
 /// Renders the dashboard as text, as wide as the terminal and as tall as needed. Only the latest non-debug log lines

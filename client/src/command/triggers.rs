@@ -6,10 +6,11 @@ use sheaf_proto::v1::{self, trigger_service_client::TriggerServiceClient};
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::trigger::{JobTemplate, JobTrigger, TriggerCondition, TriggerStatus};
+use tonic::metadata::AsciiMetadataValue;
 
 use super::{print_result, setup};
 use crate::cli::{AddTriggerArgs, TriggersCommand};
-use crate::connect::resolve_connection;
+use crate::connect::{connect_channel, resolve_connection};
 use crate::error::CommandError;
 use crate::render::triggers::{trigger_card, trigger_table};
 
@@ -21,8 +22,7 @@ pub async fn triggers(command: TriggersCommand) -> Result<ExitReason, CommandErr
         TriggersCommand::Show(args) | TriggersCommand::Remove(args) => &args.request,
     };
     let connection = resolve_connection(&request_args.connect)?;
-    let mut client = TriggerServiceClient::new(sheaf_runtime::connect::connect(&connection.target).await?)
-        .max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let mut client = TriggerServiceClient::new(connect_channel(&connection).await?).max_decoding_message_size(MAX_MESSAGE_BYTES);
     // The protocol's `standing` field holds the status of a trigger as JSON.
     let parse_status = |text: &String| serde_json::from_str::<TriggerStatus>(text).map_err(ExecutionError::internal);
     let mut statuses = async || -> Result<Vec<TriggerStatus>, CommandError> {
@@ -47,16 +47,25 @@ pub async fn triggers(command: TriggersCommand) -> Result<ExitReason, CommandErr
             })?
         }
         TriggersCommand::Add(args) => {
-            parse_status(&client.put_trigger(build_request(args, connection.namespace)?).await?.get_ref().standing)?
+            let request = add_idempotency_key(build_request(args, connection.namespace)?)?;
+            parse_status(&client.put_trigger(request).await?.get_ref().standing)?
         }
         TriggersCommand::Remove(args) => {
-            client.remove_trigger(v1::RemoveTriggerRequest { name: args.name.clone() }).await?;
+            client.remove_trigger(add_idempotency_key(v1::RemoveTriggerRequest { name: args.name.clone() })?).await?;
             return print_result(request_args.output, &json!({"removed": args.name}), |_, _| {
                 format!("removed trigger {}", args.name)
             });
         }
     };
     print_result(request_args.output, &json!(status), |_, style| trigger_card(&status, style))
+}
+
+/// Gives a request a unique idempotency key, so that it takes effect once even if the channel repeats it after a failover.
+fn add_idempotency_key<T>(message: T) -> Result<tonic::Request<T>, CommandError> {
+    let key = ulid::Ulid::new().to_string().parse::<AsciiMetadataValue>().map_err(ExecutionError::internal)?;
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("idempotency-key", key);
+    Ok(request)
 }
 
 /// Builds the request that adds a trigger. It includes the job file's text, its overrides and the environment variables

@@ -1,8 +1,7 @@
 //! The event loop of `sheaf top`: polls the cluster twice a second, handles key presses and redraws.
 //!
-//! If the coordinator becomes unreachable, the loop keeps reconnecting and the last snapshot stays on the screen.
+//! While no leader answers, the loop keeps polling and the last snapshot stays on the screen.
 
-use std::pin::Pin;
 use std::time::Duration;
 
 use ratatui::DefaultTerminal;
@@ -20,11 +19,8 @@ use crate::error::CommandError;
 /// Interval between two snapshots of the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Timeout for connecting to the coordinator and for fetching a snapshot.
+/// Timeout for fetching a snapshot and for sending a command.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Opens a connection to the cluster. It is called again after every connection failure.
-pub type ConnectFn = Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<JobClient, CommandError>> + Send>> + Send + Sync>;
 
 /// A request from the UI to the poller.
 enum PollerRequest {
@@ -44,15 +40,13 @@ enum PollerEvent {
 }
 
 /// Runs the dashboard until the user quits.
-pub async fn run_dashboard(address: String, connect: ConnectFn) -> Result<(), CommandError> {
-    // Connect before taking over the terminal, so that a failure is reported as in any other command.
-    let client = connect().await?;
+pub async fn run_dashboard(address: String, client: JobClient) -> Result<(), CommandError> {
     let mut terminal = ratatui::try_init()
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to initialize the terminal: {e}")))?;
     let (request_sender, request_receiver) = mpsc::channel(16);
     let (event_sender, event_receiver) = mpsc::channel(16);
     let poller = tokio::spawn(
-        ClusterPoller { address, connect, client: Some(client), selected_job: None, events: event_sender }.run(request_receiver),
+        ClusterPoller { address, client, is_connected: true, selected_job: None, events: event_sender }.run(request_receiver),
     );
     let result = run_ui(&mut terminal, spawn_input_thread(), request_sender, event_receiver).await;
     poller.abort();
@@ -137,8 +131,10 @@ async fn run_ui(
 /// Talks to the cluster in a separate task, so that the UI stays responsive during a request.
 struct ClusterPoller {
     address: String,
-    connect: ConnectFn,
-    client: Option<JobClient>,
+    /// A client that follows the leader.
+    client: JobClient,
+    /// Whether the last poll succeeded.
+    is_connected: bool,
     /// The ID of the job whose log is fetched.
     selected_job: Option<String>,
     events: mpsc::Sender<PollerEvent>,
@@ -166,45 +162,38 @@ impl ClusterPoller {
         }
     }
 
-    /// Fetches a snapshot, reconnecting first if necessary. A failure drops the connection.
     async fn poll_snapshot(&mut self) -> PollerEvent {
-        if self.client.is_none() {
-            match tokio::time::timeout(RESPONSE_TIMEOUT, (self.connect)()).await {
-                Ok(Ok(client)) => self.client = Some(client),
-                Ok(Err(failure)) => return PollerEvent::Disconnected(failure.message),
-                Err(_) => return PollerEvent::Disconnected(timeout_message()),
-            }
-        }
-        let Some(client) = &mut self.client else { return PollerEvent::Disconnected(timeout_message()) };
-        match tokio::time::timeout(RESPONSE_TIMEOUT, fetch_snapshot(client, &self.address, self.selected_job.as_deref())).await {
+        let snapshot = fetch_snapshot(&mut self.client, &self.address, self.selected_job.as_deref());
+        let event = match tokio::time::timeout(RESPONSE_TIMEOUT, snapshot).await {
             Ok(Ok(snapshot)) => PollerEvent::Snapshot(Box::new(snapshot)),
-            Ok(Err(status)) => {
-                self.client = None;
-                PollerEvent::Disconnected(format!("the coordinator is not responding: {}", status.message()))
-            }
-            Err(_) => {
-                self.client = None;
-                PollerEvent::Disconnected(timeout_message())
-            }
-        }
+            Ok(Err(status)) => PollerEvent::Disconnected(format!("the coordinator is not responding: {}", status.message())),
+            Err(_) => PollerEvent::Disconnected(timeout_message()),
+        };
+        self.is_connected = matches!(event, PollerEvent::Snapshot(_));
+        event
     }
 
     async fn execute(&mut self, command: UserCommand) -> PollerEvent {
-        let Some(client) = &mut self.client else {
+        if !self.is_connected {
             return PollerEvent::CommandFinished("the coordinator is unreachable; the command was not sent".to_owned());
+        }
+        let send = async {
+            Ok::<_, tonic::Status>(match command {
+                UserCommand::Cancel(job) => {
+                    self.client.cancel_job(v1::CancelJobRequest { job: job.clone() }).await?;
+                    format!("{job} is being cancelled")
+                }
+                UserCommand::Drain(worker) => {
+                    self.client.drain_worker(v1::DrainWorkerRequest { worker }).await?;
+                    format!("worker {worker} is draining")
+                }
+                UserCommand::Quit => String::new(),
+            })
         };
-        let (success_message, result) = match command {
-            UserCommand::Cancel(job) => {
-                let result = client.cancel_job(v1::CancelJobRequest { job: job.clone() }).await.map(drop);
-                (format!("{job} is being cancelled"), result)
-            }
-            UserCommand::Drain(worker) => {
-                let result = client.drain_worker(v1::DrainWorkerRequest { worker }).await.map(drop);
-                (format!("worker {worker} is draining"), result)
-            }
-            UserCommand::Quit => return PollerEvent::CommandFinished(String::new()),
-        };
-        PollerEvent::CommandFinished(result.map_or_else(|status| status.message().to_owned(), |()| success_message))
+        PollerEvent::CommandFinished(match tokio::time::timeout(RESPONSE_TIMEOUT, send).await {
+            Ok(result) => result.unwrap_or_else(|status| status.message().to_owned()),
+            Err(_) => timeout_message(),
+        })
     }
 }
 

@@ -21,7 +21,7 @@ mod snapshot;
 mod tables;
 
 pub use dashboard::draw;
-pub use event_loop::{ConnectFn, run_dashboard};
+pub use event_loop::run_dashboard;
 pub use history::SnapshotHistory;
 pub use screen::{FocusedPane, ScreenState, UserCommand};
 pub use snapshot::{ActivityTimes, ClusterSnapshot, JobRow, LogRow, WorkerRow, fetch_snapshot};
