@@ -1,0 +1,20 @@
+//! Health check: `sheaf health` queries the admin port of a worker or coordinator, so that a container image needs no
+//! HTTP client for its probes.
+
+use sheaf_records::exit::ExitReason;
+use sheaf_runtime::admin::{HealthProbe, check_health};
+use sheaf_runtime::connect::split_addresses;
+
+use super::print;
+use crate::cli::HealthArgs;
+use crate::error::CommandError;
+
+/// Checks readiness or liveness. Every failed check exits with code 1, which is the only failure code that Docker defines.
+pub async fn health(args: HealthArgs) -> Result<ExitReason, CommandError> {
+    let [address] = &split_addresses(&args.admin)?[..] else {
+        return Err(CommandError::usage(format!("--admin takes one address, but got `{}`", args.admin)));
+    };
+    let probe = if args.live { HealthProbe::Liveness } else { HealthProbe::Readiness };
+    check_health(address, probe).await.map_err(|error| CommandError::new(ExitReason::Failed, error.to_string()))?;
+    print("ok")
+}
