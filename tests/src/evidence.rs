@@ -3,6 +3,7 @@
 //! The evidence comes from the coordinator's JSON log, which is written to disk line by line and therefore survives a
 //! kill.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde_json::Value;
@@ -127,6 +128,18 @@ pub fn find_loss_during_training(log: &str, job: &str, pid: u32) -> Option<Logge
 /// Returns the scheduling events of one kind for a job.
 pub fn events_of_kind(log: &str, job: &str, what: &str) -> Vec<LoggedSchedulingEvent> {
     scheduling_events(log, job).into_iter().filter(|event| event.kind == what).collect()
+}
+
+/// Returns how often the coordinators have logged the success of each job, by job ID.
+pub fn count_successes(log: &str) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    // The log of a long scenario is large, so only the lines that can match are parsed.
+    for entry in log.lines().filter(|line| line.contains("job ended")).flat_map(parse_log) {
+        if entry.message() == "job ended" && entry.text("state") == "succeeded" {
+            *counts.entry(entry.text("job")).or_default() += 1;
+        }
+    }
+    counts
 }
 
 #[cfg(test)]

@@ -2,10 +2,11 @@
 //!
 //! | Modules | Purpose |
 //! |---|---|
-//! | `process`, `results`, `pages`, `python` | Run the `sheaf` binary, documented commands and Python tools, and read their output |
-//! | `data`, `shop`, `buckets` | Generated test data and a mock S3 server |
+//! | `process`, `results`, `doc_commands`, `python` | Run the `sheaf` binary, documented commands and Python tools, and read their output |
+//! | `data`, `shop`, `mock_s3` | Generated test data and a mock S3 server |
 //! | `cluster`, `shapes` | Standalone clusters of real processes |
 //! | `chaos`, `evidence`, `matrix` | Fault injection, checks that a fault took effect, and the fault scenarios |
+//! | `linearizability` | A checker for recorded histories of concurrent requests |
 //! | `simulation` | Deterministic simulation of the control plane |
 //! | `queries` | Differential testing of SQL, including a random query generator |
 //! | `fuzz` | Mutation fuzzing of parsers |
@@ -17,6 +18,7 @@ pub mod data;
 pub mod doc_commands;
 pub mod evidence;
 pub mod fuzz;
+pub mod linearizability;
 pub mod matrix;
 pub mod mock_s3;
 pub mod process;
@@ -27,7 +29,7 @@ pub mod shapes;
 pub mod shop;
 pub mod simulation;
 
-pub use cluster::{ClusterOptions, FollowedJob, TestCluster, WorkerLaunchOptions};
+pub use cluster::{ClusterOptions, FollowedJob, GroupNetwork, TestCluster, WorkerLaunchOptions};
 pub use data::{FEATURES, NONLINEAR_FEATURES, TestRowGenerator, job_text, write_parts, write_table};
 pub use mock_s3::{MockS3Server, S3Behavior};
 pub use process::{ProcessOutput, SheafRunner};

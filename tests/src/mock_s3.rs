@@ -1,13 +1,14 @@
 //! Mock S3 server that runs in the test process, on loopback, built on the `s3s` crate.
 //!
 //! Buckets are directories and objects are files. The server can inject the failures of real object stores. It can also
-//! allow anonymous access, so that it serves as a plain web server.
+//! allow anonymous access, so that it serves as a plain web server. It records every write with its access key, so that
+//! a test can tell which process changed the store.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,6 +21,10 @@ use s3s::{Body, HttpError, HttpRequest, HttpResponse};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
+use tokio::sync::oneshot;
+
+/// The highest number of a user that has its own access key.
+const MAX_USER: u64 = 9;
 
 /// The behavior of a [`MockS3Server`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,11 +44,30 @@ pub enum S3Behavior {
     DirectoryMarkers,
 }
 
+/// A function that chooses the offset of the byte to corrupt, given the content of an object.
+pub type OffsetChooser = fn(&[u8]) -> usize;
+
+/// The state that a test shares with the request handlers.
+#[derive(Debug, Default)]
+struct ServerState {
+    /// The access key, and the method and URI, of each request that may change the bucket.
+    writes: Vec<(String, String)>,
+    /// A part of the path of the next upload whose response is to be held back.
+    hold_pattern: Option<String>,
+    /// Releases the response that is held back when it is dropped.
+    held_response: Option<oneshot::Sender<()>>,
+    /// A part of the paths of the objects that are served with a flipped bit, and the position of that bit.
+    corruption: Option<(String, OffsetChooser)>,
+    corrupt_responses: usize,
+}
+
 /// A running mock S3 server. It stops when dropped.
+#[derive(Debug)]
 pub struct MockS3Server {
     address: SocketAddr,
     folder: tempfile::TempDir,
     calls: Arc<AtomicU64>,
+    state: Arc<Mutex<ServerState>>,
     _runtime: Runtime,
 }
 
@@ -54,19 +78,27 @@ impl MockS3Server {
         std::fs::create_dir(folder.path().join("lake")).unwrap();
         let mut builder = S3ServiceBuilder::new(s3s_fs::FileSystem::new(folder.path()).unwrap());
         if !matches!(behavior, S3Behavior::Anonymous | S3Behavior::IgnoresConditionalWrites) {
-            builder.set_auth(SimpleAuth::from_single("key", "secret"));
+            let mut auth = SimpleAuth::from_single("key", "secret");
+            for user in 0..=MAX_USER {
+                auth.register(access_key(user), "secret".into());
+            }
+            builder.set_auth(auth);
         }
         let (service, calls) = (builder.build(), Arc::new(AtomicU64::new(0)));
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let listener = runtime.block_on(TcpListener::bind(("127.0.0.1", 0))).unwrap();
         let address = listener.local_addr().unwrap();
-        let counted = Arc::clone(&calls);
+        let state = Arc::new(Mutex::new(ServerState::default()));
+        let (counted, shared, root) = (Arc::clone(&calls), Arc::clone(&state), folder.path().to_owned());
         runtime.spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
-                let (service, calls) = (service.clone(), Arc::clone(&counted));
+                let (service, calls, state, root) = (service.clone(), Arc::clone(&counted), Arc::clone(&shared), root.clone());
                 let handler = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
                     let number = calls.fetch_add(1, Ordering::Relaxed);
-                    handle_request(service.clone(), behavior, number, request.map(Body::from))
+                    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+                    record_write(&state, &request);
+                    let response = handle_request(service.clone(), behavior, number, request.map(Body::from));
+                    alter_response(Arc::clone(&state), method, root.join(path.trim_start_matches('/')), response)
                 });
                 tokio::spawn(async move {
                     let http = Builder::new(TokioExecutor::new());
@@ -75,7 +107,7 @@ impl MockS3Server {
                 });
             }
         });
-        Self { address, folder, calls, _runtime: runtime }
+        Self { address, folder, calls, state, _runtime: runtime }
     }
 
     /// Returns the URL of the server.
@@ -98,6 +130,110 @@ impl MockS3Server {
         let endpoint = self.endpoint();
         json!([{"prefix": "s3://lake", "endpoint": endpoint, "access_key": "key", "secret_key": "secret", "allow_http": true}])
     }
+
+    /// Like [`Self::stores_config`], with the access key of a numbered user.
+    pub fn stores_config_for(&self, user: u64) -> Value {
+        let mut config = self.stores_config();
+        config[0]["access_key"] = access_key(user).into();
+        config
+    }
+
+    /// Returns the method and URI of each upload or deletion that a user has requested, whether or not it succeeded.
+    pub fn writes_by(&self, user: u64) -> Vec<String> {
+        let key = access_key(user);
+        lock(&self.state).writes.iter().filter(|(author, _)| *author == key).map(|(_, request)| request.clone()).collect()
+    }
+
+    /// Holds back the response to the next upload whose path contains `pattern`. The object itself is stored.
+    pub fn hold_next_upload(&self, pattern: &str) {
+        lock(&self.state).hold_pattern = Some(pattern.to_owned());
+    }
+
+    /// Returns whether a response is being held back.
+    pub fn is_holding_upload(&self) -> bool {
+        lock(&self.state).held_response.is_some()
+    }
+
+    /// Sends the response that was held back.
+    pub fn release_upload(&self) {
+        lock(&self.state).held_response = None;
+    }
+
+    /// Flips one bit in every download of the objects whose path contains `pattern`. Their size and ETag stay the same.
+    pub fn corrupt_downloads(&self, pattern: &str, choose_offset: OffsetChooser) {
+        lock(&self.state).corruption = Some((pattern.to_owned(), choose_offset));
+    }
+
+    /// Serves correct content again, and returns the number of responses that were corrupt.
+    pub fn stop_corrupting(&self) -> usize {
+        let mut state = lock(&self.state);
+        state.corruption = None;
+        std::mem::take(&mut state.corrupt_responses)
+    }
+}
+
+fn access_key(user: u64) -> String {
+    format!("user{user}")
+}
+
+fn lock(state: &Mutex<ServerState>) -> MutexGuard<'_, ServerState> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Records a request unless it only reads.
+fn record_write<B>(state: &Mutex<ServerState>, request: &http::Request<B>) {
+    if !request.method().is_safe() {
+        let authorization = request.headers().get("authorization").and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let key = authorization.split_once("Credential=").and_then(|(_, rest)| rest.split('/').next()).unwrap_or_default();
+        lock(state).writes.push((key.to_owned(), format!("{} {}", request.method(), request.uri())));
+    }
+}
+
+/// Holds back or corrupts the response to a request for the object in `file`, if the test has asked for that.
+async fn alter_response(
+    state: Arc<Mutex<ServerState>>,
+    method: http::Method,
+    file: PathBuf,
+    response: impl Future<Output = Result<HttpResponse, HttpError>>,
+) -> Result<HttpResponse, HttpError> {
+    let mut response = response.await?;
+    let is_selected = |pattern: &str| file.to_string_lossy().contains(pattern);
+    let (release, released) = oneshot::channel();
+    {
+        let mut state = lock(&state);
+        // Unless the state takes the sender, it is dropped at the end of this block, and the response is not delayed.
+        let release = Some(release);
+        if method == http::Method::PUT && state.hold_pattern.take_if(|pattern| is_selected(pattern)).is_some() {
+            state.held_response = release;
+        }
+        if let Some((pattern, choose_offset)) = &state.corruption
+            && method == http::Method::GET
+            && response.status().is_success()
+            && is_selected(pattern)
+            && let Ok(content) = std::fs::read(&file)
+            && flip_bit_in_response(&mut response, choose_offset(&content), content)
+        {
+            state.corrupt_responses += 1;
+        }
+    }
+    // The sender is only ever dropped, so the result is always an error.
+    let _ = released.await;
+    Ok(response)
+}
+
+/// Flips a bit of the byte at `offset` of an object, and returns whether the response includes that byte.
+fn flip_bit_in_response(response: &mut HttpResponse, offset: usize, mut content: Vec<u8>) -> bool {
+    // A partial response has a header such as `content-range: bytes 4-99/1000`.
+    let range = response.headers().get("content-range").map_or(0..content.len(), |header| {
+        let bounds: Vec<usize> = header.to_str().unwrap().split([' ', '-', '/']).filter_map(|part| part.parse().ok()).collect();
+        bounds[0]..bounds[1] + 1
+    });
+    let is_included = range.contains(&offset);
+    if is_included {
+        content[offset] ^= 1;
+        *response.body_mut() = Body::from(content[range].to_vec());
+    }
+    is_included
 }
 
 /// Serializes conditional writes. `s3s-fs` checks for the object and then writes it, whereas real servers do both

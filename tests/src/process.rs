@@ -1,5 +1,7 @@
 //! Subprocess helpers that run the binary under test and capture its output.
 
+use std::fs::File;
+use std::io::{Read as _, Seek as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -92,6 +94,87 @@ impl SheafRunner {
     /// Starts a command in the background, with piped output.
     pub fn start(&self, arguments: &[&str]) -> Child {
         self.command(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    }
+}
+
+/// A program with its leading arguments, environment and working directory, from which any thread can build commands.
+#[derive(Debug)]
+pub struct CommandTemplate(pub Command);
+
+impl CommandTemplate {
+    /// Returns a copy of the command with additional arguments.
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(self.0.get_program());
+        command.args(self.0.get_args()).args(arguments);
+        for (name, value) in self.0.get_envs() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        if let Some(folder) = self.0.get_current_dir() {
+            command.current_dir(folder);
+        }
+        command
+    }
+
+    /// Starts the command with additional arguments.
+    pub fn start(&self, arguments: &[&str]) -> BackgroundProcess {
+        BackgroundProcess::start(self.command(arguments))
+    }
+}
+
+/// A command that may never finish, such as a request to a partitioned server. It is killed when dropped.
+#[derive(Debug)]
+pub struct BackgroundProcess {
+    child: Child,
+    /// Standard output and standard error. They are files, because a full pipe would block the process.
+    output: [File; 2],
+    began: Instant,
+}
+
+impl BackgroundProcess {
+    /// Starts a command.
+    pub fn start(mut command: Command) -> Self {
+        let (output, began) = ([(); 2].map(|()| tempfile::tempfile().unwrap()), Instant::now());
+        command.stdin(Stdio::null()).stdout(output[0].try_clone().unwrap()).stderr(output[1].try_clone().unwrap());
+        Self { child: command.spawn().unwrap(), output, began }
+    }
+
+    /// Returns the output if the process has exited.
+    pub fn poll(&mut self) -> Option<ProcessOutput> {
+        let code = self.child.try_wait().unwrap()?.code().unwrap_or(-1);
+        let [stdout, stderr] = self.output.each_mut().map(|file| {
+            let mut bytes = Vec::new();
+            file.rewind().and_then(|()| file.read_to_end(&mut bytes)).unwrap();
+            String::from_utf8_lossy(&bytes).into_owned()
+        });
+        Some(ProcessOutput { code, stdout, stderr, elapsed: self.began.elapsed() })
+    }
+
+    /// Waits for the output. If the process has not exited within `timeout`, kills it and returns `None`.
+    pub fn wait(self, timeout: Duration) -> Option<ProcessOutput> {
+        let deadline = Instant::now() + timeout;
+        self.wait_unless(|| Instant::now() >= deadline)
+    }
+
+    /// Waits for the output. If `should_abort` returns true first, kills the process and returns `None`.
+    pub fn wait_unless(mut self, should_abort: impl Fn() -> bool) -> Option<ProcessOutput> {
+        loop {
+            let output = self.poll();
+            if output.is_some() || should_abort() {
+                return output;
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+impl Drop for BackgroundProcess {
+    fn drop(&mut self) {
+        // An error means that the process has already exited.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 

@@ -8,19 +8,10 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use sheaf_tests::SheafRunner;
+use sheaf_tests::chaos::files::copy_directory;
 
 fn sheaf() -> SheafRunner {
     SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"))
-}
-
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &to.join(entry.file_name())),
-            false => drop(std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
-        }
-    }
 }
 
 /// Returns the rows in a directory as CSV, ordered by ID.
@@ -47,7 +38,7 @@ fn assert_corruption_is_detected(sheaf: &SheafRunner, model: &str, table: &str) 
 #[test]
 fn released_models_give_unchanged_predictions() {
     let sheaf = sheaf();
-    copy(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/data/released")), &sheaf.folder().join("store"));
+    copy_directory(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/data/released")), &sheaf.folder().join("store"));
     let transaction_models = ["linear", "logistic", "boosting", "dart", "classes", "forest", "extra", "tree", "anomalies"];
     let csv_models = ["codes", "text"].map(|model| (model, "rows=store/rows.csv", &["--workers", "2"][..]));
     let models = transaction_models.map(|model| (model, "transactions=store/transactions.parquet", &[][..]));

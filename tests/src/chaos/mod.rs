@@ -1,12 +1,16 @@
-//! Fault injection for test clusters: throttled processes, memory limits, full disks and unreliable networks.
+//! Fault injection for test clusters: throttled processes, memory limits, full disks, bit flips and unreliable
+//! networks.
 
 pub mod cgroup;
 pub mod disk;
+pub mod files;
+pub mod network;
 pub mod proxy;
 pub mod throttle;
 
 pub use cgroup::MemoryCgroup;
 pub use disk::SmallDisk;
+pub use network::{HUB_HOST, IsolatedNetwork};
 pub use proxy::{FaultProxy, NetworkConditions};
 pub use throttle::ProcessThrottle;
 

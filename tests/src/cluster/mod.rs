@@ -3,8 +3,12 @@
 //! `sheaf coordinator`, `sheaf worker --join` and `sheaf submit` run as real processes, as they do in production, and
 //! each server has its own log file. All files are in one temporary directory. Dropping the cluster kills every
 //! process. If the test has panicked, the logs are printed.
+//!
+//! A cluster has either a single coordinator or a Raft group. `group.rs` has the methods that control the members of a
+//! group, and the methods for workers and jobs apply to both.
 
 mod failure;
+mod group;
 pub mod job;
 pub mod node;
 mod options;
@@ -25,18 +29,24 @@ use sheaf_runtime::auth::PeerRole;
 use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget};
 use sheaf_runtime::secret::{ClusterSecret, SECRET_VARIABLE};
 
+use self::group::CoordinatorGroup;
+use crate::chaos::HUB_HOST;
 use crate::evidence::{self, LoggedSchedulingEvent};
 pub use crate::process::POLL_INTERVAL;
 use crate::process::{ProcessOutput, run_to_completion};
 
+pub use group::MEMBER_PORT;
 pub use job::{FollowedJob, JobLogLine};
 pub use node::{LogWarning, NodeProcess};
-pub use options::{ClusterOptions, WorkerLaunchOptions};
+pub use options::{ClusterOptions, GroupNetwork, GroupOptions, MemberLaunchOptions, WorkerLaunchOptions};
 
 /// The default timeout for waiting on a condition.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A running coordinator and its workers.
+/// The value of `SHEAF_LOG` for servers. It includes the scheduling events that tests use as evidence.
+const LOG_FILTER: &str = "info,sheaf_coordinator::event_loop=debug,sheaf_query=debug";
+
+/// The running coordinators and workers of a test.
 #[derive(Debug)]
 pub struct TestCluster {
     program: PathBuf,
@@ -45,6 +55,7 @@ pub struct TestCluster {
     secret: ClusterSecret,
     address: SocketAddr,
     coordinator: Option<NodeProcess>,
+    group: Option<CoordinatorGroup>,
     workers: BTreeMap<usize, WorkerSlot>,
     expected_warnings: Vec<String>,
     finished: bool,
@@ -61,25 +72,15 @@ struct WorkerSlot {
 }
 
 impl TestCluster {
-    /// Starts a coordinator and the workers, and waits until all have joined.
+    /// Starts the coordinators and the workers, and waits until all have joined.
     pub fn start(program: &Path, setup: ClusterOptions) -> Self {
-        failure::record_panics();
-        let folder = tempfile::Builder::new().prefix("sheaf-faults-").tempdir().unwrap();
-        for name in ["logs", "state", "store", "spill", "data", "more"] {
-            std::fs::create_dir_all(folder.path().join(name)).unwrap();
+        let mut cluster = Self::prepare(program, setup);
+        if cluster.group.is_some() {
+            cluster.member_ids().into_iter().for_each(|id| cluster.start_member(id));
+            cluster.wait_leader();
+        } else {
+            cluster.start_coordinator();
         }
-        let mut cluster = Self {
-            program: program.to_owned(),
-            folder,
-            setup,
-            secret: ClusterSecret::generate().unwrap(),
-            address: ([127, 0, 0, 1], 0).into(),
-            coordinator: None,
-            workers: BTreeMap::new(),
-            expected_warnings: Vec::new(),
-            finished: false,
-        };
-        cluster.start_coordinator();
         for number in 1..=cluster.setup.workers {
             cluster.start_worker(number);
         }
@@ -89,12 +90,46 @@ impl TestCluster {
         cluster
     }
 
+    /// Creates the directories, hosts and credentials of a cluster, and starts no server.
+    pub fn prepare(program: &Path, setup: ClusterOptions) -> Self {
+        failure::record_panics();
+        let folder = tempfile::Builder::new().prefix("sheaf-faults-").tempdir().unwrap();
+        for name in ["logs", "state", "store", "spill", "data", "more"] {
+            std::fs::create_dir_all(folder.path().join(name)).unwrap();
+        }
+        let mut cluster = Self {
+            program: program.to_owned(),
+            group: setup.group.map(|options| CoordinatorGroup::new(&options, folder.path())),
+            folder,
+            setup,
+            secret: ClusterSecret::generate().unwrap(),
+            address: ([127, 0, 0, 1], 0).into(),
+            coordinator: None,
+            workers: BTreeMap::new(),
+            expected_warnings: Vec::new(),
+            finished: false,
+        };
+        if cluster.group.is_some() {
+            cluster.prepare_group();
+        }
+        cluster
+    }
+
     /// Returns the cluster's temporary directory. Jobs may read its subdirectories `data` and `more`.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Returns the address that the coordinator listens on.
+    /// Returns the directory or URL of the store.
+    pub fn store_location(&self) -> String {
+        if self.setup.s3_store.is_some() {
+            "s3://lake/store".to_owned()
+        } else {
+            self.folder().join("store").display().to_string()
+        }
+    }
+
+    /// Returns the address that a single coordinator listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -125,6 +160,13 @@ impl TestCluster {
 
     /// Starts the coordinator with additional environment variables.
     pub fn start_coordinator_with(&mut self, environment: &[(&str, &str)]) {
+        if let Err(status) = self.try_start_coordinator(environment) {
+            panic!("the coordinator exited with {status}:\n{}", self.coordinator().tail(40));
+        }
+    }
+
+    /// Like [`Self::start_coordinator_with`], but returns the exit status of a coordinator that refuses to start.
+    pub fn try_start_coordinator(&mut self, environment: &[(&str, &str)]) -> Result<(), ExitStatus> {
         let file = self.folder().join("address");
         // Remove the address file of the previous process, so that it is not mistaken for the new one.
         let _ = std::fs::remove_file(&file);
@@ -133,12 +175,9 @@ impl TestCluster {
             Some((disk, state)) => (disk.command(&program, self.folder()), state.clone()),
             None => (self.base_command(&program), self.folder().join("state")),
         };
-        command.args(["coordinator", "--listen", &self.address.to_string()]);
-        command.arg("--state").arg(state).arg("--store").arg(self.folder().join("store"));
-        command.arg("--allow").arg(self.folder().join("data")).arg("--allow").arg(self.folder().join("more"));
+        self.add_coordinator_arguments(&mut command, &self.address.to_string(), &state, &self.store_location());
         command.arg("--address-file").arg(&file);
-        command.args(&self.setup.coordinator_arguments);
-        self.set_environment(&mut command);
+        self.set_environment(&mut command, "coordinator");
         command.envs(environment.iter().copied());
         let log = self.log_path("coordinator");
         self.coordinator = Some(NodeProcess::start("coordinator", command, &log));
@@ -146,13 +185,17 @@ impl TestCluster {
             // Check the file first: the coordinator may have started and already reached an injected crash.
             let text = std::fs::read_to_string(&file).unwrap_or_default();
             if let Ok(address) = text.trim().parse() {
-                return Some(address);
+                return Some(Ok(address));
             }
-            if let Some(status) = cluster.coordinator().exit_status() {
-                panic!("the coordinator exited with {status}:\n{}", cluster.coordinator().tail(40));
-            }
-            None
-        });
+            cluster.coordinator().exit_status().map(Err)
+        })?;
+        Ok(())
+    }
+
+    fn add_coordinator_arguments(&self, command: &mut Command, listen: &str, state: &Path, store: &str) {
+        command.args(["coordinator", "--listen", listen, "--store", store]).arg("--state").arg(state);
+        command.arg("--allow").arg(self.folder().join("data")).arg("--allow").arg(self.folder().join("more"));
+        command.args(&self.setup.coordinator_arguments);
     }
 
     /// Returns the coordinator's process.
@@ -165,9 +208,11 @@ impl TestCluster {
         self.coordinator().kill();
     }
 
-    /// Returns the coordinator's log, including the output from before any restarts.
+    /// Returns the coordinator's log, including the output from before any restarts. For a group, it returns the logs
+    /// of all members, one after another.
     pub fn log(&self) -> String {
-        std::fs::read(self.log_path("coordinator")).map(|b| String::from_utf8_lossy(&b).into_owned()).unwrap_or_default()
+        let read = |name: &String| String::from_utf8_lossy(&std::fs::read(self.log_path(name)).unwrap_or_default()).into_owned();
+        self.coordinator_names().iter().map(read).collect::<Vec<_>>().join("\n")
     }
 
     // ---- workers
@@ -181,7 +226,10 @@ impl TestCluster {
     /// Starts worker `number` with the given options, which also apply to its restarts.
     pub fn start_worker_with(&mut self, number: usize, options: WorkerLaunchOptions) {
         let name = format!("worker-{number}");
-        let join = options.join_address.unwrap_or(self.address).to_string();
+        let join = match (options.join_address, &self.group) {
+            (None, Some(group)) => group.address_list(),
+            (address, _) => address.unwrap_or(self.address).to_string(),
+        };
         let mut command = match (&options.disk, options.address_space, &options.cgroup_procs) {
             (Some(disk), _, _) => disk.command(&self.program, self.folder()),
             // glibc reserves 64 MiB for each thread's arena, and a backtrace maps the program again. Either would use up the limit.
@@ -198,9 +246,10 @@ impl TestCluster {
         command.args(["--memory", options.memory.as_deref().unwrap_or(&self.setup.memory)]);
         let spill = options.spill.clone().unwrap_or_else(|| self.folder().join("spill"));
         command.arg("--spill").arg(spill);
-        for folder in ["data", "more", "store"].into_iter().filter(|folder| !options.deny_data_access || *folder == "store") {
+        for folder in ["data", "more"].into_iter().filter(|_| !options.deny_data_access) {
             command.arg("--allow").arg(self.folder().join(folder));
         }
+        command.args(["--allow", &self.store_location()]);
         command.args(self.setup.paranoid.then_some("--paranoid")).args(&options.arguments);
         // A separate `TMPDIR` hides the other local workers from every second worker. Shuffle data is then read both
         // from local files and over the network.
@@ -209,7 +258,7 @@ impl TestCluster {
             std::fs::create_dir_all(&private_tmp).unwrap();
             command.env("TMPDIR", private_tmp);
         }
-        self.set_environment(&mut command);
+        self.set_environment(&mut command, "worker");
         let log = self.log_path(&name);
         let node = NodeProcess::start(&name, command, &log);
         let slot = self.workers.entry(number).or_insert_with(|| WorkerSlot {
@@ -310,7 +359,7 @@ impl TestCluster {
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = self.base_command(&self.program);
         command.args(arguments);
-        self.set_environment(&mut command);
+        self.set_environment(&mut command, "client");
         command.env("SHEAF_LOG", "warn").stdin(Stdio::null());
         command
     }
@@ -357,7 +406,7 @@ impl TestCluster {
     /// Returns the jobs that `sheaf jobs list` reports.
     #[track_caller]
     pub fn list_jobs(&self) -> Vec<Value> {
-        let listed = self.run(&["jobs", "list", "-o", "json"]).succeeded().json();
+        let listed = self.run(&["jobs", "list", "--limit", "0", "-o", "json"]).succeeded().json();
         let jobs = if listed.is_array() { &listed } else { &listed["jobs"] };
         jobs.as_array().unwrap_or_else(|| panic!("no list of jobs in {listed}")).clone()
     }
@@ -488,9 +537,13 @@ impl TestCluster {
         self.process_names().into_iter().map(show).collect::<Vec<_>>().join("\n")
     }
 
+    fn coordinator_names(&self) -> Vec<String> {
+        self.group.as_ref().map_or_else(|| vec!["coordinator".to_owned()], CoordinatorGroup::process_names)
+    }
+
     fn process_names(&self) -> Vec<String> {
         let workers = self.workers.keys().map(|number| format!("worker-{number}"));
-        std::iter::once("coordinator".to_owned()).chain(workers).collect()
+        self.coordinator_names().into_iter().chain(workers).collect()
     }
 
     fn log_path(&self, name: &str) -> PathBuf {
@@ -505,20 +558,31 @@ impl TestCluster {
     }
 
     fn base_command(&self, program: &Path) -> Command {
-        let mut command = Command::new(program);
+        self.command_on(HUB_HOST, program)
+    }
+
+    /// Returns a command that runs on a host. Without separate hosts, every number stands for this machine.
+    fn command_on(&self, host: u64, program: &Path) -> Command {
+        let mut command = self.group.as_ref().map_or_else(|| Command::new(program), |group| group.command_on(host, program));
         command.current_dir(self.folder());
         command
     }
 
     /// Sets the environment that all processes of the cluster share, and removes the developer's own `SHEAF_*`
-    /// variables.
-    fn set_environment(&self, command: &mut Command) {
+    /// variables. `identity` names the certificate of the process, if the cluster uses TLS.
+    fn set_environment(&self, command: &mut Command, identity: &str) {
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("SHEAF_")) {
             command.env_remove(name);
         }
         command.env("SHEAF_CONFIG_DIR", self.folder().join("config"));
-        command.env("SHEAF_LOG", "info,sheaf_coordinator::event_loop=debug,sheaf_query=debug").env("SHEAF_LOG_FORMAT", "json");
+        command.env("SHEAF_LOG", LOG_FILTER).env("SHEAF_LOG_FORMAT", "json");
         command.env("NO_COLOR", "1").env(SECRET_VARIABLE, self.secret.expose());
+        if let Some(server) = &self.setup.s3_store {
+            command.env("SHEAF_STORES", server.stores_config().to_string());
+        }
+        if let Some(group) = &self.group {
+            group.set_environment(command, identity);
+        }
     }
 }
 
@@ -529,6 +593,6 @@ impl Drop for TestCluster {
         }
         // Stop the workers first, or they would warn about losing the coordinator.
         self.workers.clear();
-        self.coordinator = None;
+        (self.coordinator, self.group) = (None, None);
     }
 }

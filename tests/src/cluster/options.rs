@@ -1,4 +1,4 @@
-//! Options for a test cluster and for its individual workers.
+//! Options for a test cluster and for its individual coordinators and workers.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::chaos::SmallDisk;
+use crate::mock_s3::MockS3Server;
 
 /// The configuration of a test cluster.
 #[derive(Debug, Clone)]
@@ -27,6 +28,10 @@ pub struct ClusterOptions {
     pub drain_timeout: Option<Duration>,
     /// A small disk for the coordinator, and the path of its state directory on that disk.
     pub state_disk: Option<(Arc<SmallDisk>, PathBuf)>,
+    /// Runs a Raft group instead of a single coordinator.
+    pub group: Option<GroupOptions>,
+    /// A server that holds the store, instead of a local directory. Each member of a group is the user with its ID.
+    pub s3_store: Option<Arc<MockS3Server>>,
 }
 
 impl Default for ClusterOptions {
@@ -40,6 +45,8 @@ impl Default for ClusterOptions {
             restart_after: None,
             drain_timeout: None,
             state_disk: None,
+            group: None,
+            s3_store: None,
         }
     }
 }
@@ -54,6 +61,18 @@ impl ClusterOptions {
     #[must_use]
     pub fn with_slow_workers(self) -> Self {
         Self { paranoid: true, ..self }
+    }
+
+    /// Runs a group of coordinators with the IDs 1 to `members`.
+    #[must_use]
+    pub fn with_group(self, members: u64, network: GroupNetwork) -> Self {
+        Self { group: Some(GroupOptions { members, network, disk_bytes: None }), ..self }
+    }
+
+    /// Keeps the store on a mock S3 server.
+    #[must_use]
+    pub fn with_s3_store(self, server: &Arc<MockS3Server>) -> Self {
+        Self { s3_store: Some(Arc::clone(server)), ..self }
     }
 
     /// Restarts dead workers after the given delay.
@@ -73,6 +92,46 @@ impl ClusterOptions {
     pub fn with_coordinator_arguments(mut self, arguments: &[&str]) -> Self {
         self.coordinator_arguments.extend(arguments.iter().map(|argument| (*argument).to_owned()));
         self
+    }
+}
+
+/// The configuration of a group of coordinators.
+#[derive(Debug, Clone, Copy)]
+pub struct GroupOptions {
+    /// The number of members.
+    pub members: u64,
+    /// The network between the processes.
+    pub network: GroupNetwork,
+    /// Gives each member a disk of this size for its state, which a test can fill.
+    pub disk_bytes: Option<u64>,
+}
+
+/// The network of a group of coordinators, which also determines how the processes authenticate each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GroupNetwork {
+    /// Loopback, with a shared secret.
+    Loopback,
+    /// Loopback, with certificates.
+    LoopbackWithTls,
+    /// A network namespace for each member and one for the workers and clients, with certificates.
+    SeparateHosts,
+}
+
+/// Options for a single member of a group of coordinators.
+#[derive(Debug, Clone, Default)]
+pub struct MemberLaunchOptions {
+    /// The members that `--peers` lists. Without any, the member is started with `--join-existing`.
+    pub peers: Vec<u64>,
+    /// The location of the store, instead of the cluster's.
+    pub store: Option<String>,
+    /// The server at which the member looks for the store, instead of the cluster's.
+    pub s3_store: Option<Arc<MockS3Server>>,
+}
+
+impl MemberLaunchOptions {
+    /// Returns the options of a member that forms a group with these members, which include itself.
+    pub fn with_peers(peers: impl IntoIterator<Item = u64>) -> Self {
+        Self { peers: peers.into_iter().collect(), ..Self::default() }
     }
 }
 
