@@ -7,7 +7,10 @@
 
 use std::time::Instant;
 
-use sheaf_tests::matrix::{ScenarioConfig, ScenarioMeasurements, coordinator, exchange, network, requests, storage, workers};
+use sheaf_tests::matrix::{
+    ScenarioConfig, ScenarioMeasurements, coordinator, corruption, exchange, failover, history, network, partitions, requests,
+    storage, workers,
+};
 
 type FaultScenario = fn(&ScenarioConfig) -> ScenarioMeasurements;
 
@@ -37,6 +40,12 @@ fn row_1_workers_killed_at_random() {
 }
 
 #[test]
+#[ignore = "full tier"]
+fn row_2_the_leader_killed_repeatedly() {
+    run_short(failover::leader_killed_repeatedly);
+}
+
+#[test]
 fn row_3_a_coordinator_killed_in_every_phase() {
     run_short(coordinator::killed_in_every_phase);
 }
@@ -59,8 +68,32 @@ fn row_5_a_worker_stopped_and_continued() {
 }
 
 #[test]
+#[ignore = "full tier"]
+fn row_6_the_leader_stopped_and_continued() {
+    run_short(failover::leader_paused);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn row_7_the_leader_partitioned() {
+    run_short(partitions::leader_partitioned);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn row_8_one_way_partitions_between_coordinators() {
+    run_short(partitions::one_way_partitions);
+}
+
+#[test]
 fn row_10_a_worker_is_drained() {
     run_short(workers::graceful_drain);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn row_11_a_rolling_restart() {
+    run_short(failover::rolling_restart);
 }
 
 #[test]
@@ -86,8 +119,26 @@ fn row_13_raft_log_disk_is_full() {
 
 #[test]
 #[ignore = "full tier"]
+fn row_13_the_disk_of_one_member_is_full() {
+    run_short(failover::member_disk_full);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn row_14_the_store_returns_wrong_bytes() {
+    run_short(corruption::store_returns_wrong_bytes);
+}
+
+#[test]
+#[ignore = "full tier"]
 fn row_15_a_crash_around_a_checkpoint() {
     run_short(coordinator::crash_during_checkpoint);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn row_16_random_bit_flips() {
+    run_short(corruption::random_bit_flips);
 }
 
 #[test]
@@ -103,6 +154,12 @@ fn row_18_a_submit_repeated() {
 #[test]
 fn row_19_a_poison_shard_kills_its_workers() {
     run_short(storage::poison_shard);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn concurrent_requests_under_partitions_are_linearizable() {
+    run_short(history::linearizable_history);
 }
 
 #[test]

@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use sheaf_tests::matrix::{
-    ScenarioConfig, ScenarioMeasurements, coordinator, exchange, network, prepare, requests, storage, workers,
+    ScenarioConfig, ScenarioMeasurements, coordinator, corruption, exchange, failover, history, network, partitions, prepare,
+    requests, storage, workers,
 };
 
 /// The name, description and function of a scenario.
@@ -17,18 +18,27 @@ type Scenario = (&'static str, &'static str, fn(&ScenarioConfig) -> ScenarioMeas
 /// so on.
 const SCENARIOS: &[Scenario] = &[
     ("row1", "kill -9 one of four workers at random every 2 s and restart it after 1 s (--minutes)", workers::random_kills),
+    ("row2", "kill -9 the leader of three coordinators every 10 s (--minutes)", failover::leader_killed_repeatedly),
     ("row3", "kill -9 the coordinator in every phase", coordinator::killed_in_every_phase),
     ("row4", "all workers die and none is restarted", workers::all_workers_lost),
     ("row5", "SIGSTOP a worker for 30 s, then SIGCONT", workers::suspended_worker),
+    ("row6", "SIGSTOP the leader for 3 s and for 10 s, then SIGCONT", failover::leader_paused),
+    ("row7", "the leader is partitioned from the other hosts", partitions::leader_partitioned),
     ("row8", "a worker's connection is cut, then partitioned in one direction", network::disconnect_and_one_way_partition),
+    ("row8-group", "one-way partitions between the coordinators", partitions::one_way_partitions),
     ("row9", "25 to 75 ms of latency with 5% and 20% packet loss", network::latency_and_packet_loss),
     ("row10", "SIGTERM a worker", workers::graceful_drain),
+    ("row11", "a rolling restart of all coordinators and workers", failover::rolling_restart),
     ("row12", "the disk of a worker's spill directory is full", storage::spill_disk_full),
     ("row13", "the disk of the coordinator's Raft log is full", coordinator::log_disk_full),
+    ("row13-group", "the disk of one of three coordinators is full", failover::member_disk_full),
+    ("row14", "the object store returns wrong bytes under the right ETag", corruption::store_returns_wrong_bytes),
     ("row15", "crashes around the upload of a checkpoint", coordinator::crash_during_checkpoint),
+    ("row16", "random bit flips in checkpoints, prepared data and the Raft log", corruption::random_bit_flips),
     ("row17", "a straggler at a tenth of its speed", workers::straggler),
     ("row18", "the same job is submitted 1,000 times", requests::repeated_submit),
     ("row19", "a poison shard that crashes its workers", storage::poison_shard),
+    ("linearizability", "concurrent requests under partitions and leader kills (--minutes)", history::linearizable_history),
     ("growth", "a worker joins during training", workers::worker_joins_during_training),
     ("owner", "kill -9 the owner of a partition in mid-step", exchange::owner_killed),
     ("unreachable", "a worker that the other workers cannot reach", exchange::peer_unreachable),
@@ -58,7 +68,7 @@ fn main() -> ExitCode {
 fn list_scenarios() {
     println!("usage: faults ROW|all [--minutes N] [--short]\n");
     for (name, description, _) in SCENARIOS {
-        println!("  {name:8} {description}");
+        println!("  {name:19} {description}");
     }
 }
 

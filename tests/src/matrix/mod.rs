@@ -11,12 +11,21 @@
 //! | `storage.rs` | Rows 12 and 19: a full spill disk, a poison shard |
 //! | `requests.rs` | Row 18: idempotent submission. Also concurrent jobs |
 //! | `network.rs` | Rows 8 and 9: disconnects, one-way partitions, latency and packet loss |
+//! | `failover.rs` | Rows 2, 6, 11 and 13 with three coordinators: a killed or paused leader, a rolling restart, a full disk |
+//! | `partitions.rs` | Rows 7 and 8 with three coordinators on separate hosts: two-way and one-way partitions |
+//! | `history.rs` | Linearizability of concurrent requests under partitions, leader kills and pauses |
+//! | `corruption.rs` | Rows 14 and 16: wrong bytes from the object store, bit flips on disk |
 //! | `exchange.rs` | Reduce-scatter: a partition owner that is killed in mid-step, an unreachable peer |
 //! | `prepare.rs` | The SQL prepare phase: lost workers and coordinators, cancellation, data larger than memory |
 
+mod client_load;
 pub mod coordinator;
+pub mod corruption;
 pub mod exchange;
+pub mod failover;
+pub mod history;
 pub mod network;
+pub mod partitions;
 pub mod prepare;
 pub mod requests;
 pub mod storage;
@@ -32,6 +41,8 @@ use serde_json::Value;
 use crate::cluster::{FollowedJob, TestCluster};
 use crate::process::SheafRunner;
 use crate::write_parts;
+
+pub use client_load::SMALL_JOB;
 
 /// The settings for running a scenario.
 #[derive(Debug, Clone)]
@@ -82,6 +93,12 @@ impl TrainingWorkload {
     /// Returns the default workload with twice as many iterations, for faults that need more time.
     pub fn longer() -> Self {
         Self { iterations: 60, ..Self::default() }
+    }
+
+    /// Returns a longer workload with a window function in its query, so that the prepared rows are written to the
+    /// store.
+    pub fn materialized() -> Self {
+        Self { extra_columns: ", avg(amount / 100) OVER (PARTITION BY city) AS city_mean".to_owned(), ..Self::longer() }
     }
 
     /// Returns the text of the job file.
