@@ -10,6 +10,7 @@ mod exploration;
 mod faults;
 mod formats_reproducibility;
 mod fuzz;
+mod high_availability;
 mod history;
 mod hyperparameter_search;
 mod job_outputs;
