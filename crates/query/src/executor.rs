@@ -24,7 +24,7 @@ use datafusion::prelude::SessionConfig;
 use datafusion_proto::protobuf::LogicalPlanNode;
 use sheaf_sql::session::create_session;
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tonic::body::Body;
 use tonic::codegen::{Body as HttpBody, Bytes, StdError};
 use tonic::service::Routes;
@@ -33,6 +33,7 @@ use super::codec::SheafPhysicalCodec;
 use super::config;
 use super::task_memory::{QueryMemory, TaskMemory};
 use super::task_runner::{QueryCancellationTokens, SheafExecutionEngine};
+use crate::idle_polling::IdleAwareChannel;
 use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::shuffle::cleanup;
 use crate::shuffle::fetch_proxy::{FetchProxyPool, ShuffleFlightService, ShufflePeerConnector};
@@ -81,6 +82,8 @@ struct ExecutorState {
     cancellation_tokens: QueryCancellationTokens,
     /// Wakes the poll loop when tasks may be available.
     wake_signal: Arc<Notify>,
+    /// Ends the wait of an [`IdleAwareChannel`].
+    task_notifications: watch::Sender<()>,
     readers: ShuffleReaderCounter,
 }
 
@@ -126,6 +129,7 @@ impl QueryExecutor {
             local_shuffle,
             cancellation_tokens,
             wake_signal,
+            task_notifications: watch::Sender::new(()),
             readers,
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -148,7 +152,8 @@ impl QueryExecutor {
     pub async fn run_session<C>(&self, id: &str, channel: C) -> String
     where
         C: tonic::client::GrpcService<Body> + Clone + Send + Sync + 'static,
-        C::Error: Into<StdError>,
+        C::Future: Send + 'static,
+        C::Error: Into<StdError> + Send + 'static,
         C::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
         <C::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
     {
@@ -158,6 +163,7 @@ impl QueryExecutor {
         self.inner.cancellation_tokens.cancel_all();
         clear_directory(Path::new(&self.inner.work_dir)).await;
         let _registration = self.inner.local_shuffle.register(id);
+        let channel = IdleAwareChannel { channel, notifications: self.inner.task_notifications.subscribe() };
         let scheduler = SchedulerGrpcClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
@@ -173,6 +179,7 @@ impl QueryExecutor {
     /// Wakes the poll loop because tasks may be available.
     pub fn wake(&self) {
         self.inner.wake_signal.notify_one();
+        self.inner.task_notifications.send_replace(());
     }
 
     /// Redirects readers of replicated shuffle data to the object store, and waits until no reader is left. Call it

@@ -15,6 +15,7 @@
 //! * `codec` serializes plans.
 //! * `scheduler` and `scheduler_auth` are the coordinator's side: membership, query submission and worker loss.
 //! * `executor`, `task_runner` and `task_memory` are a worker's side: polling, retries, cancellation and memory.
+//! * `idle_polling` slows down the polling while no query runs.
 //! * `shuffle` partitions, serves, fetches, replicates and removes shuffle data.
 //! * `bucket`, `shard_writer` and `commit_markers` write and commit buckets.
 //! * `bucket_spill`, `external_sort` and `spill_file` handle buckets that do not fit in memory.
@@ -39,6 +40,7 @@ mod commit_markers;
 mod config;
 mod executor;
 mod external_sort;
+mod idle_polling;
 mod joins;
 mod message_limit;
 mod prepare;

@@ -26,6 +26,7 @@ use tokio::sync::RwLock;
 use tonic::{Request, Response};
 
 use super::{WORKER_LOCAL_ERROR_PREFIX, parse_task_error};
+use crate::idle_polling::IDLE_HEADER;
 
 /// Ballista's scheduler with the standard protobuf plan types.
 pub(crate) type BallistaSchedulerServer = SchedulerServer<LogicalPlanNode, PhysicalPlanNode>;
@@ -148,7 +149,11 @@ impl SchedulerGrpc for GuardedScheduler {
         if registered.draining || !is_eligible {
             request.get_mut().num_free_vcores = 0;
         }
-        self.server.poll_work(request).await
+        let mut response = self.server.poll_work(request).await?;
+        if response.get_ref().tasks.is_empty() && self.server.state.task_manager.get_running_job_cache().is_empty() {
+            response.metadata_mut().insert(IDLE_HEADER, 1.into());
+        }
+        Ok(response)
     }
 
     async fn register_executor(&self, _: Request<RegisterExecutorParams>) -> GrpcResult<RegisterExecutorResult> {
