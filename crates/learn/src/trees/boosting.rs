@@ -166,7 +166,8 @@ pub struct PartialTree {
     pub tree: u32,
     /// The gradient quantization scale.
     pub scale: GradientScale,
-    /// The splits applied so far.
+    /// The splits applied so far. Their gains are not sent.
+    #[serde(with = "super::compact::splits")]
     pub splits: Vec<BinnedSplit>,
     /// The requested nodes.
     pub nodes: Vec<u32>,

@@ -21,6 +21,7 @@ use crate::philox::RandomStream;
 
 use super::binned_tree::SplitRule;
 use super::bins::BinMappers;
+use super::compact;
 use super::gini_split;
 use super::histogram::{GradientPair, Histogram, HistogramFeatures};
 use super::layout::BINS_PER_WORD;
@@ -83,9 +84,9 @@ pub struct OpenNode {
     /// The gradient and Hessian sums. For a root, they are unknown until its first histogram arrives.
     pub total: Option<GradientPair>,
     /// The lower and upper bound on the leaf values below it, from monotone constraints.
+    #[serde(with = "compact::bounds")]
     pub bounds: [f64; 2],
     /// The features of the splits above it, for interaction constraints.
-    #[serde(rename = "used")]
     pub path_features: Vec<u32>,
 }
 
@@ -99,6 +100,7 @@ pub struct NodeSplitResult {
     /// The gradient and Hessian sums. For a root, this is `None` if the tree uses no feature of the range.
     pub total: Option<GradientPair>,
     /// The best split within the range.
+    #[serde(with = "compact::candidate")]
     pub best: Option<SplitCandidate>,
     /// For a root without a split, whether `min_data_per_group` is the reason.
     #[serde(rename = "is_held_back")]

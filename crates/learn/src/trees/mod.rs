@@ -34,6 +34,7 @@ pub mod binned_tree;
 pub mod bins;
 pub mod boosting;
 pub mod categorical_split;
+mod compact;
 pub mod dataset_statistics;
 pub mod dropout;
 pub mod exact_sum;

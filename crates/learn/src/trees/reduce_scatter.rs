@@ -19,11 +19,12 @@ use crate::program::reduce_scatter::{ExchangePlan, ExchangeResources, OwnerTask,
 use super::batch::TreeBatch;
 use super::bins::FeatureBins;
 use super::boosting::{BoostingBroadcast, BoostingState, TreeBoosting};
-use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, SplitContext};
+use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, OpenNode, ParentNode, SplitContext};
 use super::histogram::Histogram;
 use super::owner_routing::{NodePlacement, slice_features};
 use super::partial::{LeafSum, TreePartial, is_worth_threads};
 use super::small_node_rows;
+use super::split::GradientScale;
 
 /// The approximate encoded size of the sums of one leaf.
 const LEAF_BYTES: u64 = 16;
@@ -57,19 +58,20 @@ pub struct SplitRequest {
     range: Range<usize>,
     /// The owner's slice of those features.
     slice: Range<usize>,
+    /// The gradient quantization scale of each tree that has a query.
+    scales: BTreeMap<u32, GradientScale>,
     /// The node queries, in the order of their histograms.
-    #[serde(rename = "questions")]
     queries: Vec<RoutedNodeQuery>,
     /// The (tree, node) pairs whose cached sums are still needed.
-    #[serde(rename = "keep")]
-    retained_nodes: BTreeSet<(u32, u32)>,
+    retained_nodes: Vec<(u32, u32)>,
 }
 
-/// A node query, with the placement of its histograms.
+/// A [`NodeQuery`] without its tree's scale, and the placement of its histograms.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct RoutedNodeQuery {
-    #[serde(rename = "question")]
-    query: NodeQuery,
+    tree: u32,
+    parent: Option<ParentNode>,
+    open_nodes: Vec<OpenNode>,
     placement: NodePlacement,
     /// The number of its nodes that come with histograms.
     nodes: usize,
@@ -95,8 +97,8 @@ pub struct OwnerSplitResults {
     pub(super) tree: u32,
     /// The assignment of the query's histograms to owners.
     pub(super) placement: NodePlacement,
-    /// The result for each node of the query.
-    #[serde(rename = "answers")]
+    /// The results for the nodes of the query. Below the root, the owner of the first slice reports every node, and the other
+    /// owners report only the nodes for which they found a split.
     pub(super) node_results: Vec<NodeSplitResult>,
 }
 
@@ -230,21 +232,25 @@ impl TreeBoosting {
             let slice = slices
                 .get(partition)
                 .map_or(0..0, |relative_slice| range.start + relative_slice.start..range.start + relative_slice.end);
-            SplitRequest { rows, range: range.clone(), slice, queries: Vec::new(), retained_nodes: BTreeSet::new() }
+            let (scales, queries, retained_nodes) = Default::default();
+            SplitRequest { rows, range: range.clone(), slice, scales, queries, retained_nodes }
         };
         let mut requests: Vec<SplitRequest> = (0..owners.partitions() as usize).map(create_request).collect();
         let mut routing = TreeRouting { partitions: owners.partitions(), nodes: Vec::new() };
         for query in batch.list_queries(&self.settings.limits, features) {
             let route = owners.route(&query, &range);
             routing.nodes.extend(std::iter::repeat_n(route.placement, route.nodes));
+            let NodeQuery { tree, scale, parent, nodes: open_nodes } = query;
+            let routed = RoutedNodeQuery { tree, parent, open_nodes, placement: route.placement, nodes: route.nodes };
             for request in &mut requests[list_owners(route.placement)] {
-                request.queries.push(RoutedNodeQuery { query: query.clone(), placement: route.placement, nodes: route.nodes });
+                request.scales.insert(tree, scale);
+                request.queries.push(routed.clone());
             }
         }
         // Tell each owner which of its cached histograms are still needed.
         for (tree, node, placement) in owners.list_cached(&range) {
             for request in &mut requests[list_owners(placement)] {
-                request.retained_nodes.insert((tree, node));
+                request.retained_nodes.push((tree, node));
             }
         }
         let create_task = |request: SplitRequest| {
@@ -262,7 +268,8 @@ impl TreeBoosting {
         histograms: Vec<Histogram>,
         cache: &mut SplitCache,
     ) -> Result<TreeResult, LearnError> {
-        let SplitRequest { rows, range, slice, queries, retained_nodes } = request;
+        let SplitRequest { rows, range, slice, scales, queries, retained_nodes } = request;
+        let retained_nodes = BTreeSet::from_iter(retained_nodes);
         let regularization = &self.settings.regularization.for_row_count(rows);
         let context = SplitContext {
             settings: &self.settings,
@@ -276,7 +283,9 @@ impl TreeBoosting {
         // Group the queries by feature range: the owner's slice, or all features for nodes that are not sliced. Record
         // the tree and placement of each for its result.
         let mut groups = BTreeMap::<(usize, usize), (Vec<_>, Vec<_>)>::new();
-        for RoutedNodeQuery { query, placement, nodes } in queries {
+        for RoutedNodeQuery { tree, parent, open_nodes, placement, nodes } in queries {
+            let scale = *scales.get(&tree).ok_or_else(|| LearnError::Data("a split request lacks the scale of a tree".into()))?;
+            let query = NodeQuery { tree, scale, parent, nodes: open_nodes };
             let features = if placement == NodePlacement::ByFeature { &slice } else { &range };
             let owner = cache.entry((features.start, features.end)).or_insert_with(|| FeatureRangeOwner::new(features.clone()));
             if owner.required_histograms(&query).len() > nodes {
@@ -295,12 +304,14 @@ impl TreeBoosting {
         let mut results = Vec::new();
         for (features, owner) in cache.iter_mut() {
             let Some((result_keys, queries)) = groups.remove(features) else { continue };
-            let node_results = result_keys.into_iter().zip(owner.evaluate_all(context, queries));
-            results.extend(node_results.map(|((tree, placement), node_results)| OwnerSplitResults {
-                tree,
-                placement,
-                node_results,
-            }));
+            for ((tree, placement), mut node_results) in result_keys.into_iter().zip(owner.evaluate_all(context, queries)) {
+                // All owners know the same row counts and totals, so one of them is enough to report those. In a forest, most
+                // owners have none of a node's sampled features, and so nothing else to report.
+                node_results.retain(|result| features.0 == range.start || result.node == 0 || result.best.is_some());
+                if !node_results.is_empty() {
+                    results.push(OwnerSplitResults { tree, placement, node_results });
+                }
+            }
         }
         Ok(TreeResult::Splits(results))
     }
