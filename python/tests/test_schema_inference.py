@@ -151,6 +151,18 @@ class InferenceOnWorkers(ClusterCase):
     def test_a_small_file_is_read_by_the_coordinator(self):
         self.check("small.csv", "id\n1\n2\n", {"id": "int64"}, tasks=0, rows=2)
 
+    def test_a_large_parquet_footer_is_read_by_a_worker(self):
+        # The statistics of 600 row groups with long strings take more than 1 MiB, and the file has more than 16 MiB.
+        rows = 9_000
+        table = pa.table({"id": range(rows), "note": [f"{row:05}{PADDING}" for row in range(rows)]})
+        path = self.folder / "groups.parquet"
+        pq.write_table(table, path, row_group_size=15, compression="none", use_dictionary=False)
+        self.assertGreater(pq.read_metadata(path).serialized_size, 1 << 20)
+        self.check(path.name, None, {"id": "int64", "note": "string"}, tasks=1, rows=rows)
+        # These rows are in the seventh row group, which the optimizer's sample leaves out.
+        done = self.cluster.sql(path.name, "SELECT sum(id) AS s FROM t WHERE id BETWEEN 90 AND 104", "-o", "arrow")
+        self.assertEqual(pa.ipc.open_stream(done.stdout).read_all()["s"].to_pylist(), [sum(range(90, 105))])
+
     def test_an_avro_file_is_read_in_ranges(self):
         avro = create_avro([(row, PADDING) for row in range(ROWS)])
         self.check("rows.avro", avro, {"id": "int64", "note": "string"}, tasks=2)

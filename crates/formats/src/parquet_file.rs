@@ -5,6 +5,7 @@
 
 mod footer;
 mod footer_task;
+mod large_footer;
 mod summary;
 
 use std::collections::HashSet;
@@ -31,6 +32,7 @@ use sheaf_storage::stores::StoreRegistry;
 use crate::batches::{BATCH_ROWS, cast_strict};
 use crate::types;
 pub(crate) use footer_task::FooterTask;
+pub(crate) use large_footer::LargeFooterTask;
 pub use summary::FooterSummary;
 
 /// The maximum number of rows in a file. It is far above any real file, and guards sums of row counts against overflow.
@@ -61,18 +63,19 @@ impl ParquetFile {
         // The file is untrusted input, so a panic in the decoder is reported as a corrupt file and does not end the
         // process.
         let load = std::panic::AssertUnwindSafe(ArrowReaderMetadata::load_async(&mut reader, options)).catch_unwind();
-        let (footer, is_retyped) = match load.await {
-            Ok(footer) => {
-                let footer = footer.map_err(|e| read_error(file, e))?;
-                let fields = footer.schema().fields();
-                let is_duplicate =
-                    |(index, field): (usize, &Arc<Field>)| fields[..index].iter().any(|other| other.name() == field.name());
-                let is_retyped = fields.iter().any(|field| is_boolean_dictionary(field.data_type()))
-                    || fields.iter().enumerate().any(is_duplicate);
-                (override_decoded_types(footer).map_err(|e| read_error(file, e))?, is_retyped)
-            }
-            Err(_) => return Err(corrupt_file_error(file, "the footer cannot be decoded")),
-        };
+        let footer = load.await.map_err(|_| corrupt_file_error(file, "the footer cannot be decoded"))?;
+        Self::from_footer(object, footer.map_err(|e| read_error(file, e))?)
+    }
+
+    /// Checks a decoded footer, and determines the types of the columns.
+    fn from_footer(object: PinnedObject, footer: ArrowReaderMetadata) -> Result<Self, DataError> {
+        let file = &object.file().clone();
+        let fields = footer.schema().fields();
+        let is_duplicate =
+            |(index, field): (usize, &Arc<Field>)| fields[..index].iter().any(|other| other.name() == field.name());
+        let is_retyped =
+            fields.iter().any(|field| is_boolean_dictionary(field.data_type())) || fields.iter().enumerate().any(is_duplicate);
+        let footer = override_decoded_types(footer).map_err(|e| read_error(file, e))?;
         let parquet_file = Self { object, footer, is_retyped };
         parquet_file.validate_footer(file)?;
         Ok(parquet_file)

@@ -25,7 +25,7 @@ pub(crate) use ranges::{FilePass, FileTask, RangeSummary, RangeTask, read_partia
 
 /// Identifies the encoding of tasks and summaries. A worker with a different value gets no tasks. Increase the number
 /// after the slash when a task, a summary or a rule of inference changes.
-pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/1");
+pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/2");
 
 /// Tables up to this size are read by the planning process, which is faster than a round trip to a worker.
 const MAX_LOCAL_BYTES: u64 = 2 << 20;
@@ -97,6 +97,11 @@ impl TaskRunner {
     /// Returns a runner for tasks that read the footers of these files.
     pub(crate) async fn for_footers(stores: &StoreRegistry, files: &[PinnedFile]) -> Self {
         Self::new(stores, files.len() > MAX_LOCAL_FILES).await
+    }
+
+    /// Returns a runner for a task that is worth sending to a worker.
+    pub(crate) async fn for_large_input(stores: &StoreRegistry) -> Self {
+        Self::new(stores, /* is_large */ true).await
     }
 
     /// Creates a runner. Only the tasks of a large table go to workers, and only if they have task slots.

@@ -7,7 +7,7 @@ use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
 use crate::formats::RowSchemaPass;
-use crate::parquet_file::FooterTask;
+use crate::parquet_file::{FooterTask, LargeFooterTask};
 use crate::schema_tasks::{FilePass, FileTask, InputError, RangeTask, SchemaTask};
 use crate::text::{ColumnCountTask, CsvSchemaPass, SniffTask, TypeCheckTask};
 
@@ -26,6 +26,7 @@ pub async fn execute(stores: &StoreRegistry, kind: &str, task: &[u8]) -> Result<
         RowSchemaPass::FILE_KIND => execute_as::<FileTask<RowSchemaPass>>(stores, task).await,
         RowSchemaPass::RANGE_KIND => execute_as::<RangeTask<RowSchemaPass>>(stores, task).await,
         FooterTask::KIND => execute_as::<FooterTask>(stores, task).await,
+        LargeFooterTask::KIND => execute_as::<LargeFooterTask>(stores, task).await,
         _ => Err(DataError::internal("schema inference", format!("unknown task `{kind}`"))),
     }
 }

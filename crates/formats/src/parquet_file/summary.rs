@@ -2,7 +2,8 @@
 //!
 //! Row counts, null counts, columns and the conditions for pruning are exact. The optimizer's other statistics are
 //! estimates, so they come from an evenly spaced sample of the footers. The sample of a small table has all of them.
-//! Workers read the footers of a table with many files, and the planning process only opens a smaller sample.
+//! Workers read the footers of a table with many files, and the planning process only opens a smaller sample. They
+//! also read any footer that is large ([`super::large_footer`]).
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -16,6 +17,7 @@ use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_storage::stores::metadata_cache::ContentKey;
 
+use super::large_footer::open_for_planning;
 use super::{FooterTask, ParquetFile, find_leaves};
 use crate::schema_tasks::TaskRunner;
 use crate::source::LoadUnit;
@@ -47,7 +49,7 @@ pub struct ColumnSummary {
 
 /// The exact statistics of one file.
 #[derive(Serialize, Deserialize)]
-pub(super) struct FooterStats {
+pub(crate) struct FooterStats {
     /// The number of rows in each row group.
     row_groups: Vec<u64>,
     specs: Vec<ColumnSpec>,
@@ -83,7 +85,8 @@ pub struct FooterSummary {
     pub columns: Vec<ColumnSummary>,
     /// Whether [`ParquetFile::is_retyped`] holds for any file.
     pub(crate) is_retyped: bool,
-    /// The sampled files in table order, always including the first and the last.
+    /// The sampled files in table order, always including the first and the last. A large footer has only some of its
+    /// row groups.
     sample: Vec<ParquetFile>,
 }
 
@@ -120,11 +123,11 @@ impl FooterSummary {
         let runner = TaskRunner::for_footers(stores, files).await;
         let mut summary = Self::default();
         if !runner.is_distributed() {
-            let mut add = |file: &PinnedFile, footer: &ParquetFile| -> Result<(), DataError> {
-                summary.add(FooterStats::from_file(footer));
+            let add = |file: &PinnedFile, stats: FooterStats, footer: &ParquetFile| -> Result<(), DataError> {
+                summary.add(stats);
                 visit.as_mut().map_or(Ok(()), |visit| visit(file, footer))
             };
-            let sample = read_sample(stores, files, &mut add).await?;
+            let sample = read_sample(stores, files, add).await?;
             return Ok(Self { sample, ..summary });
         }
         // Workers return only statistics. For the visitor, open one example file for each distinct schema.
@@ -140,7 +143,7 @@ impl FooterSummary {
                 }
                 let example = match examples.entry(report.schema_digest) {
                     Entry::Occupied(entry) => entry.into_mut(),
-                    Entry::Vacant(entry) => entry.insert(ParquetFile::open(stores, file).await?),
+                    Entry::Vacant(entry) => entry.insert(open_for_planning(stores, file).await?.1),
                 };
                 visit(file, example)?;
             }
@@ -148,8 +151,7 @@ impl FooterSummary {
         // Sample evenly spaced files, from the first to the last.
         let position = |index: usize| index * (files.len() - 1) / (DISTRIBUTED_SAMPLE_FILES - 1);
         let sampled: Vec<PinnedFile> = (0..DISTRIBUTED_SAMPLE_FILES).map(|index| files[position(index)].clone()).collect();
-        let mut no_op_visitor = |_: &PinnedFile, _: &ParquetFile| -> Result<(), DataError> { Ok(()) };
-        summary.sample = read_sample(stores, &sampled, &mut no_op_visitor).await?;
+        summary.sample = read_sample(stores, &sampled, |_, _, _| Ok(())).await?;
         Ok(summary)
     }
 
@@ -201,13 +203,13 @@ impl FooterSummary {
 async fn read_sample(
     stores: &StoreRegistry,
     files: &[PinnedFile],
-    visit: SchemaVisitor<'_>,
+    mut visit: impl FnMut(&PinnedFile, FooterStats, &ParquetFile) -> Result<(), DataError> + Send,
 ) -> Result<Vec<ParquetFile>, DataError> {
-    let opens = futures::stream::iter((0..files.len()).map(|index| ParquetFile::open(stores, &files[index])));
+    let opens = futures::stream::iter((0..files.len()).map(|index| open_for_planning(stores, &files[index])));
     let mut open_files = opens.buffered(MAX_CONCURRENT_OPENS);
     let (mut sample, mut index, mut stride, mut sample_bytes) = (Vec::new(), 0_usize, 1, 0);
-    while let Some(file) = open_files.try_next().await? {
-        visit(&files[index], &file)?;
+    while let Some((stats, file)) = open_files.try_next().await? {
+        visit(&files[index], stats, &file)?;
         if index + 1 == files.len() {
             sample.push(file);
         } else if index.is_multiple_of(stride) {

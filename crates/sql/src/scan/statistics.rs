@@ -60,9 +60,10 @@ fn parquet_scan_properties(footers: &FooterSummary, schema: &SchemaRef) -> Resul
         false => Statistics::try_merge_iter(&per_file, schema),
     });
     let mut statistics = merged.map_err(|e| DataError::internal("footers of Parquet files", e.strip_backtrace()))?;
-    // Only a sample of the footers was read.
-    if footers.iter().len() < footers.file_columns.len() {
-        extrapolate(&mut statistics, footers);
+    // The footers may be only a sample of the files or of their row groups.
+    let sampled_rows: u64 = footers.iter().flat_map(ParquetFile::row_group_rows).sum();
+    if sampled_rows < footers.rows() {
+        extrapolate(&mut statistics, footers, sampled_rows);
     }
     let prunable = schema.fields().iter().enumerate().map(|(i, field)| {
         let is_ordered = !field.data_type().is_floating() && !field.data_type().is_null() && !field.data_type().is_nested();
@@ -72,8 +73,7 @@ fn parquet_scan_properties(footers: &FooterSummary, schema: &SchemaRef) -> Resul
 }
 
 /// Scales the statistics of the sampled footers up to the whole table. The bounds remain those of the sample.
-fn extrapolate(statistics: &mut Statistics, footers: &FooterSummary) {
-    let sampled_rows: u64 = footers.iter().flat_map(ParquetFile::row_group_rows).sum();
+fn extrapolate(statistics: &mut Statistics, footers: &FooterSummary, sampled_rows: u64) {
     let factor = footers.rows() as f64 / sampled_rows as f64;
     let scale = |size: Precision<usize>| match size.get_value() {
         Some(size) if sampled_rows > 0 => Precision::Inexact((*size as f64 * factor) as usize),
