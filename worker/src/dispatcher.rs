@@ -29,7 +29,7 @@ use crate::exchange::{HeldPartials, WorkerExchange};
 use crate::fetch;
 use crate::file_pages::PageCache;
 use crate::iterative_stage::FetchedStepInput;
-use crate::push::{PushHeader, push_partials, push_result};
+use crate::push::{PushChannels, PushHeader, push_partials, push_result};
 use crate::resources::WorkerResources;
 use crate::stage::StageRunner;
 use crate::timing::elapsed_nanos;
@@ -275,7 +275,8 @@ impl CommandContext {
             .iterative_stage()
             .ok_or_else(|| ExecutionError::internal("a stage of one-off tasks has no partitions"))?;
         let result = self.exchange.reduce(command, iterative_stage, &stage_state.held_partials, &self.resources).await?;
-        let push_status = push_result(&mut self.client, header, command.partition, result, &self.resources).await;
+        let channels = PushChannels { data_client: &mut self.client, control_stream: &self.reports };
+        let push_status = push_result(channels, header, command.partition, result, &self.resources).await;
         push_status.map_err(|status| rpc_fault("send the result", &status))
     }
 
@@ -387,7 +388,8 @@ impl CommandContext {
         self.resources.metrics.record_result(&result);
         debug!(step = request.step, blocks = result.blocks.len(), "step computed");
         let header = PushHeader { worker: self.worker, stage: request.stage, step: request.step, token: request.token };
-        let push_status = push_partials(&mut self.client, &header, result, &self.resources).await;
+        let channels = PushChannels { data_client: &mut self.client, control_stream: &self.reports };
+        let push_status = push_partials(channels, &header, result, &self.resources).await;
         push_status.map_err(|s| ShardFault { shard: first_shard, fault: rpc_fault("send partials", &s) })
     }
 

@@ -8,7 +8,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use sheaf_learn::algorithm::MergeStrategy;
 use sheaf_learn::reduction_tree::covering_blocks;
@@ -99,23 +99,8 @@ impl WorkerExchange {
             return Ok(ranges.into_iter().zip(pieces).collect());
         }
         let requested_ranges = ranges.iter().map(|range| v1::ShardRange { start: range.start, end: range.end }).collect();
-        let request = v1::FetchPartialsRequest { stage, step, partition, ranges: requested_ranges };
-        let mut batches = self.peers.connect(holder).await?.fetch_partials(request).await?.into_inner();
-        let (mut pieces, mut chunk_buffer) = (Vec::new(), BytesMut::new());
-        while let Some(batch) = batches.message().await? {
-            // A large piece arrives in chunks. `more` is the number of its bytes that are still to come.
-            for value in batch.values {
-                if value.more == 0 && chunk_buffer.is_empty() {
-                    pieces.push(value.present.then_some(value.value));
-                    continue;
-                }
-                chunk_buffer.reserve(value.value.len() + value.more as usize);
-                chunk_buffer.extend_from_slice(&value.value);
-                if value.more == 0 {
-                    pieces.push(Some(chunk_buffer.split().freeze()));
-                }
-            }
-        }
+        let request = v1::FetchPartialsRequest { stage, step, partition, ranges: requested_ranges, ..Default::default() };
+        let pieces = self.peers.fetch_partials(holder, request).await?;
         if pieces.len() != ranges.len() {
             return Err(Status::data_loss(format!("the worker sent {} of {} partials", pieces.len(), ranges.len())));
         }

@@ -1,19 +1,29 @@
 //! Uploads partial results ("partials") and the results of reduce-scatter partitions to the coordinator.
 //!
-//! Uploads use the data connection and messages of bounded size. A *block* is an aligned subtree of the reduction tree
-//! over the shards; the protocol uses `BlockValue` for every uploaded value.
+//! Uploads use the data connection and messages of bounded size, except that small ones use the control stream. A *block* is
+//! an aligned subtree of the reduction tree over the shards; the protocol uses `BlockValue` for every uploaded value.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use sheaf_cluster::id::{FencingToken, StageId};
 use sheaf_learn::reduction_tree::covering_blocks;
-use sheaf_proto::v1::{self, BlockValue};
+use sheaf_proto::v1::{self, BlockValue, join_cluster_request::Report};
+use tokio::sync::mpsc;
 
 use crate::compute_result::ComputeResult;
-use crate::control_client::CoordinatorClient;
+use crate::control_client::{CoordinatorClient, wrap_report};
 use crate::resources::WorkerResources;
 use crate::value_batches::batch_values;
+
+/// Values up to this total size are sent on the control stream. That saves a gRPC call, and hardly delays a heartbeat.
+const MAX_CONTROL_STREAM_BYTES: usize = 8 << 10;
+
+/// The two ways to the coordinator.
+pub(crate) struct PushChannels<'a> {
+    pub data_client: &'a mut CoordinatorClient,
+    pub control_stream: &'a mpsc::Sender<v1::JoinClusterRequest>,
+}
 
 /// Identifies the worker, stage, step and lease that uploaded values belong to.
 pub(crate) struct PushHeader {
@@ -29,7 +39,7 @@ pub(crate) struct PushHeader {
 
 /// Sends all partials of a result. The timings go with the first message.
 pub(crate) async fn push_partials(
-    client: &mut CoordinatorClient,
+    channels: PushChannels<'_>,
     header: &PushHeader,
     result: ComputeResult,
     resources: &WorkerResources,
@@ -45,30 +55,32 @@ pub(crate) async fn push_partials(
     // Hold the memory reservation until the last block is sent.
     let ComputeResult { blocks, shard_count, grant: _grant, .. } = result;
     let values = blocks.into_iter().map(|(range, value)| describe_partial(range, shard_count, value)).collect();
-    send(client, header, values, Some(timings), resources).await
+    send(channels, header, values, Some(timings), resources).await
 }
 
 /// Sends the result of a partition that this worker owns.
 pub(crate) async fn push_result(
-    client: &mut CoordinatorClient,
+    channels: PushChannels<'_>,
     header: &PushHeader,
     partition: u32,
     result: Vec<u8>,
     resources: &WorkerResources,
 ) -> Result<(), tonic::Status> {
     let value = BlockValue { partition: Some(partition), present: true, value: result.into(), ..BlockValue::default() };
-    send(client, header, vec![value], None, resources).await
+    send(channels, header, vec![value], None, resources).await
 }
 
 /// Sends values in batches, with `timings` attached to the first one.
 async fn send(
-    client: &mut CoordinatorClient,
+    channels: PushChannels<'_>,
     header: &PushHeader,
     values: Vec<BlockValue>,
     mut timings: Option<v1::Spent>,
     resources: &WorkerResources,
 ) -> Result<(), tonic::Status> {
-    for blocks in batch_values(values, resources.upload_bytes()) {
+    let batches = batch_values(values, resources.upload_bytes());
+    let is_single_batch = batches.len() == 1;
+    for blocks in batches {
         let (count, bytes) = (blocks.len(), blocks.iter().map(|block| block.value.len()).sum());
         let request = v1::PushBlocksRequest {
             worker: header.worker,
@@ -80,7 +92,12 @@ async fn send(
         };
         // Count before sending, because the last block of a stage closes the stage and cancels this task.
         resources.metrics.record_push(count, bytes);
-        client.push_blocks(request).await?;
+        if is_single_batch && bytes <= MAX_CONTROL_STREAM_BYTES {
+            let sent = channels.control_stream.send(wrap_report(Report::SmallBlocks(request))).await;
+            sent.map_err(|_| tonic::Status::unavailable("the control stream is closed"))?;
+        } else {
+            channels.data_client.push_blocks(request).await?;
+        }
     }
     Ok(())
 }

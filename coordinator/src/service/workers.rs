@@ -353,6 +353,7 @@ fn decode_report(worker: WorkerId, report: Report) -> Result<LoopInput, MissingF
     Ok(match report {
         Report::Hello(_) => return Err(MissingFieldError("a valid report (the worker sent a second hello)")),
         Report::Heartbeat(heartbeat) => LoopInput::Heartbeat(worker, heartbeat),
+        Report::SmallBlocks(blocks) => LoopInput::Partials(decode_partials(blocks)?),
         Report::Leaving(_) => LoopInput::Event(SchedulerEvent::DrainRequested { worker }),
         Report::Prepared(prepared) => {
             let DecodedStage(stage) = prepared.stage.try_into()?;

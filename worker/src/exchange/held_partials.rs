@@ -58,7 +58,7 @@ impl HeldPartials {
     /// Returns one partition of the partial of a range, or `None` if that partition is empty.
     ///
     /// Partition owners request it while the partial is still being computed, so this waits for it. If it is never
-    /// computed, the coordinator advances the stage and the owner drops its request.
+    /// computed, the coordinator advances or closes the stage, which ends the wait.
     pub(crate) async fn wait_for_piece(&self, step: u64, shards: &Range<u32>, partition: u32) -> Result<Option<Bytes>, Status> {
         loop {
             let changed = self.changed.notified();

@@ -3,11 +3,13 @@
 //! | file | content |
 //! |---|---|
 //! | `held_partials.rs` | the split partials that this worker keeps until their step ends |
+//! | `partial_stream.rs` | the stream on which an owner fetches partials from another worker |
 //! | `peers.rs` | the addresses of other workers, and the connections to them |
 //! | `relay.rs` | fetches a broadcast in pieces from other workers |
 //! | `service.rs` | the gRPC service that other workers call |
 
 mod held_partials;
+mod partial_stream;
 mod peers;
 mod relay;
 mod service;
@@ -41,7 +43,10 @@ impl WorkerExchange {
     }
 
     pub(crate) fn close_stage(&self, stage: &StageId) {
-        lock(&self.stages).remove(stage);
+        if let Some(held_partials) = lock(&self.stages).remove(stage) {
+            // This also answers the requests that still wait for a partial.
+            held_partials.advance_to(u64::MAX);
+        }
     }
 }
 

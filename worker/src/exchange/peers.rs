@@ -11,6 +11,7 @@ use tokio::sync::OnceCell;
 use tonic::{Code, Status};
 
 use super::lock;
+use super::partial_stream::{FetchedPieces, PartialStream};
 
 /// The time for which a worker is not used as a relay after it has failed as one. A relay passes pieces of a large
 /// broadcast from the coordinator on to other workers.
@@ -30,6 +31,7 @@ pub(crate) struct PeerDirectory {
 struct PeerConnection {
     address: String,
     client: OnceCell<PeerServiceClient<ClusterChannel>>,
+    partial_stream: Mutex<Option<PartialStream>>,
     failed_at: Mutex<Option<Instant>>,
 }
 
@@ -43,7 +45,14 @@ impl PeerDirectory {
         let mut peers = lock(&self.peers);
         let mut previous_peers = std::mem::take(&mut *peers);
         for v1::Peer { worker, address } in new_peers {
-            let create = || Arc::new(PeerConnection { address, client: OnceCell::new(), failed_at: Mutex::default() });
+            let create = || {
+                Arc::new(PeerConnection {
+                    address,
+                    client: OnceCell::new(),
+                    partial_stream: Mutex::default(),
+                    failed_at: Mutex::default(),
+                })
+            };
             peers.insert(worker, previous_peers.remove(&worker).unwrap_or_else(create));
         }
     }
@@ -55,12 +64,26 @@ impl PeerDirectory {
 
     /// Returns a client for a worker, connecting on first use.
     pub(crate) async fn connect(&self, worker: u64) -> Result<PeerServiceClient<ClusterChannel>, Status> {
-        let peer = self.find(worker).ok_or_else(|| Status::unavailable("the worker has left the cluster"))?;
+        let peer = self.find_member(worker)?;
         let open = || async {
             let client = PeerServiceClient::new(self.connector.open_channel(&peer.address).await?);
             Ok::<_, Status>(client.max_decoding_message_size(MAX_MESSAGE_BYTES))
         };
         peer.client.get_or_try_init(open).await.cloned()
+    }
+
+    /// Fetches pieces of a worker's partials, and opens the stream for them if there is none.
+    pub(crate) async fn fetch_partials(&self, worker: u64, request: v1::FetchPartialsRequest) -> Result<FetchedPieces, Status> {
+        let peer = self.find_member(worker)?;
+        let open_stream = lock(&peer.partial_stream).clone().filter(|stream| !stream.is_broken());
+        let stream = match open_stream {
+            Some(stream) => stream,
+            None => {
+                let stream = PartialStream::open(self.connect(worker).await?);
+                lock(&peer.partial_stream).insert(stream).clone()
+            }
+        };
+        stream.fetch(request).await
     }
 
     /// Runs an idempotent request to a worker, and repeats it if the connection breaks while that worker is still in the cluster.
@@ -103,6 +126,10 @@ impl PeerDirectory {
         if let Some(peer) = self.find(worker) {
             *lock(&peer.failed_at) = Some(Instant::now());
         }
+    }
+
+    fn find_member(&self, worker: u64) -> Result<Arc<PeerConnection>, Status> {
+        self.find(worker).ok_or_else(|| Status::unavailable("the worker has left the cluster"))
     }
 
     fn find(&self, worker: u64) -> Option<Arc<PeerConnection>> {

@@ -3,17 +3,20 @@
 
 use std::sync::Arc;
 
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::convert::DecodedStage;
 use sheaf_proto::v1::peer_service_server::{PeerService, PeerServiceServer};
 use sheaf_proto::v1::{self, BlockValue};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::{ExchangeEndpoint, WorkerExchange, lock};
 use crate::metrics::WorkerMetrics;
 use crate::value_batches::batch_values;
 
 /// Serves the current [`WorkerExchange`].
+#[derive(Clone)]
 pub(crate) struct ExchangeService {
     endpoint: ExchangeEndpoint,
     metrics: WorkerMetrics,
@@ -33,17 +36,26 @@ impl ExchangeService {
     fn find_exchange(&self) -> Result<Arc<WorkerExchange>, Status> {
         lock(&self.endpoint.0).upgrade().ok_or_else(|| Status::unavailable("the worker is not in the cluster"))
     }
-}
 
-#[tonic::async_trait]
-impl PeerService for ExchangeService {
-    type FetchPartialsStream = tokio_stream::Iter<std::vec::IntoIter<Result<v1::FetchPartialsResponse, Status>>>;
+    /// Returns the response messages for one request, once the partials exist.
+    async fn answer_request(&self, request: v1::FetchPartialsRequest) -> Vec<v1::FetchPartialsResponse> {
+        let response = v1::FetchPartialsResponse { id: request.id, ..Default::default() };
+        let values = match self.wait_for_pieces(request).await {
+            Ok(values) => values,
+            Err(status) => {
+                let (error_code, error_message) = (status.code().into(), status.message().to_owned());
+                return vec![v1::FetchPartialsResponse { error_code, error_message, ..response }];
+            }
+        };
+        self.metrics.record_peer_bytes(values.iter().map(|value| value.value.len()).sum());
+        let mut batches = batch_values(values, self.piece_bytes);
+        let last = v1::FetchPartialsResponse { values: batches.pop().unwrap_or_default(), ..response.clone() };
+        let earlier = batches.into_iter().map(|values| v1::FetchPartialsResponse { values, has_more: true, ..response.clone() });
+        earlier.chain([last]).collect()
+    }
 
-    async fn fetch_partials(
-        &self,
-        request: Request<v1::FetchPartialsRequest>,
-    ) -> Result<Response<Self::FetchPartialsStream>, Status> {
-        let v1::FetchPartialsRequest { stage, step, partition, ranges } = request.into_inner();
+    async fn wait_for_pieces(&self, request: v1::FetchPartialsRequest) -> Result<Vec<BlockValue>, Status> {
+        let v1::FetchPartialsRequest { stage, step, partition, ranges, id: _ } = request;
         let DecodedStage(stage) = stage.try_into()?;
         let held_partials = lock(&self.find_exchange()?.stages).get(&stage).cloned();
         let held_partials = held_partials.ok_or_else(|| Status::not_found(format!("the worker has closed stage {stage}")))?;
@@ -52,9 +64,25 @@ impl PeerService for ExchangeService {
             let piece = held_partials.wait_for_piece(step, &(range.start..range.end), partition).await?;
             values.push(BlockValue { present: piece.is_some(), value: piece.unwrap_or_default(), ..BlockValue::default() });
         }
-        self.metrics.record_peer_bytes(values.iter().map(|value| value.value.len()).sum());
-        let batches = batch_values(values, self.piece_bytes).into_iter().map(|values| Ok(v1::FetchPartialsResponse { values }));
-        Ok(Response::new(tokio_stream::iter(batches.collect::<Vec<_>>())))
+        Ok(values)
+    }
+}
+
+#[tonic::async_trait]
+impl PeerService for ExchangeService {
+    type FetchPartialsStream = BoxStream<'static, Result<v1::FetchPartialsResponse, Status>>;
+
+    async fn fetch_partials(
+        &self,
+        requests: Request<Streaming<v1::FetchPartialsRequest>>,
+    ) -> Result<Response<Self::FetchPartialsStream>, Status> {
+        let service = Arc::new(self.clone());
+        let answers = requests.into_inner().map_ok(move |request| {
+            let service = Arc::clone(&service);
+            async move { Ok::<_, Status>(stream::iter(service.answer_request(request).await).map(Ok::<_, Status>)) }
+        });
+        // There is no limit, because a request that waits for its partials must not hold up those of other stages.
+        Ok(Response::new(answers.try_buffer_unordered(usize::MAX).try_flatten().boxed()))
     }
 
     async fn relay_piece(&self, request: Request<v1::RelayPieceRequest>) -> Result<Response<v1::RelayPieceResponse>, Status> {
