@@ -65,7 +65,7 @@ pub struct ServeArgs {
     /// change. The first model serves /invocations
     #[arg(required = true)]
     pub models: Vec<String>,
-    /// Address to listen on; a non-loopback address requires TLS and --token-file
+    /// Address to listen on; a non-loopback address requires --token-file, and either TLS or --behind-tls-proxy
     #[arg(long, default_value = "127.0.0.1:8080", value_name = "ADDR:PORT")]
     pub listen: SocketAddr,
     /// TLS certificate (PEM) from any certificate authority; reloaded when the file changes
@@ -74,6 +74,10 @@ pub struct ServeArgs {
     /// Private key of the TLS certificate
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     pub tls_key: Option<PathBuf>,
+    /// Serves plain HTTP on any address, for a proxy or load balancer that terminates TLS; requires --token-file. Allow
+    /// only the proxy to reach the port
+    #[arg(long, conflicts_with_all = ["tls_cert", "tls_key"])]
+    pub behind_tls_proxy: bool,
     /// File of accepted bearer tokens (`Authorization: Bearer`), one per line; reloaded when it changes
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,

@@ -30,7 +30,10 @@ pub fn serve(args: ServeArgs) -> Result<ExitReason, CommandError> {
             // Resolve each model first, so that a missing one gives the "not found" exit code.
             registry.resolve(model).await?;
         }
-        let server = ModelServer::start(registry, options).await?;
+        let server = match args.behind_tls_proxy {
+            true => ModelServer::start_behind_tls_proxy(registry, options).await?,
+            false => ModelServer::start(registry, options).await?,
+        };
         let mut shutdown = ShutdownSignal::listen()
             .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to install signal handlers: {e}")))?;
         print(&format!("{}\nlistening on {scheme}://{}", server.describe_models().join("\n"), server.address))?;

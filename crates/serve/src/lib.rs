@@ -36,7 +36,8 @@ use crate::served_model::ServedModel;
 pub struct ServeOptions {
     /// References of the models to serve.
     pub models: Vec<String>,
-    /// The address to listen on. Addresses other than loopback require `tls` and `token_file`.
+    /// The address to listen on. Addresses other than loopback require `token_file`, and either `tls` or
+    /// [a proxy that terminates TLS](ModelServer::start_behind_tls_proxy).
     pub listen: SocketAddr,
     /// Paths of the TLS certificate and private key.
     pub tls: Option<(PathBuf, PathBuf)>,
@@ -81,11 +82,28 @@ impl ModelServer {
     pub async fn start(registry: ModelRegistry, options: ServeOptions) -> anyhow::Result<Self> {
         if !options.listen.ip().is_loopback() && (options.tls.is_none() || options.token_file.is_none()) {
             let message = format!(
-                "refusing to listen on {} without TLS and tokens: pass --tls-cert, --tls-key and --token-file",
+                "refusing to listen on {} without TLS and tokens: pass --token-file, and either --tls-cert and --tls-key, or \
+                 --behind-tls-proxy if a proxy terminates TLS",
                 options.listen
             );
             return Err(ExecutionError::new(ExecutionErrorKind::Job, message).into());
         }
+        Self::load_and_bind(registry, options).await
+    }
+
+    /// Like [`start`](Self::start), but allows plain HTTP on any address, because a proxy terminates TLS.
+    ///
+    /// Tokens are required even on loopback, since a proxy on the same machine forwards requests from other machines.
+    pub async fn start_behind_tls_proxy(registry: ModelRegistry, options: ServeOptions) -> anyhow::Result<Self> {
+        if options.token_file.is_none() {
+            let message = "refusing to serve behind a proxy without tokens, because anyone who reaches the proxy could use the \
+                           models: pass --token-file with --behind-tls-proxy";
+            return Err(ExecutionError::new(ExecutionErrorKind::Job, message).into());
+        }
+        Self::load_and_bind(registry, options).await
+    }
+
+    async fn load_and_bind(registry: ModelRegistry, options: ServeOptions) -> anyhow::Result<Self> {
         let tls = options.tls.clone().map(|(certificate, key)| ServerTls::https(certificate, key)).transpose()?;
         let (admission, mut models) = (AdmissionControl::new(&options)?, Vec::new());
         for reference in &options.models {
