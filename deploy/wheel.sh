@@ -1,22 +1,37 @@
 #!/usr/bin/env bash
-# Builds the Python wheel, which includes the sheaf binary, into dist/ or the given directory:
+# Builds a release into dist/ or the given directory: the Python wheel, which includes the sheaf binary, and a copy of
+# that binary for the container image and the bundle.
 #
 #   deploy/wheel.sh [DIR]
 #
-# Requires Rust, a C compiler and maturin (pip install maturin). A Linux wheel needs a glibc at least as new as that of
-# the build machine.
+# Requires Rust, a C compiler, objdump, and `pip install -r deploy/requirements.txt`. On Linux, zig compiles the C
+# dependencies and links the binary for glibc 2.28, whichever glibc the build machine has.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 mkdir -p "${1:-dist}"
 out="$(cd "${1:-dist}" && pwd)"
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+glibc=2.28
 most=$((60 * 1000 * 1000))
 
-(cd python && maturin build --release --locked --out "$out")
-for wheel in "$out"/*.whl; do
-  size=$(wc -c <"$wheel")
-  echo "$wheel: $((size / 1000000)) MB"
-  if [ "$size" -gt "$most" ]; then
-    echo "the wheel exceeds the size limit of 60 MB" >&2
-    exit 1
-  fi
-done
+fail() { echo "deploy/wheel.sh: $*" >&2; exit 1; }
+
+options=(--release --locked --out "$work")
+if [ "$(uname)" = Linux ]; then
+  command -v objdump >/dev/null || fail "objdump not found: install binutils"
+  options+=(--zig --compatibility "manylinux_${glibc/./_}" --auditwheel check)
+fi
+(cd python && maturin build "${options[@]}")
+
+# Nothing is copied to the output directory until all checks have passed.
+wheel=$(echo "$work"/*.whl)
+size=$(wc -c <"$wheel")
+[ "$size" -le "$most" ] || fail "the wheel has $((size / 1000000)) MB, which exceeds the size limit of 60 MB"
+python3 -m zipfile --extract "$wheel" "$work/files"
+program=$(echo "$work"/files/*.data/scripts/sheaf)
+[ "$(uname)" != Linux ] || deploy/check-glibc.sh "$program" "$glibc"
+install -m 644 "$wheel" "$out"
+install -m 755 "$program" "$out"
+echo "$out/${wheel##*/}: $((size / 1000000)) MB"
+echo "$out/sheaf"

@@ -14,8 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # Use the oldest available Linux images: a wheel requires a glibc at least as new as the one it was built with.
-        os: [ubuntu-22.04, ubuntu-22.04-arm, macos-15, macos-15-intel]
+        os: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 180
     steps:
@@ -24,7 +23,7 @@ jobs:
         with:
           python-version: "3.12"
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
-      - run: pip install "maturin>=1.9,<2"
+      - run: pip install -r deploy/requirements.txt
       - run: deploy/wheel.sh dist
       - name: Test the wheel in a clean environment
         run: |
@@ -33,6 +32,9 @@ jobs:
           cd "$RUNNER_TEMP"
           env/bin/sheaf demo card-fraud --rows 100000
           env/bin/python -c "import sheaf; print(sheaf.sql('SELECT 6 * 7 AS answer'))"
+      - name: Test the binary on glibc 2.28
+        if: runner.os == 'Linux'
+        run: docker run --rm -v "$PWD/dist:/dist:ro" -w /tmp docker.io/library/almalinux:8 /dist/sheaf demo card-fraud --rows 100000
       - uses: actions/upload-artifact@v4
         with:
           name: wheel-${{ matrix.os }}
@@ -40,24 +42,36 @@ jobs:
 
   image:
     needs: wheel
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        include:
+          - {os: ubuntu-24.04, arch: amd64}
+          - {os: ubuntu-24.04-arm, arch: arm64}
+    runs-on: ${{ matrix.os }}
     steps:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
-          name: wheel-ubuntu-22.04
+          name: wheel-${{ matrix.os }}
           path: dist
       - name: Extract the binary from the wheel
-        run: mkdir -p target/release && unzip -j dist/*.whl '*/scripts/sheaf' -d target/release
-      - run: docker build -f deploy/Containerfile -t "ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME}" .
-      - run: docker run --rm "ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME}" --version
+        run: unzip -j dist/*.whl '*/scripts/sheaf' -d dist
+      - run: docker build -f deploy/Containerfile -t sheaf .
+      - name: Run a job on the Compose cluster
+        working-directory: deploy/compose
+        run: |
+          docker compose up --wait
+          docker compose run --rm client demo card-fraud --rows 20000
+          docker compose run --rm client submit sheaf-demo/card-fraud/job.yaml --watch
       - name: Publish
         if: github.ref_type == 'tag'
         env:
           TOKEN: ${{ secrets.GITHUB_TOKEN }}
         run: |
+          image="ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME}-${{ matrix.arch }}"
           echo "$TOKEN" | docker login ghcr.io -u "$GITHUB_ACTOR" --password-stdin
-          docker push "ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME}"
+          docker tag sheaf "$image"
+          docker push "$image"
 
   publish:
     needs: [wheel, image]
@@ -66,8 +80,16 @@ jobs:
     steps:
       - uses: actions/download-artifact@v4
         with:
+          pattern: wheel-*
           path: dist
           merge-multiple: true
+      - name: Publish one tag for both architectures
+        env:
+          TOKEN: ${{ secrets.GITHUB_TOKEN }}
+        run: |
+          image="ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME}"
+          echo "$TOKEN" | docker login ghcr.io -u "$GITHUB_ACTOR" --password-stdin
+          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
       - env:
           GH_TOKEN: ${{ github.token }}
         run: gh release create "$GITHUB_REF_NAME" dist/*.whl --repo "$GITHUB_REPOSITORY" --generate-notes
