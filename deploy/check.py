@@ -25,10 +25,11 @@ def refuse(what: str, names: set[str]) -> None:
 
 
 def cloud_init() -> None:
-    """Validates the cloud-init file against its schema and extracts its commands for shellcheck."""
-    config = yaml.safe_load(re.sub(r"\$\{\w+\}", "true", read("vm/cloud-init.yaml")))
-    jsonschema.Draft4Validator(json.loads(read(sys.argv[2]))).validate(config)
-    (WORK / "runcmd.sh").write_text("\n".join(["#!/bin/sh", *config["runcmd"]]))
+    """Validates the cloud-init files against their schema and extracts their commands for shellcheck."""
+    for file in Path("vm").glob("cloud-init*.yaml"):
+        config = yaml.safe_load(re.sub(r"\$\{\w+\}", "true", read(file)))
+        jsonschema.Draft4Validator(json.loads(read(sys.argv[2]))).validate(config)
+        (WORK / f"{file.stem}.sh").write_text("\n".join(["#!/bin/sh", *config["runcmd"]]))
 
 
 def pods(objects: list[dict[str, Any]]) -> None:

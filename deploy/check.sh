@@ -12,7 +12,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 PATH="$tools/conda/bin:$tools/python/bin:$tools/debian/usr/bin:$PATH:/usr/sbin"
 
-conda=(terraform=1.15.5 terraform-provider-aws=6.46.0 kustomize=5.8.1 shellcheck=0.11.0)
+conda=(terraform=1.15.5 terraform-provider-aws=6.46.0 kustomize=5.8.1 shellcheck=0.11.0 docker-compose=5.5.1)
 pypi=(kubernetes-validate==1.37.0)
 
 step() { echo "-- $*"; }
@@ -45,7 +45,7 @@ step systemd
 mkdir "$work/units"
 for unit in systemd/*; do
   # The binaries are not installed on this machine, so substitute /bin/true.
-  sed -E 's#^ExecStart=/usr/local/bin/(sheaf|sheaf-spot-watch) #ExecStart=/bin/true #' "$unit" >"$work/units/${unit##*/}"
+  sed -E 's#^ExecStart=/usr/local/bin/sheaf[a-z-]* #ExecStart=/bin/true #' "$unit" >"$work/units/${unit##*/}"
 done
 # systemd-analyze exits with 0 for unknown keys, so treat any output as a failure.
 said=$(systemd-analyze verify --man=no --recursive-errors=no "$work"/units/* 2>&1) || fail "$said"
@@ -57,7 +57,15 @@ export CHECKPOINT_DISABLE=1 TF_CLI_CONFIG_FILE="$work/terraformrc" TF_DATA_DIR="
 printf 'provider_installation {\n dev_overrides {\n "hashicorp/aws" = "%s"\n }\n}\n' \
   "$tools"/conda/plugins/*/hashicorp/aws/*/* >"$TF_CLI_CONFIG_FILE"
 terraform fmt -check -diff -recursive terraform
-said=$(terraform -chdir=terraform/aws validate -no-color 2>&1) || fail "$said"
+for module in terraform/*/; do
+  said=$(terraform -chdir="$module" validate -no-color 2>&1) || fail "$said"
+  said=$(terraform -chdir="$module" test -no-color 2>&1) || fail "$said"
+done
+
+step compose
+# Compose only warns about an unset variable or an obsolete key, so treat any output as a failure.
+said=$(docker-compose --file compose/compose.yaml --profile '*' config --quiet 2>&1) || fail "$said"
+[ -z "$said" ] || fail "$said"
 
 step kustomize
 kustomize build kubernetes/base >"$work/base.yaml"
@@ -74,7 +82,7 @@ for version in 1.30 1.37; do
 done
 
 step scripts
-shellcheck ./*.sh vm/*.sh vm/sheaf-spot-watch vm/test/boot.sh vm/test/systemctl "$work/runcmd.sh"
+shellcheck --external-sources ./*.sh vm/*.sh vm/sheaf-*-watch vm/test/*.sh vm/test/systemctl "$work"/cloud-init*.sh
 
 step prometheus
 promtool check config --syntax-only monitoring/prometheus.yaml

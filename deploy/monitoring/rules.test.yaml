@@ -22,6 +22,36 @@ tests:
             exp_annotations:
               summary: "A coordinator is not reporting metrics"
               description: "Check the coordinator's log and its monitoring agent. Exit code 70 means that it could not write its Raft log, for example on a full disk. Jobs resume when it restarts."
+  - name: SheafNoLeader
+    interval: 1m
+    input_series:
+      - {series: 'sheaf_raft_is_leader{namespace="a",instance="c1"}', values: 1x4 0x20}
+      - {series: 'sheaf_raft_is_leader{namespace="a",instance="c2"}', values: 0x5 1x4 0x14}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: SheafNoLeader, exp_alerts: []}
+      - eval_time: 14m
+        alertname: SheafNoLeader
+        exp_alerts:
+          - exp_labels: {namespace: a, severity: critical}
+            exp_annotations:
+              summary: "The coordinators have no leader"
+              description: "Jobs are paused until a majority of the coordinators can reach each other. Check `sheaf cluster members list` and their logs."
+  - name: SheafCoordinatorMissing
+    interval: 1m
+    input_series:
+      - {series: 'sheaf_raft_term{namespace="a",instance="c1"}', values: 1x30}
+      - {series: 'sheaf_raft_term{namespace="a",instance="c2"}', values: 1x30}
+      - {series: 'sheaf_raft_term{namespace="a",instance="c3"}', values: 1x10 stale}
+      - {series: 'sheaf_raft_term{namespace="b",instance="c1"}', values: 1x30}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: SheafCoordinatorMissing, exp_alerts: []}
+      - eval_time: 25m
+        alertname: SheafCoordinatorMissing
+        exp_alerts:
+          - exp_labels: {namespace: a, severity: warning}
+            exp_annotations:
+              summary: "Fewer coordinators are reporting metrics than within the last day"
+              description: "Restore or replace the missing coordinator before another one fails. `sheaf cluster members list` shows which it is."
   - name: SheafProcessDown
     interval: 1m
     input_series:

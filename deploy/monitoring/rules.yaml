@@ -2,7 +2,7 @@
 groups:
   - name: sheaf-cluster
     rules:
-      # Fires if no coordinator reports metrics, or if one of several has stopped reporting within the last day.
+      # Fires if no coordinator reports metrics, or if all those of one cluster have stopped within the last day.
       - alert: SheafCoordinatorGone
         expr: |
           absent(sheaf_term)
@@ -12,6 +12,21 @@ groups:
         annotations:
           summary: "A coordinator is not reporting metrics"
           description: "Check the coordinator's log and its monitoring agent. Exit code 70 means that it could not write its Raft log, for example on a full disk. Jobs resume when it restarts."
+      - alert: SheafNoLeader
+        expr: max by (namespace) (sheaf_raft_is_leader) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The coordinators have no leader"
+          description: "Jobs are paused until a majority of the coordinators can reach each other. Check `sheaf cluster members list` and their logs."
+      # The monitoring agent is lost together with its machine, so SheafProcessDown does not cover this case.
+      - alert: SheafCoordinatorMissing
+        expr: count by (namespace) (sheaf_raft_term) < max_over_time(count by (namespace) (sheaf_raft_term)[1d:5m])
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Fewer coordinators are reporting metrics than within the last day"
+          description: "Restore or replace the missing coordinator before another one fails. `sheaf cluster members list` shows which it is."
       - alert: SheafProcessDown
         expr: up{job=~"sheaf|sheaf-serve"} == 0
         for: 5m

@@ -10,6 +10,7 @@ runcmd:
     export SHEAF_STORES='${stores}'
     export SHEAF_CLOUD='${cloud}'
     export SHEAF_METADATA_URL='${metadata_url}'
+    export SHEAF_ON_UNHEALTHY='${on_unhealthy}'
     bundle() { ${fetch_bundle}; }
     credential() { ${fetch_credential}; }
 
@@ -22,8 +23,13 @@ runcmd:
       echo "cannot fetch the $1" >&2
       return 1
     }
+    # A machine that did not join powers off, if its group replaces such machines.
+    finish() {
+      rm -rf "$folder"
+      [ "$1" -eq 0 ] || [ "$SHEAF_ON_UNHEALTHY" != poweroff ] || systemctl poweroff
+    }
     folder=$(mktemp -d)
-    trap 'rm -rf "$folder"' EXIT
+    trap 'finish $?' EXIT
     fetch bundle
     echo "${bundle_sha256}  $folder/bundle" | sha256sum --check
     tar -xzf "$folder/bundle" -C "$folder" --no-same-owner --no-overwrite-dir

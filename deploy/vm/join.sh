@@ -1,38 +1,33 @@
 #!/bin/sh
 # Sets up this host as a worker, and exits with 0 once it has joined the cluster. Run it as root in the unpacked bundle:
 #
-#   SHEAF_JOIN=c1.example.net:7433 SHEAF_ALLOW='s3://lake/data s3://lake/sheaf' SHEAF_CLOUD=none sh join.sh CREDENTIAL
+#   SHEAF_JOIN=c1:7433,c2:7433,c3:7433 SHEAF_ALLOW='s3://lake/data s3://lake/sheaf' SHEAF_CLOUD=none sh join.sh CREDENTIAL
 #
 # CREDENTIAL is a file with a join token (for one host) or the output of `cat ca.pem NAME.pem NAME.key` (for a group).
 # See docs/operations/cloud.md for the settings. Running the script again updates the settings and the binary, and
 # restarts the worker.
 set -eu
-here=$(dirname "$0")
-admin=127.0.0.1:9433
-
-refuse() { echo "join: $*" >&2; exit 2; }
+# shellcheck source=vm/host.sh
+. "$(dirname "$0")/host.sh"
 
 check_settings() {
-  [ -n "${SHEAF_JOIN:-}" ] || refuse "set SHEAF_JOIN to the coordinator's HOST:PORT"
+  case ${SHEAF_JOIN:-} in
+    "" | *" "*) refuse "set SHEAF_JOIN to the HOST:PORT of each coordinator, separated by commas without spaces" ;;
+  esac
   [ -n "${SHEAF_ALLOW:-}" ] || refuse "set SHEAF_ALLOW to the locations of the store and the data, separated by spaces"
   case ${SHEAF_CLOUD:-} in
-    aws | gcp | azure) [ -n "${SHEAF_METADATA_URL:-}" ] || refuse "set SHEAF_METADATA_URL to the cloud's metadata service" ;;
+    aws | gcp | azure)
+      [ -n "${SHEAF_METADATA_URL:-}" ] || refuse "set SHEAF_METADATA_URL to the cloud's metadata service"
+      command -v curl >/dev/null || refuse "install curl"
+      ;;
     none) ;;
     *) refuse "set SHEAF_CLOUD to aws, gcp, azure or none" ;;
   esac
-  case "$SHEAF_JOIN$SHEAF_ALLOW${SHEAF_STORES:-}${SHEAF_OPTIONS:-}${SHEAF_METADATA_URL:-}" in
-    *\'*) refuse "settings must not contain single quotes" ;;
+  case ${SHEAF_ON_UNHEALTHY:=none} in
+    poweroff | none) ;;
+    *) refuse "set SHEAF_ON_UNHEALTHY to poweroff or none" ;;
   esac
-  command -v curl >/dev/null || refuse "install curl"
-}
-
-install_files() {
-  id sheaf >/dev/null 2>&1 || useradd --system --user-group --home-dir /var/lib/sheaf --shell /usr/sbin/nologin sheaf
-  install -d -m 755 /etc/sheaf /etc/systemd/system/sheaf-worker.service.d
-  install -m 755 "$here/sheaf" "$here/sheaf-spot-watch" /usr/local/bin/
-  install -m 644 "$here"/*.service /etc/systemd/system/
-  # Fail early, with a clear error, if the binary needs another CPU architecture or a newer glibc.
-  /usr/local/bin/sheaf --version
+  check_quotes "$SHEAF_JOIN$SHEAF_ALLOW${SHEAF_STORES:-}${SHEAF_OPTIONS:-}${SHEAF_METADATA_URL:-}${SHEAF_HEALTH_FAILURES:-}"
 }
 
 # Installs the credential, and sets `trust` to the worker options that use it.
@@ -52,41 +47,14 @@ install_credential() {
 write_settings() {
   # The default of 70% stays below the unit's MemoryHigh of 80%, at which the kernel throttles the process.
   memory=${SHEAF_MEMORY:-$(awk '/^MemTotal:/ { printf "%dMiB", $2 * 0.7 / 1024 }' /proc/meminfo)}
-  options="--join $SHEAF_JOIN $trust --memory $memory --admin $admin --listen 0.0.0.0:7435"
-  folders=
-  for place in $SHEAF_ALLOW; do
-    options="$options --allow $place"
-    case $place in /*) folders="$folders $place" ;; esac
-  done
+  options="--join $SHEAF_JOIN $trust --memory $memory --admin $admin --listen 0.0.0.0:7435$(allow_options "$SHEAF_ALLOW")"
   {
     printf "SHEAF_WORKER_OPTIONS='%s'\n" "$options ${SHEAF_OPTIONS:-}"
     [ -z "${SHEAF_STORES:-}" ] || printf "SHEAF_STORES='%s'\n" "$SHEAF_STORES"
   } >/etc/sheaf/worker.env
   printf "SHEAF_CLOUD='%s'\nSHEAF_METADATA_URL='%s'\n" "$SHEAF_CLOUD" "${SHEAF_METADATA_URL:-}" >/etc/sheaf/spot.env
-  # The unit mounts the file system read-only, so the allowed directories must be made writable.
-  dropin=/etc/systemd/system/sheaf-worker.service.d/folders.conf
-  printf '[Unit]\nRequiresMountsFor=%s\n[Service]\nReadWritePaths=%s\n' "$folders" "$folders" >"$dropin"
-  chmod 644 "$dropin"
-}
-
-start() {
-  systemctl enable "$1"
-  systemctl restart "$1"
-}
-
-wait_until_joined() {
-  deadline=$(($(date +%s) + ${SHEAF_JOIN_SECONDS:-300}))
-  until curl -q --silent --fail --noproxy '*' --max-time 5 --output /dev/null "http://$admin/readyz"; do
-    if systemctl is-failed sheaf-worker.service >/dev/null; then
-      echo "join: the worker has exited; see journalctl -u sheaf-worker for the reason" >&2
-      exit 1
-    elif [ "$(date +%s)" -ge "$deadline" ]; then
-      echo "join: timed out waiting to join $SHEAF_JOIN; the worker is still trying" >&2
-      exit 7
-    fi
-    sleep 0.2
-  done
-  echo "join: this host is now a worker of $SHEAF_JOIN"
+  printf "SHEAF_HEALTH_ADDRESS='%s'\nSHEAF_HEALTH_FAILURES='%s'\n" $admin "${SHEAF_HEALTH_FAILURES:-}" >/etc/sheaf/health.env
+  make_writable sheaf-worker.service "$SHEAF_ALLOW"
 }
 
 [ -s "${1:-}" ] || refuse "pass a file that contains a join token or a worker certificate"
@@ -96,10 +64,14 @@ install_files
 install_credential "$1"
 write_settings
 systemctl daemon-reload
+# The health watcher must not mistake this restart for a failure.
+systemctl disable --now sheaf-health-watch.service
 start sheaf-worker.service
 if [ "$SHEAF_CLOUD" = none ]; then
   systemctl disable --now sheaf-spot-watch.service
 else
   start sheaf-spot-watch.service
 fi
-wait_until_joined
+wait_until_ready worker
+[ "$SHEAF_ON_UNHEALTHY" = none ] || start sheaf-health-watch.service
+echo "join: this host is now a worker of $SHEAF_JOIN"

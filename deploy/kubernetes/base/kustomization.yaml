@@ -1,4 +1,4 @@
-# One coordinator and its workers. An overlay such as ../example sets the image and the storage locations. See
+# Three coordinators and their workers. An overlay such as ../example sets the image and the storage locations. See
 # docs/operations/cloud.md for how to create the secrets.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

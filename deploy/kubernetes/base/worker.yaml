@@ -28,7 +28,7 @@ spec:
           image: sheaf
           args:
             - worker
-            - --join=sheaf-coordinator:7433
+            - --join=sheaf-coordinator-0.$(PODS),sheaf-coordinator-1.$(PODS),sheaf-coordinator-2.$(PODS)
             - --listen=0.0.0.0:7435
             - --advertise=$(POD_IP)
             - --admin=127.0.0.1:9433
@@ -41,6 +41,8 @@ spec:
             - --tls-cert=/etc/sheaf/worker.pem
             - --tls-key=/etc/sheaf/worker.key
           env:
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: PODS, value: "sheaf-coordinator-pods.$(NAMESPACE).svc:7433"}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: THREADS, valueFrom: {resourceFieldRef: {resource: requests.cpu}}}
             - {name: MEMORY_MIB, valueFrom: {resourceFieldRef: {resource: requests.memory, divisor: 1Mi}}}
@@ -53,16 +55,16 @@ spec:
             limits: {memory: 10Gi}
           # The admin port listens on loopback, which the kubelet cannot reach, so the probe runs inside the container.
           startupProbe:
-            exec: {command: [curl, -fsS, --noproxy, "*", "http://127.0.0.1:9433/livez"]}
+            exec: {command: [sheaf, health, "--admin=127.0.0.1:9433", --live]}
             timeoutSeconds: 6
             periodSeconds: 2
             failureThreshold: 150
           livenessProbe:
-            exec: {command: [curl, -fsS, --noproxy, "*", "http://127.0.0.1:9433/livez"]}
+            exec: {command: [sheaf, health, "--admin=127.0.0.1:9433", --live]}
             timeoutSeconds: 6
             failureThreshold: 6
           readinessProbe:
-            exec: {command: [curl, -fsS, --noproxy, "*", "http://127.0.0.1:9433/readyz"]}
+            exec: {command: [sheaf, health, "--admin=127.0.0.1:9433"]}
             timeoutSeconds: 6
             periodSeconds: 5
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}

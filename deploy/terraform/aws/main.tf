@@ -1,4 +1,4 @@
-# An Auto Scaling group of spot instances that join a coordinator as workers. See docs/operations/cloud.md.
+# An Auto Scaling group of spot instances that join a cluster as workers. See docs/operations/cloud.md.
 terraform {
   required_version = ">= 1.5"
   required_providers {
@@ -19,13 +19,15 @@ data "aws_ami" "this" {
 
 locals {
   region = data.aws_region.this.region
+  hosts  = compact(concat([var.coordinator_host], var.coordinator_hosts))
   places = [for prefix in var.prefixes : "s3://${var.bucket}/${prefix}"]
   user_data = templatefile("${path.module}/../../vm/cloud-init.yaml", {
-    join             = "${var.coordinator_host}:${var.coordinator_port}"
+    join             = join(",", [for host in local.hosts : "${host}:${var.coordinator_port}"])
     allow            = join(" ", local.places)
     stores           = jsonencode([for place in local.places : { prefix = place, credentials = "role", region = local.region }])
     cloud            = "aws"
     metadata_url     = "http://169.254.169.254"
+    on_unhealthy     = var.replace_unhealthy ? "poweroff" : "none"
     bundle_sha256    = var.bundle_sha256
     fetch_bundle     = "aws --region ${local.region} s3 cp 's3://${var.bucket}/${var.bundle_key}' -"
     fetch_credential = "aws --region ${local.region} ssm get-parameter --name '${var.credential_parameter}' --with-decryption --query Parameter.Value --output text"
@@ -57,6 +59,13 @@ resource "aws_launch_template" "worker" {
       delete_on_termination = true
     }
   }
+
+  lifecycle {
+    precondition {
+      condition     = length(local.hosts) > 0
+      error_message = "Set coordinator_hosts to the host names or addresses of the coordinators."
+    }
+  }
 }
 
 resource "aws_autoscaling_group" "workers" {
@@ -65,6 +74,8 @@ resource "aws_autoscaling_group" "workers" {
   max_size            = var.workers
   vpc_zone_identifier = var.subnet_ids
   capacity_rebalance  = true
+  # An instance whose worker is unhealthy powers off, and this check replaces every instance that is not running.
+  health_check_type = "EC2"
 
   mixed_instances_policy {
     instances_distribution {

@@ -23,7 +23,7 @@ variable "on_demand_workers" {
 }
 
 variable "image_id" {
-  description = "An AMI with systemd, cloud-init, curl, the AWS CLI, and a glibc at least as new as the one that Sheaf was built with."
+  description = "An AMI with systemd, cloud-init, curl, the AWS CLI, and glibc 2.28 or later, such as Amazon Linux 2023."
   type        = string
 }
 
@@ -34,23 +34,36 @@ variable "disk_gib" {
 }
 
 variable "subnet_ids" {
-  description = "Subnets in the coordinator's VPC that can reach S3 and SSM."
+  description = "Subnets in the coordinators' VPC that can reach S3 and SSM."
   type        = list(string)
 }
 
+variable "replace_unhealthy" {
+  description = "Whether an instance powers off, and is replaced, if its worker fails to join or stops responding. Disable it to inspect such an instance."
+  type        = bool
+  default     = true
+}
+
+variable "coordinator_hosts" {
+  description = "The host names or addresses of all coordinators. Each must be listed in its coordinator's certificate."
+  type        = list(string)
+  default     = []
+}
+
 variable "coordinator_host" {
-  description = "The coordinator's host name or address. It must be listed in the coordinator's certificate."
+  description = "A shorthand for coordinator_hosts with one entry."
   type        = string
+  default     = ""
 }
 
 variable "coordinator_port" {
-  description = "The port on which the coordinator listens."
+  description = "The port on which the coordinators listen."
   type        = number
   default     = 7433
 }
 
 variable "coordinator_security_group_id" {
-  description = "The coordinator's security group. The module adds rules for the workers to it."
+  description = "The coordinators' security group. The module adds rules for the workers to it."
   type        = string
 }
 

@@ -11,11 +11,13 @@ done
 # The user namespace maps only one user ID.
 printf 'root:x:0:0::/:/bin/sh\nsheaf:x:0:0::/:/bin/sh\n' >"$etc/passwd"
 printf 'root:x:0:\nsheaf:x:0:\n' >"$etc/group"
-printf '127.0.0.1 localhost\n192.0.2.1 sheaf-coordinator\n' >"$etc/hosts"
+echo '127.0.0.1 localhost' >"$etc/hosts"
 echo 'hosts: files' >"$etc/nsswitch.conf"
 cp "$(dirname "$0")/systemctl" "$HOST_FOLDER/bin"
 mount -n --bind "$HOST_FOLDER/bin" /usr/local/bin
 mount -n --bind "$etc" /etc
+# The scripts under test call `systemctl poweroff`, which must never reach the real one.
+[ "$(command -v systemctl)" = /usr/local/bin/systemctl ] || { echo "the mock systemctl is not first on PATH" >&2; exit 2; }
 hostname "$(basename "$HOST_FOLDER")"
 ip link set lo up
 echo up
