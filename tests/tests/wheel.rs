@@ -2,6 +2,9 @@
 //! demo and the notebooks.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+#[cfg(target_os = "linux")]
+mod glibc;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
