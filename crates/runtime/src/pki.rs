@@ -7,9 +7,11 @@
 //! |---|---|
 //! | `pki/authority.rs` | creates the CA, issues certificates and signs requests, using `rcgen` |
 //! | `pki/token.rs` | one-time join tokens, signed by the CA and verified offline |
+//! | `pki/renewal.rs` | renews a coordinator's own certificate |
 //! | `pki/store.rs` | writes key and certificate files with restricted permissions |
 
 pub(crate) mod authority;
+mod renewal;
 pub(crate) mod store;
 mod token;
 
@@ -19,6 +21,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::tls::TlsError;
 
 pub use authority::{CA_CERTIFICATE, CA_KEY, CertificateAuthority, CertificateSpec, IssuedCertificate, NodeSigningRequest};
+pub use renewal::CertificateRenewer;
 pub use store::{write_atomically, write_new};
 pub use token::{JoinToken, MAX_TTL, TokenError};
 

@@ -10,7 +10,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SerialNumber, SigningKey as _,
 };
-use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer};
+use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, PrivateKeyDer};
 use sha2::{Digest as _, Sha256};
 use x509_parser::time::ASN1Time;
 
@@ -132,6 +132,18 @@ impl CertificateAuthority {
     pub fn issue(&self, spec: &CertificateSpec) -> Result<IssuedCertificate, PkiError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = self.certificate_params(spec, unix_now())?.signed_by(&key, &self.issuer)?;
+        Ok(IssuedCertificate { certificate: certificate.pem(), key: key.serialize_pem() })
+    }
+
+    /// Issues a certificate for an existing key, as of the Unix time `now`.
+    pub(super) fn issue_for_key(
+        &self,
+        spec: &CertificateSpec,
+        key: &PrivateKeyDer<'_>,
+        now: i64,
+    ) -> Result<IssuedCertificate, PkiError> {
+        let key = KeyPair::from_der_and_sign_algo(key, &PKCS_ECDSA_P256_SHA256)?;
+        let certificate = self.certificate_params(spec, now)?.signed_by(&key, &self.issuer)?;
         Ok(IssuedCertificate { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 

@@ -62,7 +62,8 @@ impl TlsFiles {
         self.load_at(UnixTime::now())
     }
 
-    fn load_at(&self, now: UnixTime) -> Result<TlsMaterial, TlsError> {
+    /// Loads the files, and validates them as of the time `now`.
+    pub(crate) fn load_at(&self, now: UnixTime) -> Result<TlsMaterial, TlsError> {
         let authorities = read_pem_certificates("CA certificate", &self.ca)?;
         let chain = read_pem_certificates("certificate", &self.certificate)?;
         let key = read_private_key(&self.key)?;
