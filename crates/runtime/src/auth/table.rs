@@ -26,6 +26,15 @@ const TABLE: &[(&str, MethodAccess)] = &[
     ("/sheaf.v1.TriggerService/PutTrigger", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.TriggerService/ListTriggers", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.TriggerService/RemoveTrigger", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.MemberService/ListMembers", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.MemberService/AddMember", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.MemberService/RemoveMember", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.MemberService/CreateBackup", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.RaftService/AppendEntries", MethodAccess::Roles(&[Coordinator])),
+    ("/sheaf.v1.RaftService/RequestVote", MethodAccess::Roles(&[Coordinator])),
+    ("/sheaf.v1.RaftService/InstallSnapshot", MethodAccess::Roles(&[Coordinator])),
+    ("/sheaf.v1.RaftService/GetStatus", MethodAccess::Roles(&[Coordinator])),
+    ("/sheaf.v1.RaftService/TransferLeadership", MethodAccess::Roles(&[Coordinator])),
     ("/sheaf.v1.WorkerService/JoinCluster", MethodAccess::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/FetchDocument", MethodAccess::Roles(&[Worker])),
     // This method fetches the input of one step of a distributed algorithm.
@@ -83,6 +92,13 @@ mod tests {
         defined_methods.sort_unstable();
         table.sort_unstable();
         assert_eq!(table, defined_methods, "every method needs one entry in the table, and every entry a method");
+    }
+
+    #[test]
+    fn only_coordinators_may_call_raft_methods() {
+        let methods = listed_methods().filter(|method| method.starts_with("/sheaf.v1.RaftService/"));
+        let rules: Vec<Option<MethodAccess>> = methods.map(find_access).collect();
+        assert_eq!(rules, [Some(MethodAccess::Roles(&[Coordinator])); 5]);
     }
 
     #[test]
