@@ -94,6 +94,7 @@ impl EmbeddedCluster {
             listen: ([127, 0, 0, 1], 0).into(),
             state: state.path().join("log"),
             state_is_scratch: true,
+            group: Default::default(),
             store: options.store.clone(),
             stores: options.stores.clone(),
             credentials: ClusterCredentials::Secret(secret.clone()),

@@ -1,29 +1,58 @@
 //! Admin endpoints of the coordinator: metrics, liveness and readiness.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_runtime::admin::{AdminEndpoints, ReadinessState};
-use tokio::sync::oneshot;
+use sheaf_runtime::admin::AdminEndpoints;
+use tokio::sync::{oneshot, watch};
 
-use crate::context::CoordinatorContext;
-use crate::event_loop::LoopInput;
+use crate::consensus::RaftNode;
+use crate::event_loop::{LoopHandle, LoopInput};
+use crate::health::CoordinatorHealth;
+use crate::metrics::CoordinatorMetrics;
+use crate::query_registry::QueryRegistry;
+use crate::replicated_state::ReplicatedJobs;
+use crate::service::schema_pool::SchemaPool;
 
 /// The event loop is considered stuck if it does not respond within this time.
 const LOOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Implements [`AdminEndpoints`] using the Raft log and the event loop.
-pub struct CoordinatorPages {
-    /// The coordinator's shared state.
-    pub context: CoordinatorContext,
-    /// Whether the coordinator accepts work.
-    pub readiness: ReadinessState,
+/// The parts of the leader's current term that are used from outside it.
+#[derive(Clone)]
+pub(crate) struct TermHandles {
+    pub(crate) events: LoopHandle,
+    pub(crate) query_registry: QueryRegistry,
+    pub(crate) schema_pool: Arc<SchemaPool>,
+}
+
+/// Implements [`AdminEndpoints`] using the Raft node and, on the leader, the event loop.
+pub(crate) struct CoordinatorPages {
+    pub(crate) node: RaftNode<ReplicatedJobs>,
+    pub(crate) metrics: CoordinatorMetrics,
+    /// The current term, while this coordinator leads.
+    pub(crate) term: watch::Receiver<Option<TermHandles>>,
+    pub(crate) health: CoordinatorHealth,
 }
 
 impl CoordinatorPages {
-    /// Asks the event loop to refresh the gauges. A reply also proves that the loop is responsive.
+    /// Refreshes the leader's gauges, which also proves that its event loop is responsive. A follower has neither.
     async fn refresh_gauges(&self) -> Result<(), String> {
+        let mut terms = self.term.clone();
+        let Some(term) = terms.borrow_and_update().clone() else { return Ok(()) };
+        let result = term.ask_event_loop().await;
+        // A leader that steps down or shuts down stops its event loop, which is no reason to restart the process.
+        if terms.has_changed().unwrap_or(true) {
+            return Ok(());
+        }
+        term.query_registry.refresh_gauges();
+        result
+    }
+}
+
+impl TermHandles {
+    async fn ask_event_loop(&self) -> Result<(), String> {
         let (reply, response) = oneshot::channel();
-        self.context.events.send(LoopInput::RefreshGauges(reply));
+        self.events.send(LoopInput::RefreshGauges(reply));
         match tokio::time::timeout(LOOP_TIMEOUT, response).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err("the event loop has stopped".to_owned()),
@@ -39,20 +68,15 @@ impl AdminEndpoints for CoordinatorPages {
         if let Err(reason) = self.refresh_gauges().await {
             tracing::warn!(reason, "metrics may be out of date");
         }
-        self.context.query_registry.refresh_gauges();
-        self.context.metrics.set_log_index(self.context.log.last_index());
-        self.context.metrics.render()
+        self.metrics.set_raft_statistics(self.node.statistics());
+        self.metrics.render()
     }
 
     async fn check_liveness(&self) -> Result<(), String> {
-        let liveness = self.refresh_gauges().await;
-        // A coordinator that is shutting down has already stopped its event loop. Report it as live, because a restart
-        // would interrupt its final writes.
-        if self.readiness.check().is_err() { Ok(()) } else { liveness }
+        self.refresh_gauges().await
     }
 
     async fn check_readiness(&self) -> Result<(), String> {
-        self.readiness.check()?;
-        self.context.log.health()
+        self.health.stop_reason().map_or_else(|| self.node.health(), |reason| Err(reason.to_owned()))
     }
 }

@@ -1,71 +1,82 @@
-//! Health checks: reports whether the coordinator accepts requests.
+//! Health checks: reports whether the coordinator is a working member of its Raft group, and whether it leads.
 //!
-//! The status is published through the standard `grpc.health.v1` service (overall and per service), and as readiness on
-//! the admin port, the HTTP port that also serves metrics.
+//! The standard `grpc.health.v1` service reports the first under the empty service name. It reports the second under
+//! `sheaf.leader` and under the name of each service that only the leader provides.
 
-use sheaf_proto::v1::job_service_server::JobServiceServer;
-use sheaf_proto::v1::node_service_server::NodeServiceServer;
-use sheaf_proto::v1::query_service_server::QueryServiceServer;
-use sheaf_proto::v1::trigger_service_server::TriggerServiceServer;
-use sheaf_proto::v1::worker_service_server::WorkerServiceServer;
-use sheaf_runtime::admin::ReadinessState;
-use tonic::server::NamedService as _;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use sheaf_proto::v1::{
+    job_service_server, node_service_server, query_service_server, trigger_service_server, worker_service_server,
+};
+use sheaf_runtime::leader::LEADER_HEALTH_SERVICE;
 use tonic_health::ServingStatus;
-use tonic_health::pb::health_server::{Health as HealthService, HealthServer};
-use tonic_health::server::{HealthReporter, health_reporter};
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::{HealthReporter, HealthService};
 
-use crate::service::jobs::JobServiceImpl;
-use crate::service::nodes::NodeServiceImpl;
-use crate::service::queries::QueryServiceImpl;
-use crate::service::triggers::TriggerServiceImpl;
-use crate::service::workers::WorkerServiceImpl;
+/// The service name that stands for the server as a whole.
+const MEMBER_SERVICE: &str = "";
+
+const LEADER_SERVICES: &[&str] = &[
+    LEADER_HEALTH_SERVICE,
+    job_service_server::SERVICE_NAME,
+    worker_service_server::SERVICE_NAME,
+    query_service_server::SERVICE_NAME,
+    trigger_service_server::SERVICE_NAME,
+    node_service_server::SERVICE_NAME,
+];
 
 /// The serving status, which starts as not serving. It is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct CoordinatorHealth {
     reporter: HealthReporter,
-    readiness: ReadinessState,
+    /// The reported status of the member. Every update reaches the watchers, so only changes are reported.
+    is_member_serving: Arc<AtomicBool>,
+    stop_reason: Arc<OnceLock<String>>,
 }
 
 impl CoordinatorHealth {
-    /// Creates the status and the gRPC service that reports it.
-    pub async fn start() -> (Self, HealthServer<impl HealthService>) {
-        let (reporter, service) = health_reporter();
-        let health = Self { reporter, readiness: ReadinessState::new_not_ready("the coordinator is starting") };
-        health.set_status(ServingStatus::NotServing).await;
-        (health, service)
+    /// Creates the status.
+    pub async fn start() -> Self {
+        let health = Self { reporter: HealthReporter::new(), is_member_serving: Arc::default(), stop_reason: Arc::default() };
+        health.set_status(&[MEMBER_SERVICE], false).await;
+        health.set_leader_status(false).await;
+        health
     }
 
-    /// Marks the coordinator as serving.
-    pub async fn set_serving(&self) {
-        self.readiness.set_ready();
-        self.set_status(ServingStatus::Serving).await;
+    /// Returns a gRPC service that reports the status.
+    pub fn service(&self) -> HealthServer<HealthService> {
+        HealthServer::new(HealthService::from_health_reporter(self.reporter.clone()))
     }
 
-    /// Marks the coordinator as not serving.
-    pub async fn set_not_serving(&self, reason: &str) {
-        self.readiness.set_not_ready(reason);
-        self.set_status(ServingStatus::NotServing).await;
+    /// Reports whether the coordinator is a working member of its group.
+    pub async fn set_member_status(&self, is_serving: bool) {
+        if self.is_member_serving.swap(is_serving, Ordering::Relaxed) != is_serving {
+            self.set_status(&[MEMBER_SERVICE], is_serving).await;
+        }
     }
 
-    /// Returns the readiness state for the admin port.
-    pub fn readiness(&self) -> ReadinessState {
-        self.readiness.clone()
+    /// Reports whether the coordinator serves requests as the leader.
+    pub async fn set_leader_status(&self, is_serving: bool) {
+        self.set_status(LEADER_SERVICES, is_serving).await;
     }
 
-    /// Sets the gRPC health status of the server and of each of its services.
-    async fn set_status(&self, status: ServingStatus) {
-        // The empty name stands for the server as a whole.
-        let services = [
-            "",
-            JobServiceServer::<JobServiceImpl>::NAME,
-            WorkerServiceServer::<WorkerServiceImpl>::NAME,
-            QueryServiceServer::<QueryServiceImpl>::NAME,
-            TriggerServiceServer::<TriggerServiceImpl>::NAME,
-            NodeServiceServer::<NodeServiceImpl>::NAME,
-        ];
+    /// Marks the coordinator as shutting down.
+    pub async fn set_stopping(&self, reason: &str) {
+        self.stop_reason.get_or_init(|| reason.to_owned());
+        self.set_status(&[MEMBER_SERVICE], false).await;
+        self.set_leader_status(false).await;
+    }
+
+    /// Returns the reason why the coordinator is shutting down, if it is.
+    pub fn stop_reason(&self) -> Option<&str> {
+        self.stop_reason.get().map(String::as_str)
+    }
+
+    async fn set_status(&self, services: &[&str], is_serving: bool) {
+        let status = if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing };
         for service in services {
-            self.reporter.set_service_status(service, status).await;
+            self.reporter.set_service_status(*service, status).await;
         }
     }
 }

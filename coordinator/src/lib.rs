@@ -3,8 +3,9 @@
 //! A driver takes one job through its phases. The coordinator implements no numerical algorithms itself; it calls
 //! `sheaf-learn`.
 
-pub mod admin;
+mod admin;
 pub mod background_tasks;
+pub mod backup;
 pub mod clock;
 pub mod consensus;
 pub mod context;
@@ -12,6 +13,7 @@ pub mod crash;
 pub mod driver;
 mod evaluation_view;
 pub mod event_loop;
+mod fencing;
 pub mod health;
 pub mod job_events;
 pub mod job_log;
@@ -31,4 +33,4 @@ mod wire;
 
 pub use driver::checkpoint::DEFAULT_CHECKPOINT_INTERVAL;
 pub use event_loop::ReduceScatterMode;
-pub use server::{Coordinator, CoordinatorOptions};
+pub use server::{Coordinator, CoordinatorOptions, THREAD_STACK_BYTES};

@@ -11,19 +11,22 @@
 
 pub mod background_tasks;
 mod queries;
+mod raft;
 pub(crate) mod schema_inference;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use sheaf_cluster::id::{JobId, Millis};
-use sheaf_cluster::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine};
+use sheaf_cluster::id::{JobId, Millis, Term};
+use sheaf_cluster::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine, SchedulingOptions};
 use sheaf_proto::v1;
 use sheaf_runtime::metrics::{CounterMetric, DurationHistogram, FixedLabelFamily, GaugeMetric, MetricsRegistry, SecondsCounter};
 
 pub use self::queries::SqlQueryMetrics;
+use crate::consensus::RaftStatistics;
 use crate::metrics::background_tasks::BackgroundTaskMetrics;
+use crate::metrics::raft::RaftRoleMetrics;
 use crate::metrics::schema_inference::SchemaMetrics;
 use crate::stage_timings::StepTotals;
 
@@ -90,6 +93,7 @@ struct MetricHandles {
     log_write_duration: DurationHistogram,
     log_index: GaugeMetric,
     term: GaugeMetric,
+    raft: RaftRoleMetrics,
     checkpoints: CounterMetric,
     checkpoint_bytes: CounterMetric,
     checkpoint_duration: DurationHistogram,
@@ -183,7 +187,8 @@ impl CoordinatorMetrics {
             log_write_duration: registry
                 .duration_histogram("log_write_seconds", "Duration of a write to the Raft log, including the sync"),
             log_index: registry.gauge("log_last_index", "Index of the last entry in the Raft log"),
-            term: registry.gauge("term", "Raft term of the leader"),
+            term: registry.gauge("term", "Number of leaders that have served, as of this one"),
+            raft: RaftRoleMetrics::new(&mut registry),
             checkpoints: registry.counter("checkpoints", "Number of committed training checkpoints"),
             checkpoint_bytes: registry.counter("checkpoint_bytes", "Bytes of committed training checkpoints"),
             checkpoint_duration: registry.duration_histogram("checkpoint_seconds", "Time to store and commit a checkpoint"),
@@ -343,7 +348,7 @@ impl CoordinatorMetrics {
         self.inner.checkpoint_duration.observe(elapsed);
     }
 
-    /// Refreshes the gauges of workers, jobs and the Raft term from the scheduler's state.
+    /// Refreshes the gauges of workers, jobs and the leader's term from the scheduler's state.
     pub fn refresh_gauges(&self, scheduler: &SchedulerStateMachine) {
         let workers = scheduler.workers();
         let draining = workers.iter().filter(|worker| worker.draining).count();
@@ -355,9 +360,17 @@ impl CoordinatorMetrics {
         self.inner.term.set(scheduler.term().0 as i64);
     }
 
-    /// Sets the index of the last entry in the Raft log.
-    pub fn set_log_index(&self, index: u64) {
-        self.inner.log_index.set(index as i64);
+    /// Clears the gauges of a leader that has stepped down, so that sums over all members stay correct.
+    pub fn reset_leader_gauges(&self) {
+        self.refresh_gauges(&SchedulerStateMachine::new(SchedulingOptions::default(), Term(0)));
+        self.inner.queries.observe_queries(0);
+        self.lock_submission_times().clear();
+    }
+
+    /// Sets the metrics of the Raft group and its log.
+    pub fn set_raft_statistics(&self, statistics: RaftStatistics) {
+        self.inner.log_index.set(statistics.last_index as i64);
+        self.inner.raft.set(statistics);
     }
 
     fn lock_submission_times(&self) -> std::sync::MutexGuard<'_, BTreeMap<JobId, Millis>> {
@@ -399,9 +412,8 @@ fn rejection_label(reason: &str) -> &'static str {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_cluster::SchedulingOptions;
     use sheaf_cluster::coverage::ShardBlock;
-    use sheaf_cluster::id::{FencingToken, StageId, Step, Term, WorkerId};
+    use sheaf_cluster::id::{FencingToken, StageId, Step, WorkerId};
     use sheaf_cluster::lease::RejectionReason;
 
     use super::*;

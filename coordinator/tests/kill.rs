@@ -50,7 +50,7 @@ impl ReplicatedMachine for Ledger {
 
 /// Returns options that snapshot and compact every few entries, so that kills also interrupt those operations.
 fn options(dir: &Path) -> ConsensusOptions {
-    ConsensusOptions { dir: dir.join("state"), node_id: 1, rank: 0, snapshot_after: 20 }
+    ConsensusOptions { snapshot_after: 20, ..ConsensusOptions::in_directory(dir.join("state")) }
 }
 
 /// The entry point of the child process. In a normal test run it returns immediately.
@@ -66,7 +66,7 @@ async fn writer() {
         Err(error) => stop(dir, &error.to_string()),
     };
     let mut acks = OpenOptions::new().append(true).create(true).open(dir.join("acks")).unwrap();
-    let fatal = log.wait_for_failure();
+    let fatal = log.node().wait_for_failure();
     let work = async {
         for number in (first..).step_by(BATCH as usize) {
             let batch = (number..number + BATCH).map(|number| (number, padding.clone())).collect();

@@ -1,7 +1,7 @@
 //! The dedicated thread on which Raft runs.
 //!
 //! It keeps Raft's timers and log writes from waiting behind the merging of partial results, query planning or type
-//! inference, which share the coordinator's main runtime.
+//! inference, which share the runtime of the leader's term.
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;

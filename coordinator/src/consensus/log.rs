@@ -4,17 +4,22 @@
 //! append: a stale value only causes a few entries to be committed again.
 
 use std::fmt::Debug;
-use std::ops::RangeBounds;
+use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogId, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError, Vote};
+use tokio::sync::watch;
 
-use crate::consensus::state_machine::{StoredSnapshot, Types};
+use crate::consensus::state_machine::{SnapshotProgress, StoredSnapshot, Types};
 use crate::consensus::store::{COMMITTED, PURGED, RaftDatabase, SNAPSHOT, StoreError, VOTE};
 
 type Entry = openraft::Entry<Types>;
 type Result<T> = std::result::Result<T, StorageError<u64>>;
+
+/// The size of the entries in one AppendEntries call, unless a single entry is larger. It keeps each call short on a
+/// slow link.
+const MAX_REPLICATION_BYTES: usize = 256 * 1024;
 
 /// The log of one member. Clones share the same log.
 #[derive(Debug, Clone)]
@@ -22,6 +27,8 @@ pub(crate) struct LogStore {
     store: Arc<RaftDatabase>,
     /// The last committed log id, which is persisted with the next append.
     committed: Arc<Mutex<Option<LogId<u64>>>>,
+    /// The snapshots that a purge waits for.
+    snapshots: Option<watch::Receiver<SnapshotProgress>>,
 }
 
 impl LogStore {
@@ -45,7 +52,15 @@ impl LogStore {
         if committed > last {
             return Err(StoreError::Corrupt("the log ends before the last committed entry".into()));
         }
-        Ok(Self { store, committed: Arc::new(Mutex::new(committed)) })
+        Ok(Self { store, committed: Arc::new(Mutex::new(committed)), snapshots: None })
+    }
+
+    /// Makes every purge wait until a durable snapshot covers the entries.
+    ///
+    /// A follower that receives a snapshot purges its log while the snapshot is still being written. A crash between
+    /// the two would leave it with neither.
+    pub(crate) fn purge_only_after(&mut self, snapshots: watch::Receiver<SnapshotProgress>) {
+        self.snapshots = Some(snapshots);
     }
 
     /// Resets a stored leader vote, so that the member has to win a new election.
@@ -72,7 +87,13 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>> {
-        Ok(self.store.entries(range).map_err(read_logs_error)?)
+        let range: (Bound<u64>, Bound<u64>) = (range.start_bound().cloned(), range.end_bound().cloned());
+        Ok(self.store.read_in_background(move |store| store.entries(range)).await.map_err(read_logs_error)?)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>> {
+        let entries = self.store.read_in_background(move |store| store.limited_entries(start..end, MAX_REPLICATION_BYTES));
+        Ok(entries.await.map_err(read_logs_error)?)
     }
 }
 
@@ -130,6 +151,13 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId<u64>) -> Result<()> {
+        if let Some(snapshots) = &mut self.snapshots {
+            let is_settled = |progress: &SnapshotProgress| progress.as_ref().map_or(true, |saved| *saved >= Some(log_id));
+            let progress = snapshots.wait_for(is_settled).await.map(|progress| progress.clone());
+            progress
+                .unwrap_or_else(|closed| Err(closed.to_string()))
+                .map_err(|reason| write_logs_error(StoreError::Writer(reason)))?;
+        }
         let removal = self.store.write(move |changes| {
             changes.put(PURGED, &log_id)?;
             changes.remove(..=log_id.index)

@@ -1,220 +1,227 @@
-//! Raft node: [`ConsensusLog`] is a running member of the group and the only entry point to the log.
+//! Raft node: [`RaftNode`] is a running member of the group, whether it leads or follows.
 
-use std::collections::BTreeMap;
-use std::future::Future;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::fmt::{self, Debug, Formatter};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
-use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, RaftError};
-use openraft::metrics::WaitError;
-use openraft::{BasicNode, Config, LogIdOptionExt, Raft, RaftMetrics, SnapshotPolicy};
-use tokio::sync::watch;
+use openraft::{Config, Raft, SnapshotPolicy};
+use sheaf_proto::v1;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
+use crate::consensus::leader::POLL_INTERVAL;
+use crate::consensus::leadership::{Leadership, TermState};
 use crate::consensus::log::LogStore;
-use crate::consensus::network::RaftPeerFactory;
-use crate::consensus::state_machine::{EntryBatch, StateMachine, Types};
-use crate::consensus::store::{RaftDatabase, StoreError};
-use crate::consensus::{ConsensusError, ConsensusOptions, MAX_BATCH_BYTES, MAX_ENTRY_BYTES, RaftMember, ReplicatedMachine};
+use crate::consensus::member::{MemberCore, MemberState, RaftTimers, is_sole_voter};
+use crate::consensus::network::{PeerNetwork, RaftPeerFactory};
+use crate::consensus::protocol::MemberIdentity;
+use crate::consensus::service::RaftServiceImpl;
+use crate::consensus::shared_store::SharedStoreCheck;
+use crate::consensus::state_machine::StateMachine;
+use crate::consensus::store::{MemberRecord, RaftDatabase, StoreError};
+use crate::consensus::term_log::ConsensusLog;
+use crate::consensus::{
+    ConsensusError, ConsensusOptions, ReplicatedMachine, Result, SNAPSHOT_CHUNK_BYTES, election, stopped_error,
+};
 
-type Result<T> = std::result::Result<T, ConsensusError>;
-type Metrics = RaftMetrics<u64, BasicNode>;
-
-/// The minimum election timeout of the member with rank 0.
-///
-/// openraft samples its election timeout once per process. Giving each member a separate range prevents endless split
-/// votes.
-const ELECTION_BASE_MS: u64 = 500;
-/// The increase of the election timeout per rank.
-const ELECTION_RANK_MS: u64 = 150;
-/// The width of each member's range of election timeouts.
-const ELECTION_SPREAD_MS: u64 = 100;
-const HEARTBEAT_MS: u64 = 100;
 /// The number of entries retained in the log before a snapshot, so that a briefly disconnected member can catch up
 /// without a snapshot transfer.
 const RETAINED_SNAPSHOT_ENTRIES: u64 = 1000;
-const ELECTION_WAIT_SECONDS: u64 = 10;
-const SNAPSHOT_WAIT_SECONDS: u64 = 60;
+/// openraft's limit on a replication call, in milliseconds. It never applies, because the transport has shorter
+/// timeouts, which depend on the size of the call.
+const CALL_LIMIT_MS: u64 = 600_000;
 
 /// A member of the Raft group. Clones are handles to the same member.
 ///
-/// It runs on the Tokio runtime that called [`Self::open`], so heavy work on that runtime delays heartbeats. Stop it
-/// with [`Self::shutdown`]. If the handles are only dropped, it keeps running, and its directory stays locked, until
-/// the runtime ends.
-pub struct ConsensusLog<M: ReplicatedMachine> {
-    node_id: u64,
-    raft: Raft<Types>,
-    state: StateMachine<M>,
-    store: Arc<RaftDatabase>,
-    options: Arc<ConsensusOptions>,
-    /// Set by `shutdown`, so that the resulting stop is not reported as a failure.
-    closing: Arc<AtomicBool>,
-    /// Holds the reason once the Raft core has stopped unexpectedly.
-    fatal_error: watch::Receiver<Option<String>>,
+/// It runs on the Tokio runtime that called [`Self::open`], which must have a single thread if the group has other
+/// members. Stop it with [`Self::shutdown`]. If the handles are only dropped, it keeps running, and its directory stays
+/// locked, until the runtime ends.
+pub struct RaftNode<M: ReplicatedMachine> {
+    pub(super) core: Arc<MemberCore>,
+    pub(super) state: StateMachine<M>,
 }
 
-impl<M: ReplicatedMachine> Clone for ConsensusLog<M> {
+impl<M: ReplicatedMachine> Clone for RaftNode<M> {
     fn clone(&self) -> Self {
-        Self {
-            node_id: self.node_id,
-            raft: self.raft.clone(),
-            state: self.state.clone(),
-            store: Arc::clone(&self.store),
-            options: Arc::clone(&self.options),
-            closing: Arc::clone(&self.closing),
-            fatal_error: self.fatal_error.clone(),
-        }
+        Self { core: Arc::clone(&self.core), state: self.state.clone() }
     }
 }
 
-impl<M: ReplicatedMachine> std::fmt::Debug for ConsensusLog<M> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Consensus").field("node_id", &self.node_id).field("term", &self.term()).finish_non_exhaustive()
+impl<M: ReplicatedMachine> Debug for RaftNode<M> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RaftNode").field("node_id", &self.core.id()).field("vote", &self.core.vote()).finish_non_exhaustive()
     }
 }
 
-impl<M: ReplicatedMachine> ConsensusLog<M> {
-    /// Creates or recovers the member in `options.dir`. The first start forms a one-member group.
-    ///
-    /// A sole member returns once it is the leader in a new term and has applied the entire log. A member of a larger
-    /// group returns once a leader is known. The election times out after 10 s.
+/// The values of a member's Raft metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RaftStatistics {
+    /// Whether this member is the leader.
+    pub is_leader: bool,
+    /// Whether it leads, or has heard from a leader within the election timeout.
+    pub has_leader: bool,
+    /// The Raft term.
+    pub term: u64,
+    /// The number of leaders that this process has seen.
+    pub leader_changes: u64,
+    /// The index of the last log entry, or 0 if the log is empty.
+    pub last_index: u64,
+}
+
+impl<M: ReplicatedMachine> RaftNode<M> {
+    /// Creates or recovers the member in `options.dir`, and starts it. It joins or forms its group in the background.
     pub async fn open(options: ConsensusOptions) -> Result<Self> {
         let config = Arc::new(build_raft_config(&options)?);
-        let (store, mut log, state) = recover::<M>(&options).await?;
+        let (database, record, mut log, state) = recover::<M>(&options).await?;
+        let ConsensusOptions { dir, group, transport, .. } = options;
         log.step_down().await.map_err(|error| stopped_error(&error))?;
-        let raft = Raft::new(options.node_id, config, RaftPeerFactory, log, state.clone())
-            .await
-            .map_err(|error| stopped_error(&error))?;
-        let closing = Arc::new(AtomicBool::new(false));
-        let (fatal_sender, fatal) = watch::channel(None);
-        tokio::spawn(watch_core(raft.metrics(), Arc::clone(&closing), fatal_sender));
-        let node = Self { node_id: options.node_id, raft, state, store, options: Arc::new(options), closing, fatal_error: fatal };
-        if let Err(error) = node.become_ready().await {
-            // Release the directory before returning the error. A second failure is only logged, so that it does not
-            // hide the first.
-            if let Err(shutdown_error) = node.shutdown().await {
-                tracing::warn!(error = %shutdown_error, "the log could not be closed after it failed to open");
-            }
-            return Err(error);
-        }
-        Ok(node)
+        log.purge_only_after(state.subscribe_to_snapshots());
+        let identity = Arc::new(MemberIdentity::new(&group, record.as_ref().and_then(|record| record.cluster_id.clone())));
+        let network = Arc::new(PeerNetwork::new(Arc::clone(&identity), transport.as_ref().map(|t| t.credentials.clone())));
+        let raft = Raft::new(group.node_id, config, RaftPeerFactory(Arc::clone(&network)), log, state.clone());
+        let raft = raft.await.map_err(|error| stopped_error(&error))?;
+        // openraft publishes its first metrics before it answers this call.
+        let membership = raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
+        let membership = membership.await.map_err(|error| stopped_error(&error))?;
+        identity.update_address(&membership);
+        let is_empty = membership.nodes().next().is_none();
+        let may_be_stale = is_empty || record.as_ref().is_some_and(|record| database.may_be_stale(record));
+        let starts_alone = match is_empty {
+            true => group.peers.is_empty() && !group.join_existing && record.is_none(),
+            false => !may_be_stale && is_sole_voter(&membership, group.node_id),
+        };
+        let timers = RaftTimers::new(group.election_timeout);
+        let core = Arc::new(MemberCore {
+            dir,
+            group,
+            timers,
+            identity,
+            raft,
+            database,
+            network,
+            shared_store: transport.map(|transport| SharedStoreCheck::new(&transport.store, transport.stores)),
+            runtime: Handle::current(),
+            starts_alone,
+            state: Mutex::new(MemberState::new(timers, may_be_stale)),
+            ready_term: watch::Sender::new(None),
+            wake: Notify::new(),
+            membership_change: tokio::sync::Mutex::new(()),
+            closing: CancellationToken::new(),
+            failure: watch::Sender::new(None),
+        });
+        tokio::spawn(supervise(Arc::clone(&core)));
+        Ok(Self { core, state })
     }
 
-    /// Appends an entry and returns the result of applying it.
-    ///
-    /// On success, the entry has been synced to disk on a majority of members. After [`ConsensusError::Stopped`] the
-    /// entry may still be in the log, so an entry that can be retried needs an idempotency key.
-    pub async fn propose(&self, entry: M::Entry) -> Result<M::Reply> {
-        let mut replies = self.propose_all(vec![entry]).await?;
-        Ok(replies.pop().expect("a batch has one reply for each of its entries"))
+    /// Waits until this member is the leader and has applied the whole log, and returns the log of that term.
+    pub async fn wait_for_leadership(&self) -> ConsensusLog<M> {
+        let mut terms = self.core.ready_term.subscribe();
+        let is_active = |term: &Option<Arc<TermState>>| term.as_ref().is_some_and(|term| !term.ended.is_cancelled());
+        let term = terms.wait_for(is_active).await.ok().and_then(|term| term.clone());
+        let term = term.expect("the node holds the sender, and the awaited value is a term");
+        ConsensusLog::new(self.clone(), Leadership { core: Arc::clone(&self.core), term })
     }
 
-    /// Appends a batch as a single log entry, which needs one sync and is applied atomically and in order.
-    ///
-    /// Returns the replies in the same order. An empty batch writes nothing.
-    pub async fn propose_all(&self, entries: Vec<M::Entry>) -> Result<Vec<M::Reply>> {
-        if entries.is_empty() {
-            return Ok(Vec::new());
-        }
-        let batch = encode_batch::<M>(&entries)?;
-        let response = self.raft.client_write(batch).await.map_err(|error| match error {
-            RaftError::APIError(ClientWriteError::ForwardToLeader(redirect)) => {
-                ConsensusError::NotLeader { leader: redirect.leader_id }
-            }
-            RaftError::APIError(error @ ClientWriteError::ChangeMembershipError(_)) => stopped_error(&error),
-            RaftError::Fatal(fatal) => stopped_error(&fatal),
-        })?;
-        let replies = response.data.0.iter().map(|bytes| postcard::from_bytes(bytes));
-        replies.collect::<std::result::Result<_, _>>().map_err(|source| ConsensusError::Codec { subject: "reply", source })
+    /// Returns the gRPC service through which the other members reach this one.
+    pub fn service(&self) -> RaftServiceImpl {
+        RaftServiceImpl(Arc::clone(&self.core))
     }
 
-    /// Performs a linearizable read, which sees every write acknowledged before the call. Only the leader can read.
-    ///
-    /// `f` runs under a lock that blocks applying entries, so it should only copy out what it needs.
-    pub async fn read<T>(&self, f: impl FnOnce(&M) -> T + Send) -> Result<T> {
-        self.raft.ensure_linearizable().await.map_err(|error| match error {
-            RaftError::APIError(CheckIsLeaderError::ForwardToLeader(redirect)) => {
-                ConsensusError::NotLeader { leader: redirect.leader_id }
-            }
-            RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)) => ConsensusError::NotLeader { leader: None },
-            RaftError::Fatal(fatal) => stopped_error(&fatal),
-        })?;
-        Ok(f(&self.state.read()?.machine))
+    /// Returns whether this member elects itself at startup, without a call from any other.
+    pub fn starts_alone(&self) -> bool {
+        self.core.starts_alone
     }
 
-    /// Returns the current Raft term, which is the first half of a fencing token.
-    ///
-    /// The term increases at every [`Self::open`] and with every new leader, and never decreases.
-    pub fn term(&self) -> u64 {
-        self.raft.metrics().borrow().current_term
+    /// Returns whether this member is a group of one, or is about to form one.
+    pub fn is_alone(&self) -> bool {
+        let (core, membership) = (&self.core, self.core.membership());
+        let has_callers = !core.lock().callers.is_empty();
+        let is_sole = match membership.nodes().next() {
+            Some(_) => is_sole_voter(&membership, core.id()),
+            None => core.starts_alone || core.group.peers.len() == 1,
+        };
+        is_sole && (core.starts_alone || !has_callers)
     }
 
-    /// Returns the index of the last log entry, or 0 if the log is empty.
-    pub fn last_index(&self) -> u64 {
-        self.raft.metrics().borrow().last_log_index.unwrap_or(0)
-    }
-
-    /// Checks that entries can be proposed here: the log is running and this member believes that it is the leader.
+    /// Checks that this member is running, belongs to a group, and has caught up with it since it started.
     pub fn health(&self) -> std::result::Result<(), String> {
-        if let Some(reason) = self.fatal_error.borrow().as_ref() {
-            return Err(format!("the durable log has stopped: {reason}"));
+        self.core.check_running().map_err(|error| error.to_string())?;
+        let is_member = self.core.membership().get_node(&self.core.id()).is_some();
+        let state = self.core.lock();
+        match &state.waiting_for {
+            Some(reason) => Err(format!("the coordinator has not joined its Raft group: {reason}")),
+            None if state.is_removed => Err("the coordinator was removed from its Raft group".to_owned()),
+            None if !is_member => Err("the coordinator is waiting for `sheaf cluster members add`".to_owned()),
+            None if state.catch_up.is_some() => Err("the coordinator is catching up with its Raft group".to_owned()),
+            None => Ok(()),
         }
-        if self.closing.load(Ordering::Acquire) {
-            return Err("the durable log is being closed".into());
-        }
-        match self.leader() {
-            Some(leader) if leader == self.node_id => Ok(()),
-            Some(leader) => Err(format!("node {leader} is the leader")),
-            None => Err("no leader is known".into()),
+    }
+
+    /// Returns the address of the leader, if it is known and is another member.
+    pub fn leader_address(&self) -> Option<String> {
+        self.core.leader_address()
+    }
+
+    /// Returns the current values of the Raft metrics.
+    pub fn statistics(&self) -> RaftStatistics {
+        let (core, leader) = (&self.core, self.core.leader());
+        let (term, last_index) = (core.vote().leader_id.term, core.last_log_id().map_or(0, |log_id| log_id.index));
+        let leader_changes = core.lock().leader_changes;
+        RaftStatistics { is_leader: leader == Some(core.id()), has_leader: leader.is_some(), term, leader_changes, last_index }
+    }
+
+    /// Returns the group as this member sees it, without asking a quorum.
+    pub fn describe_group(&self) -> v1::ListMembersResponse {
+        let (core, membership) = (&self.core, self.core.membership());
+        let (term, lags) = (core.lock().term.clone(), core.measure_lags());
+        let members = membership.nodes().map(|(&id, node)| v1::MemberSummary {
+            id,
+            address: node.addr.clone(),
+            is_voter: membership.voter_ids().any(|voter| voter == id),
+            is_reachable: term.as_ref().map(|term| id == core.id() || term.has_answered(id, core.timers.election_timeout)),
+            lag: lags.get(&id).copied(),
+        });
+        v1::ListMembersResponse {
+            node_id: core.id(),
+            cluster_id: core.identity.cluster_id.get().cloned().unwrap_or_default(),
+            term: core.vote().leader_id.term,
+            leader: core.leader(),
+            members: members.collect(),
         }
     }
 
     /// Registers a callback that receives the duration of each log write. Only the first registration takes effect.
     pub fn observe_writes(&self, observer: impl Fn(Duration) + Send + Sync + 'static) {
-        self.store.observe_writes(Box::new(observer));
+        self.core.database.observe_writes(Box::new(observer));
     }
 
     /// Stops waiting for writes to reach the disk. Use this only for a log that will never be reopened.
     pub fn disable_sync(&self) {
-        self.store.disable_sync();
+        self.core.database.disable_sync();
     }
 
-    /// Returns the leader as known to this member.
+    /// Prepares for a shutdown: the member no longer campaigns, and if it leads a larger group, it hands over.
     ///
-    /// A partitioned leader still reports itself, so base decisions on [`Self::propose`] or [`Self::read`] instead.
-    pub fn leader(&self) -> Option<u64> {
-        self.raft.metrics().borrow().current_leader
-    }
-
-    /// Returns the members of the latest membership in the log, sorted by id.
-    pub fn members(&self) -> Vec<RaftMember> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
-        let nodes: BTreeMap<_, _> = metrics.membership_config.nodes().collect();
-        let member =
-            |(&&id, node): (&&u64, &&BasicNode)| RaftMember { id, address: node.addr.clone(), voter: voters.contains(&id) };
-        nodes.iter().map(member).collect()
-    }
-
-    /// Takes a snapshot of all applied entries, compacts the log, and returns once the snapshot is on disk.
-    ///
-    /// This also happens automatically every `snapshot_after` entries.
-    pub async fn snapshot(&self) -> Result<()> {
-        let target = self.raft.metrics().borrow().last_applied;
-        let is_done = |m: &Metrics| m.running_state.is_err() || m.snapshot.index() >= target.index();
-        let deadline = Instant::now() + Duration::from_secs(SNAPSHOT_WAIT_SECONDS);
-        while !is_done(&self.raft.metrics().borrow()) {
-            // A snapshot in progress ignores the trigger and may be too old, so keep triggering.
-            self.raft.trigger().snapshot().await.map_err(|error| stopped_error(&error))?;
-            let wait_result = self.raft.wait(Some(Duration::from_millis(250))).metrics(is_done, "snapshot").await;
-            if wait_result.is_err() && Instant::now() > deadline {
-                return Err(ConsensusError::Timeout { subject: "a snapshot of the log", seconds: SNAPSHOT_WAIT_SECONDS });
-            }
+    /// It returns when a successor has been elected, or after an election timeout. The member should keep answering
+    /// Raft calls until then, because the successor may need its vote.
+    pub async fn retire(&self) {
+        let core = &self.core;
+        let term = {
+            let mut state = core.lock();
+            state.is_retiring = true;
+            state.term.clone()
+        };
+        let timeout = core.timers.election_timeout;
+        let has_successor =
+            |term: &Arc<TermState>| core.membership().voter_ids().any(|id| id != core.id() && term.has_answered(id, timeout));
+        let Some(term) = term.filter(has_successor) else { return };
+        term.resignation.cancel();
+        let began = Instant::now();
+        while core.leader().is_none_or(|leader| leader == core.id()) && began.elapsed() < timeout {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.check_running()
     }
 
     /// Returns a future that resolves with the reason if the log stops unexpectedly, for example on a full disk.
@@ -222,9 +229,9 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
     /// It never resolves after [`Self::shutdown`]. When it resolves, the process should stop serving and exit with code
     /// 70 so that its supervisor restarts it.
     pub fn wait_for_failure(&self) -> impl Future<Output = String> + Send + use<M> {
-        let mut fatal = self.fatal_error.clone();
+        let mut failure = self.core.failure.subscribe();
         async move {
-            match fatal.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()) {
+            match failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()) {
                 Some(reason) => reason,
                 None => std::future::pending().await,
             }
@@ -235,114 +242,77 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
     ///
     /// Acknowledged entries are durable without this call, so killing the process is also safe.
     pub async fn shutdown(self) -> Result<()> {
-        self.closing.store(true, Ordering::Release);
-        self.raft.shutdown().await.map_err(|error| stopped_error(&error))?;
-        let store = Arc::clone(&self.store);
-        let result = spawn_blocking(move || store.close()).await;
+        self.core.closing.cancel();
+        if let Some(term) = &self.core.lock().term {
+            term.ended.cancel();
+        }
+        self.core.raft.shutdown().await.map_err(|error| stopped_error(&error))?;
+        let database = Arc::clone(&self.core.database);
+        let result = spawn_blocking(move || database.close()).await;
         result
             .unwrap_or_else(|error| Err(StoreError::Writer(error.to_string())))
-            .map_err(|error| error.into_consensus_error(&self.options.dir))
+            .map_err(|error| error.into_consensus_error(&self.core.dir))
     }
+}
 
-    /// Forms the group at the first start, and waits until a leader is known.
-    async fn become_ready(&self) -> Result<()> {
-        let voters = self.raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect::<Vec<u64>>());
-        let voters = voters.await.map_err(|error| stopped_error(&error))?;
-        let is_sole_member = voters.is_empty() || voters == [self.node_id];
-        // A sole member triggers one election below. Disable automatic elections, because on a slow disk a second
-        // election would supersede the first.
-        self.raft.runtime_config().elect(!is_sole_member);
-        if voters.is_empty() {
-            let group = BTreeMap::from([(self.node_id, BasicNode::default())]);
-            self.raft.initialize(group).await.map_err(|error| stopped_error(&error))?;
-        } else if is_sole_member {
-            self.raft.trigger().elect().await.map_err(|error| stopped_error(&error))?;
-        }
-        let has_leader =
-            |m: &Metrics| m.running_state.is_err() || m.current_leader.is_some_and(|id| !is_sole_member || id == self.node_id);
-        match self.raft.wait(Some(Duration::from_secs(ELECTION_WAIT_SECONDS))).metrics(has_leader, "leader").await {
-            Ok(_) | Err(WaitError::ShuttingDown) => self.check_running()?,
-            Err(WaitError::Timeout(..)) => {
-                return Err(ConsensusError::Timeout { subject: "an election", seconds: ELECTION_WAIT_SECONDS });
-            }
-        }
-        self.raft.runtime_config().elect(true);
-        // A linearizable read waits until the whole log has been applied.
-        if is_sole_member { self.read(|_| ()).await } else { Ok(()) }
-    }
-
-    fn check_running(&self) -> Result<()> {
-        self.raft.metrics().borrow().running_state.as_ref().map_or_else(|fatal| Err(stopped_error(fatal)), |()| Ok(()))
-    }
+/// Runs the member, and publishes the reason if it stops without having been asked to.
+async fn supervise(core: Arc<MemberCore>) {
+    let mut metrics = core.raft.metrics();
+    let wait_for_stop = async {
+        let stopped = metrics.wait_for(|metrics| metrics.running_state.is_err()).await;
+        let fatal = stopped.ok().and_then(|metrics| metrics.running_state.clone().err());
+        fatal.map_or_else(|| "the Raft core panicked".to_owned(), |fatal| fatal.to_string())
+    };
+    let reason = tokio::select! {
+        biased;
+        () = core.closing.cancelled() => return,
+        reason = wait_for_stop => reason,
+        Err(error) = election::run_member(&core) => match error {
+            ConsensusError::Stopped { reason } => reason,
+            other => other.to_string(),
+        },
+    };
+    core.failure.send_replace(Some(reason));
 }
 
 /// Opens the state directory on a blocking thread. A panic, which corrupt redb B-trees can cause, is reported as
 /// corruption.
-async fn recover<M: ReplicatedMachine>(options: &ConsensusOptions) -> Result<(Arc<RaftDatabase>, LogStore, StateMachine<M>)> {
-    let (dir, node_id) = (options.dir.clone(), options.node_id);
+async fn recover<M: ReplicatedMachine>(
+    options: &ConsensusOptions,
+) -> Result<(Arc<RaftDatabase>, Option<MemberRecord>, LogStore, StateMachine<M>)> {
+    let (dir, node_id) = (options.dir.clone(), options.group.node_id);
     let result = spawn_blocking(move || {
-        let store = Arc::new(RaftDatabase::open(&dir, node_id)?);
-        Ok((Arc::clone(&store), LogStore::open(Arc::clone(&store))?, StateMachine::open(store)?))
+        let database = Arc::new(RaftDatabase::open(&dir, node_id)?);
+        let (record, log) = (database.read_member_record()?, LogStore::open(Arc::clone(&database))?);
+        Ok((Arc::clone(&database), record, log, StateMachine::open(database)?))
     });
     let result = result.await.unwrap_or_else(|panic| Err(StoreError::Corrupt(format!("it cannot be read: {panic}"))));
     result.map_err(|error| error.into_consensus_error(&options.dir))
 }
 
 fn build_raft_config(options: &ConsensusOptions) -> Result<Config> {
+    options.group.validate()?;
     if options.snapshot_after == 0 {
         return Err(ConsensusError::Options { option: "snapshot_after", reason: "must be at least 1 log entry".into() });
     }
-    let election_timeout_min = ELECTION_BASE_MS + ELECTION_RANK_MS * u64::from(options.rank);
-    let config = Config {
+    let election_timeout_ms = options.group.election_timeout.as_millis() as u64;
+    // Sheaf drives elections and heartbeats itself, so openraft's timers are off and its intervals serve only as
+    // timeouts. `Config::validate` would reject them, because it assumes that the timers run.
+    Ok(Config {
         cluster_name: "sheaf".into(),
-        heartbeat_interval: HEARTBEAT_MS,
-        election_timeout_min,
-        election_timeout_max: election_timeout_min + ELECTION_SPREAD_MS,
-        // Elections are enabled once the membership is known.
+        enable_tick: false,
         enable_elect: false,
+        enable_heartbeat: false,
+        // The timeout of an AppendEntries call.
+        heartbeat_interval: CALL_LIMIT_MS,
+        // The timeout of a vote request.
+        election_timeout_min: election_timeout_ms - 1,
+        // The time after a leader's message during which openraft rejects votes.
+        election_timeout_max: election_timeout_ms,
+        install_snapshot_timeout: CALL_LIMIT_MS,
+        snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES as u64,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_after),
         max_in_snapshot_log_to_keep: RETAINED_SNAPSHOT_ENTRIES.min(options.snapshot_after),
         ..Config::default()
-    };
-    config.validate().map_err(|error| ConsensusError::Options { option: "rank", reason: error.to_string() })
-}
-
-/// Encodes a batch and checks the size limits.
-///
-/// Each entry is also decoded as a check, because an undecodable entry would stop the log now and at every later start.
-fn encode_batch<M: ReplicatedMachine>(entries: &[M::Entry]) -> Result<EntryBatch> {
-    let codec_error = |source| ConsensusError::Codec { subject: "entry", source };
-    let mut batch = Vec::with_capacity(entries.len());
-    let mut total = 0;
-    for entry in entries {
-        let bytes = postcard::to_stdvec(entry).map_err(codec_error)?;
-        check_size("entry", bytes.len(), MAX_ENTRY_BYTES)?;
-        postcard::from_bytes::<M::Entry>(&bytes).map_err(codec_error)?;
-        total += bytes.len();
-        batch.push(bytes);
-    }
-    check_size("batch", total, MAX_BATCH_BYTES)?;
-    Ok(EntryBatch(batch))
-}
-
-fn check_size(subject: &'static str, bytes: usize, limit: usize) -> Result<()> {
-    if bytes > limit { Err(ConsensusError::TooLarge { subject, bytes, limit }) } else { Ok(()) }
-}
-
-/// Waits for the Raft core to stop and publishes the reason, unless the stop was requested.
-async fn watch_core(
-    mut metrics: watch::Receiver<Metrics>,
-    closing: Arc<AtomicBool>,
-    fatal_sender: watch::Sender<Option<String>>,
-) {
-    let reason = match metrics.wait_for(|m| m.running_state.is_err()).await.as_deref() {
-        Ok(Metrics { running_state: Err(Fatal::Stopped), .. }) | Err(_) if closing.load(Ordering::Acquire) => return,
-        Ok(Metrics { running_state: Err(fatal), .. }) => fatal.to_string(),
-        Ok(_) | Err(_) => "the Raft core stopped".to_string(),
-    };
-    fatal_sender.send_replace(Some(reason));
-}
-
-fn stopped_error(error: &impl ToString) -> ConsensusError {
-    ConsensusError::Stopped { reason: error.to_string() }
+    })
 }

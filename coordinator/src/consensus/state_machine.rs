@@ -8,7 +8,7 @@
 use std::fmt::{self, Debug, Formatter};
 use std::io::Cursor;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use openraft::storage::RaftStateMachine;
 use openraft::{
@@ -16,12 +16,20 @@ use openraft::{
     StorageIOError, StoredMembership,
 };
 use serde::{Deserialize, Serialize};
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
+use tokio::task::spawn_blocking;
 
-use crate::consensus::store::{RaftDatabase, SNAPSHOT, StoreError};
-use crate::consensus::{ConsensusError, ReplicatedMachine};
+use crate::consensus::store::{RaftDatabase, StoreError};
+use crate::consensus::{ConsensusError, ReplicatedMachine, stopped_error};
 
 type Entry = openraft::Entry<Types>;
 type Result<T> = std::result::Result<T, StorageError<u64>>;
+
+pub(crate) type RaftVote = openraft::Vote<u64>;
+pub(crate) type RaftLogId = LogId<u64>;
+pub(crate) type RaftMembership = openraft::Membership<u64, BasicNode>;
+/// The last log entry that a durable snapshot covers, or the reason why the state machine has failed.
+pub(crate) type SnapshotProgress = std::result::Result<Option<RaftLogId>, String>;
 
 openraft::declare_raft_types!(
     /// The openraft type configuration. Entries and replies stay encoded, so that one configuration serves every
@@ -58,6 +66,15 @@ pub(crate) struct StoredSnapshot {
     pub(crate) data: Vec<u8>,
 }
 
+impl StoredSnapshot {
+    pub(crate) fn new(last_log_id: Option<RaftLogId>, last_membership: StoredMembership<u64, BasicNode>, data: Vec<u8>) -> Self {
+        // A follower joins the chunks that have the same id, so the id must identify the bytes.
+        let position = last_log_id.map_or_else(|| "empty".to_string(), |id| id.to_string());
+        let snapshot_id = format!("{position}-{:08x}", crc32fast::hash(&data));
+        Self { meta: SnapshotMeta { last_log_id, last_membership, snapshot_id }, data }
+    }
+}
+
 impl From<StoredSnapshot> for Snapshot<Types> {
     fn from(stored: StoredSnapshot) -> Self {
         Self { meta: stored.meta, snapshot: Box::new(Cursor::new(stored.data)) }
@@ -71,70 +88,98 @@ pub(crate) struct AppliedState<M> {
     pub(crate) machine: M,
     last_applied: Option<LogId<u64>>,
     membership: StoredMembership<u64, BasicNode>,
+    /// Whether applying an entry has failed halfway, which makes `machine` unusable.
+    is_broken: bool,
 }
 
 /// The state machine of one member. Clones share the state.
 pub(crate) struct StateMachine<M> {
     store: Arc<RaftDatabase>,
+    /// The lock is asynchronous, so that Raft's thread keeps running while a reader holds it.
     applied: Arc<RwLock<AppliedState<M>>>,
+    snapshots: watch::Sender<SnapshotProgress>,
 }
 
 impl<M> Clone for StateMachine<M> {
     fn clone(&self) -> Self {
-        Self { store: Arc::clone(&self.store), applied: Arc::clone(&self.applied) }
+        Self { store: Arc::clone(&self.store), applied: Arc::clone(&self.applied), snapshots: self.snapshots.clone() }
+    }
+}
+
+impl<M: ReplicatedMachine> AppliedState<M> {
+    fn restore(snapshot: &StoredSnapshot) -> std::result::Result<Self, String> {
+        let (last_applied, membership) = (snapshot.meta.last_log_id, snapshot.meta.last_membership.clone());
+        Ok(Self { machine: M::restore(&snapshot.data)?, last_applied, membership, is_broken: false })
+    }
+
+    fn check_usable(&self) -> std::result::Result<(), ConsensusError> {
+        if self.is_broken { Err(stopped_error(&"the state is unusable because applying an entry failed")) } else { Ok(()) }
     }
 }
 
 impl<M: ReplicatedMachine> StateMachine<M> {
     /// Loads the latest snapshot, or starts from the default state if there is none.
     pub(crate) fn open(store: Arc<RaftDatabase>) -> std::result::Result<Self, StoreError> {
-        let applied = match store.get::<StoredSnapshot>(SNAPSHOT)? {
-            Some(stored) => AppliedState {
-                machine: M::restore(&stored.data).map_err(|reason| StoreError::Corrupt(format!("snapshot: {reason}")))?,
-                last_applied: stored.meta.last_log_id,
-                membership: stored.meta.last_membership,
-            },
-            None => AppliedState { machine: M::default(), last_applied: None, membership: StoredMembership::default() },
+        let applied = match store.read_snapshot()? {
+            Some(stored) => {
+                AppliedState::restore(&stored).map_err(|reason| StoreError::Corrupt(format!("snapshot: {reason}")))?
+            }
+            None => AppliedState { machine: M::default(), last_applied: None, membership: Default::default(), is_broken: false },
         };
-        Ok(Self { store, applied: Arc::new(RwLock::new(applied)) })
+        let snapshots = watch::Sender::new(Ok(applied.last_applied));
+        Ok(Self { store, applied: Arc::new(RwLock::new(applied)), snapshots })
     }
 
     /// Locks the state for reading. Hold the guard only briefly, because it blocks applying entries.
-    pub(crate) fn read(&self) -> std::result::Result<RwLockReadGuard<'_, AppliedState<M>>, ConsensusError> {
-        self.applied.read().map_err(|_| ConsensusError::Stopped { reason: POISONED.into() })
+    pub(crate) async fn read(&self) -> std::result::Result<RwLockReadGuard<'_, AppliedState<M>>, ConsensusError> {
+        let applied = self.applied.read().await;
+        applied.check_usable().map(|()| applied)
     }
 
-    fn write(&self) -> Result<RwLockWriteGuard<'_, AppliedState<M>>> {
-        Ok(self.applied.write().map_err(|_| StorageIOError::write_state_machine(AnyError::error(POISONED)))?)
+    /// Serializes the state on a blocking thread. Entries are appended and replicated meanwhile, and applied afterwards.
+    pub(crate) async fn encode_snapshot(&self) -> std::result::Result<StoredSnapshot, ConsensusError> {
+        let applied = Arc::clone(&self.applied).read_owned().await;
+        applied.check_usable()?;
+        let encode = move || StoredSnapshot::new(applied.last_applied, applied.membership.clone(), applied.machine.snapshot());
+        spawn_blocking(encode).await.map_err(|error| stopped_error(&error))
+    }
+
+    /// Returns a receiver that learns of every snapshot that has become durable.
+    pub(crate) fn subscribe_to_snapshots(&self) -> watch::Receiver<SnapshotProgress> {
+        self.snapshots.subscribe()
     }
 
     /// Writes a snapshot unless a newer one is already stored.
-    async fn save(&self, snapshot: StoredSnapshot) -> Result<()> {
-        let write = self.store.write(move |changes| match changes.get::<StoredSnapshot>(SNAPSHOT)? {
-            Some(newer) if newer.meta.last_log_id > snapshot.meta.last_log_id => Ok(()),
-            _ => changes.put(SNAPSHOT, &snapshot),
+    async fn save(&self, snapshot: &StoredSnapshot) -> Result<()> {
+        self.store.save_snapshot(snapshot).await.map_err(|error| StorageIOError::write_snapshot(None, AnyError::error(error)))?;
+        self.snapshots.send_modify(|progress| {
+            if let Ok(saved) = progress {
+                *saved = snapshot.meta.last_log_id.max(*saved);
+            }
         });
-        Ok(write.await.map_err(|error| StorageIOError::write_snapshot(None, AnyError::error(error)))?)
+        Ok(())
+    }
+
+    /// Replaces the state with a snapshot from the leader.
+    async fn install(&self, snapshot: StoredSnapshot) -> Result<()> {
+        let decode = spawn_blocking(move || AppliedState::restore(&snapshot).map(|applied| (applied, snapshot)));
+        let decoded = decode.await.unwrap_or_else(|panic| Err(panic.to_string()));
+        let (applied, snapshot) = decoded.map_err(|reason| StorageIOError::read_snapshot(None, AnyError::error(reason)))?;
+        self.save(&snapshot).await?;
+        *self.applied.write().await = applied;
+        Ok(())
+    }
+
+    /// Reports a failure to a purge that may be waiting for a snapshot, and would otherwise block openraft for ever.
+    fn publish_failure(&self, error: &StorageError<u64>) {
+        self.snapshots.send_modify(|progress| *progress = Err(error.to_string()));
     }
 }
 
-const POISONED: &str = "the state is unusable because applying an entry panicked";
-
 impl<M: ReplicatedMachine> RaftSnapshotBuilder<Types> for StateMachine<M> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>> {
-        let stored = {
-            let applied = self.read().map_err(|error| StorageIOError::read_state_machine(AnyError::error(error)))?;
-            let snapshot_id = applied.last_applied.map_or_else(|| "empty".to_string(), |id| id.to_string());
-            StoredSnapshot {
-                meta: SnapshotMeta {
-                    last_log_id: applied.last_applied,
-                    last_membership: applied.membership.clone(),
-                    snapshot_id,
-                },
-                data: applied.machine.snapshot(),
-            }
-        };
-        self.save(stored.clone()).await?;
+        let stored = self.encode_snapshot().await.map_err(|error| StorageIOError::read_state_machine(AnyError::error(error)))?;
+        self.save(&stored).await?;
         Ok(stored.into())
     }
 }
@@ -143,7 +188,7 @@ impl<M: ReplicatedMachine> RaftStateMachine<Types> for StateMachine<M> {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
-        let applied = self.write()?;
+        let applied = self.applied.read().await;
         Ok((applied.last_applied, applied.membership.clone()))
     }
 
@@ -152,8 +197,10 @@ impl<M: ReplicatedMachine> RaftStateMachine<Types> for StateMachine<M> {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut applied = self.write()?;
-        entries.into_iter().map(|entry| apply_entry(&mut applied, entry)).collect()
+        let mut applied = self.applied.write().await;
+        let replies: Result<Vec<ReplyBatch>> = entries.into_iter().map(|entry| apply_entry(&mut applied, entry)).collect();
+        applied.is_broken |= replies.is_err();
+        replies.inspect_err(|error| self.publish_failure(error))
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
@@ -166,16 +213,11 @@ impl<M: ReplicatedMachine> RaftStateMachine<Types> for StateMachine<M> {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta<u64, BasicNode>, snapshot: Box<Cursor<Vec<u8>>>) -> Result<()> {
         let stored = StoredSnapshot { meta: meta.clone(), data: snapshot.into_inner() };
-        let machine = M::restore(&stored.data)
-            .map_err(|reason| StorageIOError::read_snapshot(Some(meta.signature()), AnyError::error(reason)))?;
-        self.save(stored).await?;
-        let mut applied = self.write()?;
-        *applied = AppliedState { machine, last_applied: meta.last_log_id, membership: meta.last_membership.clone() };
-        Ok(())
+        self.install(stored).await.inspect_err(|error| self.publish_failure(error))
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>> {
-        let stored = self.store.get::<StoredSnapshot>(SNAPSHOT);
+        let stored = self.store.read_in_background(RaftDatabase::read_snapshot).await;
         let stored = stored.map_err(|error| StorageIOError::read_snapshot(None, AnyError::error(error)))?;
         Ok(stored.map(Snapshot::from))
     }

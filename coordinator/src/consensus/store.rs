@@ -5,23 +5,26 @@
 //!
 //! redb falls back to its previous commit if the last one fails verification. That is correct after a torn write, but
 //! loses data after a flipped bit. To tell the two apart, commits are numbered, and the number of the last completed
-//! commit is stored in a second small file, the *anchor*. A database that is older than its anchor is rejected.
+//! commit is stored in a second small file, the *anchor*. A database that is older than its anchor is rejected,
+//! unless other members can supply what it has lost.
 
 use std::fmt::{self, Debug, Display, Formatter};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::RangeBounds;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use openraft::EntryPayload;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, Table, TableDefinition, TableError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::consensus::ConsensusError;
-use crate::consensus::state_machine::Types;
+use crate::consensus::state_machine::{StoredSnapshot, Types};
 
 type Entry = openraft::Entry<Types>;
 type Result<T> = std::result::Result<T, StoreError>;
@@ -35,13 +38,16 @@ const DATABASE_FILE: &str = "log.redb";
 const ANCHOR_FILE: &str = "anchor";
 /// The storage format version. Increase it whenever older records could be misread.
 ///
-/// Format 2 differs only in the state machine's snapshots, and the state machine can still read those.
-const FORMAT: u32 = 3;
+/// Format 2 differs in the state machine's snapshots, and the state machine can still read those. Format 3 has fewer
+/// kinds of log entries, no [`MemberRecord`], and stores every snapshot in one record.
+const FORMAT: u32 = 4;
 /// The oldest format that this release can open.
 const OLDEST_FORMAT: u32 = 2;
 /// The redb cache size. Its default of 1 GiB is far more than the short log needs.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 const CRC_BYTES: usize = 4;
+/// The size of the parts of a snapshot. Each is written in its own transaction, so an append waits for at most one.
+const SNAPSHOT_PART_BYTES: usize = 512 * 1024;
 
 /// The metadata key of the [`StoreIdentity`].
 const IDENTITY: &str = "identity";
@@ -53,8 +59,12 @@ pub(crate) const VOTE: &str = "vote";
 pub(crate) const COMMITTED: &str = "committed";
 /// The metadata key of the last purged log id.
 pub(crate) const PURGED: &str = "purged";
-/// The metadata key of the snapshot.
+/// The metadata key of the snapshot, with the last part of its data.
 pub(crate) const SNAPSHOT: &str = "snapshot";
+/// The metadata key of the [`SnapshotParts`].
+const SNAPSHOT_PARTS: &str = "snapshot parts";
+/// The metadata key of the [`MemberRecord`].
+const MEMBER: &str = "member";
 
 /// An error of the log database.
 #[derive(Debug, thiserror::Error)]
@@ -131,6 +141,37 @@ struct StoreIdentity {
     node_id: u64,
 }
 
+/// The member's relation to its group. A group of one has no such record until it has an address.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MemberRecord {
+    pub(crate) cluster_id: Option<String>,
+    /// Whether the member has yet to recover votes or log entries that it may have forgotten.
+    may_be_stale: bool,
+    /// The database file into which this record was written.
+    file: FileIdentity,
+}
+
+/// The inode number and the creation time of a file, which a copy of the file does not share.
+type FileIdentity = (u64, Option<Duration>);
+
+/// The records that hold the snapshot's data before its last part.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+struct SnapshotParts {
+    /// One of two sets of keys. The next snapshot uses the other set, so that a crash leaves the current one intact.
+    key_set: bool,
+    count: usize,
+}
+
+impl SnapshotParts {
+    fn key_prefix(self) -> String {
+        format!("snapshot part {}/", u8::from(self.key_set))
+    }
+
+    fn key(self, index: usize) -> String {
+        format!("{}{index}", self.key_prefix())
+    }
+}
+
 /// The database of one member. Reads are not blocked while a write waits for the disk.
 pub(crate) struct RaftDatabase {
     /// The database, or `None` after it has been closed.
@@ -138,6 +179,9 @@ pub(crate) struct RaftDatabase {
     writer: Mutex<WriterState>,
     observer: OnceLock<WriteObserver>,
     is_sync_disabled: AtomicBool,
+    file: FileIdentity,
+    /// Held while a snapshot is written.
+    snapshot_writer: tokio::sync::Mutex<()>,
 }
 
 /// A callback that receives the duration of each write.
@@ -163,15 +207,23 @@ impl RaftDatabase {
         fs::create_dir_all(dir).map_err(file_error("create the directory"))?;
         let (anchor, anchor_sequence) = CommitAnchor::open(dir)?;
         let db = open_database(dir, anchor_sequence)?;
+        let metadata = fs::metadata(dir.join(DATABASE_FILE)).map_err(file_error("read the database's attributes"))?;
         let store = Self {
             db: RwLock::new(Some(db)),
             writer: Mutex::new(WriterState { sequence: 0, anchor }),
             observer: OnceLock::new(),
             is_sync_disabled: false.into(),
+            file: (metadata.ino(), metadata.created().ok().and_then(|created| created.duration_since(UNIX_EPOCH).ok())),
+            snapshot_writer: tokio::sync::Mutex::new(()),
         };
         let sequence = store.get::<u64>(SEQUENCE)?;
-        check_sequence(sequence, anchor_sequence)?;
         store.lock_writer()?.sequence = sequence.unwrap_or(0);
+        if let Err(error) = check_sequence(sequence, anchor_sequence) {
+            let record = store.read_member_record()?;
+            let (Some(record), true) = (record, store.has_other_voters(node_id)?) else { return Err(error) };
+            tracing::warn!(dir = %dir.display(), %error, "the Raft log has lost writes; recovering them from the other members");
+            store.write_blocking(|changes| changes.put(MEMBER, &MemberRecord { may_be_stale: true, ..record }))?;
+        }
         match store.get::<StoreIdentity>(IDENTITY)? {
             Some(StoreIdentity { format, .. }) if !(OLDEST_FORMAT..=FORMAT).contains(&format) => {
                 return Err(StoreError::Format { found: format });
@@ -189,19 +241,70 @@ impl RaftDatabase {
 
     /// Returns the metadata record with the given key.
     pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
+        self.read(|txn| read_metadata(txn, key))
+    }
+
+    /// Returns the member's relation to its group.
+    pub(crate) fn read_member_record(&self) -> Result<Option<MemberRecord>> {
+        self.get(MEMBER)
+    }
+
+    /// Returns whether the member may have forgotten votes or log entries, for example because this database is a copy.
+    pub(crate) fn may_be_stale(&self, record: &MemberRecord) -> bool {
+        record.may_be_stale || record.file != self.file
+    }
+
+    /// Replaces the member's relation to its group.
+    pub(crate) async fn save_member_record(self: &Arc<Self>, cluster_id: Option<String>, may_be_stale: bool) -> Result<()> {
+        let record = MemberRecord { cluster_id, may_be_stale, file: self.file };
+        self.write(move |changes| changes.put(MEMBER, &record)).await
+    }
+
+    /// Returns the snapshot with all of its data.
+    pub(crate) fn read_snapshot(&self) -> Result<Option<StoredSnapshot>> {
         self.read(|txn| {
-            let table = match txn.open_table(METADATA) {
-                Ok(table) => table,
-                Err(TableError::TableDoesNotExist(_)) => return Ok(None),
-                Err(error) => return Err(error.into()),
-            };
-            table.get(key)?.map(|record| decode_record(RecordKey::Metadata(key), record.value())).transpose()
+            let Some(mut snapshot) = read_metadata::<StoredSnapshot>(txn, SNAPSHOT)? else { return Ok(None) };
+            let (parts, mut data) = (read_metadata::<SnapshotParts>(txn, SNAPSHOT_PARTS)?.unwrap_or_default(), Vec::new());
+            for key in (0..parts.count).map(|index| parts.key(index)) {
+                let part = read_metadata::<Vec<u8>>(txn, &key)?;
+                data.extend(part.ok_or_else(|| StoreError::Corrupt(format!("record {key} is missing")))?);
+            }
+            data.append(&mut snapshot.data);
+            Ok(Some(StoredSnapshot { meta: snapshot.meta, data }))
         })
+    }
+
+    /// Replaces the snapshot, unless a newer one is already stored.
+    pub(crate) async fn save_snapshot(self: &Arc<Self>, snapshot: &StoredSnapshot) -> Result<()> {
+        let _guard = self.snapshot_writer.lock().await;
+        let old_parts = self.get::<SnapshotParts>(SNAPSHOT_PARTS)?.unwrap_or_default();
+        let parts = SnapshotParts { key_set: !old_parts.key_set, count: snapshot.data.len() / SNAPSHOT_PART_BYTES };
+        let (whole_parts, rest) = snapshot.data.split_at(parts.count * SNAPSHOT_PART_BYTES);
+        for (index, part) in whole_parts.chunks(SNAPSHOT_PART_BYTES).enumerate() {
+            let part = part.to_vec();
+            self.write(move |changes| changes.put(&parts.key(index), &part)).await?;
+        }
+        let last_part = StoredSnapshot { meta: snapshot.meta.clone(), data: rest.to_vec() };
+        let commit = self.write(move |changes| match changes.get::<StoredSnapshot>(SNAPSHOT)? {
+            Some(newer) if newer.meta.last_log_id > last_part.meta.last_log_id => changes.remove_parts(parts),
+            _ => {
+                changes.put(SNAPSHOT, &last_part)?;
+                changes.put(SNAPSHOT_PARTS, &parts)?;
+                changes.remove_parts(old_parts)
+            }
+        });
+        commit.await
     }
 
     /// Returns the log entries in a range of indices, and checks that they are contiguous.
     pub(crate) fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry>> {
+        self.limited_entries(range, usize::MAX)
+    }
+
+    /// Returns as many of the first entries in a range as fit into `max_bytes`, and at least one if there is any.
+    pub(crate) fn limited_entries(&self, range: impl RangeBounds<u64>, max_bytes: usize) -> Result<Vec<Entry>> {
         self.read(|txn| {
+            let mut bytes = 0;
             let mut entries: Vec<Entry> = Vec::new();
             let table = match txn.open_table(LOG) {
                 Ok(table) => table,
@@ -210,6 +313,10 @@ impl RaftDatabase {
             };
             for item in table.range::<u64>(range)? {
                 let (index, record) = item?;
+                bytes += record.value().len();
+                if bytes > max_bytes && !entries.is_empty() {
+                    break;
+                }
                 let index = index.value();
                 let entry: Entry = decode_record(RecordKey::Entry(index), record.value())?;
                 if entries.last().is_some_and(|last| last.log_id.index + 1 != index) || entry.log_id.index != index {
@@ -244,6 +351,17 @@ impl RaftDatabase {
         result.unwrap_or_else(|error| Err(StoreError::Writer(error.to_string())))
     }
 
+    /// Runs a read on a blocking thread, so that a slow disk does not stall heartbeats.
+    pub(crate) async fn read_in_background<T, F>(self: &Arc<Self>, read: F) -> Result<T>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Self) -> Result<T> + Send + 'static,
+    {
+        let store = Arc::clone(self);
+        let result = tokio::task::spawn_blocking(move || read(&store)).await;
+        result.unwrap_or_else(|error| Err(StoreError::Corrupt(format!("it cannot be read: {error}"))))
+    }
+
     /// Registers a callback for write durations. Only the first registration takes effect.
     pub(crate) fn observe_writes(&self, observer: WriteObserver) {
         // A second observer would count the same writes twice.
@@ -260,6 +378,17 @@ impl RaftDatabase {
         let db = self.db.write().map_err(|_| StoreError::Writer("a reader panicked".into()))?.take();
         db.map_or(Ok(()), |db| db.close())?;
         self.lock_writer()?.anchor.file.unlock().map_err(file_error("unlock the directory"))
+    }
+
+    /// Returns whether the latest membership has a voter besides `node_id`.
+    fn has_other_voters(&self, node_id: u64) -> Result<bool> {
+        let in_log = self.entries(..)?.into_iter().rev().find_map(|entry| match entry.payload {
+            EntryPayload::Membership(membership) => Some(membership),
+            EntryPayload::Blank | EntryPayload::Normal(_) => None,
+        });
+        let in_snapshot =
+            self.get::<StoredSnapshot>(SNAPSHOT)?.map(|snapshot| snapshot.meta.last_membership.membership().clone());
+        Ok(in_log.or(in_snapshot).is_some_and(|membership| membership.voter_ids().any(|id| id != node_id)))
     }
 
     /// Commits a change under the next sequence number, and then advances the anchor.
@@ -294,6 +423,15 @@ impl RaftDatabase {
     }
 }
 
+fn read_metadata<T: DeserializeOwned>(txn: &redb::ReadTransaction, key: &str) -> Result<Option<T>> {
+    let table = match txn.open_table(METADATA) {
+        Ok(table) => table,
+        Err(TableError::TableDoesNotExist(_)) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    table.get(key)?.map(|record| decode_record(RecordKey::Metadata(key), record.value())).transpose()
+}
+
 /// An open write transaction.
 pub(crate) struct StoreTransaction<'t> {
     log: Table<'t, u64, &'static [u8]>,
@@ -322,6 +460,14 @@ impl StoreTransaction<'_> {
     /// Removes the log entries in a range of indices.
     pub(crate) fn remove(&mut self, range: impl RangeBounds<u64>) -> Result<()> {
         self.log.retain_in::<u64, _>(range, |_, _| false)?;
+        Ok(())
+    }
+
+    /// Removes all records of a snapshot's key set, including those that an interrupted write has left.
+    fn remove_parts(&mut self, parts: SnapshotParts) -> Result<()> {
+        // A colon sorts after every digit.
+        let (start, end) = (parts.key_prefix(), format!("{}:", parts.key_prefix()));
+        self.metadata.retain_in::<&str, _>(start.as_str()..end.as_str(), |_, _| false)?;
         Ok(())
     }
 }
@@ -454,6 +600,20 @@ fn file_error(subject: &'static str) -> impl FnOnce(io::Error) -> StoreError {
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn snapshots_of_any_size_replace_each_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Arc::new(RaftDatabase::open(dir.path(), 1).unwrap());
+        for bytes in [2 * SNAPSHOT_PART_BYTES + 5, SNAPSHOT_PART_BYTES, 0, 7] {
+            let data: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
+            store.save_snapshot(&StoredSnapshot::new(None, Default::default(), data.clone())).await.unwrap();
+            assert!(store.read_snapshot().unwrap().unwrap().data == data, "a snapshot of {bytes} bytes changed");
+        }
+        for key_set in [false, true] {
+            assert!(store.get::<Vec<u8>>(&SnapshotParts { key_set, count: 0 }.key(0)).unwrap().is_none(), "a part remains");
+        }
+    }
 
     #[test]
     fn directory_with_newer_format_is_rejected() {

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod group;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -17,7 +19,7 @@ use crate::consensus::log::LogStore;
 use crate::consensus::state_machine::{StateMachine, Types};
 use crate::consensus::store::RaftDatabase;
 use crate::consensus::{
-    ConsensusError, ConsensusLog, ConsensusOptions, MAX_BATCH_BYTES, MAX_ENTRY_BYTES, RaftMember, ReplicatedMachine,
+    ConsensusError, ConsensusLog, ConsensusOptions, GroupOptions, MAX_BATCH_BYTES, MAX_ENTRY_BYTES, ReplicatedMachine,
 };
 
 /// A state machine that counts how often each string was added.
@@ -70,7 +72,7 @@ fn add(text: impl Into<String>) -> Change {
 }
 
 fn options(dir: &Path) -> ConsensusOptions {
-    ConsensusOptions { dir: dir.to_path_buf(), node_id: 7, rank: 0, snapshot_after: 1000 }
+    ConsensusOptions { group: GroupOptions { node_id: 7, ..GroupOptions::default() }, ..ConsensusOptions::in_directory(dir) }
 }
 
 async fn open(dir: &Path) -> ConsensusLog<StringCounter> {
@@ -123,8 +125,9 @@ async fn member_starts_quickly_and_term_increases_at_every_start() {
         let ready = start.elapsed();
         assert!(ready < Duration::from_secs(3), "ready after {ready:?}");
         assert!(log.term() > term, "term {} after {term}", log.term());
-        assert_eq!(log.leader(), Some(7));
-        assert_eq!(log.members(), [RaftMember { id: 7, address: String::new(), voter: true }]);
+        let group = log.node().describe_group();
+        let members: Vec<_> = group.members.iter().map(|member| (member.id, member.address.as_str(), member.is_voter)).collect();
+        assert_eq!((group.leader, members), (Some(7), vec![(7, "", true)]));
         term = log.term();
         log.propose(add("x")).await.unwrap();
         log.shutdown().await.unwrap();
@@ -200,8 +203,8 @@ async fn invalid_options_and_directories_are_rejected() {
     assert!(matches!(error, ConsensusError::AlreadyOpen { .. }), "{error}");
     log.shutdown().await.unwrap();
 
-    let error = open_error(ConsensusOptions { node_id: 8, ..options(dir.path()) }).await;
-    assert!(matches!(error, ConsensusError::WrongNode { found: 7, expected: 8, .. }), "{error}");
+    let error = open_error(ConsensusOptions::in_directory(dir.path())).await;
+    assert!(matches!(error, ConsensusError::WrongNode { found: 7, expected: 1, .. }), "{error}");
 
     let file = dir.path().join("a-file");
     fs::write(&file, "").unwrap();
@@ -213,7 +216,7 @@ async fn invalid_options_and_directories_are_rejected() {
 async fn state_machine_panic_stops_the_log_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path()).await;
-    let fatal = log.wait_for_failure();
+    let fatal = log.node().wait_for_failure();
     assert_eq!(log.propose(add("a")).await.unwrap(), 1);
     let error = log.propose(Change::Panic).await.unwrap_err();
     assert!(matches!(error, ConsensusError::Stopped { .. }), "{error}");
@@ -233,7 +236,7 @@ async fn state_machine_panic_stops_the_log_with_a_reason() {
 async fn graceful_shutdown_is_not_fatal_and_stops_other_handles() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path()).await;
-    let (other, fatal) = (log.clone(), log.wait_for_failure());
+    let (other, fatal) = (log.clone(), log.node().wait_for_failure());
     log.shutdown().await.unwrap();
     assert!(matches!(other.propose(add("a")).await.unwrap_err(), ConsensusError::Stopped { .. }));
     assert!(matches!(other.read(|_| ()).await.unwrap_err(), ConsensusError::Stopped { .. }));

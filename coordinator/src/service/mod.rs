@@ -1,6 +1,7 @@
 //! The coordinator's gRPC services. Each decodes a request, forwards it, and encodes the response.
 
 pub mod jobs;
+pub mod members;
 pub mod nodes;
 pub mod queries;
 pub mod reassembly;

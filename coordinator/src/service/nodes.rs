@@ -71,7 +71,8 @@ impl NodeService for NodeServiceImpl {
         let certificate = self.sign(authority, &signing_request, token.role(), enrollment.name.clone())?;
         let expires = Millis(u64::try_from(token.expires_at()).unwrap_or(0).saturating_mul(1000));
         let entry = ClusterLogEntry::TokenUsed { token: token.digest(), key: signing_request.key_digest(), expires, now: now() };
-        match self.context.log.propose(entry).await.map_err(|e| Status::unavailable(e.to_string()))? {
+        let proposal = async { self.context.log.propose(entry).await.map_err(|e| Status::unavailable(e.to_string())) };
+        match self.context.serve_as_leader(proposal).await? {
             LogEntryReply::Rejected(reason) => {
                 warn!(from = client_address, token = token.digest(), reason, "a node was not enrolled");
                 Err(Status::permission_denied(reason))

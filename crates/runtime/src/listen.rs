@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 use tracing::{debug, warn};
 
@@ -38,11 +39,22 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the stream of accepted connections for a tonic server. They are unencrypted if `tls` is `None`.
 pub fn accept(listener: TcpListener, tls: Option<ServerTls>) -> ReceiverStream<Result<AcceptedConnection, Infallible>> {
+    accept_until(listener, tls.map(Arc::new), CancellationToken::new())
+}
+
+/// Works like [`accept`], but takes no connection once `stop` is cancelled. Another server can then take over the socket.
+pub fn accept_until(
+    listener: TcpListener,
+    tls: Option<Arc<ServerTls>>,
+    stop: CancellationToken,
+) -> ReceiverStream<Result<AcceptedConnection, Infallible>> {
     let (sender, receiver) = mpsc::channel(16);
     tokio::spawn(async move {
         tokio::select! {
+            biased;
+            () = stop.cancelled() => {}
             () = sender.closed() => {}
-            never = run_accept_loop(&listener, tls.map(Arc::new), &sender) => match never {},
+            never = run_accept_loop(&listener, tls, &sender) => match never {},
         }
     });
     ReceiverStream::new(receiver)

@@ -38,6 +38,7 @@ pub fn options(dir: &Path, trust: ClusterCredentials) -> CoordinatorOptions {
         listen: ([127, 0, 0, 1], 0).into(),
         state: dir.join("log"),
         state_is_scratch: false,
+        group: Default::default(),
         store: store.to_string_lossy().into_owned(),
         stores: StoreOptions { local_roots: vec![store], ..StoreOptions::default() },
         credentials: trust,

@@ -1,0 +1,322 @@
+//! The leader of one term: its query engine, event loop, job drivers, background tasks and gRPC services.
+//!
+//! All of them run on a Tokio runtime of their own. Shutting it down ends every task of the term, including those that
+//! Ballista spawns without a handle. The stage and merge threads end when those tasks drop their channels.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use sheaf_cluster::id::{Millis, Term};
+use sheaf_cluster::replicated_state::{ClusterLogEntry, JobState};
+use sheaf_cluster::{SchedulerEvent, SchedulerStateMachine, SchedulingOptions};
+use sheaf_proto::MAX_MESSAGE_BYTES;
+use sheaf_proto::v1::job_service_server::JobServiceServer;
+use sheaf_proto::v1::node_service_server::NodeServiceServer;
+use sheaf_proto::v1::query_service_server::QueryServiceServer;
+use sheaf_proto::v1::trigger_service_server::TriggerServiceServer;
+use sheaf_proto::v1::worker_service_server::WorkerServiceServer;
+use sheaf_query::DistributedQueryRunner;
+use sheaf_records::documents::DocumentStore;
+use sheaf_records::registry::ModelRegistry;
+use sheaf_runtime::connect::ClusterPeers;
+use sheaf_storage::stores::StoreRegistry;
+use tokio::runtime::{Handle, Runtime};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tonic::service::Routes;
+use tracing::error;
+
+use super::grpc::{GrpcEndpoint, RoleServer};
+use super::{CoordinatorOptions, THREAD_STACK_BYTES};
+use crate::admin::TermHandles;
+use crate::background_tasks::{self, TriggerManager};
+use crate::clock::now;
+use crate::consensus::{ConsensusError, ConsensusLog};
+use crate::context::CoordinatorContext;
+use crate::event_loop::{EventLoop, LoopInput, channel};
+use crate::fencing::fence_stores;
+use crate::job_events::JobFeeds;
+use crate::merge_pool::MergePool;
+use crate::metrics::CoordinatorMetrics;
+use crate::query_registry::QueryRegistry;
+use crate::replicated_state::ReplicatedJobs;
+use crate::service::jobs::JobServiceImpl;
+use crate::service::nodes::NodeServiceImpl;
+use crate::service::queries::QueryServiceImpl;
+use crate::service::reassembly::PartialAssembler;
+use crate::service::schema_pool::SchemaPool;
+use crate::service::triggers::TriggerServiceImpl;
+use crate::service::workers::WorkerServiceImpl;
+use crate::{driver, job_log};
+
+/// The maximum size of a request to the node service.
+const MAX_NODE_MESSAGE_BYTES: usize = 16 << 10;
+
+/// The time for which the shutdown of a term's runtime waits for tasks that are in the middle of a computation.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A running term.
+pub(super) struct LeaderTerm {
+    context: CoordinatorContext,
+    schema_pool: Arc<SchemaPool>,
+    server: RoleServer,
+    /// The event loop, and the task that runs the drivers and the background tasks.
+    tasks: [JoinHandle<()>; 2],
+    runtime: TermRuntime,
+}
+
+/// A term whose jobs have resumed, and which does not serve calls yet.
+pub(super) struct PreparedTerm {
+    services: LeaderServices,
+    tasks: [JoinHandle<()>; 2],
+    runtime: TermRuntime,
+}
+
+impl PreparedTerm {
+    /// Records the new leader in the log, and resumes the unfinished jobs.
+    pub(super) async fn start(
+        log: ConsensusLog<ReplicatedJobs>,
+        stores: StoreRegistry,
+        options: Arc<CoordinatorOptions>,
+        metrics: CoordinatorMetrics,
+    ) -> anyhow::Result<Self> {
+        let runtime = TermRuntime::start().context("start the threads of the leader")?;
+        let (services, tasks) =
+            runtime.handle.spawn(async move { start_leading(log, stores, &options, metrics).await }).await??;
+        Ok(Self { services, tasks, runtime })
+    }
+
+    /// Starts to accept connections.
+    pub(super) fn serve(self, endpoint: &GrpcEndpoint) -> std::io::Result<LeaderTerm> {
+        let Self { services, tasks, runtime } = self;
+        let (context, schema_pool) = (services.context.clone(), Arc::clone(&services.schema_pool));
+        let server = endpoint.serve(&runtime.handle, Some(context.log.clone()), move || services.into_routes())?;
+        Ok(LeaderTerm { context, schema_pool, server, tasks, runtime })
+    }
+}
+
+impl LeaderTerm {
+    pub(super) fn handles(&self) -> TermHandles {
+        let CoordinatorContext { events, query_registry, .. } = self.context.clone();
+        TermHandles { events, query_registry, schema_pool: Arc::clone(&self.schema_pool) }
+    }
+
+    /// Waits until the member is no longer the leader. Fails if the log or a task that the leader needs has stopped.
+    pub(super) async fn wait_for_end(&mut self) -> anyhow::Result<()> {
+        let [event_loop, drivers] = &mut self.tasks;
+        tokio::select! {
+            biased;
+            error = self.context.leadership.wait_for_end() => match error {
+                ConsensusError::NotLeader { .. } => Ok(()),
+                other => Err(other.into()),
+            },
+            _ = event_loop => anyhow::bail!("the event loop ended"),
+            _ = drivers => anyhow::bail!("the drivers' supervisor ended"),
+            reason = self.server.wait_for_failure() => Err(anyhow::Error::msg(reason)),
+        }
+    }
+
+    /// Rejects new requests, ends the streams, and stops the drivers and the event loop.
+    ///
+    /// Returns the future that then waits for the calls in progress and ends all remaining tasks. With `flush_logs`, the
+    /// jobs' log lines are stored first, which only works while the term lasts.
+    pub(super) async fn close(self, flush_logs: bool) -> impl Future<Output = ()> + Send + use<> {
+        let Self { context, server, tasks: [event_loop, drivers], runtime, .. } = self;
+        // Stop accepting first, so that a client whose stream ends reconnects to the next server.
+        let draining = server.close();
+        context.closing.cancel();
+        for task in [drivers, event_loop] {
+            task.abort();
+            if !task.is_finished() {
+                // The expected result is a cancellation error.
+                let _ = task.await;
+            }
+        }
+        // The context is dropped on the term's runtime, because its parts spawn tasks when they are dropped.
+        let last_task = runtime.handle.spawn(async move {
+            if flush_logs {
+                job_log::flush(&context).await;
+            }
+        });
+        if let Err(error) = last_task.await {
+            error!(%error, "the jobs' log lines could not be stored");
+        }
+        async move {
+            draining.await;
+            if let Err(error) = tokio::task::spawn_blocking(move || drop(runtime)).await {
+                error!(%error, "the leader's threads could not be stopped");
+            }
+        }
+    }
+}
+
+/// The runtime of one term. Dropping it ends its tasks, and waits briefly for that.
+struct TermRuntime {
+    handle: Handle,
+    runtime: Option<Runtime>,
+}
+
+impl TermRuntime {
+    /// Starts as many threads as the current runtime has, and at least two.
+    fn start() -> std::io::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(Handle::current().metrics().num_workers().max(2))
+            .thread_name("leader")
+            .thread_stack_size(THREAD_STACK_BYTES)
+            .enable_all()
+            .build()?;
+        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
+    }
+}
+
+impl Drop for TermRuntime {
+    fn drop(&mut self) {
+        let Some(runtime) = self.runtime.take() else { return };
+        // Tokio forbids waiting for a runtime in asynchronous code. Waiting matters, because the tasks remove their
+        // temporary directories when they are dropped, and the process may be about to exit.
+        if std::thread::spawn(move || runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT)).join().is_err() {
+            error!("the leader's runtime panicked while it was shutting down");
+        }
+    }
+}
+
+/// The state of the services that only the leader has.
+struct LeaderServices {
+    context: CoordinatorContext,
+    nodes: NodeServiceImpl,
+    triggers: Arc<TriggerManager>,
+    schema_pool: Arc<SchemaPool>,
+}
+
+impl LeaderServices {
+    fn into_routes(self) -> Routes {
+        let Self { context, nodes, triggers, schema_pool } = self;
+        // Workers must report the same self-test hash to join, which ensures bit-for-bit identical results.
+        let kernel_hash = sheaf_learn::kernels::self_test();
+        let workers =
+            WorkerServiceImpl { context: context.clone(), kernel_hash, assembler: PartialAssembler::default(), schema_pool };
+        let workers = WorkerServiceServer::new(workers)
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        let query_task_routes = context.queries.routes();
+        let queries = QueryServiceServer::new(QueryServiceImpl::new(context.clone()))
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        let jobs = JobServiceServer::new(JobServiceImpl::new(context))
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        // Unauthenticated clients can call this service, and tokens and signing requests are small.
+        let nodes = NodeServiceServer::new(nodes).max_decoding_message_size(MAX_NODE_MESSAGE_BYTES);
+        query_task_routes
+            .add_service(workers)
+            .add_service(jobs)
+            .add_service(queries)
+            .add_service(TriggerServiceServer::new(TriggerServiceImpl(triggers)))
+            .add_service(nodes)
+    }
+}
+
+/// Creates the state that the services and the job drivers share, and starts the term's tasks.
+async fn start_leading(
+    log: ConsensusLog<ReplicatedJobs>,
+    stores: StoreRegistry,
+    options: &CoordinatorOptions,
+    metrics: CoordinatorMetrics,
+) -> anyhow::Result<(LeaderServices, [JoinHandle<()>; 2])> {
+    // Use the log directly rather than through the context, which would hang on a stopped log instead of reporting it.
+    log.propose(ClusterLogEntry::LeaderStarted { now: now() }).await.context("write to the Raft log")?;
+    let epoch = log.read(|jobs| jobs.0.term.0).await?;
+    let schema_pool = Arc::new(SchemaPool::new(metrics.schemas()));
+    let stores = fence_stores(stores, log.leadership()).with_schema_workers(schema_pool.clone());
+    let connector = ClusterPeers::for_coordinator(options.credentials.clone());
+    // The query engine uses this to connect to workers and read their shuffle data.
+    let connect_to_peer = Arc::new(move |address: String| {
+        let connector = connector.clone();
+        async move { connector.open_channel(&address).await.map(sheaf_query::shuffle_peer) }
+    });
+    let queries = DistributedQueryRunner::start(stores.clone(), connect_to_peer).await?;
+    let (events, inbox) = channel();
+    let context = CoordinatorContext {
+        leadership: log.leadership(),
+        epoch,
+        log,
+        documents: DocumentStore::new(stores.clone(), &options.store),
+        registry: ModelRegistry::new(stores.clone(), &options.store),
+        stores,
+        queries,
+        query_registry: QueryRegistry::new(metrics.queries()),
+        plans: Default::default(),
+        store_root: options.store.clone(),
+        events,
+        merge_pool: MergePool::start().context("start the threads that merge partials")?,
+        feeds: JobFeeds::default(),
+        metrics,
+        checkpoint_interval: options.checkpoint_interval,
+        is_durable: !options.state_is_scratch,
+        closing: Default::default(),
+    };
+    let nodes = NodeServiceImpl::new(context.clone(), options.enrollment.as_ref())?;
+    let triggers = Arc::new(TriggerManager::new(context.clone(), options.background.clone()));
+    let tasks = resume_jobs(&context, options, Arc::clone(&triggers), inbox).await?;
+    Ok((LeaderServices { context, nodes, triggers, schema_pool }, tasks))
+}
+
+/// Starts the event loop, the drivers and the background tasks, and requeues the unfinished jobs in the log.
+async fn resume_jobs(
+    context: &CoordinatorContext,
+    options: &CoordinatorOptions,
+    triggers: Arc<TriggerManager>,
+    inbox: mpsc::UnboundedReceiver<LoopInput>,
+) -> anyhow::Result<[JoinHandle<()>; 2]> {
+    let jobs = context.log.read(|jobs| jobs.0.jobs.clone()).await?;
+    let timeout = Millis(options.worker_timeout.as_millis() as u64);
+    let scheduler = SchedulerStateMachine::new(
+        SchedulingOptions {
+            heartbeat_timeout: timeout,
+            max_running_jobs: options.max_running_jobs,
+            speculate: options.speculation,
+            weights: options.namespace_weights.clone(),
+            namespace_limits: options.namespace_limits.clone(),
+            ..SchedulingOptions::default()
+        },
+        Term(context.epoch),
+    );
+    let (driver_commands, driver_inbox) = mpsc::unbounded_channel();
+    context.events.send(LoopInput::SetDriverChannel(driver_commands));
+    let ended_jobs = jobs.iter().filter(|(_, record)| record.has_ended()).map(|(job, _)| job.clone()).collect();
+    let mut unfinished_jobs: Vec<_> = jobs.into_iter().filter(|(_, record)| !record.has_ended()).collect();
+    let unfinished_ids: Vec<_> = unfinished_jobs.iter().map(|(job, _)| job.clone()).collect();
+    job_log::restore(context, &unfinished_ids).await;
+    // Requeue the jobs that were running first, and then the others, each in submission order.
+    unfinished_jobs.sort_by_key(|(_, record)| (!matches!(record.state, JobState::Running), record.submitted));
+    for (job, record) in unfinished_jobs {
+        let (namespace, priority, deadline, submitted) = (record.namespace, record.priority, record.deadline, record.submitted);
+        context.events.send(LoopInput::Event(SchedulerEvent::JobQueued {
+            job: job.clone(),
+            namespace,
+            priority,
+            deadline,
+            submitted,
+        }));
+        if record.cancel_requested {
+            context.events.send(LoopInput::Event(SchedulerEvent::CancelRequested { job }));
+        }
+    }
+    // Workers send ten heartbeats per timeout, so that a few late ones do not mark a worker as lost.
+    let heartbeat = options.worker_timeout / 10;
+    let event_loop = EventLoop::new(scheduler, context.feeds.clone(), heartbeat, options.reduce_scatter, context.metrics.clone());
+    let event_loop = tokio::spawn(event_loop.run(inbox));
+    let (context, supervisor) = (context.clone(), driver::supervise(context.clone(), driver_inbox));
+    let background = options.background.clone();
+    // None of these futures completes during normal operation, so the end of this task is treated as a failure.
+    let drivers = tokio::spawn(async move {
+        tokio::select! {
+            () = supervisor => {}
+            never = Box::pin(background_tasks::run(&context, &background, &triggers)) => match never {},
+            () = job_log::store_periodically(context.clone()) => {}
+            () = async { driver::clean_up_ended_jobs(context.clone(), ended_jobs).await; std::future::pending().await } => {}
+        }
+    });
+    Ok([event_loop, drivers])
+}
