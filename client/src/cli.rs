@@ -3,7 +3,9 @@
 //! Argument values are validated here, during parsing. Doc comments on commands and flags are the `--help` text.
 
 mod cluster;
+mod health;
 mod jobs;
+mod members;
 mod models;
 pub mod pki;
 mod predict;
@@ -25,9 +27,11 @@ pub use cluster::{
     ClusterCommand, ClusterRequestArgs, ConnectArgs, ContextAddArgs, ContextCommand, CoordinatorArgs, CredentialArgs, DrainArgs,
     StartArgs, StatusArgs, TlsArgs, WorkerArgs,
 };
+pub use health::HealthArgs;
 pub use jobs::{
     CancelArgs, JobsCommand, JobsListArgs, LogsArgs, ReportArgs, RetryArgs, ShowJobArgs, SubmitArgs, WaitArgs, WatchArgs,
 };
+pub use members::{BackupArgs, GroupArgs, MembersCommand, RestoreArgs};
 pub use models::{
     AliasArgs, CardArgs, CompareArgs, ExportArgs, ImportArgs, ListArgs, ModelsCommand, PublishArgs, ReproduceArgs, ShowArgs,
 };
@@ -177,10 +181,11 @@ pub enum CliCommand {
     /// Lists, shows, watches, cancels and retries jobs on a cluster
     #[command(subcommand, after_help = "Examples:\n  sheaf jobs list --state running\n  sheaf jobs show 01KM")]
     Jobs(JobsCommand),
-    /// Starts a local cluster, shows cluster status, and drains workers
+    /// Starts a local cluster, shows cluster status, drains workers, and manages and backs up the coordinators
     #[command(
         subcommand,
-        after_help = "Examples:\n  sheaf cluster start --workers 4\n  sheaf cluster status\n  sheaf cluster drain 3 --wait"
+        after_help = "Examples:\n  sheaf cluster start --workers 4\n  sheaf cluster status\n  sheaf cluster drain 3 --wait\n  \
+             sheaf cluster members list\n  sheaf cluster backup sheaf.backup"
     )]
     Cluster(ClusterCommand),
     /// Shows a live dashboard of the cluster: jobs, workers, time breakdown and logs
@@ -193,10 +198,13 @@ pub enum CliCommand {
     #[command(
         after_help = "Examples:\n  sheaf coordinator --state state/ --store store/ --allow data/\n  sheaf coordinator --listen \
              0.0.0.0:7433 --state /var/lib/sheaf --store s3://bucket/sheaf --allow s3://bucket/data --tls-ca ca.pem \
-             --tls-cert node.pem --tls-key node.key --pki pki/\n\nOn loopback without TLS, the coordinator stores a shared \
+             --tls-cert node.pem --tls-key node.key --pki pki/\n  sheaf coordinator --node-id 1 --peers \
+             1=c1:7433,2=c2:7433,3=c3:7433 ...      one of three replicated coordinators\n\nOn loopback without TLS, the \
+             coordinator stores a shared \
              secret in its state directory and saves it in the context\n`local`. Commands and workers of the same user on \
              this machine use it automatically; other clients are rejected.\nCtrl-C or SIGTERM stops the coordinator. Jobs \
-             resume when it is restarted with the same --state."
+             resume when it is restarted with the same --state.\nReplicated coordinators need the same --store, and the \
+             same certificate authority or SHEAF_SECRET."
     )]
     Coordinator(Box<CoordinatorArgs>),
     /// Runs a worker in the foreground
@@ -208,6 +216,12 @@ pub enum CliCommand {
              code 0."
     )]
     Worker(Box<WorkerArgs>),
+    /// Checks the readiness or liveness of a worker or coordinator on this machine, for container health checks
+    #[command(
+        after_help = "Examples:\n  sheaf health --admin 127.0.0.1:9100\n  sheaf health --admin 127.0.0.1:9100 --live\n\nThe exit \
+             code is 0 if the check passes, and 1 if it fails or the admin port does not answer."
+    )]
+    Health(HealthArgs),
     /// Manages contexts, which are saved cluster addresses and credentials
     #[command(subcommand, after_help = "Examples:\n  sheaf context list\n  sheaf context use prod")]
     Context(ContextCommand),

@@ -9,7 +9,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use sheaf_coordinator::ReduceScatterMode;
 use sheaf_runtime::memory::parse_size;
 
-use super::{ClusterArgs, OnOff, OutputFormat, StoreArgs, duration, parse_name_value};
+use super::{
+    BackupArgs, ClusterArgs, GroupArgs, MembersCommand, OnOff, OutputFormat, RestoreArgs, StoreArgs, duration, parse_name_value,
+};
 
 /// The values of `--reduce-scatter`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -36,7 +38,7 @@ impl From<ReduceScatterArg> for ReduceScatterMode {
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Cluster")]
 pub struct ConnectArgs {
-    /// Coordinator address [env: SHEAF_ADDR] [default: from the context]
+    /// Coordinator address, or a comma-separated list for replicated coordinators [env: SHEAF_ADDR] [default: from the context]
     #[arg(long, value_name = "HOST:PORT")]
     pub addr: Option<String>,
     /// Context to use, see `sheaf context list` [env: SHEAF_CONTEXT] [default: the current context]
@@ -135,7 +137,7 @@ pub struct CoordinatorArgs {
     #[command(flatten)]
     pub tls: TlsArgs,
     /// Directory of the certificate authority and its key, see `sheaf pki init`; used to issue certificates to workers
-    /// that have a join token
+    /// that have a join token, and to renew --tls-cert in place
     #[arg(long, value_name = "DIR", requires = "tls_ca")]
     pub pki: Option<PathBuf>,
     /// Polling interval for file triggers and new monitoring results
@@ -144,6 +146,9 @@ pub struct CoordinatorArgs {
     /// Alert webhook.
     #[command(flatten)]
     pub alerts: super::AlertArgs,
+    /// Raft group.
+    #[command(flatten, next_help_heading = "Replicated coordinators")]
+    pub group: GroupArgs,
     /// Retention policy.
     #[command(flatten, next_help_heading = "Retention (any of these enables hourly cleanup of the store)")]
     pub retention: super::RetentionArgs,
@@ -152,7 +157,7 @@ pub struct CoordinatorArgs {
 /// Arguments of `sheaf worker`.
 #[derive(Debug, Args)]
 pub struct WorkerArgs {
-    /// Address of the coordinator to join
+    /// Address of the coordinator to join, or a comma-separated list for replicated coordinators
     #[arg(long, value_name = "HOST:PORT")]
     pub join: String,
     /// Number of threads [default: all cores]
@@ -227,6 +232,25 @@ pub enum ClusterCommand {
     /// Drains a worker: it accepts no new work, finishes its assigned shards and exits
     #[command(after_help = "Examples:\n  sheaf cluster drain 3\n  sheaf cluster drain node-7 --wait --timeout 5m")]
     Drain(DrainArgs),
+    /// Lists, adds and removes the members of the coordinators' Raft group
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  sheaf cluster members list\n  sheaf cluster members add 2=c2.example.net:7433"
+    )]
+    Members(MembersCommand),
+    /// Saves the state of a running cluster (jobs, triggers and alerts) to a file
+    #[command(
+        after_help = "Example:\n  sheaf cluster backup sheaf.backup\n\nThe file contains everything that was acknowledged before \
+             the command started. It does not contain the store, the\nsecret or the certificates. Copy the store afterwards."
+    )]
+    Backup(BackupArgs),
+    /// Creates the state directory of a new coordinator from a backup
+    #[command(
+        after_help = "Example:\n  sheaf cluster restore sheaf.backup --state /var/lib/sheaf/coordinator\n\nStop all coordinators \
+             of the old cluster first. The result is a group of one with a new cluster ID. To grow it, start it\nwith --node-id \
+             and --peers, and add coordinators that have empty state directories."
+    )]
+    Restore(RestoreArgs),
 }
 
 /// Arguments of `sheaf cluster start`.
@@ -314,7 +338,7 @@ pub enum ContextCommand {
 pub struct ContextAddArgs {
     /// Name of the context
     pub name: String,
-    /// Coordinator address
+    /// Coordinator address, or a comma-separated list for replicated coordinators
     #[arg(long, value_name = "HOST:PORT")]
     pub addr: String,
     /// Default namespace for jobs

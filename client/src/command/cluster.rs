@@ -30,11 +30,12 @@ pub async fn status(args: StatusArgs) -> Result<ExitReason, CommandError> {
 /// Drains a worker, and optionally waits until it has left.
 pub async fn drain(args: DrainArgs) -> Result<ExitReason, CommandError> {
     let mut client = connect(&resolve_connection(&args.request.connect)?).await?;
-    let workers = list_workers(&mut client).await?;
-    let worker = resolve_worker(&workers, &args.worker)?;
+    let cluster = get_cluster(&mut client).await?;
+    let worker = resolve_worker(&cluster.workers, &args.worker)?;
     client.drain_worker(v1::DrainWorkerRequest { worker }).await?;
     let state = if args.wait {
-        with_timeout(args.timeout, "the worker is still draining", wait_until_removed(&mut client, worker)).await?;
+        let removal = wait_until_removed(&mut client, worker, cluster.term);
+        with_timeout(args.timeout, "the worker is still draining", removal).await?;
         "gone"
     } else {
         "draining"
@@ -46,15 +47,26 @@ pub async fn drain(args: DrainArgs) -> Result<ExitReason, CommandError> {
     }
 }
 
-async fn list_workers(client: &mut JobClient) -> Result<Vec<v1::WorkerSummary>, CommandError> {
-    Ok(client.get_cluster(v1::GetClusterRequest {}).await?.into_inner().workers)
+async fn get_cluster(client: &mut JobClient) -> Result<v1::GetClusterResponse, CommandError> {
+    Ok(client.get_cluster(v1::GetClusterRequest {}).await?.into_inner())
 }
 
-async fn wait_until_removed(client: &mut JobClient, worker: u64) -> Result<(), CommandError> {
-    while list_workers(client).await?.iter().any(|summary| summary.worker == worker) {
+/// Waits until a worker has left. Each leader numbers its workers anew, so the ID only has a meaning within `term`.
+async fn wait_until_removed(client: &mut JobClient, worker: u64, term: u64) -> Result<(), CommandError> {
+    loop {
+        let cluster = get_cluster(client).await?;
+        if cluster.term != term {
+            let message = format!(
+                "the leader changed while worker {worker} was draining; check `sheaf cluster status` and drain it again if it is \
+                 still listed"
+            );
+            return Err(CommandError::new(ExitReason::Unreachable, message));
+        }
+        if !cluster.workers.iter().any(|summary| summary.worker == worker) {
+            return Ok(());
+        }
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
     }
-    Ok(())
 }
 
 /// Returns the ID of the worker whose ID or unique name is `text`.

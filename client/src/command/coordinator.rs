@@ -24,6 +24,9 @@ pub(super) const ALLOW_HINT: &str = "start the coordinator and its workers with 
 
 /// Runs until SIGTERM or Ctrl-C.
 pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandError> {
+    let group = args.group.to_options();
+    group.validate().map_err(|error| CommandError::usage(error.to_string()))?;
+    let is_replicated = group.join_existing || group.peers.len() > 1;
     let store = setup::store_location(&StoreArgs { store: args.store.clone() })?;
     // The store directory exists by now, so it can be allowed like any other location.
     let locations: Vec<String> = args.allow.iter().chain([&store]).cloned().collect();
@@ -32,12 +35,13 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
     // Use TLS if the flags or the environment configure it, and a shared secret otherwise.
     let credentials = match tls_from_flags(&args.tls).map_or_else(|| tls_from_env(&env_var), |tls| Ok(Some(tls)))? {
         Some(tls) => ClusterCredentials::Tls(tls),
-        None => ClusterCredentials::Secret(load_or_create_secret(&args.state)?),
+        None => ClusterCredentials::Secret(load_or_create_secret(&args.state, is_replicated)?),
     };
     let options = CoordinatorOptions {
         listen: args.listen,
         state: args.state.clone(),
         state_is_scratch: false,
+        group: group.clone(),
         store: store.clone(),
         stores: store_options.clone(),
         credentials: credentials.clone(),
@@ -60,13 +64,15 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
     let mut shutdown = ShutdownSignal::listen()
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to install signal handlers: {e}")))?;
     let contexts = match &credentials {
-        ClusterCredentials::Secret(_) => load_contexts()?,
-        ClusterCredentials::Tls(_) => None,
+        // A coordinator that joins does not know the addresses of its group, so it leaves the context to the others.
+        ClusterCredentials::Secret(_) if !group.join_existing => load_contexts()?,
+        ClusterCredentials::Secret(_) | ClusterCredentials::Tls(_) => None,
     };
     let server = Coordinator::start(options).await?;
     let address = server.address.to_string();
     if let (ClusterCredentials::Secret(secret), Some((file, contexts))) = (&credentials, contexts) {
-        save_context(&file, contexts, &address, secret, &store_options)?;
+        let addresses = if is_replicated { Vec::from_iter(group.peers.into_values()).join(",") } else { address.clone() };
+        save_context(&file, contexts, &addresses, secret, &store_options)?;
     }
     write_address(args.admin_file.as_deref(), server.admin)?;
     write_address(args.address_file.as_deref(), Some(server.address))?;
@@ -75,11 +81,13 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
     tokio::select! {
         _ = shutdown.wait_for(ShutdownRequest::Graceful) => {}
         reason = server.failed() => {
-            let message = format!("{reason}; jobs resume when the coordinator is restarted with --state {}", args.state.display());
+            let consequence = if is_replicated { "it rejoins its group" } else { "jobs resume" };
+            let state = args.state.display();
+            let message = format!("{reason}; {consequence} when the coordinator is restarted with --state {state}");
             return Err(CommandError::new(ExitReason::LogStopped, message));
         }
     }
-    info!("shutting down; jobs resume when the coordinator is restarted with the same state directory");
+    info!("shutting down; jobs resume under the next leader, or when the coordinator is restarted with the same state directory");
     tokio::select! {
         result = server.stop() => result.map(|()| ExitReason::Success).map_err(CommandError::from),
         _ = shutdown.wait_for(ShutdownRequest::Immediate) => Ok(ExitReason::Interrupted),
@@ -94,7 +102,7 @@ pub(super) fn write_address(file: Option<&Path>, address: Option<SocketAddr>) ->
 }
 
 /// Creates the state directory, accessible only to its owner because it may hold the cluster secret.
-fn create_state_directory(directory: &Path) -> Result<(), CommandError> {
+pub(super) fn create_state_directory(directory: &Path) -> Result<(), CommandError> {
     use std::os::unix::fs::DirBuilderExt as _;
     let result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
     result.map_err(|e| {
@@ -105,8 +113,8 @@ fn create_state_directory(directory: &Path) -> Result<(), CommandError> {
 /// Returns the shared secret of a loopback cluster.
 ///
 /// The secret comes from the environment or from the state directory. A new one is saved there, so that workers and
-/// clients can reconnect after a restart.
-fn load_or_create_secret(state: &Path) -> Result<ClusterSecret, CommandError> {
+/// clients can reconnect after a restart. A member of a larger group cannot invent one, because all must have the same.
+fn load_or_create_secret(state: &Path, is_replicated: bool) -> Result<ClusterSecret, CommandError> {
     if let Some(secret) = env_var("SHEAF_SECRET") {
         return Ok(ClusterSecret::from_text(secret));
     }
@@ -116,6 +124,12 @@ fn load_or_create_secret(state: &Path) -> Result<ClusterSecret, CommandError> {
     let file = state.join("secret");
     if file.exists() {
         return Ok(ClusterSecret::from_text(read_secret(&file)?));
+    }
+    if is_replicated {
+        return Err(CommandError::usage(
+            "replicated coordinators need common credentials; set SHEAF_SECRET or SHEAF_SECRET_FILE to the same secret for all \
+             of them, or give --tls-ca, --tls-cert and --tls-key",
+        ));
     }
     let secret = ClusterSecret::generate()
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to generate a secret: {e}")))?;

@@ -3,6 +3,7 @@
 //! Each command returns an exit code or an error. Errors are printed only here.
 
 mod aliases;
+mod backup;
 mod clean;
 mod cluster;
 mod compare;
@@ -10,10 +11,12 @@ mod context;
 mod coordinator;
 mod demo;
 mod generate;
+mod health;
 mod import;
 mod init;
 mod jobs;
 mod json_aliases;
+mod members;
 mod models;
 mod monitor;
 pub mod pki;
@@ -40,6 +43,7 @@ mod worker;
 
 use std::time::Duration;
 
+use sheaf_coordinator::THREAD_STACK_BYTES;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::job_result::JobResult;
 use sheaf_runtime::telemetry;
@@ -73,8 +77,9 @@ fn default_log_filter(command: &CliCommand) -> &'static str {
     match command {
         // Workers of an embedded cluster share the user's terminal, where spilling explains why a job is slow.
         CliCommand::Worker(_) if std::env::var_os(STORES_VARIABLE).is_some() => "error,sheaf_worker::shard_state=warn",
-        // openraft logs every vote at `info`.
-        CliCommand::Worker(_) | CliCommand::Coordinator(_) | CliCommand::Serve(_) => "info,openraft=warn",
+        // openraft logs every vote at `info`, and routine events of an election as warnings and errors. Sheaf logs the
+        // changes of leader, unreachable members and the failure of the log itself.
+        CliCommand::Worker(_) | CliCommand::Coordinator(_) | CliCommand::Serve(_) => "info,openraft=off",
         _ => "off",
     }
 }
@@ -97,6 +102,10 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Cluster(ClusterCommand::Start(args)) => block_on(start::start(args)),
         CliCommand::Cluster(ClusterCommand::Status(args)) => block_on(cluster::status(args)),
         CliCommand::Cluster(ClusterCommand::Drain(args)) => block_on(cluster::drain(args)),
+        CliCommand::Cluster(ClusterCommand::Members(command)) => block_on(members::members(command)),
+        CliCommand::Cluster(ClusterCommand::Backup(args)) => block_on(backup::backup(args)),
+        CliCommand::Cluster(ClusterCommand::Restore(args)) => block_on(backup::restore(args)),
+        CliCommand::Health(args) => block_on(health::health(args)),
         CliCommand::Top(args) => top::top(args),
         CliCommand::Context(command) => context::context(command),
         CliCommand::Completions { shell } => shell::completions(shell),
@@ -139,10 +148,6 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
 fn block_on<T>(future: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
     block_on_with_threads(2, future)
 }
-
-/// The stack size of runtime threads. Ballista serializes query plans recursively, with up to 50 KiB per operator in a debug
-/// build. Only the pages that are used take memory.
-const THREAD_STACK_BYTES: usize = 128 << 20;
 
 /// Runs an async command on a new runtime with `threads` worker threads.
 fn block_on_with_threads<T>(threads: usize, future: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {

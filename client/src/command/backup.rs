@@ -1,0 +1,71 @@
+//! Backup and restore of the coordinators' state: `sheaf cluster backup` and `sheaf cluster restore`.
+
+use serde_json::json;
+use sheaf_coordinator::backup::{BackupError, restore_backup, verify_backup};
+use sheaf_coordinator::consensus::ConsensusError;
+use sheaf_proto::v1::{self, member_service_client::MemberServiceClient};
+use sheaf_records::exit::ExitReason;
+
+use super::coordinator::create_state_directory;
+use super::{print, print_json};
+use crate::cli::{BackupArgs, OutputFormat, RestoreArgs};
+use crate::connect::{connect_channel, resolve_connection};
+use crate::context::write_private;
+use crate::error::CommandError;
+use crate::render::format;
+
+/// Downloads a backup from the leader, verifies it, and writes it atomically.
+pub async fn backup(args: BackupArgs) -> Result<ExitReason, CommandError> {
+    let mut client = MemberServiceClient::new(connect_channel(&resolve_connection(&args.request.connect)?).await?);
+    let (mut pieces, mut bytes) = (client.create_backup(v1::CreateBackupRequest {}).await?.into_inner(), Vec::new());
+    while let Some(response) = pieces.message().await? {
+        bytes.extend(response.piece);
+    }
+    let (file, failure) = (args.file.display(), |message| CommandError::new(ExitReason::Failed, message));
+    let summary = verify_backup(&bytes).map_err(|error| failure(format!("the backup was not saved: {error}")))?;
+    write_private(&args.file, &bytes).map_err(|error| failure(format!("failed to write the backup {file}: {error}")))?;
+    match args.request.output {
+        OutputFormat::Json => print_json(&json!({
+            "file": file.to_string(),
+            "bytes": bytes.len(),
+            "term": summary.term,
+            "last_index": summary.last_index,
+            "jobs": summary.jobs,
+        })),
+        OutputFormat::Table => {
+            let size = format::bytes(bytes.len() as u64);
+            print(&format!("wrote {file} ({size}): {} jobs, up to log entry {}", summary.jobs, summary.last_index))
+        }
+    }
+}
+
+/// Creates a state directory from a backup. It needs no running cluster.
+pub async fn restore(args: RestoreArgs) -> Result<ExitReason, CommandError> {
+    let (file, state) = (args.file.display(), args.state.display());
+    let bytes = std::fs::read(&args.file).map_err(|error| CommandError::usage(format!("failed to read {file}: {error}")))?;
+    let to_command_error = |error: BackupError| {
+        let is_usage = matches!(error, BackupError::Directory(ConsensusError::NotEmpty { .. } | ConsensusError::Options { .. }));
+        CommandError::new(
+            if is_usage { ExitReason::Usage } else { ExitReason::Failed },
+            format!("cannot restore {file}: {error}"),
+        )
+    };
+    // A bad file must not leave a directory behind, from which a coordinator would start empty.
+    verify_backup(&bytes).map_err(to_command_error)?;
+    create_state_directory(&args.state)?;
+    let (cluster_id, summary) = restore_backup(&bytes, &args.state, args.node_id).await.map_err(to_command_error)?;
+    match args.output {
+        OutputFormat::Json => print_json(&json!({
+            "state": state.to_string(),
+            "node_id": args.node_id,
+            "cluster_id": cluster_id,
+            "term": summary.term,
+            "jobs": summary.jobs,
+        })),
+        OutputFormat::Table => print(&format!(
+            "restored {} jobs as the new cluster {cluster_id}; start it with `sheaf coordinator --state {state} --node-id {}` \
+             and the old --store",
+            summary.jobs, args.node_id
+        )),
+    }
+}
