@@ -417,7 +417,7 @@ fn check_early_stopping(job: &Job, train: &TrainSpec) -> Option<JobError> {
 /// Returns an error if an anomaly detector is to be evaluated or tuned without a target.
 fn check_anomaly_target(job: &Job, train: &TrainSpec) -> Option<JobError> {
     let is_anomaly = task_of(train) == PredictionTask::Anomaly;
-    // Any setting in `evaluate` other than the list of data splits (job-file key `segments`) requests an evaluation.
+    // Any setting in `evaluate` other than the list of data splits (job-file key `splits`) requests an evaluation.
     let evaluate_settings = EvaluateSpec { splits: Vec::new(), ..job.evaluate.clone() };
     let needs_target = is_anomaly && (evaluate_settings != EvaluateSpec::default() || job.tune.is_some());
     let error = || JobError::at("evaluate", "evaluating anomaly scores requires a target");
@@ -443,9 +443,8 @@ fn metric_errors(job: &Job, task: PredictionTask) -> Vec<JobError> {
         errors.push(error.hint("use train, validation or test"));
     }
     for threshold in job.evaluate.metric_thresholds.iter().filter(|threshold| !job.evaluate.evaluates_split(&threshold.split)) {
-        let error =
-            JobError::at(threshold_path(threshold), format!("`evaluate.segments` does not include `{}`", threshold.split));
-        errors.push(error.hint("add it to `evaluate.segments`"));
+        let error = JobError::at(threshold_path(threshold), format!("`evaluate.splits` does not include `{}`", threshold.split));
+        errors.push(error.hint("add it to `evaluate.splits`"));
     }
     errors
 }

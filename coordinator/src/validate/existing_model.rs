@@ -138,7 +138,7 @@ fn static_errors(job: &Job, artifact: &ModelArtifact) -> Vec<JobError> {
     errors.extend(metric_errors(job, task_of(artifact)));
     if !job.evaluate.evaluates_split("test") {
         let error = JobError::at("evaluate.segments", "there is nothing to evaluate: with `model` every row is `test`");
-        errors.push(error.hint("remove `segments`"));
+        errors.push(error.hint("remove `splits`"));
     }
     for threshold in job.evaluate.metric_thresholds.iter().filter(|threshold| threshold.split != "test") {
         let message = format!("there is no {} split: with `model` every row is `test`", threshold.split);

@@ -1,4 +1,4 @@
-//! Internal scalar functions for point-in-time features (the `history` section of a job file). These features
+//! Internal scalar functions for point-in-time features (the `point_in_time` section of a job file). These features
 //! aggregate, for each *row* of the job, the *events* of another table that precede the row's timestamp.
 //!
 //! The functions provide range checks whose errors name the column (the `label` argument), and calendar arithmetic in a
@@ -80,13 +80,13 @@ impl ScalarUDFImpl for HistoryFunction {
             (Self::Time | Self::Day | Self::Midnight, Some(DataType::Date32 | DataType::Timestamp(..))) => {
                 Ok(DataType::Timestamp(TimeUnit::Nanosecond, None))
             }
-            _ => plan_err!("{} is internal to the `history` section, and does not take these types", self.name()),
+            _ => plan_err!("{} is internal to the `point_in_time` section, and does not take these types", self.name()),
         }
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let misuse_error =
-            || exec_datafusion_err!("{} is internal to the `history` section, and needs constant options", self.name());
+            || exec_datafusion_err!("{} is internal to the `point_in_time` section, and needs constant options", self.name());
         let constant = |index: usize| match args.args.get(index) {
             Some(ColumnarValue::Scalar(value)) => Some(value),
             _ => None,
@@ -139,7 +139,7 @@ fn convert_times(values: &ArrayRef, label: &str, is_event: bool) -> Result<Times
         Some(row) => {
             let value = array_value_to_string(values.as_ref(), row)?;
             let fix = if is_event { "exclude such events with `where`" } else { "filter such rows out in a table with `sql`" };
-            exec_err!("{label} contains {value}, but `history` supports only the years 1678 to 2261; {fix}")
+            exec_err!("{label} contains {value}, but point-in-time features support only the years 1678 to 2261; {fix}")
         }
     }
 }
@@ -183,7 +183,7 @@ fn check_key(keys: &ArrayRef, label: &str) -> Result<()> {
     match as_f64.as_primitive::<Float64Type>().iter().flatten().find(|key| key.is_finite() && key.abs() >= limit) {
         None => Ok(()),
         Some(key) => exec_err!(
-            "{label} contains the key {key}, but one side of `history` has floating-point keys, which cannot distinguish \
+            "{label} contains the key {key}, but one of the tables has floating-point keys, which cannot distinguish \
              integers of 2^{digits} or more; store the keys of both tables as integers or strings"
         ),
     }

@@ -1,6 +1,6 @@
 //! Adapts the SQL of point-in-time features to the column types of their tables, and warns about time zones.
 //!
-//! The `history` section of a job file defines aggregates over the events that precede each row. It is compiled to a
+//! The `point_in_time` section of a job file defines aggregates over the events that precede each row. It is compiled to a
 //! view, which is specialized here when the types are known. See [`sheaf_job::history`].
 
 use std::borrow::Cow;
@@ -27,7 +27,7 @@ pub(super) fn specialize_view<'a>(sql: &'a str, scope: &QueryScope) -> Result<(C
     Ok((Cow::Owned(specialized_view.sql), specialized_view.warnings))
 }
 
-/// Returns warnings about time zones and local midnights in a job's `history` section, based on Parquet footers.
+/// Returns warnings about time zones and local midnights in a job's `point_in_time` section, based on Parquet footers.
 pub fn zone_warnings(job: &Job, tables: &[(String, OpenTable)]) -> Result<Vec<String>, JobError> {
     let stored_type = |table: &str, column: &str| {
         let (_, open_table) = tables.iter().find(|(name, _)| name == table)?;

@@ -78,7 +78,7 @@ pub(in crate::text) fn thousands_point_warnings(
         let parsed = example.replace('.', "");
         Some(format!(
             "column `{name}`: `{example}` is read as {parsed} because the table uses decimal commas; if the point is a \
-             decimal point, set `csv: {{points: {name}}}`"
+             decimal point, set `csv: {{decimal_point_columns: {name}}}`"
         ))
     };
     columns.filter_map(warning_for).collect()
