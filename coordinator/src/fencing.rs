@@ -4,7 +4,7 @@
 //! making the changes that were already under way. Three rules make those harmless:
 //!
 //! * An object that is overwritten or deleted while its job runs has the leader's epoch in its name.
-//! * Any other object is content-addressed or is written with put-if-absent.
+//! * Any other object is content-addressed, is written with put-if-absent, or gets equivalent contents from every leader.
 //! * A publication or an output commit is first decided in the Raft log, and the next leader completes it.
 
 use std::sync::Arc;

@@ -448,7 +448,11 @@ async fn publish(
     }
     let artifact_hash = driver.context.documents.put(artifact).await?;
     let (columns, predictions) = report.take_profile();
-    let training_profile = profile::store_training_profile(driver, job, artifact, dataset, columns, predictions).await?;
+    // Computing the profile can run a stage, during which the job could be stopped although its model is already published.
+    let training_profile = match driver.decided_document() {
+        Some(document) => document.clone(),
+        None => profile::store_training_profile(driver, job, artifact, dataset, columns, predictions).await?,
+    };
     let schema = &artifact.pipeline.schema;
     let (intercept, coefficients) = artifact.model.kind().raw_coefficients(schema).unzip();
     let unpublished_identity =
@@ -477,7 +481,7 @@ async fn publish(
         imported: None,
         exports: BTreeMap::new(),
         tables: read_options::table_read_options(job, &dataset_plan.dataset),
-        training_profile: Some(training_profile),
+        training_profile: Some(training_profile.clone()),
     };
     let registry = driver.context.registry.clone();
     registry.store_with_job(&record).await.map_err(ExecutionError::internal)?;
@@ -487,7 +491,7 @@ async fn publish(
     }
     if let (Some(publish_spec), None) = (&job.publish, &violation) {
         let name = publish_spec.model.clone().unwrap_or_else(|| job.name.clone());
-        driver.decide_commit(None).await?;
+        driver.decide_commit(Some(training_profile)).await?;
         let exports = export_model(driver, publish_spec, &name, artifact).await?;
         let published = registry.publish(&name, ModelRecord { exports, ..record }).await.map_err(ExecutionError::internal)?;
         crash::crash_point("after-publish");
