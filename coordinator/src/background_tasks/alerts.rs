@@ -121,6 +121,7 @@ async fn poll_model(
     let history = ObservationLog::for_model(context.registry.json_store(), model_name);
     let last = history.latest_number().await?;
     let recent = last.saturating_sub(INITIAL_OBSERVATIONS);
+    let (cursor_key, mut stored_cursor) = (format!("{LAST_READ_PREFIX}{model_name}"), last_read);
     let last_read = last_read.unwrap_or(recent);
     // Export recent observations even if they were processed before a restart, but queue alerts only for new ones.
     for number in last_read.min(recent).max(*last_exported) + 1..=last {
@@ -129,11 +130,10 @@ async fn poll_model(
         if number > last_read {
             let alert =
                 WebhookAlert::from_observation(&observation).map(|alert| prepare_alert(options, &alert)).transpose()?.flatten();
-            key_value::commit(
-                context,
-                alert.into_iter().chain([key_value::set(format!("{LAST_READ_PREFIX}{model_name}"), &number)?]).collect(),
-            )
-            .await?;
+            let changes = alert.into_iter().chain([key_value::set(cursor_key.clone(), &number)?]).collect();
+            let expected = (cursor_key.clone(), stored_cursor.map(|number| number.to_string()));
+            key_value::compare_and_set(context, vec![expected], changes).await?;
+            stored_cursor = Some(number);
         }
         *last_exported = number;
     }
