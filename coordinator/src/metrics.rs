@@ -364,6 +364,7 @@ impl CoordinatorMetrics {
     pub fn reset_leader_gauges(&self) {
         self.refresh_gauges(&SchedulerStateMachine::new(SchedulingOptions::default(), Term(0)));
         self.inner.queries.observe_queries(0);
+        self.background().monitoring.clear();
         self.lock_submission_times().clear();
     }
 

@@ -96,6 +96,14 @@ impl ModelMonitorGauges {
         }
     }
 
+    /// Removes all series.
+    pub fn clear(&self) {
+        self.exported.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.values.family.clear();
+        self.violations.family.clear();
+        self.timestamp.family.clear();
+    }
+
     /// Exports an observation. Earlier series that it lacks are retained, unless the model version changed or there are
     /// too many.
     pub fn export(&self, model: &str, observation: &MonitoringObservation) {
