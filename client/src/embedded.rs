@@ -261,6 +261,10 @@ impl WorkerLauncher {
         if !options.kernel_levels.is_empty() {
             command.arg("--kernel-level").arg(&options.kernel_levels[worker_index as usize % options.kernel_levels.len()]);
         }
+        // The user's certificate for another cluster would take precedence over this cluster's secret.
+        for name in ["SHEAF_TLS_CA", "SHEAF_TLS_CERT", "SHEAF_TLS_KEY"] {
+            command.env_remove(name);
+        }
         command.env(SECRET_VARIABLE, self.secret.expose());
         command.env(telemetry::FORMAT_VARIABLE, telemetry::active_format().name());
         command.env(STORES_VARIABLE, serde_json::to_string(&options.stores)?);

@@ -229,3 +229,11 @@ fn check_digit_predictions(sheaf: &SheafRunner) {
     }
     assert_eq!(rows, 1797);
 }
+
+#[test]
+fn an_embedded_cluster_ignores_the_certificate_for_a_remote_cluster() {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let mut command = sheaf.command(&["demo", "card-fraud", "--rows", "5000", "--workers", "1", "-o", "json", "--quiet"]);
+    command.envs([("SHEAF_TLS_CA", "ca.pem"), ("SHEAF_TLS_CERT", "client.pem"), ("SHEAF_TLS_KEY", "client.key")]);
+    assert_eq!(sheaf_tests::process::run_to_completion(command).succeeded().json()["model"]["version"], 1);
+}
