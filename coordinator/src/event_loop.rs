@@ -34,11 +34,11 @@ use sheaf_records::error::ExecutionError;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, info, warn};
 
+use crate::aggregator_handle::{AggregatorCommand, StageOutput};
 use crate::clock::now;
 use crate::crash;
 use crate::job_events::JobFeeds;
 use crate::metrics::CoordinatorMetrics;
-use crate::stage_aggregator::{AggregatorCommand, StageOutput};
 use crate::stage_timings::{StageTimings, StepClock};
 
 /// Step inputs up to this size are sent inline on the control stream. Workers fetch larger ones.

@@ -4,6 +4,7 @@
 //! `sheaf-learn`.
 
 mod admin;
+pub mod aggregator_handle;
 pub mod background_tasks;
 pub mod backup;
 pub mod clock;

@@ -11,7 +11,6 @@
 mod fallback;
 mod merging;
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc;
 
@@ -26,18 +25,10 @@ use tracing::warn;
 
 use self::fallback::ExchangeFallback;
 use self::merging::{MergedValue, StepMerger};
+use crate::aggregator_handle::{AggregatorCommand, StageAggregator, StageOutput};
 use crate::event_loop::{KeyedPayload, LoopHandle, LoopInput, ReadyStep};
 use crate::merge_pool::MergePool;
 use crate::stage_progress::CheckpointSchedule;
-
-/// The output of a stage.
-#[derive(Debug, Clone)]
-pub enum StageOutput {
-    /// The result of a distributed algorithm, as JSON.
-    Value(serde_json::Value),
-    /// The merged outputs of one-off tasks.
-    Outputs(Vec<u8>),
-}
 
 /// The point from which a stage starts.
 #[derive(Debug, Clone, Default)]
@@ -50,76 +41,48 @@ pub struct ResumePoint {
     pub reports: Vec<Vec<ProgressMetric>>,
 }
 
-/// A handle to a stage's aggregator thread. The thread ends when the last handle is dropped.
-#[derive(Debug, Clone)]
-pub struct StageAggregator {
-    commands: mpsc::Sender<AggregatorCommand>,
-}
-
-/// A command to a stage's aggregator thread. An [`ExchangeResources`] describes the workers that are available for a
-/// reduce-scatter in the next step.
-pub(crate) enum AggregatorCommand {
-    /// The event loop has registered the stage, so the first step may be announced.
-    Begin(ExchangeResources),
-    /// Merges the accepted partial of a range of shards.
-    Merge(Range<u32>, Option<Bytes>),
-    /// Stores the accepted result of one partition of a reduce-scatter step.
-    Gather(u32, Bytes),
-    /// Every partial or result of the step has arrived.
-    Complete(ExchangeResources),
-    /// The reduce-scatter step was aborted and must be run again.
-    Repeat(ExchangeResources),
-}
-
-impl StageAggregator {
-    /// Starts the thread, which waits for [`AggregatorCommand::Begin`]. It serializes its state whenever `schedule`
-    /// makes a checkpoint due.
-    pub fn start(
-        stage: StageId,
-        specification: &StageSpecification,
-        shards: u32,
-        resume: ResumePoint,
-        schedule: Option<Arc<CheckpointSchedule>>,
-        merge_pool: MergePool,
-        events: LoopHandle,
-    ) -> Result<Self, ExecutionError> {
-        let (commands, inbox) = mpsc::channel();
-        let program: Option<Arc<dyn DistributedProgram>> = match specification {
-            StageSpecification::Algorithm { algorithm: program, .. } => Some(program.build()?.into()),
-            _ => None,
-        };
-        let mut thread = AggregatorThread {
-            stage,
-            merger: StepMerger::new(program.clone(), shards, merge_pool),
-            program,
-            state: None,
-            announced_variables: 0,
-            completed_steps: resume.step,
-            aborted_steps: 0,
-            partition_results: None,
-            fallback: ExchangeFallback::default(),
-            checkpoint_schedule: schedule,
-            events,
-        };
-        let run = move || {
-            let specification = std::panic::AssertUnwindSafe(|| thread.run(resume.state, &inbox));
-            let result = std::panic::catch_unwind(specification)
-                .unwrap_or_else(|_| Err(ExecutionError::internal("the stage's thread panicked")));
-            if let Err(error) = result {
-                thread.events.send(LoopInput::StageFailed { stage: thread.stage.clone(), error });
-            }
-        };
-        std::thread::Builder::new()
-            .name("stage".into())
-            .spawn(run)
-            .map_err(|e| ExecutionError::internal(format!("start a stage: {e}")))?;
-        Ok(Self { commands })
-    }
-
-    pub(crate) fn send(&self, command: AggregatorCommand) {
-        // If the thread has ended, it has already reported its result to the event loop.
-        let _ = self.commands.send(command);
-    }
+/// Starts a stage's aggregator thread, which waits for [`AggregatorCommand::Begin`]. It serializes its state whenever
+/// `schedule` makes a checkpoint due.
+pub fn start_aggregator(
+    stage: StageId,
+    specification: &StageSpecification,
+    shards: u32,
+    resume: ResumePoint,
+    schedule: Option<Arc<CheckpointSchedule>>,
+    merge_pool: MergePool,
+    events: LoopHandle,
+) -> Result<StageAggregator, ExecutionError> {
+    let (aggregator, inbox) = StageAggregator::channel();
+    let program: Option<Arc<dyn DistributedProgram>> = match specification {
+        StageSpecification::Algorithm { algorithm: program, .. } => Some(program.build()?.into()),
+        _ => None,
+    };
+    let mut thread = AggregatorThread {
+        stage,
+        merger: StepMerger::new(program.clone(), shards, merge_pool),
+        program,
+        state: None,
+        announced_variables: 0,
+        completed_steps: resume.step,
+        aborted_steps: 0,
+        partition_results: None,
+        fallback: ExchangeFallback::default(),
+        checkpoint_schedule: schedule,
+        events,
+    };
+    let run = move || {
+        let specification = std::panic::AssertUnwindSafe(|| thread.run(resume.state, &inbox));
+        let result = std::panic::catch_unwind(specification)
+            .unwrap_or_else(|_| Err(ExecutionError::internal("the stage's thread panicked")));
+        if let Err(error) = result {
+            thread.events.send(LoopInput::StageFailed { stage: thread.stage.clone(), error });
+        }
+    };
+    std::thread::Builder::new()
+        .name("stage".into())
+        .spawn(run)
+        .map_err(|e| ExecutionError::internal(format!("start a stage: {e}")))?;
+    Ok(aggregator)
 }
 
 struct AggregatorThread {

@@ -28,12 +28,6 @@ const CRATE_LAYERS: &[(&str, u32)] = &[
     ("tests", 10),
 ];
 
-/// The crates that still have import cycles, each with the number of top-level modules in them. Only lower the numbers.
-const MODULES_IN_CYCLES: &[(&str, usize)] = &[
-    // The event loop and the stage aggregators send each other messages, and one message carries an aggregator's handle.
-    ("coordinator", 2),
-];
-
 /// The maximum length of a source file.
 const MAX_FILE_LINES: usize = 700;
 
@@ -261,12 +255,7 @@ fn top_level_modules_form_no_import_cycles() {
         let graph = build_import_graph(name);
         let is_in_cycle = |module: &&String| find_reachable(&graph, module).contains(module.as_str());
         let cyclic: Vec<&String> = graph.keys().filter(is_in_cycle).collect();
-        let allowed = MODULES_IN_CYCLES.iter().find(|(known, _)| known == name).map_or(0, |(_, count)| *count);
-        assert!(
-            cyclic.len() <= allowed,
-            "{name} may have {allowed} modules in import cycles, but has {cyclic:?}; move the shared items to a lower module"
-        );
-        assert!(cyclic.len() >= allowed, "lower the number for {name} in MODULES_IN_CYCLES to {}", cyclic.len());
+        assert!(cyclic.is_empty(), "{name} has import cycles among {cyclic:?}; move the shared items to a lower module");
     }
 }
 

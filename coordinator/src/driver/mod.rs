@@ -60,7 +60,7 @@ use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
 use crate::crash;
 use crate::event_loop::{DriverCommand, DriverStopReason, FinishedStage, LoopInput, StageLaunch};
-use crate::stage_aggregator::{ResumePoint, StageAggregator};
+use crate::stage_aggregator::{ResumePoint, start_aggregator};
 use crate::stage_timings::StageTimings;
 
 use self::checkpoint::CheckpointWriter;
@@ -429,7 +429,7 @@ impl JobDriver {
         let (position, position_receiver) = watch::channel(StagePosition { step, reports, snapshot: None });
         let spec_hash = self.spec_writer.put(&self.context.documents, &spec).await?;
         let (reply, stage_result) = oneshot::channel();
-        let aggregator = StageAggregator::start(
+        let aggregator = start_aggregator(
             stage.clone(),
             &spec,
             plan.shards,

@@ -20,9 +20,9 @@ use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use sheaf_records::stage_spec::{StageSpecification, decode_outputs};
 
 use super::JobDriver;
+use crate::aggregator_handle::StageOutput;
 use crate::event_loop::FinishedStage;
 use crate::query_registry::{QueryEndState, QueryOwner};
-use crate::stage_aggregator::StageOutput;
 
 /// Returns the job's plan, and fails if the input tables have changed since the job was accepted.
 pub async fn plan_and_verify(driver: &mut JobDriver, job: &Job) -> Result<DatasetPlan, ExecutionError> {

@@ -20,9 +20,9 @@ use sheaf_records::stage_spec::{StageSpecification, decode_outputs};
 use sheaf_sql::session::create_session;
 
 use super::{JobDriver, phases};
+use crate::aggregator_handle::StageOutput;
 use crate::crash;
 use crate::event_loop::FinishedStage;
-use crate::stage_aggregator::StageOutput;
 
 /// The destination of an output.
 pub struct OutputDestination<'a> {

@@ -19,7 +19,7 @@ use sheaf_records::stage_spec::StageSpecification;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::KeyedPayload;
-use crate::stage_aggregator::{StageAggregator, StageOutput};
+use crate::aggregator_handle::{StageAggregator, StageOutput};
 use crate::stage_progress::StagePosition;
 use crate::stage_timings::StageTimings;
 

@@ -13,7 +13,7 @@ use sheaf_proto::v1::{self, join_cluster_response::Command as WireCommand};
 use sheaf_runtime::broadcast::compute_transient_key;
 
 use super::{EventLoop, MAX_INLINE_BYTES, to_proto_ranges};
-use crate::stage_aggregator::AggregatorCommand;
+use crate::aggregator_handle::AggregatorCommand;
 
 /// With fewer workers, the extra round trips of an exchange cost more than the coordinator's merging.
 const MIN_WORKERS: usize = 4;

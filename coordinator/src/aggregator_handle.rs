@@ -1,0 +1,51 @@
+//! The handle to a stage's aggregator thread, the commands that the event loop sends through it, and the output that
+//! the thread reports. [`crate::stage_aggregator`] implements the thread.
+
+use std::ops::Range;
+use std::sync::mpsc;
+
+use bytes::Bytes;
+use sheaf_learn::program::reduce_scatter::ExchangeResources;
+
+/// The output of a stage.
+#[derive(Debug, Clone)]
+pub enum StageOutput {
+    /// The result of a distributed algorithm, as JSON.
+    Value(serde_json::Value),
+    /// The merged outputs of one-off tasks.
+    Outputs(Vec<u8>),
+}
+
+/// A handle to a stage's aggregator thread. The thread ends when the last handle is dropped.
+#[derive(Debug, Clone)]
+pub struct StageAggregator {
+    commands: mpsc::Sender<AggregatorCommand>,
+}
+
+/// A command to a stage's aggregator thread. An [`ExchangeResources`] describes the workers that are available for a
+/// reduce-scatter in the next step.
+pub(crate) enum AggregatorCommand {
+    /// The event loop has registered the stage, so the first step may be announced.
+    Begin(ExchangeResources),
+    /// Merges the accepted partial of a range of shards.
+    Merge(Range<u32>, Option<Bytes>),
+    /// Stores the accepted result of one partition of a reduce-scatter step.
+    Gather(u32, Bytes),
+    /// Every partial or result of the step has arrived.
+    Complete(ExchangeResources),
+    /// The reduce-scatter step was aborted and must be run again.
+    Repeat(ExchangeResources),
+}
+
+impl StageAggregator {
+    /// Creates a handle, and the queue from which the thread receives its commands.
+    pub(crate) fn channel() -> (Self, mpsc::Receiver<AggregatorCommand>) {
+        let (commands, inbox) = mpsc::channel();
+        (Self { commands }, inbox)
+    }
+
+    pub(crate) fn send(&self, command: AggregatorCommand) {
+        // If the thread has ended, it has already reported its result to the event loop.
+        let _ = self.commands.send(command);
+    }
+}
