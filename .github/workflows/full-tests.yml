@@ -22,4 +22,6 @@ jobs:
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
       # Some tests create network and mount namespaces, which Ubuntu 24.04 denies to unprivileged users by default.
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+      # The network partition tests drop packets with nftables.
+      - run: sudo apt-get update && sudo apt-get install -y nftables
       - run: cargo test --workspace --locked -- --include-ignored
