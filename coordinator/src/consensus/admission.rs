@@ -121,9 +121,12 @@ async fn ask_members(core: &MemberCore) -> (AdmissionDecision, Option<String>) {
             }
         };
         let is_rejected = problems.values().any(|problem| matches!(problem, PeerError::Rejected(_)));
-        let is_misconfigured = answers.is_empty() && !core.lock().foreign_instances.is_empty();
+        // Without a marker no peer was asked, and the rejection is only that of the store.
+        let is_misconfigured =
+            answers.is_empty() && ((is_rejected && store.is_some()) || !core.lock().foreign_instances.is_empty());
         if !own.may_be_stale && !is_misconfigured && began.elapsed() >= core.timers.election_timeout {
-            return (AdmissionDecision::Join { vote: own.vote, log_id: None }, None);
+            let log_id = answers.values().filter_map(|status| status.last_log_id).max();
+            return (AdmissionDecision::Join { vote: own.vote, log_id }, None);
         }
         let reason = problems.iter().fold(reason, |reason, (id, problem)| format!("{reason}; node {id}: {problem}"));
         if reason != logged {

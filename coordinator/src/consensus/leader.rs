@@ -28,8 +28,8 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The reason why a term ends.
 enum TermEnd {
-    /// Another member has a higher vote.
-    Superseded,
+    /// Another member has a higher vote, which is given if this member may not have seen it yet.
+    Superseded(Option<RaftVote>),
     /// A quorum has not answered for the quorum timeout.
     QuorumLost,
     /// The leader has resigned, in favor of this member if one is reachable.
@@ -49,9 +49,15 @@ pub(super) async fn lead(core: &Arc<MemberCore>, vote: RaftVote) -> Result<()> {
     drop(guard);
     let term = vote.leader_id.term;
     match end {
-        TermEnd::Superseded => info!(term, "the Raft leader steps down because another member has a newer term"),
+        TermEnd::Superseded(_) => info!(term, "the Raft leader steps down because another member has a newer term"),
         TermEnd::QuorumLost => warn!(term, "the Raft leader steps down because it cannot reach a majority of the members"),
         TermEnd::Resigned(successor) => info!(term, successor, "the Raft leader resigns"),
+    }
+    // The higher vote may be of the same term. Abandoning that whole term would depose its winner as well.
+    if let TermEnd::Superseded(Some(higher)) = end
+        && higher.leader_id.node_id != core.id()
+    {
+        core.raise_vote(higher.leader_id.term, higher.leader_id.node_id).await?;
     }
     core.abandon_leader(vote).await?;
     if let TermEnd::Resigned(Some(successor)) = end {
@@ -111,7 +117,7 @@ async fn announce_when_ready(leadership: &Leadership) -> Result<()> {
 async fn wait_for_resignation(Leadership { core, term }: &Leadership) -> TermEnd {
     tokio::select! {
         () = term.resignation.cancelled() => term.ended.cancel(),
-        () = term.ended.cancelled() => return TermEnd::Superseded,
+        () = term.ended.cancelled() => return TermEnd::Superseded(None),
     }
     // No more entries are proposed, so wait briefly until a voter has them all. Others would not vote for it otherwise.
     let deadline = Instant::now() + core.timers.election_timeout / 2;
@@ -224,14 +230,16 @@ impl HeartbeatLoop<'_> {
             HeartbeatOutcome::Local(result) => {
                 let (vote, membership) = result?;
                 if vote != term.vote {
-                    return Ok(Some(TermEnd::Superseded));
+                    return Ok(Some(TermEnd::Superseded(None)));
                 }
                 term.is_sole_voter.store(is_sole_voter(&membership, id), Ordering::Release);
                 core.identity.update_address(&membership);
                 self.peers.retain(|id, peer| peer.is_in_flight || membership.get_node(id).is_some());
                 self.membership = membership;
             }
-            HeartbeatOutcome::Remote(_, Ok(AppendEntriesResponse::HigherVote(_))) => return Ok(Some(TermEnd::Superseded)),
+            HeartbeatOutcome::Remote(_, Ok(AppendEntriesResponse::HigherVote(higher))) => {
+                return Ok(Some(TermEnd::Superseded(Some(higher))));
+            }
             HeartbeatOutcome::Remote(client, Ok(_)) => {
                 (peer.has_failed, peer.failing_since) = (false, None);
                 if std::mem::take(&mut peer.is_failure_logged) {

@@ -11,7 +11,7 @@ use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogId, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError, Vote};
 use tokio::sync::watch;
 
-use crate::consensus::state_machine::{SnapshotProgress, StoredSnapshot, Types};
+use crate::consensus::state_machine::{RaftVote, SnapshotProgress, StoredSnapshot, Types};
 use crate::consensus::store::{COMMITTED, PURGED, RaftDatabase, SNAPSHOT, StoreError, VOTE};
 
 type Entry = openraft::Entry<Types>;
@@ -29,6 +29,8 @@ pub(crate) struct LogStore {
     committed: Arc<Mutex<Option<LogId<u64>>>>,
     /// The snapshots that a purge waits for.
     snapshots: Option<watch::Receiver<SnapshotProgress>>,
+    /// The last vote that this process has saved.
+    saved_vote: watch::Sender<RaftVote>,
 }
 
 impl LogStore {
@@ -52,7 +54,13 @@ impl LogStore {
         if committed > last {
             return Err(StoreError::Corrupt("the log ends before the last committed entry".into()));
         }
-        Ok(Self { store, committed: Arc::new(Mutex::new(committed)), snapshots: None })
+        let saved_vote = watch::Sender::new(RaftVote::default());
+        Ok(Self { store, committed: Arc::new(Mutex::new(committed)), snapshots: None, saved_vote })
+    }
+
+    /// Returns a receiver that learns of every new vote before that vote's leader can change the log.
+    pub(crate) fn subscribe_to_vote(&self) -> watch::Receiver<RaftVote> {
+        self.saved_vote.subscribe()
     }
 
     /// Makes every purge wait until a durable snapshot covers the entries.
@@ -112,6 +120,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<()> {
         let vote = *vote;
+        self.saved_vote.send_replace(vote);
         let result = self.store.write(move |changes| changes.put(VOTE, &vote)).await;
         Ok(result.map_err(|error| StorageIOError::write_vote(AnyError::error(error)))?)
     }

@@ -12,13 +12,13 @@ use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{BasicNode, LogIdOptionExt as _, RaftNetwork, RaftNetworkFactory};
+use openraft::{BasicNode, RaftNetwork, RaftNetworkFactory};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sheaf_proto::v1::{self, raft_service_client::RaftServiceClient};
 use sheaf_runtime::auth::PeerRole;
 use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget, connect_worker_data};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tonic::{Code, Status};
 
 use crate::consensus::protocol::{MemberIdentity, MemberStatus, StatusRequest, TransferRequest, decode_payload, encode_payload};
@@ -62,16 +62,21 @@ enum RaftCall {
 pub(super) struct PeerNetwork {
     identity: Arc<MemberIdentity>,
     credentials: Option<ClusterCredentials>,
+    own_vote: watch::Receiver<RaftVote>,
     clients: Mutex<BTreeMap<(u64, String), Arc<PeerClient>>>,
 }
 
 impl PeerNetwork {
-    pub(super) fn new(identity: Arc<MemberIdentity>, credentials: Option<ClusterCredentials>) -> Self {
+    pub(super) fn new(
+        identity: Arc<MemberIdentity>,
+        credentials: Option<ClusterCredentials>,
+        own_vote: watch::Receiver<RaftVote>,
+    ) -> Self {
         let credentials = credentials.map(|credentials| match credentials {
             ClusterCredentials::Secret(secret) => ClusterCredentials::Secret(secret.for_role(PeerRole::Coordinator)),
             tls @ ClusterCredentials::Tls(_) => tls,
         });
-        Self { identity, credentials, clients: Mutex::default() }
+        Self { identity, credentials, own_vote, clients: Mutex::default() }
     }
 
     /// Returns the client of the member that is expected at an address. It connects at its first call.
@@ -80,6 +85,7 @@ impl PeerNetwork {
             id,
             target: self.credentials.clone().map(|credentials| ConnectionTarget { address: address.to_owned(), credentials }),
             identity: Arc::clone(&self.identity),
+            own_vote: self.own_vote.clone(),
             control: Mutex::default(),
             bulk: Mutex::default(),
             heartbeat_answered: Notify::new(),
@@ -101,6 +107,8 @@ pub(super) struct PeerClient {
     /// The peer's address and the credentials, or `None` if this member was opened without a transport.
     target: Option<ConnectionTarget>,
     identity: Arc<MemberIdentity>,
+    /// This member's latest vote.
+    own_vote: watch::Receiver<RaftVote>,
     /// The connection for heartbeats, votes and other small calls.
     control: Mutex<Option<ClusterChannel>>,
     /// The connection for log entries and snapshots.
@@ -161,8 +169,7 @@ impl PeerClient {
 
     async fn append(&self, request: &AppendEntriesRequest<Types>) -> Result<AppendEntriesResponse<u64>, PeerError> {
         // openraft keeps replicating after its leader has stepped down, from a log that the next leader may have changed.
-        let is_misplaced = request.entries.first().is_some_and(|first| first.log_id.index != request.prev_log_id.next_index());
-        if is_misplaced || request.entries.last().is_some_and(|last| last.log_id.leader_id > request.vote.leader_id) {
+        if self.own_vote.borrow().leader_id > request.vote.leader_id {
             return Err(PeerError::Unavailable("this member is no longer the leader".to_owned()));
         }
         let response: AppendEntriesResponse<u64> = self.call(RaftCall::Append, request).await?;

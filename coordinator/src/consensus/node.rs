@@ -79,7 +79,8 @@ impl<M: ReplicatedMachine> RaftNode<M> {
         log.step_down().await.map_err(|error| stopped_error(&error))?;
         log.purge_only_after(state.subscribe_to_snapshots());
         let identity = Arc::new(MemberIdentity::new(&group, record.as_ref().and_then(|record| record.cluster_id.clone())));
-        let network = Arc::new(PeerNetwork::new(Arc::clone(&identity), transport.as_ref().map(|t| t.credentials.clone())));
+        let credentials = transport.as_ref().map(|transport| transport.credentials.clone());
+        let network = Arc::new(PeerNetwork::new(Arc::clone(&identity), credentials, log.subscribe_to_vote()));
         let raft = Raft::new(group.node_id, config, RaftPeerFactory(Arc::clone(&network)), log, state.clone());
         let raft = raft.await.map_err(|error| stopped_error(&error))?;
         // openraft publishes its first metrics before it answers this call.
