@@ -93,6 +93,7 @@ async fn move_alias(
                 job: None,
                 rollback: is_rollback,
                 expected_version: Some(current),
+                is_resumed: false,
             },
         )
         .await?

@@ -27,6 +27,8 @@ pub async fn update_aliases(
         author: format!("job {}", job.name),
         message: driver.cause.as_ref().map_or_else(|| explanation.to_owned(), |cause| format!("{explanation}; trigger {cause}")),
         job: Some(driver.job.0.clone()),
+        // The journal has only the phases that a previous leader entered.
+        is_resumed: driver.journal.entered_at(driver.phase_number).is_some(),
         ..AliasChangeReason::default()
     };
     if let Some(alias) = job.publish.as_ref().and_then(|publish| publish.alias.as_ref()) {

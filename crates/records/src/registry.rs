@@ -483,6 +483,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_resumed_job_finds_its_alias_change_behind_many_others() {
+        let directory = tempfile::tempdir().unwrap();
+        let registry = registry(directory.path());
+        let by_job =
+            |id: u32, is_resumed| AliasChangeReason { job: Some(id.to_string()), is_resumed, ..AliasChangeReason::default() };
+        for version in 1..=20 {
+            assert!(registry.set_alias("m", "p", version, &by_job(version, false)).await.unwrap());
+        }
+        assert!(registry.set_alias("m", "p", 1, &by_job(1, true)).await.unwrap());
+        assert_eq!(registry.aliases("m").await.unwrap()["p"], 20);
+        // A resumed job that has not made its change yet makes it now.
+        assert!(registry.set_alias("m", "p", 21, &by_job(21, true)).await.unwrap());
+        assert_eq!(registry.history("m").await.unwrap().len(), 21);
+    }
+
+    #[tokio::test]
     async fn exported_file_is_not_listed_as_a_version() {
         let directory = tempfile::tempdir().unwrap();
         let registry = registry(directory.path());

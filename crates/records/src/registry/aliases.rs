@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::{ModelRegistry, RegistryError};
 use crate::versioned::VersionedRecord;
 
-/// Number of recent changes that a job searches for its own change when it resumes after a crash.
+/// Number of recent changes that a job searches for its own change unless it is resumed. That change can only be one
+/// whose write has just succeeded without a response.
 const LOOKBACK: u32 = 16;
 
 /// The author of an alias change and the reason for it.
@@ -30,6 +31,10 @@ pub struct AliasChangeReason {
     /// yet.
     #[serde(skip)]
     pub expected_version: Option<Option<u32>>,
+    /// Whether the job may have made this change before it was interrupted. Any number of changes may have followed, so
+    /// the whole history is searched for it.
+    #[serde(skip)]
+    pub is_resumed: bool,
 }
 
 /// One entry in the history of a model's aliases.
@@ -90,13 +95,9 @@ impl ModelRegistry {
             let number = self.latest_change_number(name).await?;
             let mut versions = self.read_alias_file(name, number).await?.versions;
             let previous_version = versions.insert(alias.to_owned(), version);
-            let is_from_this_job =
-                |change: &AliasChange| reason.job.is_some() && change.reason.job == reason.job && change.alias == alias;
             // There is nothing to do if the alias already points to the version, or if this job changed it before a
             // crash.
-            if previous_version == Some(version)
-                || self.read_changes(name, number.saturating_sub(LOOKBACK), number).await?.iter().any(is_from_this_job)
-            {
+            if previous_version == Some(version) || self.has_change_by_job(name, alias, reason, number).await? {
                 return Ok(true);
             }
             if reason.expected_version.is_some_and(|expected| expected != previous_version) {
@@ -122,16 +123,32 @@ impl ModelRegistry {
 
     /// Returns the alias changes of a model, oldest first.
     pub async fn history(&self, name: &str) -> Result<Vec<AliasChange>, RegistryError> {
-        self.read_changes(name, 0, self.latest_change_number(name).await?).await
-    }
-
-    /// Returns the changes with numbers in `after + 1..=last`.
-    async fn read_changes(&self, name: &str, after: u32, last: u32) -> Result<Vec<AliasChange>, RegistryError> {
         let mut changes = Vec::new();
-        for number in after + 1..=last {
+        for number in 1..=self.latest_change_number(name).await? {
             changes.extend(self.read_alias_file(name, number).await?.change.map(|change| change.record));
         }
         Ok(changes)
+    }
+
+    /// Returns whether the job in `reason` has changed `alias`, searching backward from the change numbered `last`.
+    async fn has_change_by_job(
+        &self,
+        name: &str,
+        alias: &str,
+        reason: &AliasChangeReason,
+        last: u32,
+    ) -> Result<bool, RegistryError> {
+        if reason.job.is_none() {
+            return Ok(false);
+        }
+        let skipped = if reason.is_resumed { 0 } else { last.saturating_sub(LOOKBACK) };
+        for number in (skipped + 1..=last).rev() {
+            let change = self.read_alias_file(name, number).await?.change.map(|change| change.record);
+            if change.is_some_and(|change| change.reason.job == reason.job && change.alias == alias) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the number of the newest alias file, or 0 if there is no numbered file.
