@@ -53,11 +53,11 @@ static ACTIVE_FORMAT: OnceLock<LogFormat> = OnceLock::new();
 /// Initializes logging. Only the first call has an effect. `default_filter` applies if `SHEAF_LOG` is not set.
 pub fn init(default_filter: &str, format: LogFormat) {
     let (filter, filter_error) = match std::env::var("SHEAF_LOG") {
-        Ok(text) => match EnvFilter::try_new(silence_ballista(&text)) {
+        Ok(text) => match EnvFilter::try_new(silence_dependencies(&text)) {
             Ok(filter) => (filter, None),
-            Err(error) => (EnvFilter::new(silence_ballista("warn")), Some(error)),
+            Err(error) => (EnvFilter::new(silence_dependencies("warn")), Some(error)),
         },
-        Err(_) => (EnvFilter::new(silence_ballista(default_filter)), None),
+        Err(_) => (EnvFilter::new(silence_dependencies(default_filter)), None),
     };
     let format = *ACTIVE_FORMAT.get_or_init(|| format);
     // This fails if a subscriber is already installed, as in tests that share a process. The first one stays.
@@ -67,10 +67,10 @@ pub fn init(default_filter: &str, format: LogFormat) {
     }
 }
 
-/// Turns off the logs of each Ballista crate that `filter` does not name. Ballista logs every task, and warns about
-/// failures that Sheaf recovers from.
-fn silence_ballista(filter: &str) -> String {
-    let crates = ["ballista_core", "ballista_executor", "ballista_scheduler"];
+/// Turns off the logs of the Ballista and openraft crates that `filter` does not name. Ballista logs every task, and both
+/// warn about failures that Sheaf recovers from.
+fn silence_dependencies(filter: &str) -> String {
+    let crates = ["ballista_core", "ballista_executor", "ballista_scheduler", "openraft"];
     let off_directives = crates.iter().filter(|name| !filter.contains(**name)).map(|name| format!(",{name}=off"));
     off_directives.fold(filter.to_owned(), |directives, directive| directives + &directive)
 }
