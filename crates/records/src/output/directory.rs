@@ -129,7 +129,9 @@ impl DirectoryCommitter {
             let attempts = self.list_attempts()?.into_iter();
             let Some((_, directory)) = attempts.filter(|(number, _)| number.is_some_and(is_candidate)).max() else { break };
             match std::fs::rename(&directory, self.attempt_directory()) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(io_error("rename", &directory, &error)),
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    return Err(io_error("rename the directory", &directory, &error));
+                }
                 // If the directory is gone, a deposed leader has just renamed it.
                 _ => {}
             }
