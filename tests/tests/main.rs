@@ -19,6 +19,7 @@ mod long_running_cluster;
 mod object_stores;
 mod observability;
 mod onnx;
+mod operators_guide;
 mod own_data;
 mod predict;
 mod prediction_details;

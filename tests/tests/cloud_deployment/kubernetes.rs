@@ -112,6 +112,7 @@ fn wait_until_ready(host: &Host, container: &SimulatedContainer<'_>, workload: &
 }
 
 #[test]
+#[ignore = "full tier"]
 fn pods_start_train_survive_a_rolling_update_and_serve() {
     let objects =
         load_yaml(&["kubernetes/base/coordinator.yaml", "kubernetes/base/worker.yaml", "kubernetes/components/serve/serve.yaml"]);
