@@ -2,7 +2,7 @@
 //! input rows of jobs.
 //!
 //! The job service uses it to list, show and cancel queries. The registry is held only in the leader's memory. An
-//! ad-hoc query does not survive a coordinator restart, and the stages of a job's query are also written to the job
+//! ad-hoc query does not survive a restart or a failover, and the stages of a job's query are also written to the job
 //! log.
 
 mod proto;

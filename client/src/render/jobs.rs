@@ -158,7 +158,7 @@ fn job_properties(job: &v1::JobSummary, now_ms: u64) -> Vec<(String, String)> {
         add("speed", format!("{} rows/s", format::count(rate as u64)));
     }
     if job.restarts > 0 {
-        add("restarts", format!("resumed {} times after a coordinator restart", job.restarts));
+        add("restarts", format!("resumed {} times after a coordinator restart or a failover", job.restarts));
     }
     if !job.retry_of.is_empty() {
         add("retry of", job.retry_of.clone());

@@ -1,4 +1,4 @@
-//! The phase journal, from which a job's driver resumes after a coordinator restart.
+//! The phase journal, from which a job's driver resumes after a coordinator restart or a failover.
 //!
 //! Each finished phase stores its result, warnings and timings as a document in the store, and the Raft log records the
 //! document's hash. A resumed job therefore reports the same result as an uninterrupted one.

@@ -2,7 +2,7 @@
 //! result.
 //!
 //! The job's driver calls [`run`] for every job that does not refer to an existing model. Each phase is journaled, so
-//! after a coordinator restart the finished phases return their stored results.
+//! after a coordinator restart or a failover the finished phases return their stored results.
 
 use std::collections::BTreeMap;
 
@@ -373,7 +373,7 @@ async fn train_model(
     let program = ProgramSpec { name: train.algorithm.clone(), params, schema: pipeline.schema.clone() };
     let request =
         FitRequest { label: "train".into(), encoding: EncodingSpec::features(job, pipeline).for_training(job), program };
-    // Checkpoints let a restarted coordinator resume training.
+    // Checkpoints let a restarted coordinator or a new leader resume training.
     let (value, finished_stage) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ true).await?;
     let fitted: FitResult =
         serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the fitted model: {e}")))?;

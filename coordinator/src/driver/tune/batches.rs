@@ -76,7 +76,7 @@ struct TrialBatch<'a> {
     features: Arc<SharedFeatures>,
 }
 
-/// The result of a batch. It is stored, so that a restarted coordinator does not train the batch again. The stored keys
+/// The result of a batch. It is stored, so that a resumed job does not train the batch again. The stored keys
 /// are kept for compatibility.
 #[derive(Serialize, Deserialize)]
 struct BatchResult {
