@@ -85,7 +85,7 @@ impl CrashSequence {
     fn crash_during_submit(&mut self, cluster: &mut TestCluster, next: &str) -> FollowedJob {
         cluster.kill_coordinator();
         cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", "after-submit-logged")]);
-        let mut submit = cluster.command(&["submit", "job.yaml", "-o", "json", "--quiet"]);
+        let mut submit = cluster.command(&["submit", "job.yaml", "--key", "crashed-submit", "-o", "json", "--quiet"]);
         let client = submit.stdout(Stdio::piped()).spawn().unwrap();
         cluster.coordinator().wait(DEFAULT_TIMEOUT);
         // The job proceeds without the client, which may only reconnect after the second crash.
