@@ -71,6 +71,7 @@ impl WorkerQueryService {
         let (auth, tls) = match credentials {
             ClusterCredentials::Secret(secret) => (AuthMethod::secret(secret), None),
             ClusterCredentials::Tls(files) => (AuthMethod::Certificate, Some(ServerTls::open(files.clone(), PeerRole::Worker)?)),
+            ClusterCredentials::Token { .. } => anyhow::bail!("a worker needs a certificate or the secret, not an API token"),
         };
         let listener = TcpListener::bind(listen).await.with_context(|| format!("listen on {listen}"))?;
         let address = listener.local_addr()?;

@@ -34,6 +34,7 @@ pub use peers::ClusterPeers;
 pub use transport::TransportStream;
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,6 +47,7 @@ use tonic::transport::Endpoint;
 use tonic::transport::server::Server;
 use tonic::{Code, Request, Status};
 
+use crate::api_token::ApiToken;
 use crate::secret::{ClusterSecret, MalformedSecretError};
 use crate::tls::{TlsError, TlsFiles};
 
@@ -87,6 +89,14 @@ pub enum ClusterCredentials {
     Secret(ClusterSecret),
     /// Mutual TLS with certificates from the cluster's certificate authority.
     Tls(TlsFiles),
+    /// A user's API token. Workers and coordinators cannot use one.
+    Token {
+        /// The token.
+        token: ApiToken,
+        /// The certificate of the cluster's certificate authority. Without it, the connection has no TLS, and is only
+        /// allowed on loopback.
+        ca: Option<PathBuf>,
+    },
 }
 
 /// An error while connecting. The variant determines whether to retry, and the exit code.
@@ -98,10 +108,10 @@ pub enum ConnectError {
     /// The secret is malformed.
     #[error(transparent)]
     Secret(#[from] MalformedSecretError),
-    /// A secret would be sent to another machine, which requires TLS instead.
+    /// A secret or an API token would be sent to another machine, which requires TLS instead.
     #[error(
         "refusing to send the secret to {address} ({ip}): a secret is for loopback only; for another machine give \
-         --tls-ca, --tls-cert and --tls-key"
+         --tls-ca, --tls-cert and --tls-key, or only --tls-ca with an API token"
     )]
     NotLoopback {
         /// The requested address.
@@ -217,6 +227,9 @@ async fn open_coordinator_channel(
     let (header, dialer) = match credentials {
         ClusterCredentials::Secret(secret) => (Some(secret.header()?), dial::TransportDialer::plain(address)?),
         ClusterCredentials::Tls(files) => (None, dial::TransportDialer::tls(address, files)?),
+        ClusterCredentials::Token { token, ca } => {
+            (Some(token.header()?), dial::TransportDialer::for_token(address, ca.as_deref())?)
+        }
     };
     Ok(InterceptedService::new(open_channel(dialer, keep_alive_timeout).await?, AuthInterceptor { header, _renewal: None }))
 }
@@ -235,6 +248,9 @@ async fn connect_peer(target: &ConnectionTarget) -> Result<ClusterChannel, Conne
             open_channel(dial::TransportDialer::peer(&target.address, files)?, WORKER_KEEP_ALIVE_TIMEOUT).await?,
             AuthInterceptor::default(),
         )),
+        ClusterCredentials::Token { .. } => {
+            Err(ConnectError::Refused { address: target.address.clone(), reason: "workers do not accept API tokens".to_owned() })
+        }
     }
 }
 
@@ -289,8 +305,9 @@ pub fn server_builder() -> Server {
 /// Returns an error for a non-loopback listen address without TLS. No option overrides this check.
 pub fn check_listen_address(listen: SocketAddr, credentials: &ClusterCredentials) -> Result<(), ListenError> {
     match credentials {
-        ClusterCredentials::Secret(_) if !listen.ip().is_loopback() => Err(ListenError(listen)),
-        ClusterCredentials::Secret(_) | ClusterCredentials::Tls(_) => Ok(()),
+        ClusterCredentials::Tls(_) => Ok(()),
+        _ if listen.ip().is_loopback() => Ok(()),
+        _ => Err(ListenError(listen)),
     }
 }
 
@@ -302,8 +319,8 @@ pub fn check_listen_address(listen: SocketAddr, credentials: &ClusterCredentials
 )]
 pub struct ListenError(pub SocketAddr);
 
-/// A tonic interceptor that adds the bearer secret, if any, to every call. With TLS, the handshake authenticates the
-/// caller instead.
+/// A tonic interceptor that adds the secret or API token, if any, to every call. With a certificate, the handshake
+/// authenticates the caller instead.
 #[derive(Debug, Clone, Default)]
 pub struct AuthInterceptor {
     header: Option<MetadataValue<Ascii>>,

@@ -2,6 +2,7 @@
 //! the memory budget, metrics and logging. It contains no scheduling logic.
 
 pub mod admin;
+pub mod api_token;
 pub mod auth;
 pub mod broadcast;
 pub mod compatibility;

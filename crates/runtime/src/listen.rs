@@ -25,10 +25,13 @@ use crate::tls::{CertificateInfo, ServerTls};
 
 /// The maximum number of open connections. Further ones wait in the kernel's accept queue.
 const MAX_CONNECTIONS: usize = 4096;
-/// The maximum number of connections without a client certificate. They are only useful for enrollment, and must not
-/// crowd out other peers.
+/// The maximum number of connections that have presented neither a client certificate nor a valid API token. They are
+/// only useful for enrollment, and must not crowd out other peers.
 const MAX_ANONYMOUS_CONNECTIONS: usize = 256;
-/// The maximum lifetime of a connection without a client certificate.
+/// The maximum number of connections that have presented a valid API token, which leaves room for workers and
+/// coordinators. Further ones continue to count as anonymous.
+const MAX_TOKEN_CONNECTIONS: usize = 2048;
+/// The maximum lifetime of an anonymous connection.
 const ANONYMOUS_LIFETIME_SECONDS: i64 = 30;
 /// The maximum number of concurrent TLS handshakes. Further connections wait in the kernel's accept queue.
 const MAX_HANDSHAKES: usize = 64;
@@ -66,8 +69,8 @@ type ConnectionSender = mpsc::Sender<Result<AcceptedConnection, Infallible>>;
 async fn run_accept_loop(listener: &TcpListener, tls: Option<Arc<ServerTls>>, connections: &ConnectionSender) -> Infallible {
     let (connection_permits, handshake_permits) =
         (Arc::new(Semaphore::new(MAX_CONNECTIONS)), Arc::new(Semaphore::new(MAX_HANDSHAKES)));
-    let (anonymous_permits, log_limiter) =
-        (Arc::new(Semaphore::new(MAX_ANONYMOUS_CONNECTIONS)), Arc::new(LogRateLimiter::default()));
+    let (limits, log_limiter) =
+        (UncertifiedLimits::new(MAX_ANONYMOUS_CONNECTIONS, MAX_TOKEN_CONNECTIONS), Arc::new(LogRateLimiter::default()));
     loop {
         let connection_permit = acquire_permit(&connection_permits).await;
         let handshake_permit = acquire_permit(&handshake_permits).await;
@@ -80,11 +83,11 @@ async fn run_accept_loop(listener: &TcpListener, tls: Option<Arc<ServerTls>>, co
             }
         };
         let (tls, connections) = (tls.clone(), connections.clone());
-        let (anonymous_permits, log_limiter) = (Arc::clone(&anonymous_permits), Arc::clone(&log_limiter));
+        let (limits, log_limiter) = (limits.clone(), Arc::clone(&log_limiter));
         tokio::spawn(async move {
             let outcome = tokio::time::timeout(
                 HANDSHAKE_TIMEOUT,
-                perform_handshake(stream, &address, tls.as_deref(), connection_permit, &anonymous_permits),
+                perform_handshake(stream, &address, tls.as_deref(), connection_permit, &limits),
             )
             .await;
             drop(handshake_permit);
@@ -114,7 +117,7 @@ async fn perform_handshake(
     address: &str,
     tls: Option<&ServerTls>,
     connection_permit: OwnedSemaphorePermit,
-    anonymous_permits: &Arc<Semaphore>,
+    limits: &UncertifiedLimits,
 ) -> io::Result<AcceptedConnection> {
     stream.set_nodelay(true)?;
     let address = address.to_owned();
@@ -123,26 +126,65 @@ async fn perform_handshake(
         return Ok(AcceptedConnection {
             stream: TransportStream::plain(stream),
             origin,
-            _permits: [Some(connection_permit), None],
+            _permit: connection_permit,
+            uncertified: None,
         });
     };
     let stream = TlsAcceptor::from(tls.config()).accept(stream).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let leaf = certificate.map(CertificateInfo::parse).transpose().map_err(io::Error::other)?;
-    let (peer, expires_at, anonymous_permit) = match leaf {
+    let (peer, expires_at, uncertified) = match leaf {
         Some(leaf) => (Some(leaf.to_authenticated_peer()), leaf.not_after, None),
         None => {
-            let permit = Arc::clone(anonymous_permits).try_acquire_owned();
-            let permit = permit.map_err(|_| {
+            let deadline = now_seconds() + ANONYMOUS_LIFETIME_SECONDS;
+            let slot = limits.admit(deadline).ok_or_else(|| {
                 io::Error::other(format!(
                     "too many connections without a client certificate (the limit is {MAX_ANONYMOUS_CONNECTIONS})"
                 ))
             })?;
-            (None, now_seconds() + ANONYMOUS_LIFETIME_SECONDS, Some(permit))
+            (None, deadline, Some(slot))
         }
     };
     let origin = ConnectionOrigin { peer, address, expiry: ConnectionExpiry::until(expires_at) };
-    Ok(AcceptedConnection { stream: TransportStream::tls(stream), origin, _permits: [Some(connection_permit), anonymous_permit] })
+    Ok(AcceptedConnection { stream: TransportStream::tls(stream), origin, _permit: connection_permit, uncertified })
+}
+
+/// The limits on TLS connections without a client certificate.
+#[derive(Clone)]
+struct UncertifiedLimits {
+    anonymous: Arc<Semaphore>,
+    with_token: Arc<Semaphore>,
+}
+
+impl UncertifiedLimits {
+    fn new(anonymous: usize, with_token: usize) -> Self {
+        Self { anonymous: Arc::new(Semaphore::new(anonymous)), with_token: Arc::new(Semaphore::new(with_token)) }
+    }
+
+    /// Admits an anonymous connection that expires at the Unix time `deadline`, unless there are too many.
+    fn admit(&self, deadline: i64) -> Option<UncertifiedSlot> {
+        let permit = Arc::clone(&self.anonymous).try_acquire_owned().ok()?;
+        Some(UncertifiedSlot { _permit: permit, anonymous_deadline: Some(deadline), with_token: Arc::clone(&self.with_token) })
+    }
+}
+
+/// A connection's share of the [`UncertifiedLimits`].
+struct UncertifiedSlot {
+    _permit: OwnedSemaphorePermit,
+    /// The connection's first expiry time, for as long as it counts as anonymous.
+    anonymous_deadline: Option<i64>,
+    with_token: Arc<Semaphore>,
+}
+
+impl UncertifiedSlot {
+    /// Stops counting the connection as anonymous if its expiry has been extended, which only a valid API token does.
+    fn promote_if_authenticated(&mut self, expiry: &ConnectionExpiry) {
+        if self.anonymous_deadline.is_some_and(|deadline| expiry.seconds() > deadline)
+            && let Ok(permit) = Arc::clone(&self.with_token).try_acquire_owned()
+        {
+            (self._permit, self.anonymous_deadline) = (permit, None);
+        }
+    }
 }
 
 /// Returns the current Unix time in seconds.
@@ -154,8 +196,9 @@ fn now_seconds() -> i64 {
 pub struct AcceptedConnection {
     stream: TransportStream,
     origin: ConnectionOrigin,
-    /// The permits for the total connection limit and for the limit on anonymous connections.
-    _permits: [Option<OwnedSemaphorePermit>; 2],
+    /// The permit for the total connection limit.
+    _permit: OwnedSemaphorePermit,
+    uncertified: Option<UncertifiedSlot>,
 }
 
 impl Connected for AcceptedConnection {
@@ -175,6 +218,9 @@ impl AsyncRead for AcceptedConnection {
                 io::ErrorKind::PermissionDenied,
                 "the connection's certificate has expired, or the time limit for connections without one was reached",
             )));
+        }
+        if let Some(slot) = &mut this.uncertified {
+            slot.promote_if_authenticated(&this.origin.expiry);
         }
         Pin::new(&mut this.stream).poll_read(context, buffer)
     }
@@ -203,5 +249,24 @@ impl AsyncWrite for AcceptedConnection {
 
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_with_a_token_frees_its_anonymous_slot_while_there_is_room() {
+        let (limits, expiry) = (UncertifiedLimits::new(1, 1), ConnectionExpiry::until(30));
+        let mut first = limits.admit(30).unwrap();
+        first.promote_if_authenticated(&expiry);
+        assert!(limits.admit(30).is_none());
+        expiry.extend(31);
+        first.promote_if_authenticated(&expiry);
+        let mut second = limits.admit(30).unwrap();
+        second.promote_if_authenticated(&expiry);
+        assert!(limits.admit(30).is_none());
     }
 }

@@ -147,6 +147,16 @@ pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, TlsError> 
     Ok(with_client_defaults(config))
 }
 
+/// Returns the configuration of a client with an API token, which verifies the coordinator and presents no certificate.
+pub(crate) fn token_client_config(ca: &Path) -> Result<ClientConfig, TlsError> {
+    let roots = files::build_root_store(ca, &read_pem_certificates("CA certificate", ca)?)?;
+    let config = ClientConfig::builder_with_provider(crypto_provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    Ok(with_client_defaults(config))
+}
+
 /// Returns the client configuration for enrollment, which pins the CA by its fingerprint and presents no client
 /// certificate.
 pub(crate) fn enrollment_config(fingerprint: &str) -> Result<ClientConfig, TlsError> {
@@ -178,8 +188,8 @@ fn with_client_defaults(mut config: ClientConfig) -> ClientConfig {
 
 /// Returns the server configuration.
 ///
-/// A client may connect without a certificate, in which case it can only enroll. A certificate that it does present
-/// must be valid and issued by the cluster's CA, or the handshake fails.
+/// A client may connect without a certificate, in which case it can only enroll or present an API token. A
+/// certificate that it does present must be valid and issued by the cluster's CA, or the handshake fails.
 fn server_config(files: &TlsFiles, role: PeerRole) -> Result<ServerConfig, TlsError> {
     let material = files.load_for_role(role)?;
     let verifier = WebPkiClientVerifier::builder_with_provider(material.roots, crypto_provider())

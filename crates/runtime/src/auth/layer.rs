@@ -1,6 +1,7 @@
 //! Authentication middleware: a tower layer that identifies the caller and checks the access control table.
 //!
 //! It wraps every gRPC service. The wrapped service finds an [`AuthenticatedPeer`] in the request's extensions.
+//! A certificate or a secret is checked locally. An API token is considered only for a caller that has neither.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -8,16 +9,20 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, http};
+use tonic::{Code, Status};
 use tower::{Layer, Service};
 use tracing::warn;
 
-use super::table::{MethodAccess, find_access};
-use super::{AuthenticatedPeer, LogDecision, LogRateLimiter};
+use super::table::{MethodAccess, find_access, find_token_access};
+use super::{AuthenticatedPeer, LogDecision, LogRateLimiter, SECRET_HOLDER_NAME, TokenVerifier, VerifiedToken};
+use crate::api_token::ApiToken;
 use crate::role::PeerRole;
 use crate::secret::ClusterSecret;
+
+/// The time for which a connection outlasts its API token, so that its streams can end with a status that says why.
+const TOKEN_EXPIRY_GRACE_SECONDS: i64 = 30;
 
 /// The way in which a server authenticates its callers.
 #[derive(Debug, Clone)]
@@ -54,7 +59,7 @@ pub struct ConnectionOrigin {
     pub expiry: ConnectionExpiry,
 }
 
-/// The expiry time of a connection, which is that of the peer's certificate.
+/// The expiry time of a connection, which is that of the peer's certificate or API token.
 ///
 /// Renewing the certificate over the connection extends it, so that running work is not interrupted.
 #[derive(Debug, Clone)]
@@ -76,10 +81,15 @@ impl ConnectionExpiry {
         self.0.fetch_max(seconds, Ordering::Relaxed);
     }
 
+    /// Returns the Unix time in seconds at which the connection expires.
+    pub(crate) fn seconds(&self) -> i64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
     /// Returns whether the connection has expired.
     pub fn is_expired(&self) -> bool {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs() as i64);
-        now > self.0.load(Ordering::Relaxed)
+        now > self.seconds()
     }
 }
 
@@ -87,13 +97,36 @@ impl ConnectionExpiry {
 #[derive(Debug, Clone)]
 pub struct AuthLayer {
     method: AuthMethod,
+    tokens: Option<Arc<dyn TokenVerifier>>,
     log_limiter: Arc<LogRateLimiter>,
 }
 
 impl AuthLayer {
     /// Creates the layer for one server.
     pub fn new(auth: AuthMethod) -> Self {
-        Self { method: auth, log_limiter: Arc::default() }
+        Self { method: auth, tokens: None, log_limiter: Arc::default() }
+    }
+
+    /// Also accepts the API tokens that `verifier` knows.
+    #[must_use]
+    pub fn with_tokens(self, verifier: Arc<dyn TokenVerifier>) -> Self {
+        Self { tokens: Some(verifier), ..self }
+    }
+
+    /// Returns the response to a call that is not let through, and logs it unless it is a redirect to the leader.
+    fn reject(&self, request: &http::Request<Body>, status: Status) -> http::Response<Body> {
+        if status.code() != Code::Unavailable {
+            let from = request.extensions().get::<ConnectionOrigin>().map_or("unknown", |origin| origin.address.as_str());
+            let (method, reason) = (request.uri().path(), status.message());
+            match self.log_limiter.record_event() {
+                LogDecision::Log => warn!(method, from, reason, "call rejected"),
+                LogDecision::LogLast => {
+                    warn!(method, from, reason, "call rejected; further rejections are not logged for a few seconds")
+                }
+                LogDecision::Suppress => {}
+            }
+        }
+        status.into_http()
     }
 }
 
@@ -114,7 +147,7 @@ pub struct AuthMiddleware<S> {
 
 impl<S> Service<http::Request<Body>> for AuthMiddleware<S>
 where
-    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible> + Clone + Send + 'static,
     S::Future: Send + 'static,
 {
     type Response = http::Response<Body>;
@@ -126,29 +159,51 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        match authorize(&self.layer.method, &request) {
+        let decision = authorize(&self.layer.method, &request);
+        // No service needs the secret or the token. Remove it so that none can leak it.
+        let credential = request.headers_mut().remove(http::header::AUTHORIZATION);
+        let status = match decision {
             Ok(peer) => {
-                // No service needs the secret. Remove it so that none can leak it.
-                request.headers_mut().remove(http::header::AUTHORIZATION);
                 if let Some(peer) = peer {
                     request.extensions_mut().insert(peer);
                 }
-                Box::pin(self.inner.call(request))
+                return Box::pin(self.inner.call(request));
             }
-            Err(status) => {
-                let from = request.extensions().get::<ConnectionOrigin>().map_or("unknown", |origin| origin.address.as_str());
-                let (method, reason) = (request.uri().path(), status.message());
-                match self.layer.log_limiter.record_event() {
-                    LogDecision::Log => warn!(method, from, reason, "call rejected"),
-                    LogDecision::LogLast => {
-                        warn!(method, from, reason, "call rejected; further rejections are not logged for a few seconds")
-                    }
-                    LogDecision::Suppress => {}
-                }
-                Box::pin(std::future::ready(Ok(status.into_http())))
+            Err(status) => status,
+        };
+        let token = credential.and_then(|header| ApiToken::from_header(header.as_bytes()));
+        let (Code::Unauthenticated, Some(token), Some(verifier)) = (status.code(), token, self.layer.tokens.clone()) else {
+            return Box::pin(std::future::ready(Ok(self.layer.reject(&request, status))));
+        };
+        // The instance that `poll_ready` was called on must be the one that receives the request.
+        let (layer, replacement) = (self.layer.clone(), self.inner.clone());
+        let mut inner = std::mem::replace(&mut self.inner, replacement);
+        Box::pin(async move {
+            match authorize_token(verifier.as_ref(), &token, &mut request).await {
+                Ok(()) => inner.call(request).await,
+                Err(status) => Ok(layer.reject(&request, status)),
             }
-        }
+        })
     }
+}
+
+/// Checks that an API token may call the method, and adds its user's identity to the request.
+async fn authorize_token(
+    verifier: &dyn TokenVerifier,
+    token: &ApiToken,
+    request: &mut http::Request<Body>,
+) -> Result<(), Status> {
+    let access = find_token_access(request.uri().path());
+    let VerifiedToken { user, expires_at, extensions } = verifier.verify(token, access).await?;
+    if access.is_none() {
+        return Err(Status::permission_denied(format!("{} cannot be called with an API token", request.uri().path())));
+    }
+    if let Some(origin) = request.extensions().get::<ConnectionOrigin>() {
+        origin.expiry.extend(expires_at.saturating_add(TOKEN_EXPIRY_GRACE_SECONDS));
+    }
+    request.extensions_mut().extend(extensions);
+    request.extensions_mut().insert(AuthenticatedPeer { name: user, roles: &[] });
+    Ok(())
 }
 
 /// Authenticates the caller and checks that it may call the method. Returns `None` for an anonymous call to an open
@@ -161,7 +216,8 @@ fn authorize(auth: &AuthMethod, request: &http::Request<Body>) -> Result<Option<
         (_, None) => Err(Status::unauthenticated(match auth {
             AuthMethod::Secret(_) => "this cluster's secret is missing or wrong",
             AuthMethod::Certificate => {
-                "this call needs a client certificate of the cluster's authority; give --tls-cert, --tls-key and --tls-ca"
+                "this call needs a client certificate of the cluster's authority; give --tls-cert, --tls-key and --tls-ca, \
+                 or an API token with --api-token-file"
             }
         })),
         (Some(MethodAccess::Roles(roles)), Some(peer)) if peer.roles.iter().any(|role| roles.contains(role)) => Ok(Some(peer)),
@@ -192,7 +248,7 @@ fn authenticate(auth: &AuthMethod, request: &http::Request<Body>) -> Option<Auth
                 let matches = secret.matches(credential);
                 matched_role.or(matches.then(|| role.as_slice()))
             });
-            Some(AuthenticatedPeer { name: "local".to_owned(), roles: all_roles.or(role)? })
+            Some(AuthenticatedPeer { name: SECRET_HOLDER_NAME.to_owned(), roles: all_roles.or(role)? })
         }
     }
 }
@@ -200,8 +256,10 @@ fn authenticate(auth: &AuthMethod, request: &http::Request<Body>) -> Option<Auth
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
+    use tower::ServiceExt as _;
+
     use super::*;
-    use tonic::Code;
+    use crate::auth::TokenAccess;
 
     fn check(
         auth: &AuthMethod,
@@ -226,6 +284,45 @@ mod tests {
     const SUBMIT: &str = "/sheaf.v1.JobService/SubmitJob";
     const JOIN: &str = "/sheaf.v1.WorkerService/JoinCluster";
     const ENROLL: &str = "/sheaf.v1.NodeService/EnrollNode";
+
+    /// Knows one token, which expires at the Unix time 1000.
+    struct SingleToken(ApiToken);
+
+    #[tonic::async_trait]
+    impl TokenVerifier for SingleToken {
+        async fn verify(&self, token: &ApiToken, _: Option<TokenAccess>) -> Result<VerifiedToken, Status> {
+            let verified = VerifiedToken { user: "ada".to_owned(), expires_at: 1000, extensions: Default::default() };
+            (*token == self.0).then_some(verified).ok_or_else(|| Status::unauthenticated("unknown token"))
+        }
+    }
+
+    /// Sends a token through the layer, and returns the status code and the connection's expiry afterwards.
+    async fn call_with_token(layer: &AuthLayer, path: &str, token: &ApiToken) -> (Code, i64) {
+        let service = tower::service_fn(|request: http::Request<Body>| async move {
+            assert_eq!(request.extensions().get(), Some(&AuthenticatedPeer { name: "ada".to_owned(), roles: &[] }));
+            assert!(!request.headers().contains_key(http::header::AUTHORIZATION));
+            Ok::<http::Response<Body>, Infallible>(Status::ok("").into_http())
+        });
+        let origin = ConnectionOrigin { peer: None, address: "here".to_owned(), expiry: ConnectionExpiry::until(1) };
+        let request = http::Request::builder().uri(format!("http://h{path}")).extension(origin.clone());
+        let request = request.header(http::header::AUTHORIZATION, format!("Bearer {}", token.expose()));
+        let response = layer.layer(service).oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+        (Status::from_header_map(response.headers()).unwrap().code(), origin.expiry.seconds())
+    }
+
+    #[tokio::test]
+    async fn a_valid_token_reaches_only_client_methods_and_extends_its_connection() {
+        let (token, other) = (ApiToken::generate().unwrap(), ApiToken::generate().unwrap());
+        for method in [AuthMethod::Certificate, AuthMethod::secret(&ClusterSecret::from_text("s"))] {
+            let worker = AuthLayer::new(method);
+            let coordinator = worker.clone().with_tokens(Arc::new(SingleToken(token.clone())));
+            assert_eq!(call_with_token(&coordinator, SUBMIT, &token).await, (Code::Ok, 1000 + TOKEN_EXPIRY_GRACE_SECONDS));
+            assert_eq!(call_with_token(&coordinator, SUBMIT, &other).await, (Code::Unauthenticated, 1));
+            assert_eq!(call_with_token(&coordinator, JOIN, &token).await, (Code::PermissionDenied, 1));
+            assert_eq!(call_with_token(&coordinator, "/x.Y/Z", &token).await, (Code::PermissionDenied, 1));
+            assert_eq!(call_with_token(&worker, SUBMIT, &token).await, (Code::Unauthenticated, 1));
+        }
+    }
 
     #[test]
     fn certificate_grants_only_the_methods_of_its_role() {

@@ -1,4 +1,6 @@
 //! Access control table: the roles that may call each gRPC method. Unlisted methods are denied to every caller.
+//!
+//! One table applies to certificates and secrets, and a second one to API tokens.
 
 use crate::role::PeerRole::{self, Client, Coordinator, Worker};
 
@@ -9,6 +11,17 @@ pub enum MethodAccess {
     Open,
     /// Callers with one of these roles.
     Roles(&'static [PeerRole]),
+}
+
+/// The holders of API tokens that may use a method.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TokenAccess {
+    /// Every user. The method checks the user's role in the namespace that the request concerns.
+    AnyUser,
+    /// Users with a role in at least one namespace.
+    AnyRole,
+    /// Users with the role `admin` on all namespaces.
+    ClusterAdmin,
 }
 
 /// The access rule of every method, by gRPC path.
@@ -30,6 +43,17 @@ const TABLE: &[(&str, MethodAccess)] = &[
     ("/sheaf.v1.MemberService/AddMember", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.MemberService/RemoveMember", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.MemberService/CreateBackup", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.AccessService/WhoAmI", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.AccessService/CreateToken", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.AccessService/ListTokens", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.AccessService/RevokeToken", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.AccessService/CreateNamespace", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.AccessService/UpdateNamespace", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.AccessService/ListNamespaces", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.AccessService/GrantRole", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.AccessService/RevokeRole", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.AccessService/ListRoles", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.AccessService/ListAuditRecords", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.RaftService/AppendEntries", MethodAccess::Roles(&[Coordinator])),
     ("/sheaf.v1.RaftService/RequestVote", MethodAccess::Roles(&[Coordinator])),
     ("/sheaf.v1.RaftService/InstallSnapshot", MethodAccess::Roles(&[Coordinator])),
@@ -60,6 +84,40 @@ const TABLE: &[(&str, MethodAccess)] = &[
     ("/grpc.health.v1.Health/Watch", MethodAccess::Roles(&[Client, Worker, Coordinator])),
 ];
 
+/// The methods that can be called with an API token, by gRPC path.
+const TOKEN_TABLE: &[(&str, TokenAccess)] = &[
+    ("/sheaf.v1.JobService/SubmitJob", TokenAccess::AnyUser),
+    ("/sheaf.v1.JobService/WatchJob", TokenAccess::AnyUser),
+    ("/sheaf.v1.JobService/GetJob", TokenAccess::AnyUser),
+    ("/sheaf.v1.JobService/ListJobs", TokenAccess::AnyUser),
+    ("/sheaf.v1.JobService/CancelJob", TokenAccess::AnyUser),
+    ("/sheaf.v1.JobService/RetryJob", TokenAccess::AnyUser),
+    ("/sheaf.v1.JobService/GetJobLog", TokenAccess::AnyUser),
+    ("/sheaf.v1.JobService/GetCluster", TokenAccess::AnyRole),
+    ("/sheaf.v1.JobService/DrainWorker", TokenAccess::ClusterAdmin),
+    ("/sheaf.v1.QueryService/RunQuery", TokenAccess::AnyUser),
+    ("/sheaf.v1.TriggerService/PutTrigger", TokenAccess::AnyUser),
+    ("/sheaf.v1.TriggerService/ListTriggers", TokenAccess::AnyUser),
+    ("/sheaf.v1.TriggerService/RemoveTrigger", TokenAccess::AnyUser),
+    ("/sheaf.v1.MemberService/ListMembers", TokenAccess::AnyRole),
+    ("/sheaf.v1.MemberService/AddMember", TokenAccess::ClusterAdmin),
+    ("/sheaf.v1.MemberService/RemoveMember", TokenAccess::ClusterAdmin),
+    ("/sheaf.v1.MemberService/CreateBackup", TokenAccess::ClusterAdmin),
+    ("/sheaf.v1.AccessService/WhoAmI", TokenAccess::AnyUser),
+    ("/sheaf.v1.AccessService/CreateToken", TokenAccess::AnyUser),
+    ("/sheaf.v1.AccessService/ListTokens", TokenAccess::AnyUser),
+    ("/sheaf.v1.AccessService/RevokeToken", TokenAccess::AnyUser),
+    ("/sheaf.v1.AccessService/CreateNamespace", TokenAccess::ClusterAdmin),
+    ("/sheaf.v1.AccessService/UpdateNamespace", TokenAccess::ClusterAdmin),
+    ("/sheaf.v1.AccessService/ListNamespaces", TokenAccess::AnyUser),
+    ("/sheaf.v1.AccessService/GrantRole", TokenAccess::AnyUser),
+    ("/sheaf.v1.AccessService/RevokeRole", TokenAccess::AnyUser),
+    ("/sheaf.v1.AccessService/ListRoles", TokenAccess::AnyUser),
+    ("/sheaf.v1.AccessService/ListAuditRecords", TokenAccess::AnyUser),
+    // Leader discovery needs this. `Watch` is not listed, because its stream would outlast a revocation.
+    ("/grpc.health.v1.Health/Check", TokenAccess::AnyUser),
+];
+
 /// The methods of `grpc.health.v1`, which is not one of Sheaf's own `.proto` files.
 pub const HEALTH_METHODS: &[&str] = &["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
 
@@ -73,6 +131,11 @@ pub const BALLISTA_METHODS: &[&str] = &[
 /// Returns the access rule for a gRPC path, or `None` if nobody may call it.
 pub fn find_access(path: &str) -> Option<MethodAccess> {
     TABLE.iter().find(|(method, _)| *method == path).map(|(_, access)| *access)
+}
+
+/// Returns the rule for API tokens of a gRPC path, or `None` if no token may call it.
+pub fn find_token_access(path: &str) -> Option<TokenAccess> {
+    TOKEN_TABLE.iter().find(|(method, _)| *method == path).map(|(_, access)| *access)
 }
 
 /// Returns the paths of all methods in the table.
@@ -92,6 +155,16 @@ mod tests {
         defined_methods.sort_unstable();
         table.sort_unstable();
         assert_eq!(table, defined_methods, "every method needs one entry in the table, and every entry a method");
+    }
+
+    #[test]
+    fn tokens_reach_only_client_methods() {
+        for (method, _) in TOKEN_TABLE {
+            assert!(matches!(find_access(method), Some(MethodAccess::Roles(roles)) if roles.contains(&Client)), "{method}");
+        }
+        for method in listed_methods().filter(|method| find_access(method) == Some(MethodAccess::Roles(&[Client]))) {
+            assert!(find_token_access(method).is_some(), "decide which API tokens may call {method}");
+        }
     }
 
     #[test]

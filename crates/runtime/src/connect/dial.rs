@@ -4,6 +4,7 @@
 //! 1.3, a client cannot learn any earlier that its certificate was rejected.
 
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use super::ConnectError;
 use super::address_list::parse_address;
 use super::transport::TransportStream;
 use crate::role::PeerRole;
-use crate::tls::{CertificateInfo, TlsFiles, client_config, enrollment_config, peer_config};
+use crate::tls::{CertificateInfo, TlsFiles, client_config, enrollment_config, peer_config, token_client_config};
 
 /// The TCP connect timeout for each address that a host name resolves to.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,8 +41,8 @@ enum DialMode {
     Peer(TlsFiles),
     /// TLS to a coordinator. The files are read for each connection, so that a renewed certificate is picked up.
     Tls(TlsFiles),
-    /// TLS for enrollment, with a pinned certificate authority and no client certificate.
-    Enrollment(Arc<ClientConfig>),
+    /// TLS to a coordinator without a client certificate, for enrollment or an API token.
+    Uncertified(Arc<ClientConfig>),
 }
 
 impl TransportDialer {
@@ -63,9 +64,15 @@ impl TransportDialer {
         Self::new(address, DialMode::Peer(files.clone()))
     }
 
+    /// Creates the dialer for an API token. It verifies the coordinator with `ca`, and without one stays on loopback.
+    pub fn for_token(address: &str, ca: Option<&Path>) -> Result<Self, ConnectError> {
+        let Some(ca) = ca else { return Self::plain(address) };
+        Self::new(address, DialMode::Uncertified(Arc::new(token_client_config(ca)?)))
+    }
+
     /// Creates a dialer that trusts the certificate authority with this fingerprint.
     pub fn for_enrollment(address: &str, fingerprint: &str) -> Result<Self, ConnectError> {
-        Self::new(address, DialMode::Enrollment(Arc::new(enrollment_config(fingerprint)?)))
+        Self::new(address, DialMode::Uncertified(Arc::new(enrollment_config(fingerprint)?)))
     }
 
     fn new(address: &str, mode: DialMode) -> Result<Self, ConnectError> {
@@ -120,7 +127,7 @@ impl TransportDialer {
             DialMode::Plain => return self.wait_for_server(TransportStream::plain(stream)).await,
             DialMode::Tls(files) => Arc::new(client_config(files)?),
             DialMode::Peer(files) => Arc::new(peer_config(files)?),
-            DialMode::Enrollment(config) => Arc::clone(config),
+            DialMode::Uncertified(config) => Arc::clone(config),
         };
         let name = ServerName::try_from(self.host().to_owned()).map_err(|_| ConnectError::Address(self.address().to_owned()))?;
         let stream = TlsConnector::from(config).connect(name, stream).await.map_err(|e| self.classify_handshake_error(&e))?;

@@ -39,6 +39,11 @@ pub(super) trait LeaderProbe: Clone + Send + Sync + 'static {
 
     /// Returns the leader's response, or the status with which any other coordinator declines.
     async fn ask(&self, channel: ClusterChannel) -> Result<Self::Answer, Status>;
+
+    /// Returns whether a candidate's refusal also holds for all others, so that the search can end.
+    fn is_conclusive(&self, _status: &Status) -> bool {
+        false
+    }
 }
 
 /// The coordinator that answered a probe as the leader.
@@ -144,11 +149,12 @@ impl CandidateList {
                 // A task is only cancelled when the runtime shuts down.
                 Some(Err(_)) | None => return Err(permanent_error.unwrap_or_else(|| self.no_leader_error(Duration::ZERO))),
             };
+            let is_conclusive = matches!(&outcome, Err(ProbeFailure::Declined(status)) if probe.is_conclusive(status));
             let error = match outcome {
                 Ok(leader) => return Ok(leader),
                 Err(failure) => self.record_failure(&attempt.address, failure),
             };
-            if self.single_address().is_some() {
+            if is_conclusive || self.single_address().is_some() {
                 return Err(error);
             }
             if error.is_retryable() {

@@ -95,7 +95,7 @@ impl LeaderLocator {
         };
         let renewal = match &self.probe.credentials {
             ClusterCredentials::Tls(files) => spawn_renewal(files, channel.clone()),
-            ClusterCredentials::Secret(_) => None,
+            ClusterCredentials::Secret(_) | ClusterCredentials::Token { .. } => None,
         };
         Ok(LeaderConnection { address, channel, successor, _monitor: monitor, _renewal: renewal })
     }
@@ -211,6 +211,11 @@ impl LeaderProbe for HealthCheckProbe {
             CallerKind::Worker => WORKER_KEEP_ALIVE_TIMEOUT,
         };
         open_coordinator_channel(address, &self.credentials, keep_alive_timeout).await
+    }
+
+    fn is_conclusive(&self, status: &Status) -> bool {
+        // All members share the tokens, and a follower that is unsure about one redirects instead of rejecting it.
+        matches!(self.credentials, ClusterCredentials::Token { .. }) && status.code() == Code::Unauthenticated
     }
 
     async fn ask(&self, channel: ClusterChannel) -> Result<(), Status> {

@@ -25,7 +25,7 @@ impl ClusterPeers {
             ClusterCredentials::Secret(secret) => {
                 Self { credentials: ClusterCredentials::Secret(secret.for_role(PeerRole::Worker)) }
             }
-            tls @ ClusterCredentials::Tls(_) => Self { credentials: tls },
+            credentials => Self { credentials },
         }
     }
 

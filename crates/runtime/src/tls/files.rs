@@ -125,7 +125,7 @@ pub(crate) fn format_duration(seconds: i64) -> String {
     }
 }
 
-fn build_root_store(path: &Path, authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, TlsError> {
+pub(super) fn build_root_store(path: &Path, authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         roots.add(authority.clone()).map_err(|e| TlsError::Content {
