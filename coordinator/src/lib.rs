@@ -3,6 +3,7 @@
 //! A driver takes one job through its phases. The coordinator implements no numerical algorithms itself; it calls
 //! `sheaf-learn`.
 
+pub mod access;
 mod admin;
 pub mod aggregator_handle;
 pub mod background_tasks;
@@ -29,6 +30,7 @@ pub mod stage_aggregator;
 pub mod stage_progress;
 mod stage_timings;
 mod submit;
+mod tenancy;
 pub mod validate;
 mod wire;
 

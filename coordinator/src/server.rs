@@ -226,6 +226,7 @@ fn open_credentials(
             let tls = ServerTls::open(files.clone(), PeerRole::Coordinator)?;
             Ok((AuthMethod::Certificate, Some(Arc::new(tls)), renewer))
         }
+        ClusterCredentials::Token { .. } => anyhow::bail!("a coordinator needs a certificate or a secret, not an API token"),
     }
 }
 

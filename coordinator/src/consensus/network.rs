@@ -74,7 +74,7 @@ impl PeerNetwork {
     ) -> Self {
         let credentials = credentials.map(|credentials| match credentials {
             ClusterCredentials::Secret(secret) => ClusterCredentials::Secret(secret.for_role(PeerRole::Coordinator)),
-            tls @ ClusterCredentials::Tls(_) => tls,
+            other => other,
         });
         Self { identity, credentials, own_vote, clients: Mutex::default() }
     }

@@ -165,6 +165,11 @@ impl<M: ReplicatedMachine> RaftNode<M> {
         self.core.leader_address()
     }
 
+    /// Reads this member's replica of the state. Except on a leader that holds its lease, it may be out of date.
+    pub async fn read_replica<T>(&self, f: impl FnOnce(&M) -> T + Send) -> Result<T> {
+        Ok(f(&self.state.read().await?.machine))
+    }
+
     /// Returns the current values of the Raft metrics.
     pub fn statistics(&self) -> RaftStatistics {
         let (core, leader) = (&self.core, self.core.leader());

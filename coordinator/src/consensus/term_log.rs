@@ -1,4 +1,4 @@
-//! The log of one term: [`ConsensusLog`] is the only way to write or read the replicated state.
+//! The log of one term: [`ConsensusLog`] is the only way to write the replicated state, or to read it consistently.
 
 use std::fmt::{self, Debug, Formatter};
 
@@ -103,6 +103,12 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
         // The leader applied all earlier terms before this one began, and applies each write before acknowledging it.
         self.leadership.confirm().await?;
         Ok(f(&self.node.state.read().await?.machine))
+    }
+
+    /// Works like [`Self::read`], but relies on the leader's lease, so that it normally sends no message.
+    pub async fn read_under_lease<T>(&self, f: impl FnOnce(&M) -> T + Send) -> Result<T> {
+        self.leadership.ensure_lease().await?;
+        self.node.read_replica(f).await
     }
 
     /// Returns the serialized state, with every write acknowledged before the call.

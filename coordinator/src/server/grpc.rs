@@ -26,7 +26,9 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::service::Routes;
 use tracing::{debug, error};
 
+use crate::access::ReplicatedTokenVerifier;
 use crate::consensus::{ConsensusLog, RaftNode};
+use crate::context::CoordinatorContext;
 use crate::health::CoordinatorHealth;
 use crate::replicated_state::ReplicatedJobs;
 use crate::service::members::MemberServiceImpl;
@@ -52,22 +54,25 @@ impl GrpcEndpoint {
         self.serve(&Handle::current(), None, Routes::default)
     }
 
-    /// Starts a server on `runtime`. The leader passes the log of its term, and a function that builds its services.
+    /// Starts a server on `runtime`. The leader passes the context of its term, and a function that builds its
+    /// services.
     pub(super) fn serve(
         &self,
         runtime: &Handle,
-        log: Option<ConsensusLog<ReplicatedJobs>>,
+        context: Option<CoordinatorContext>,
         build_routes: impl FnOnce() -> Routes + Send + 'static,
     ) -> std::io::Result<RoleServer> {
         let (listener, tls, node) = (self.listener.try_clone()?, self.tls.clone(), self.node.clone());
-        let (authentication, health) = (AuthLayer::new(self.authentication.clone()), self.health.clone());
+        let (log, health) = (context.as_ref().map(|context| context.log.clone()), self.health.clone());
+        let tokens = ReplicatedTokenVerifier { node: node.clone(), leadership: log.as_ref().map(ConsensusLog::leadership) };
+        let authentication = AuthLayer::new(self.authentication.clone()).with_tokens(Arc::new(tokens));
         let closing = CancellationToken::new();
         let closed = closing.clone();
         let task = runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).map_err(|error| error.to_string())?;
             let routes = build_routes()
                 .add_service(RaftServiceServer::new(node.service()).max_decoding_message_size(MAX_MESSAGE_BYTES))
-                .add_service(MemberServiceServer::new(MemberServiceImpl { node: node.clone(), log: log.clone() }))
+                .add_service(MemberServiceServer::new(MemberServiceImpl { node: node.clone(), context }))
                 .add_service(health.service());
             let (gate, connections) =
                 (LeaderGate { routes: routes.prepare(), node, log }, accept_until(listener, tls, closed.clone()));

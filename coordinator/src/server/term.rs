@@ -11,6 +11,7 @@ use sheaf_cluster::id::{Millis, Term};
 use sheaf_cluster::replicated_state::{ClusterLogEntry, JobState};
 use sheaf_cluster::{SchedulerEvent, SchedulerStateMachine, SchedulingOptions};
 use sheaf_proto::MAX_MESSAGE_BYTES;
+use sheaf_proto::v1::access_service_server::AccessServiceServer;
 use sheaf_proto::v1::job_service_server::JobServiceServer;
 use sheaf_proto::v1::node_service_server::NodeServiceServer;
 use sheaf_proto::v1::query_service_server::QueryServiceServer;
@@ -29,6 +30,7 @@ use tracing::error;
 
 use super::grpc::{GrpcEndpoint, RoleServer};
 use super::{CoordinatorOptions, THREAD_STACK_BYTES};
+use crate::access::audit_log;
 use crate::admin::TermHandles;
 use crate::background_tasks::{self, TriggerManager};
 use crate::clock::now;
@@ -41,6 +43,7 @@ use crate::merge_pool::MergePool;
 use crate::metrics::CoordinatorMetrics;
 use crate::query_registry::QueryRegistry;
 use crate::replicated_state::ReplicatedJobs;
+use crate::service::access::AccessServiceImpl;
 use crate::service::jobs::JobServiceImpl;
 use crate::service::nodes::NodeServiceImpl;
 use crate::service::queries::QueryServiceImpl;
@@ -91,7 +94,7 @@ impl PreparedTerm {
     pub(super) fn serve(self, endpoint: &GrpcEndpoint) -> std::io::Result<LeaderTerm> {
         let Self { services, tasks, runtime } = self;
         let (context, schema_pool) = (services.context.clone(), Arc::clone(&services.schema_pool));
-        let server = endpoint.serve(&runtime.handle, Some(context.log.clone()), move || services.into_routes())?;
+        let server = endpoint.serve(&runtime.handle, Some(context.clone()), move || services.into_routes())?;
         Ok(LeaderTerm { context, schema_pool, server, tasks, runtime })
     }
 }
@@ -203,6 +206,7 @@ impl LeaderServices {
         let queries = QueryServiceServer::new(QueryServiceImpl::new(context.clone()))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        let access = AccessServiceServer::new(AccessServiceImpl(context.clone()));
         let jobs = JobServiceServer::new(JobServiceImpl::new(context))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
@@ -213,6 +217,7 @@ impl LeaderServices {
             .add_service(jobs)
             .add_service(queries)
             .add_service(TriggerServiceServer::new(TriggerServiceImpl(triggers)))
+            .add_service(access)
             .add_service(nodes)
     }
 }
@@ -255,6 +260,7 @@ async fn start_leading(
         checkpoint_interval: options.checkpoint_interval,
         is_durable: !options.state_is_scratch,
         closing: Default::default(),
+        scopes: Default::default(),
     };
     let nodes = NodeServiceImpl::new(context.clone(), options.enrollment.as_ref())?;
     let triggers = Arc::new(TriggerManager::new(context.clone(), options.background.clone()));
@@ -288,6 +294,8 @@ async fn resume_jobs(
     let mut unfinished_jobs: Vec<_> = jobs.into_iter().filter(|(_, record)| !record.has_ended()).collect();
     let unfinished_ids: Vec<_> = unfinished_jobs.iter().map(|(job, _)| job.clone()).collect();
     job_log::restore(context, &unfinished_ids).await;
+    // The scheduler must know the quotas before it starts any job.
+    crate::tenancy::apply_quotas(context).await?;
     // Requeue the jobs that were running first, and then the others, each in submission order.
     unfinished_jobs.sort_by_key(|(_, record)| (!matches!(record.state, JobState::Running), record.submitted));
     for (job, record) in unfinished_jobs {
@@ -314,6 +322,7 @@ async fn resume_jobs(
         tokio::select! {
             () = supervisor => {}
             never = Box::pin(background_tasks::run(&context, &background, &triggers)) => match never {},
+            never = audit_log::archive_periodically(&context) => match never {},
             () = job_log::store_periodically(context.clone()) => {}
             () = async { driver::clean_up_ended_jobs(context.clone(), ended_jobs).await; std::future::pending().await } => {}
         }

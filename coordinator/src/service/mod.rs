@@ -1,5 +1,6 @@
 //! The coordinator's gRPC services. Each decodes a request, forwards it, and encodes the response.
 
+pub mod access;
 pub mod jobs;
 pub mod members;
 pub mod nodes;

@@ -1,0 +1,27 @@
+//! Role-based access control: API tokens, roles per namespace, the settings of namespaces, and the audit log.
+//!
+//! All of it is stored in the key-value entries of the replicated state. A change and its audit record are one log entry.
+//!
+//! | File | Purpose |
+//! |---|---|
+//! | `caller.rs` | the authenticated user of a request, and the permission checks |
+//! | `verifier.rs` | verifies API tokens for the authentication layer, on the leader and on followers |
+//! | `tokens.rs` | creates, lists and revokes API tokens |
+//! | `roles.rs` | the roles, and their grants to users |
+//! | `namespaces.rs` | the allowed locations and the quota of a namespace |
+//! | `audit_log.rs` | writes and reads audit records, and archives old ones in the store |
+//! | `entries.rs` | reads and updates JSON values in the replicated state |
+
+pub mod audit_log;
+mod caller;
+mod entries;
+pub mod namespaces;
+pub mod roles;
+pub mod tokens;
+mod verifier;
+
+pub use audit_log::{AuditAction, AuditEvent, audit, build_audit_change};
+pub use caller::Caller;
+pub use namespaces::{NamespaceSettings, find_namespace, list_namespaces};
+pub use roles::{ALL_NAMESPACES, NamespaceRole};
+pub use verifier::ReplicatedTokenVerifier;
