@@ -2,6 +2,7 @@
 //!
 //! Argument values are validated here, during parsing. Doc comments on commands and flags are the `--help` text.
 
+mod access;
 mod cluster;
 mod health;
 mod jobs;
@@ -23,6 +24,7 @@ use sheaf_records::exit::ExitReason;
 use sheaf_runtime::memory::parse_size;
 use sheaf_runtime::telemetry::LogFormat;
 
+pub use access::{AuditArgs, NamespaceArgs, NamespacesCommand, RolesCommand, TokensCommand};
 pub use cluster::{
     ClusterCommand, ClusterRequestArgs, ConnectArgs, ContextAddArgs, ContextCommand, CoordinatorArgs, CredentialArgs, DrainArgs,
     StartArgs, StatusArgs, TlsArgs, WorkerArgs,
@@ -225,6 +227,21 @@ pub enum CliCommand {
     /// Manages contexts, which are saved cluster addresses and credentials
     #[command(subcommand, after_help = "Examples:\n  sheaf context list\n  sheaf context use prod")]
     Context(ContextCommand),
+    /// Shows the user name and the roles with which you connect to a cluster
+    #[command(after_help = "Example:\n  sheaf whoami --addr c1.example.net:7433 --tls-ca ca.pem --api-token-file ada.token")]
+    Whoami(ClusterRequestArgs),
+    /// Creates, lists and revokes API tokens, which authenticate users to a cluster
+    #[command(subcommand, after_help = "Examples:\n  sheaf tokens create --user ada\n  sheaf tokens list")]
+    Tokens(TokensCommand),
+    /// Manages namespaces, each of which has its own data locations, models and quota
+    #[command(subcommand, after_help = "Example:\n  sheaf namespaces create team-a --allow s3://lake/team-a")]
+    Namespaces(NamespacesCommand),
+    /// Grants, revokes and lists the roles of users in namespaces
+    #[command(subcommand, after_help = "Examples:\n  sheaf roles grant ada editor --namespace team-a\n  sheaf roles list")]
+    Roles(RolesCommand),
+    /// Shows the audit log: who submitted or cancelled jobs, promoted models, or changed triggers, permissions or members
+    #[command(after_help = "Examples:\n  sheaf audit\n  sheaf audit --namespace team-a --limit 1000 -o json")]
+    Audit(AuditArgs),
     /// Lists the training algorithms and their hyperparameters
     #[command(
         after_help = "Examples:\n  sheaf algorithms\n  sheaf algorithms gradient_boosting\n  sheaf algorithms RandomForestClassifier"

@@ -3,13 +3,14 @@
 //!
 //! Flags take precedence over environment variables, which take precedence over the context file.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use sheaf_job::file::parse_duration;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
 use sheaf_records::exit::ExitReason;
+use sheaf_runtime::api_token::ApiToken;
 use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget, FailoverOptions, connect_to_leader};
 use sheaf_runtime::secret::ClusterSecret;
 use sheaf_runtime::tls::TlsFiles;
@@ -41,12 +42,22 @@ pub fn env_var(name: &str) -> Option<String> {
 
 /// Resolves the cluster to connect to from flags, environment variables and the context file.
 pub fn resolve_connection(args: &ConnectArgs) -> Result<ClusterConnection, CommandError> {
-    let contexts = match context::path(&env_var) {
-        Ok(file) => context::read(&file)?,
+    resolve(args, &env_var, &read_contexts()?)
+}
+
+/// Works like [`resolve_connection`], but ignores the API tokens of the user who starts the worker.
+pub fn resolve_worker_connection(args: &ConnectArgs) -> Result<ClusterConnection, CommandError> {
+    let mut contexts = read_contexts()?;
+    contexts.contexts.retain(|_, context| context.api_token.is_none());
+    resolve(args, &|name| env_var(name).filter(|_| !name.starts_with("SHEAF_API_TOKEN")), &contexts)
+}
+
+fn read_contexts() -> Result<ContextFile, CommandError> {
+    match context::path(&env_var) {
+        Ok(file) => context::read(&file),
         // Without a configuration directory there are no saved contexts.
-        Err(_) => ContextFile::default(),
-    };
-    resolve(args, &env_var, &contexts)
+        Err(_) => Ok(ContextFile::default()),
+    }
 }
 
 /// Implements [`resolve_connection`] for the given environment and contexts, which tests can replace.
@@ -68,18 +79,10 @@ fn resolve(args: &ConnectArgs, env: EnvLookup, contexts: &ContextFile) -> Result
             "no cluster is configured: start one with `sheaf coordinator`, or specify --addr HOST:PORT, SHEAF_ADDR or a context";
         return Err(CommandError::usage(message));
     };
-    // Credentials come from flags, else a context named by `--context`, else the environment, else the matching
-    // context.
-    let has_credentials = |c: &&ClusterContext| c.secret.is_some() || c.tls.is_some();
-    let credentials = match (credentials_from_flags(&args.credentials)?, flag_context.filter(has_credentials)) {
-        (Some(credentials), _) => Some(credentials),
-        (None, Some(context)) => credentials_from_context(context),
-        (None, None) => credentials_from_env(env)?.or_else(|| selected_context.and_then(credentials_from_context)),
-    };
-    let Some(credentials) = credentials else {
+    let Some(credentials) = resolve_credentials(args, env, selected_context)? else {
         let message = format!(
             "no credentials for the cluster at {address}: specify --secret-file, or --tls-ca, --tls-cert and --tls-key, \
-             or add a context"
+             or --api-token-file, or add a context"
         );
         return Err(CommandError::new(ExitReason::Denied, message));
     };
@@ -89,21 +92,65 @@ fn resolve(args: &ConnectArgs, env: EnvLookup, contexts: &ContextFile) -> Result
     Ok(ClusterConnection { target, namespace: namespace.unwrap_or_else(|| "default".to_owned()), allow })
 }
 
-/// Returns the credentials given by flags, if any.
+/// Returns the credentials from flags, else from a context named by `--context`, else from the environment, else from the
+/// selected context. Within the environment an API token comes first, because it has the fewest rights.
+fn resolve_credentials(
+    args: &ConnectArgs,
+    env: EnvLookup,
+    context: Option<&ClusterContext>,
+) -> Result<Option<ClusterCredentials>, CommandError> {
+    let flags = &args.credentials;
+    if flags.secret_file.is_some() || flags.tls.tls_cert.is_some() {
+        return credentials_from_flags(flags);
+    }
+    let has_credentials = |c: &&ClusterContext| c.secret.is_some() || c.tls.is_some() || c.api_token.is_some();
+    let named_context = context.filter(|_| args.context.is_some()).filter(has_credentials);
+    // A context that is named hides the credentials in the environment.
+    let env = |name: &str| env(name).filter(|_| named_context.is_none());
+    let has_env_credentials = ["SHEAF_TLS_CERT", "SHEAF_SECRET", "SHEAF_SECRET_FILE"].into_iter().any(|name| env(name).is_some());
+    let saved_token = context.and_then(|c| c.api_token.as_ref());
+    let token = match (&args.api_token_file, env("SHEAF_API_TOKEN"), env("SHEAF_API_TOKEN_FILE"), saved_token) {
+        (Some(file), ..) => read_api_token(file)?,
+        (None, Some(text), ..) => parse_api_token(&text, "SHEAF_API_TOKEN")?,
+        (None, None, Some(file), _) => read_api_token(Path::new(&file))?,
+        (None, None, None, Some(saved)) if !has_env_credentials => parse_api_token(&saved.token, "the context")?,
+        _ => {
+            // This rejects `--tls-ca` by itself.
+            tls_from_flags(&flags.tls)?;
+            return Ok(credentials_from_env(&env)?.or_else(|| context.and_then(credentials_from_context)));
+        }
+    };
+    let saved_ca = || saved_token.and_then(|saved| saved.ca.clone()).or_else(|| Some(context?.tls.as_ref()?.ca.clone()));
+    let ca = flags.tls.tls_ca.clone().or_else(|| env("SHEAF_TLS_CA").map(PathBuf::from)).or_else(saved_ca);
+    Ok(Some(ClusterCredentials::Token { token, ca }))
+}
+
+/// Reads an API token from a file that only its owner can read.
+pub fn read_api_token(file: &Path) -> Result<ApiToken, CommandError> {
+    parse_api_token(&read_secret(file)?, &file.display().to_string())
+}
+
+/// Parses an API token. An error names `source`, and never the text.
+fn parse_api_token(text: &str, source: &str) -> Result<ApiToken, CommandError> {
+    ApiToken::parse(text.trim()).map_err(|error| CommandError::new(ExitReason::Denied, format!("{source}: {error}")))
+}
+
+/// Returns the secret or the certificate given by flags, if any.
 pub fn credentials_from_flags(args: &CredentialArgs) -> Result<Option<ClusterCredentials>, CommandError> {
-    match (&args.secret_file, tls_from_flags(&args.tls)) {
+    match (&args.secret_file, tls_from_flags(&args.tls)?) {
         (Some(file), _) => Ok(Some(ClusterCredentials::Secret(ClusterSecret::from_text(read_secret(file)?)))),
         (None, tls) => Ok(tls.map(ClusterCredentials::Tls)),
     }
 }
 
-/// Returns the TLS files given by flags. clap ensures that either all three are set or none.
-pub fn tls_from_flags(args: &TlsArgs) -> Option<TlsFiles> {
+/// Returns the TLS files given by flags, if any.
+pub fn tls_from_flags(args: &TlsArgs) -> Result<Option<TlsFiles>, CommandError> {
     match (&args.tls_ca, &args.tls_cert, &args.tls_key) {
         (Some(ca), Some(certificate), Some(key)) => {
-            Some(TlsFiles { ca: ca.clone(), certificate: certificate.clone(), key: key.clone() })
+            Ok(Some(TlsFiles { ca: ca.clone(), certificate: certificate.clone(), key: key.clone() }))
         }
-        _ => None,
+        (None, None, None) => Ok(None),
+        _ => Err(CommandError::usage("--tls-ca requires --tls-cert and --tls-key or, for a client, --api-token-file")),
     }
 }
 
@@ -124,7 +171,7 @@ pub fn tls_from_env(env: EnvLookup) -> Result<Option<TlsFiles>, CommandError> {
     }
 }
 
-/// Returns the credentials given by environment variables, if any.
+/// Returns the secret or the certificate given by environment variables, if any.
 pub fn credentials_from_env(env: EnvLookup) -> Result<Option<ClusterCredentials>, CommandError> {
     if let Some(tls) = tls_from_env(env)? {
         return Ok(Some(ClusterCredentials::Tls(tls)));
@@ -231,6 +278,40 @@ mod tests {
         // `--addr` overrides a context's address but keeps its credentials, as for an SSH tunnel.
         let args = ConnectArgs { addr: Some("tunnel:1".into()), ..context_args("two") };
         assert_eq!(resolve_for_test(args, &[]), expected_connection("tunnel:1", "second", "of-second"));
+    }
+
+    #[test]
+    fn api_tokens_follow_the_same_precedence_and_need_only_the_authority() {
+        let (saved, given) = (ApiToken::generate().unwrap(), ApiToken::generate().unwrap());
+        let api_token = Some(context::ContextApiToken { token: saved.expose().to_owned(), ca: Some("saved.pem".into()) });
+        let mut contexts = contexts();
+        contexts.put("team", ClusterContext { address: "h:3".into(), api_token, ..ClusterContext::default() }).unwrap();
+        assert!(!format!("{contexts:?}").contains(saved.expose()));
+        let find_token = |args: ConnectArgs, env: &[(&str, &str)]| {
+            let lookup = |name: &str| env.iter().find(|(n, _)| *n == name).map(|(_, v)| (*v).to_owned());
+            match resolve(&args, &lookup, &contexts).unwrap().target.credentials {
+                ClusterCredentials::Token { token, ca } => Some((token, ca)),
+                _ => None,
+            }
+        };
+        let env = [("SHEAF_API_TOKEN", given.expose()), ("SHEAF_SECRET", "s"), ("SHEAF_TLS_CA", "ca.pem")];
+        assert_eq!(find_token(address_args("h:9"), &env), Some((given.clone(), Some("ca.pem".into()))));
+        assert_eq!(find_token(address_args("h:1"), &env[..2]), Some((given.clone(), None)));
+        assert_eq!(find_token(address_args("h:3"), &env[..1]), Some((given.clone(), Some("saved.pem".into()))));
+        assert_eq!(find_token(address_args("h:3"), &[]), Some((saved.clone(), Some("saved.pem".into()))));
+        assert_eq!(find_token(address_args("h:3"), &env[1..2]), None);
+        assert_eq!(find_token(context_args("team"), &env), Some((saved, Some("saved.pem".into()))));
+        assert_eq!(find_token(context_args("one"), &env), None);
+    }
+
+    #[test]
+    fn a_malformed_token_is_not_repeated_and_the_authority_alone_is_not_enough() {
+        let lookup = |name: &str| (name == "SHEAF_API_TOKEN").then(|| "canary".to_owned());
+        let error = resolve(&address_args("h:9"), &lookup, &contexts()).unwrap_err();
+        assert!(error.exit == ExitReason::Denied && !error.message.contains("canary"), "{}", error.message);
+        let mut args = address_args("h:1");
+        args.credentials.tls.tls_ca = Some("ca.pem".into());
+        assert_eq!(resolve_for_test(args, &[]), Err(ExitReason::Usage));
     }
 
     #[test]

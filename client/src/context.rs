@@ -31,7 +31,7 @@ pub struct ContextFile {
     pub contexts: BTreeMap<String, ClusterContext>,
 }
 
-/// The address and credentials of one cluster. `Serialize` includes the secret; `Debug` hides it.
+/// The address and credentials of one cluster. `Serialize` includes the secret and the token; `Debug` hides them.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterContext {
@@ -43,6 +43,9 @@ pub struct ClusterContext {
     /// TLS certificate files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<ContextTlsFiles>,
+    /// A user's API token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_token: Option<ContextApiToken>,
     /// Default namespace for jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
@@ -58,10 +61,22 @@ impl std::fmt::Debug for ClusterContext {
             .field("address", &self.address)
             .field("secret", &self.secret.as_ref().map(|_| "…"))
             .field("tls", &self.tls)
+            .field("api_token", &self.api_token.as_ref().map(|_| "…"))
             .field("namespace", &self.namespace)
             .field("allow", &self.allow)
             .finish()
     }
+}
+
+/// A context's API token.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ContextApiToken {
+    /// The token.
+    pub token: String,
+    /// Certificate of the cluster's certificate authority, unless the cluster is on loopback without TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
 }
 
 /// Paths of a context's TLS files.

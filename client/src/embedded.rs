@@ -261,8 +261,9 @@ impl WorkerLauncher {
         if !options.kernel_levels.is_empty() {
             command.arg("--kernel-level").arg(&options.kernel_levels[worker_index as usize % options.kernel_levels.len()]);
         }
-        // The user's certificate for another cluster would take precedence over this cluster's secret.
-        for name in ["SHEAF_TLS_CA", "SHEAF_TLS_CERT", "SHEAF_TLS_KEY"] {
+        // The user's certificate for another cluster would take precedence over this cluster's secret, and workers
+        // have no use for an API token.
+        for name in ["SHEAF_TLS_CA", "SHEAF_TLS_CERT", "SHEAF_TLS_KEY", "SHEAF_API_TOKEN"] {
             command.env_remove(name);
         }
         command.env(SECRET_VARIABLE, self.secret.expose());

@@ -19,7 +19,14 @@ from ._program import SheafError, program
 class Cluster:
     """An existing cluster, identified by a context name (see `sheaf context list`) or its coordinators' addresses."""
 
-    def __init__(self, context: str | None = None, *, address: str | Sequence[str] | None = None) -> None:
+    def __init__(
+        self,
+        context: str | None = None,
+        *,
+        address: str | Sequence[str] | None = None,
+        api_token_file: str | os.PathLike[str] | None = None,
+        tls_ca: str | os.PathLike[str] | None = None,
+    ) -> None:
         if (context is None) == (address is None):
             raise ValueError("pass exactly one of `context` and `address`")
         if address is not None and not isinstance(address, str):
@@ -29,6 +36,11 @@ class Cluster:
             raise ValueError("`address` is empty; pass HOST:PORT, or a list of such addresses")
         self._name = context or address or ""
         self._env = {"SHEAF_CONTEXT": context} if context else {"SHEAF_ADDR": address or ""}
+        if api_token_file is not None:
+            # A token in the environment would take precedence over the file.
+            self._env |= {"SHEAF_API_TOKEN_FILE": os.path.abspath(api_token_file), "SHEAF_API_TOKEN": ""}
+        if tls_ca is not None:
+            self._env["SHEAF_TLS_CA"] = os.path.abspath(tls_ca)
 
     def __repr__(self) -> str:
         return f"<sheaf cluster {self._name}>"
@@ -116,7 +128,7 @@ class Session(Cluster):
         command = [program(), "cluster", "start", "--no-context", "--until-eof", "-o", "json", "--store", self._store]
         command += [*options, *(f"--allow={folder}" for folder in folders)]
         # Do not pass on the addresses and credentials of the user's other clusters.
-        excluded = ("SHEAF_ADDR", "SHEAF_CONTEXT", "SHEAF_SECRET", "SHEAF_TLS")
+        excluded = ("SHEAF_ADDR", "SHEAF_CONTEXT", "SHEAF_SECRET", "SHEAF_TLS", "SHEAF_API_TOKEN")
         env = {name: value for name, value in os.environ.items() if not name.startswith(excluded)}
         process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=env, start_new_session=True
@@ -133,6 +145,7 @@ class Session(Cluster):
         self._process = process
         self._env = {"SHEAF_ADDR": started["address"], "SHEAF_SECRET": started["secret"], "SHEAF_SECRET_FILE": ""}
         self._env |= {"SHEAF_TLS_CA": "", "SHEAF_TLS_CERT": "", "SHEAF_TLS_KEY": ""}
+        self._env |= {"SHEAF_API_TOKEN": "", "SHEAF_API_TOKEN_FILE": ""}
 
     def _stop(self) -> None:
         process, self._process = self._process, None
@@ -169,6 +182,8 @@ def cluster(
     context: str | None = None,
     *,
     address: str | Sequence[str] | None = None,
+    api_token_file: str | os.PathLike[str] | None = None,
+    tls_ca: str | os.PathLike[str] | None = None,
     workers: int | None = None,
     memory: str | None = None,
     threads: int | None = None,
@@ -186,6 +201,11 @@ def cluster(
     address : str or list of str, optional
         The address of a coordinator. For replicated coordinators, give all of their addresses, as a list or separated
         by commas. Every call then finds the leader, and continues after a failover.
+    api_token_file : str or path, optional
+        A file with an API token from `sheaf tokens create`, readable only by its owner. By default, the credentials
+        come from the environment, such as `SHEAF_API_TOKEN`, or from the context.
+    tls_ca : str or path, optional
+        The certificate of the cluster's certificate authority. Without one, a token is sent only on loopback.
     workers : int, optional
         The number of local worker processes.
     memory : str, optional
@@ -196,7 +216,9 @@ def cluster(
     if context is not None or address is not None:
         if any(option is not None for option in (workers, memory, threads)):
             raise ValueError("`workers`, `memory` and `threads` cannot be combined with `context` or `address`")
-        return Cluster(context, address=address)
+        return Cluster(context, address=address, api_token_file=api_token_file, tls_ca=tls_ca)
+    if api_token_file is not None or tls_ca is not None:
+        raise ValueError("`api_token_file` and `tls_ca` require `context` or `address`")
     global _local_session
     if _local_session is not None:
         _local_session.close()

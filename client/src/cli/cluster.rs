@@ -44,6 +44,10 @@ pub struct ConnectArgs {
     /// Context to use, see `sheaf context list` [env: SHEAF_CONTEXT] [default: the current context]
     #[arg(long, value_name = "NAME")]
     pub context: Option<String>,
+    /// File with an API token, see `sheaf tokens create`; for a cluster with TLS, also give --tls-ca [env:
+    /// SHEAF_API_TOKEN_FILE, or the token itself in SHEAF_API_TOKEN]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["secret_file", "tls_cert", "tls_key"])]
+    pub api_token_file: Option<PathBuf>,
     /// Credentials.
     #[command(flatten)]
     pub credentials: CredentialArgs,
@@ -71,11 +75,11 @@ pub struct CredentialArgs {
     pub tls: TlsArgs,
 }
 
-/// Files for mutual TLS. Either all three flags are given or none.
+/// Files for mutual TLS. Either all three flags are given or none, except that an API token needs only `--tls-ca`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct TlsArgs {
     /// Certificate of the cluster's certificate authority (CA) [env: SHEAF_TLS_CA]
-    #[arg(long, value_name = "FILE", requires_all = ["tls_cert", "tls_key"])]
+    #[arg(long, value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
     /// TLS certificate of this process [env: SHEAF_TLS_CERT]
     #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
@@ -138,7 +142,7 @@ pub struct CoordinatorArgs {
     pub tls: TlsArgs,
     /// Directory of the certificate authority and its key, see `sheaf pki init`; used to issue certificates to workers
     /// that have a join token, and to renew --tls-cert in place
-    #[arg(long, value_name = "DIR", requires = "tls_ca")]
+    #[arg(long, value_name = "DIR", requires = "tls_cert")]
     pub pki: Option<PathBuf>,
     /// Polling interval for file triggers and new monitoring results
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
@@ -238,7 +242,7 @@ pub enum ClusterCommand {
         after_help = "Examples:\n  sheaf cluster members list\n  sheaf cluster members add 2=c2.example.net:7433"
     )]
     Members(MembersCommand),
-    /// Saves the state of a running cluster (jobs, triggers and alerts) to a file
+    /// Saves the state of a running cluster (jobs, triggers, alerts, users and namespaces) to a file
     #[command(
         after_help = "Example:\n  sheaf cluster backup sheaf.backup\n\nThe file contains everything that was acknowledged before \
              the command started. It does not contain the store, the\nsecret or the certificates. Copy the store afterwards."
@@ -322,7 +326,8 @@ pub enum ContextCommand {
     /// Adds a context, or replaces the one with the same name
     #[command(
         after_help = "Examples:\n  sheaf context add prod --addr 10.0.0.5:7433 --tls-ca ca.pem --tls-cert me.pem --tls-key me.key \
-             --namespace team-a\n  sheaf context add box --addr 127.0.0.1:7433 --secret-file secret.txt"
+             --namespace team-a\n  sheaf context add box --addr 127.0.0.1:7433 --secret-file secret.txt\n  sheaf context \
+             add team --addr c1.example.net:7433 --tls-ca ca.pem --api-token-file ada.token --namespace team-a"
     )]
     Add(ContextAddArgs),
     /// Removes a context
@@ -344,6 +349,9 @@ pub struct ContextAddArgs {
     /// Default namespace for jobs
     #[arg(long, value_name = "NAMESPACE")]
     pub namespace: Option<String>,
+    /// File with an API token, see `sheaf tokens create`; for a cluster with TLS, also give --tls-ca
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["secret_file", "tls_cert", "tls_key"])]
+    pub api_token_file: Option<PathBuf>,
     /// Credentials.
     #[command(flatten)]
     pub credentials: CredentialArgs,

@@ -93,7 +93,7 @@ pub struct JobsListArgs {
     #[arg(long, value_name = "NAMESPACE")]
     pub namespace: Option<String>,
     /// Lists running and recently finished ad-hoc SQL queries instead of jobs
-    #[arg(long = "queries", alias = "questions", conflicts_with = "namespace")]
+    #[arg(long = "queries", alias = "questions")]
     pub queries: bool,
     /// Maximum number of entries; 0 lists all
     #[arg(long, default_value_t = 50, value_name = "N")]

@@ -112,6 +112,9 @@ pub struct SqlArgs {
     /// Shows the query plan without running the query
     #[arg(long)]
     pub explain: bool,
+    /// Namespace whose data the query may read [env: SHEAF_NAMESPACE] [default: from the context, or `default`]
+    #[arg(long, value_name = "NAMESPACE", conflicts_with = "workers")]
+    pub namespace: Option<String>,
     /// Lists SQL functions, optionally only those with a word in their name or description: sheaf sql --functions date
     #[arg(long)]
     pub functions: bool,

@@ -34,6 +34,9 @@ pub enum TriggersCommand {
 pub struct TriggerArgs {
     /// Name of the trigger
     pub name: String,
+    /// Namespace of the trigger and its jobs [default: from the context when adding, otherwise any]
+    #[arg(long)]
+    pub namespace: Option<String>,
     /// Output format and cluster connection.
     #[command(flatten)]
     pub request: ClusterRequestArgs,
@@ -81,9 +84,6 @@ pub struct AddTriggerArgs {
     #[arg(long = "cooldown", alias = "again", default_value = "1d", value_parser = duration, value_name = "TIME")]
     #[arg(conflicts_with_all = ["cron", "after", "on_files"])]
     pub cooldown: Duration,
-    /// Namespace of the triggered jobs [default: from the context]
-    #[arg(long)]
-    pub namespace: Option<String>,
     /// Priority of the triggered jobs; higher values run first
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub priority: i32,

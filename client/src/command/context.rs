@@ -1,13 +1,16 @@
 //! Connection contexts: `sheaf context` manages named cluster addresses and credentials, as `kubectl config` does.
 
+use std::path::PathBuf;
+
 use serde_json::{Value, json};
 use sheaf_records::exit::ExitReason;
 use sheaf_runtime::connect::{ClusterCredentials, split_addresses};
+use sheaf_runtime::tls::TlsFiles;
 
 use super::{print, print_json};
 use crate::cli::{ContextAddArgs, ContextCommand, OutputFormat};
-use crate::connect::{credentials_from_flags, env_var};
-use crate::context::{self, ClusterContext, ContextFile, ContextTlsFiles};
+use crate::connect::{credentials_from_flags, env_var, read_api_token};
+use crate::context::{self, ClusterContext, ContextApiToken, ContextFile, ContextTlsFiles};
 use crate::error::CommandError;
 use crate::render::{ColumnAlign, OutputStyle, table};
 
@@ -40,14 +43,19 @@ pub fn context(command: ContextCommand) -> Result<ExitReason, CommandError> {
 fn context_from_args(args: ContextAddArgs) -> Result<ClusterContext, CommandError> {
     let address = split_addresses(&args.addr)?.join(",");
     let mut context = ClusterContext { address, namespace: args.namespace, ..ClusterContext::default() };
-    match credentials_from_flags(&args.credentials)? {
+    let credentials = match &args.api_token_file {
+        Some(file) => Some(ClusterCredentials::Token { token: read_api_token(file)?, ca: args.credentials.tls.tls_ca }),
+        None => credentials_from_flags(&args.credentials)?,
+    };
+    let absolute =
+        |path: PathBuf| std::path::absolute(&path).map_err(|e| CommandError::usage(format!("{}: {e}", path.display())));
+    match credentials {
         Some(ClusterCredentials::Secret(secret)) => context.secret = Some(secret.expose().to_owned()),
-        Some(ClusterCredentials::Tls(files)) => {
-            let mut tls = ContextTlsFiles { ca: files.ca, certificate: files.certificate, key: files.key };
-            for path in [&mut tls.ca, &mut tls.certificate, &mut tls.key] {
-                *path = std::path::absolute(&*path).map_err(|e| CommandError::usage(format!("{}: {e}", path.display())))?;
-            }
-            context.tls = Some(tls);
+        Some(ClusterCredentials::Tls(TlsFiles { ca, certificate, key })) => {
+            context.tls = Some(ContextTlsFiles { ca: absolute(ca)?, certificate: absolute(certificate)?, key: absolute(key)? });
+        }
+        Some(ClusterCredentials::Token { token, ca }) => {
+            context.api_token = Some(ContextApiToken { token: token.expose().to_owned(), ca: ca.map(absolute).transpose()? });
         }
         None => {}
     }
@@ -56,10 +64,11 @@ fn context_from_args(args: ContextAddArgs) -> Result<ClusterContext, CommandErro
 
 /// Returns the kind of credentials that a context has, without revealing them.
 fn credential_kind(context: &ClusterContext) -> &'static str {
-    match (&context.tls, &context.secret) {
-        (Some(_), _) => "certificates",
-        (None, Some(_)) => "secret",
-        (None, None) => "none",
+    match (&context.api_token, &context.tls, &context.secret) {
+        (Some(_), ..) => "token",
+        (None, Some(_), _) => "certificates",
+        (None, None, Some(_)) => "secret",
+        (None, None, None) => "none",
     }
 }
 

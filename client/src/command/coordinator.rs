@@ -33,7 +33,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
     let store_options = setup::allow_options(&locations, ALLOW_HINT)?;
     create_state_directory(&args.state)?;
     // Use TLS if the flags or the environment configure it, and a shared secret otherwise.
-    let credentials = match tls_from_flags(&args.tls).map_or_else(|| tls_from_env(&env_var), |tls| Ok(Some(tls)))? {
+    let credentials = match tls_from_flags(&args.tls)?.map_or_else(|| tls_from_env(&env_var), |tls| Ok(Some(tls)))? {
         Some(tls) => ClusterCredentials::Tls(tls),
         None => ClusterCredentials::Secret(load_or_create_secret(&args.state, is_replicated)?),
     };
@@ -66,7 +66,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
     let contexts = match &credentials {
         // A coordinator that joins does not know the addresses of its group, so it leaves the context to the others.
         ClusterCredentials::Secret(_) if !group.join_existing => load_contexts()?,
-        ClusterCredentials::Secret(_) | ClusterCredentials::Tls(_) => None,
+        ClusterCredentials::Secret(_) | ClusterCredentials::Tls(_) | ClusterCredentials::Token { .. } => None,
     };
     let server = Coordinator::start(options).await?;
     let address = server.address.to_string();

@@ -2,6 +2,7 @@
 //!
 //! Each command returns an exit code or an error. Errors are printed only here.
 
+mod access;
 mod aliases;
 mod backup;
 mod clean;
@@ -105,6 +106,11 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Cluster(ClusterCommand::Members(command)) => block_on(members::members(command)),
         CliCommand::Cluster(ClusterCommand::Backup(args)) => block_on(backup::backup(args)),
         CliCommand::Cluster(ClusterCommand::Restore(args)) => block_on(backup::restore(args)),
+        CliCommand::Whoami(args) => block_on(access::whoami(args)),
+        CliCommand::Tokens(command) => block_on(access::tokens(command)),
+        CliCommand::Namespaces(command) => block_on(access::namespaces(command)),
+        CliCommand::Roles(command) => block_on(access::roles(command)),
+        CliCommand::Audit(args) => block_on(access::audit(args)),
         CliCommand::Health(args) => block_on(health::health(args)),
         CliCommand::Top(args) => top::top(args),
         CliCommand::Context(command) => context::context(command),

@@ -148,6 +148,7 @@ fn build_request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryReques
         partitions: args.target_partitions.unwrap_or(0),
         now_ns: args.now,
         user: std::env::var("USER").or_else(|_| std::env::var("LOGNAME")).unwrap_or_default(),
+        namespace: String::new(),
     })
 }
 
@@ -206,6 +207,8 @@ async fn execute_query(
             _ => failure,
         })?;
         let client = connect_query_service(&connection).await?;
+        let namespace = args.namespace.clone().unwrap_or_else(|| connection.namespace.clone());
+        let request = v1::RunQueryRequest { namespace, ..request };
         let is_replicated = split_addresses(&connection.target.address)?.len() > 1;
         return tokio::select! {
             outcome = run_query(client, request, is_replicated, writer, progress) => outcome,

@@ -41,8 +41,15 @@ pub async fn triggers(command: TriggersCommand) -> Result<ExitReason, CommandErr
             return print_result(request_args.output, &json!(statuses), |_, style| trigger_table(&statuses, style));
         }
         TriggersCommand::Show(args) => {
-            let matching_status = statuses().await?.into_iter().find(|entry| entry.trigger.name == args.name);
-            matching_status.ok_or_else(|| {
+            let mut matches = statuses().await?;
+            matches.retain(|TriggerStatus { trigger, .. }| {
+                trigger.name == args.name && args.namespace.as_ref().is_none_or(|namespace| *namespace == trigger.namespace)
+            });
+            if matches.len() > 1 {
+                let message = format!("several namespaces have a trigger `{}`; select one with --namespace", args.name);
+                return Err(CommandError::usage(message));
+            }
+            matches.pop().ok_or_else(|| {
                 CommandError::new(ExitReason::NotFound, format!("trigger `{}` not found; see `sheaf triggers list`", args.name))
             })?
         }
@@ -51,7 +58,8 @@ pub async fn triggers(command: TriggersCommand) -> Result<ExitReason, CommandErr
             parse_status(&client.put_trigger(request).await?.get_ref().standing)?
         }
         TriggersCommand::Remove(args) => {
-            client.remove_trigger(add_idempotency_key(v1::RemoveTriggerRequest { name: args.name.clone() })?).await?;
+            let (name, namespace) = (args.name.clone(), args.namespace.clone().unwrap_or_default());
+            client.remove_trigger(add_idempotency_key(v1::RemoveTriggerRequest { name, namespace })?).await?;
             return print_result(request_args.output, &json!({"removed": args.name}), |_, _| {
                 format!("removed trigger {}", args.name)
             });
@@ -90,7 +98,7 @@ fn build_request(args: &AddTriggerArgs, namespace: String) -> Result<v1::PutTrig
         _ => TriggerCondition::JobSucceeded { name: args.after.clone().unwrap_or_default() },
     };
     let (namespace, deadline_ms) =
-        (args.namespace.clone().unwrap_or(namespace), args.deadline.map(|deadline| deadline.as_millis() as u64));
+        (args.trigger.namespace.clone().unwrap_or(namespace), args.deadline.map(|deadline| deadline.as_millis() as u64));
     let trigger = JobTrigger { name: args.trigger.name.clone(), condition, namespace, priority: args.priority, deadline_ms };
     let setup::LoadedJobFile { source, directory, env, .. } = setup::load_job_file(&args.file)?;
     let (set, tables) = (args.file.set.clone(), setup::absolute_tables(&args.file.table)?);

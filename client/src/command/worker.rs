@@ -14,7 +14,7 @@ use sheaf_worker::{WorkerExit, WorkerOptions};
 use super::{block_on, setup};
 use crate::allocator;
 use crate::cli::{ConnectArgs, WorkerArgs};
-use crate::connect::{credentials_from_env, env_var, resolve_connection};
+use crate::connect::{credentials_from_env, env_var, resolve_worker_connection};
 use crate::embedded::STORES_VARIABLE;
 use crate::error::CommandError;
 use crate::machine_memory::default_worker_memory;
@@ -84,8 +84,8 @@ fn enrolled_settings(args: &WorkerArgs, name: &str) -> Result<(ConnectionTarget,
 /// Returns the connection and store settings for a standalone worker. It may access the `--allow` locations or, without
 /// that flag, those of a coordinator on the same machine.
 fn standalone_settings(args: &WorkerArgs) -> Result<(ConnectionTarget, StoreOptions), CommandError> {
-    let connect = ConnectArgs { addr: Some(args.join.clone()), context: None, credentials: args.credentials.clone() };
-    let connection = resolve_connection(&connect)?;
+    let connect = ConnectArgs { addr: Some(args.join.clone()), credentials: args.credentials.clone(), ..ConnectArgs::default() };
+    let connection = resolve_worker_connection(&connect)?;
     let mut stores = setup::allow_options(&args.allow, ALLOW_HINT)?;
     if args.allow.is_empty() {
         stores.local_roots.extend(connection.allow.iter().map(PathBuf::from));

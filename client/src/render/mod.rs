@@ -2,6 +2,7 @@
 //!
 //! Every renderer except [`progress`] is a pure function from values to a string.
 
+pub mod access;
 pub mod analysis;
 mod checks;
 mod classes;

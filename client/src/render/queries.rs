@@ -138,6 +138,7 @@ pub fn query_json(query: &v1::QuestionSummary) -> Value {
         "question": query.question,
         "asker": query.asker,
         "user": text(&query.user),
+        "namespace": text(&query.namespace),
         "address": query.address,
         "sql": query.sql,
         "state": query.state,

@@ -1,0 +1,147 @@
+//! Arguments of the access control commands: `sheaf tokens`, `namespaces`, `roles` and `audit`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use sheaf_coordinator::access::NamespaceRole;
+
+use super::{ClusterRequestArgs, duration};
+
+/// Subcommands of `sheaf tokens`.
+#[derive(Debug, Subcommand)]
+pub enum TokensCommand {
+    /// Creates an API token for a user and prints it; it cannot be shown again
+    #[command(
+        after_help = "Example:\n  (umask 077; sheaf tokens create --user ada --expires 30d > ada.token)\n\nA token gives no access \
+             until its user has a role. Users can create tokens for themselves, which end when the token that they use\nto do so \
+             expires or is revoked."
+    )]
+    Create {
+        /// Name of the user
+        #[arg(long, value_name = "NAME")]
+        user: String,
+        /// Lifetime of the token, such as 12h or 30d
+        #[arg(long, default_value = "90d", value_name = "TIME", value_parser = duration)]
+        expires: Duration,
+        /// Output format and cluster connection.
+        #[command(flatten)]
+        request: ClusterRequestArgs,
+    },
+    /// Lists your tokens or, for a cluster administrator, those of all users
+    #[command(after_help = "Example:\n  sheaf tokens list -o json")]
+    List(ClusterRequestArgs),
+    /// Revokes a token, and ends the streams that were opened with it
+    #[command(after_help = "Example:\n  sheaf tokens revoke 5f1c09be7a33d204")]
+    Revoke {
+        /// ID of the token, see `sheaf tokens list`
+        id: String,
+        /// Output format and cluster connection.
+        #[command(flatten)]
+        request: ClusterRequestArgs,
+    },
+}
+
+/// Subcommands of `sheaf namespaces`.
+#[derive(Debug, Subcommand)]
+pub enum NamespacesCommand {
+    /// Creates a namespace with its own data locations, models and quota
+    #[command(after_help = "Example:\n  sheaf namespaces create team-a --allow s3://lake/team-a --max-running-jobs 2")]
+    Create(NamespaceArgs),
+    /// Changes the given settings of a namespace; --allow replaces all of its locations
+    #[command(after_help = "Example:\n  sheaf namespaces update team-a --max-running-jobs unlimited --max-queued-jobs 50")]
+    Update(NamespaceArgs),
+    /// Lists the created namespaces in which you have a role
+    #[command(after_help = "Example:\n  sheaf namespaces list -o json")]
+    List(ClusterRequestArgs),
+}
+
+/// Arguments of `sheaf namespaces create` and `update`.
+#[derive(Debug, Args)]
+pub struct NamespaceArgs {
+    /// Name of the namespace
+    pub name: String,
+    /// Directory or object store prefix that the namespace may read and write, within the coordinator's --allow; can be
+    /// repeated
+    #[arg(long, value_name = "LOCATION")]
+    pub allow: Vec<String>,
+    /// Maximum number of concurrently running jobs, or `unlimited`, which is the default of a new namespace
+    #[arg(long, value_name = "N", value_parser = parse_job_limit)]
+    pub max_running_jobs: Option<u32>,
+    /// Maximum number of queued jobs, or `unlimited`, which is the default of a new namespace
+    #[arg(long, value_name = "N", value_parser = parse_job_limit)]
+    pub max_queued_jobs: Option<u32>,
+    /// Output format and cluster connection.
+    #[command(flatten)]
+    pub request: ClusterRequestArgs,
+}
+
+/// Subcommands of `sheaf roles`.
+#[derive(Debug, Subcommand)]
+pub enum RolesCommand {
+    /// Grants a role to a user, which replaces the user's previous role in that namespace
+    #[command(
+        after_help = "Examples:\n  sheaf roles grant ada editor --namespace team-a\n  sheaf roles grant grace admin --namespace '*'"
+    )]
+    Grant {
+        /// Name of the user
+        user: String,
+        /// viewer (reads jobs, logs and triggers), editor (also submits, cancels and queries) or admin (also grants roles and
+        /// reads the audit log)
+        role: NamespaceRole,
+        /// A created namespace, or `*` for all namespaces; admin on `*` is a cluster administrator
+        #[arg(long, value_name = "NAMESPACE")]
+        namespace: String,
+        /// Output format and cluster connection.
+        #[command(flatten)]
+        request: ClusterRequestArgs,
+    },
+    /// Revokes a user's role in a namespace
+    #[command(after_help = "Example:\n  sheaf roles revoke ada --namespace team-a")]
+    Revoke {
+        /// Name of the user
+        user: String,
+        /// The namespace on which the role was granted, or `*`
+        #[arg(long, value_name = "NAMESPACE")]
+        namespace: String,
+        /// Output format and cluster connection.
+        #[command(flatten)]
+        request: ClusterRequestArgs,
+    },
+    /// Lists your roles, and all roles in the namespaces that you administer
+    #[command(after_help = "Example:\n  sheaf roles list -o json")]
+    List(ClusterRequestArgs),
+}
+
+/// Arguments of `sheaf audit`.
+#[derive(Debug, Args)]
+pub struct AuditArgs {
+    /// Shows only the records of this namespace [default: all that you administer]
+    #[arg(long, value_name = "NAMESPACE")]
+    pub namespace: Option<String>,
+    /// Number of most recent records to show
+    #[arg(long, default_value_t = 100, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub limit: u32,
+    /// Output format and cluster connection.
+    #[command(flatten)]
+    pub request: ClusterRequestArgs,
+}
+
+/// Parses a quota. `unlimited` gives 0, which stands for no limit in the protocol.
+fn parse_job_limit(text: &str) -> Result<u32, String> {
+    match text.parse() {
+        Ok(jobs @ 1..) => Ok(jobs),
+        _ if text == "unlimited" => Ok(0),
+        _ => Err(format!("invalid number of jobs `{text}`: expected a positive integer or `unlimited`")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_is_positive_or_unlimited() {
+        assert_eq!([parse_job_limit("3"), parse_job_limit("unlimited")], [Ok(3), Ok(0)]);
+        assert!(["0", "-1", ""].into_iter().all(|text| parse_job_limit(text).is_err()));
+    }
+}
