@@ -32,7 +32,8 @@ pub fn shell_command(folder: &Path, line: &str) -> Command {
     let path = format!("{}:{}", folder.join("bin").display(), std::env::var("PATH").expect("PATH should be set"));
     command.args(["-c", line]).current_dir(folder).env("PATH", path).env("HOME", folder);
     command.env("XDG_CONFIG_HOME", folder.join("config")).stdin(Stdio::null());
-    for name in ["SHEAF_SECRET", "SHEAF_SECRET_FILE", "SHEAF_ADDR", "SHEAF_CONTEXT", "SHEAF_STORE"] {
+    let credentials = ["SHEAF_SECRET", "SHEAF_SECRET_FILE", "SHEAF_API_TOKEN", "SHEAF_API_TOKEN_FILE"];
+    for name in credentials.into_iter().chain(["SHEAF_ADDR", "SHEAF_CONTEXT", "SHEAF_STORE"]) {
         command.env_remove(name);
     }
     command

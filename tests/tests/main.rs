@@ -21,6 +21,7 @@ mod observability;
 mod onnx;
 mod operators_guide;
 mod own_data;
+mod permissions;
 mod predict;
 mod prediction_details;
 mod prepare_faults;

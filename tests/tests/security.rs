@@ -8,7 +8,8 @@ mod queries;
 use std::io::{Read as _, Write as _};
 use std::time::{Duration, Instant};
 
-use harness::{DAY, SecuredCoordinator, call, every_method, issue_tls_files, unix_now};
+pub use harness::call;
+use harness::{DAY, SecuredCoordinator, every_method, issue_tls_files, unix_now};
 use sheaf_proto::v1::node_service_client::NodeServiceClient;
 use sheaf_proto::v1::{EnrollNodeRequest, EnrollNodeResponse};
 use sheaf_records::exit::ExitReason;

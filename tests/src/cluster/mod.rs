@@ -583,6 +583,9 @@ impl TestCluster {
         if let Some(group) = &self.group {
             group.set_environment(command, identity);
         }
+        if self.setup.trace_logging {
+            command.env("SHEAF_LOG", "trace,openraft=off");
+        }
     }
 }
 

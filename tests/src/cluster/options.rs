@@ -32,6 +32,8 @@ pub struct ClusterOptions {
     pub group: Option<GroupOptions>,
     /// A server that holds the store, instead of a local directory. Each member of a group is the user with its ID.
     pub s3_store: Option<Arc<MockS3Server>>,
+    /// Makes the coordinators and workers log at the trace level.
+    pub trace_logging: bool,
 }
 
 impl Default for ClusterOptions {
@@ -47,6 +49,7 @@ impl Default for ClusterOptions {
             state_disk: None,
             group: None,
             s3_store: None,
+            trace_logging: false,
         }
     }
 }
