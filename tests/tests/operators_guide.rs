@@ -22,7 +22,7 @@ use sheaf_tests::write_parts;
 
 const PAGE: &str = include_str!("../../docs/operations/operators-guide.md");
 const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
-const MACHINES: [&str; 7] = ["admin", "c1", "c2", "c3", "c4", "w1", "w2"];
+const MACHINES: [&str; 8] = ["admin", "c1", "c2", "c3", "c4", "w1", "w2", "laptop"];
 /// The only section that does not continue from the previous one, because it starts from an earlier release's state.
 const EARLIER_RELEASE_SECTION: &str = "Upgrading from numeric version 8 or earlier";
 /// The time that one command may take, including a loop that waits for a process.
@@ -31,7 +31,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// The job has a join and an aggregation, so the workers also shuffle data and copy it to the store.
 const JOB: &str = "version: 1
 name: guide
-tables: {rows: /mnt/sheaf/data/}
+tables: {rows: /mnt/sheaf/data/fraud/}
 prepare: SELECT id, max(a.amount) AS amount, max(b.label) AS label FROM rows a JOIN rows b USING (id) GROUP BY id
 columns: {target: label, key: id}
 train: {algorithm: logistic_regression, l2: 0.001}
@@ -150,12 +150,14 @@ impl GuideCluster {
             (name, GuideMachine::start(root.path().join(name), Ipv4Addr::new(127, 0, subnet, host)))
         };
         let machines = MACHINES.into_iter().zip(first_address..).map(start).collect();
-        for directory in ["mnt/sheaf/data", "mnt/backup"] {
+        for directory in ["mnt/sheaf/data/fraud", "mnt/backup"] {
             std::fs::create_dir_all(root.path().join(directory)).unwrap();
         }
-        write_parts(&root.path().join("mnt/sheaf/data"), 5, 2000);
+        write_parts(&root.path().join("mnt/sheaf/data/fraud"), 5, 2000);
         let cluster = Self { machines, root, commands_run: 0 };
-        std::fs::write(cluster.machines["admin"].folder.join("job.yaml"), cluster.localize("admin", JOB)).unwrap();
+        for name in ["admin", "laptop"] {
+            std::fs::write(cluster.machines[name].folder.join("job.yaml"), cluster.localize(name, JOB)).unwrap();
+        }
         cluster
     }
 
@@ -226,6 +228,15 @@ impl GuideCluster {
         group["cluster_id"].take()
     }
 
+    /// Checks that the user of the guide sees only the job of their team, and that the audit log names them.
+    fn assert_team_is_set_up(&mut self) {
+        let jobs: Value = serde_json::from_str(&self.run("laptop", "sheaf jobs list -o json")).unwrap();
+        assert_eq!(list_field(&jobs, "namespace"), ["fraud"]);
+        let records = self.query("audit --namespace fraud");
+        assert_eq!(list_field(&records, "action"), ["namespace_created", "role_granted", "job_submitted"]);
+        assert_eq!(list_field(&records, "user"), ["ada", "ada", "grace"]);
+    }
+
     fn list_workers(&mut self) -> Vec<Value> {
         list_field(&self.query("cluster status")["workers"], "name")
     }
@@ -258,10 +269,11 @@ fn a_cluster_keeps_its_jobs_through_scaling_upgrading_and_restoring() {
     }
     assert!(original_id.is_string(), "the guide no longer has the section `Checking the cluster`");
     cluster.assert_voters(&[1, 2, 3]);
+    cluster.assert_team_is_set_up();
 
-    // The job's record comes from the backup, and its result from the copy of the store.
+    // The record of the team's job, which is the newer one, comes from the backup, and its result from the copy of the store.
     let jobs = cluster.list_jobs();
-    assert_eq!(jobs.len(), 1, "{jobs:?}");
+    assert_eq!(jobs.len(), 2, "{jobs:?}");
     let restored = cluster.query(&format!("jobs show {}", jobs[0].as_str().unwrap()));
     assert!(restored["state"] == "succeeded" && restored["result"]["model"]["sha256"].is_string(), "{restored:#}");
     // The worker has joined the restored group without a restart, and the two added members can do without the first.
@@ -277,12 +289,19 @@ fn a_released_single_coordinator_is_upgraded_and_grows_into_a_group() {
     let mut cluster = GuideCluster::new(20);
     let released_state = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/data/released/state"));
     copy_directory(released_state, &cluster.machines["c1"].folder.join("state"));
-    for heading in
-        ["Installing", "Securing", EARLIER_RELEASE_SECTION, "Growing a group of one", "Starting a worker", "Checking the cluster"]
-    {
+    for heading in [
+        "Installing",
+        "Securing",
+        EARLIER_RELEASE_SECTION,
+        "Growing a group of one",
+        "Starting a worker",
+        "Checking the cluster",
+        "Adding a team",
+    ] {
         assert!(cluster.run_section(heading) > 0, "the section `{heading}` has no commands");
     }
     cluster.assert_voters(&[1, 2, 3]);
+    cluster.assert_team_is_set_up();
     let jobs = cluster.list_jobs();
     assert!(jobs.iter().any(|job| *job == RELEASED_JOB), "{jobs:?}");
     assert_eq!(cluster.list_workers(), ["w1"]);
