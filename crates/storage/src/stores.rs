@@ -15,6 +15,7 @@ mod gcs;
 mod idle_timeout;
 mod location;
 pub mod metadata_cache;
+mod narrowing;
 mod object_entries;
 mod s3;
 pub mod schema_workers;
@@ -141,7 +142,9 @@ struct RegistryState {
     /// The remote stores, keyed by canonical `SCHEME://BUCKET`.
     remotes: BTreeMap<String, RemoteBucket>,
     footer_cache: Arc<MetadataCache<EncodedFooter>>,
-    summary_cache: MetadataCache<dyn Any + Send + Sync>,
+    summary_cache: Arc<MetadataCache<dyn Any + Send + Sync>>,
+    /// Whether this state was derived from another one by [`StoreRegistry::narrow_to`].
+    is_narrowed: bool,
 }
 
 /// The sandboxed client of one bucket, and the key prefixes that are allowed in it.
@@ -181,9 +184,10 @@ impl StoreRegistry {
         }
         let local: Arc<dyn ObjectStore> = Arc::new(SandboxedStore::local(roots.clone()));
         let (footer_cache, summary_cache) =
-            (Arc::new(MetadataCache::new(FOOTER_CACHE_BYTES)), MetadataCache::new(SUMMARY_CACHE_BYTES));
+            (Arc::new(MetadataCache::new(FOOTER_CACHE_BYTES)), Arc::new(MetadataCache::new(SUMMARY_CACHE_BYTES)));
+        let remedy = options.remedy;
         Ok(Self {
-            inner: Arc::new(RegistryState { roots, remedy: options.remedy, local, remotes, footer_cache, summary_cache }),
+            inner: Arc::new(RegistryState { roots, remedy, local, remotes, footer_cache, summary_cache, is_narrowed: false }),
             bytes_read: Arc::default(),
             schema_workers: None,
             write_fence: None,
