@@ -6,6 +6,7 @@
 //!
 //! Events may arrive late, twice, or after their job or stage has ended. The scheduler ignores such events.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::coverage::ShardBlock;
@@ -52,6 +53,11 @@ pub enum SchedulerEvent {
         deadline: Option<Millis>,
         /// The submission time on the log's clock.
         submitted: Millis,
+    },
+    /// A namespace was created or its quota has changed. A new leader sends this before it queues any job.
+    QuotasChanged {
+        /// Every created namespace, with its maximum number of running jobs if it has one.
+        quotas: BTreeMap<String, Option<usize>>,
     },
     /// A client requested that the job be canceled.
     CancelRequested {

@@ -174,11 +174,18 @@ pub(crate) struct JobQueue {
     used_slots: usize,
     used_slots_by_namespace: BTreeMap<String, usize>,
     shares: NamespaceShares,
+    /// The created namespaces, each with its quota of running jobs if it has one.
+    quotas: BTreeMap<String, Option<usize>>,
 }
 
 impl JobQueue {
     pub fn new(shares: NamespaceShares) -> Self {
         Self { shares, ..Self::default() }
+    }
+
+    /// Replaces the quotas of the created namespaces. Jobs that are already running are not stopped.
+    pub fn set_quotas(&mut self, quotas: BTreeMap<String, Option<usize>>) {
+        self.quotas = quotas;
     }
 
     /// Adds a job to the queue. Does nothing if the job is already known.
@@ -223,9 +230,19 @@ impl JobQueue {
         self.used_slots_by_namespace.get(namespace).copied().unwrap_or(0)
     }
 
-    /// Returns the namespace's limit of running jobs if it has been reached.
+    /// Returns the lower of the namespace's configured limit and its quota of running jobs, if it has been reached.
     fn reached_limit(&self, namespace: &str) -> Option<usize> {
-        self.shares.limits.get(namespace).copied().filter(|limit| self.slots_used_by(namespace) >= *limit)
+        let limits = self.shares.limits.get(namespace).into_iter().chain(self.quotas.get(namespace).into_iter().flatten());
+        limits.min().copied().filter(|limit| self.slots_used_by(namespace) >= *limit)
+    }
+
+    fn is_in_namespace(&self, id: &JobId, namespace: &str) -> bool {
+        self.jobs.get(id).is_some_and(|job| job.info.namespace == namespace)
+    }
+
+    /// Returns the number of jobs of a namespace that are waiting to start.
+    pub fn count_queued_jobs(&self, namespace: &str) -> usize {
+        self.queued.iter().filter(|id| self.is_in_namespace(id, namespace)).count()
     }
 
     /// Returns whether the job is running and may open stages.
@@ -285,7 +302,16 @@ impl JobQueue {
         ahead.truncate(ahead.iter().position(|other| other == id)?);
         // A job whose namespace is at its limit cannot start first, even if it is earlier in the queue.
         ahead.retain(|other| self.jobs.get(other).is_some_and(|job| self.reached_limit(&job.info.namespace).is_none()));
-        Some(WaitReason::Queued { ahead, running: self.running_jobs() })
+        let mut running = self.running_jobs();
+        // The users of a created namespace must not learn about other jobs. A partial list of the jobs that occupy the
+        // slots would be misleading, so it is left out.
+        if self.quotas.contains_key(namespace) {
+            ahead.retain(|other| self.is_in_namespace(other, namespace));
+            if !running.iter().all(|other| self.is_in_namespace(other, namespace)) {
+                running.clear();
+            }
+        }
+        Some(WaitReason::Queued { ahead, running })
     }
 
     /// Returns the queued jobs in the order in which they would start now.
@@ -346,6 +372,26 @@ mod tests {
         assert_eq!(queue.wait_reason(&"x02".into(), 4), Some(WaitReason::NamespaceLimit { namespace: "x".to_owned(), limit: 1 }));
         let text = queue.wait_reason(&"y05".into(), 3).map(|waiting| waiting.to_string());
         assert_eq!(text.as_deref(), Some("waits for its turn: all job slots are in use by x00, y01, y03"));
+    }
+
+    #[test]
+    fn the_lower_of_quota_and_limit_applies() {
+        let mut queue = queue_with(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("c", "x", 0, 3)]);
+        queue.shares.limits.insert("x".to_owned(), 2);
+        queue.set_quotas([("x".to_owned(), Some(1))].into());
+        assert_eq!(start_jobs(&mut queue, 9), ["a"]);
+        assert_eq!((queue.count_queued_jobs("x"), queue.count_queued_jobs("y")), (2, 0));
+        queue.set_quotas([("x".to_owned(), Some(3))].into());
+        assert_eq!(start_jobs(&mut queue, 9), ["b"]);
+    }
+
+    #[test]
+    fn wait_reason_in_a_created_namespace_names_no_other_jobs() {
+        let mut queue = queue_with(&[("a", "y", 0, 1), ("b", "z", 0, 2), ("c", "x", 0, 3), ("d", "x", 0, 4)]);
+        queue.set_quotas([("x".to_owned(), None)].into());
+        assert_eq!(start_jobs(&mut queue, 1), ["a"]);
+        assert_eq!(queue.wait_reason(&"d".into(), 1), Some(WaitReason::Queued { ahead: vec!["c".into()], running: vec![] }));
+        assert_eq!(queue.wait_reason(&"b".into(), 1), Some(WaitReason::Queued { ahead: vec![], running: vec!["a".into()] }));
     }
 
     #[test]

@@ -114,6 +114,10 @@ impl SchedulerStateMachine {
                 self.jobs.enqueue(job, JobSchedulingInfo { namespace, priority, deadline, submitted });
                 self.start_jobs(out);
             }
+            SchedulerEvent::QuotasChanged { quotas } => {
+                self.jobs.set_quotas(quotas);
+                self.start_jobs(out);
+            }
             SchedulerEvent::CancelRequested { job } => {
                 if self.stop_job(&job, out) {
                     out.push(SchedulerCommand::CancelJob { job });

@@ -79,6 +79,11 @@ impl SchedulerStateMachine {
         self.jobs.queued_jobs()
     }
 
+    /// Returns the number of jobs of a namespace that are waiting to start.
+    pub fn count_queued_jobs(&self, namespace: &str) -> usize {
+        self.jobs.count_queued_jobs(namespace)
+    }
+
     /// Returns the jobs that count toward the limit of concurrent jobs, because they are running or being stopped.
     pub fn running_jobs(&self) -> Vec<JobId> {
         self.jobs.running_jobs()
