@@ -1,5 +1,7 @@
 //! Shared state of the coordinator's services and job drivers, and the accepted form of a job.
 
+mod scopes;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -17,6 +19,8 @@ use sheaf_storage::stores::StoreRegistry;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+pub use self::scopes::NamespaceScopes;
+pub(crate) use self::scopes::NamespaceStore;
 use crate::consensus::{ConsensusError, ConsensusLog, Leadership};
 use crate::event_loop::LoopHandle;
 use crate::job_events::JobFeeds;
@@ -27,6 +31,9 @@ use crate::query_registry::QueryRegistry;
 use crate::replicated_state::ReplicatedJobs;
 
 /// The state shared by services and drivers during one leadership term. It is cheap to clone.
+///
+/// A context is either cluster-wide or scoped to a created namespace. The documents, registry, stores, queries, plans
+/// and store root of a scoped context are those of its namespace.
 #[derive(Clone)]
 pub struct CoordinatorContext {
     /// The Raft log. Proposals and reads fail once the term has ended.
@@ -64,6 +71,8 @@ pub struct CoordinatorContext {
     pub is_durable: bool,
     /// Triggered when the coordinator steps down or shuts down: new requests are rejected and streams end.
     pub closing: CancellationToken,
+    /// The scope of this context, and the stores of the created namespaces.
+    pub scopes: NamespaceScopes,
 }
 
 /// An accepted job: the request and everything that was resolved at submission. The Raft log points to this document.
@@ -99,11 +108,17 @@ pub struct AcceptedJobSpec {
     /// The trigger that submitted the job, and the reason why it fired.
     #[serde(default)]
     pub cause: Option<String>,
+    /// The user who submitted the job, or who added its trigger. Older releases did not record one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submitted_by: Option<String>,
+    /// The epoch of the leader that accepted the job.
+    #[serde(default)]
+    pub accepted_epoch: u64,
 }
 
 impl AcceptedJobSpec {
     /// Wraps a request that has not been validated yet.
-    pub fn unvalidated(request: JobRequest) -> Self {
+    pub fn unvalidated(request: JobRequest, submitted_by: &str) -> Self {
         let (data_fingerprint, estimate) = Default::default();
         Self {
             request,
@@ -115,6 +130,8 @@ impl AcceptedJobSpec {
             retry_of: None,
             estimate,
             cause: None,
+            submitted_by: Some(submitted_by.to_owned()),
+            accepted_epoch: 0,
         }
     }
 }

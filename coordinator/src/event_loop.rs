@@ -207,6 +207,9 @@ impl EventLoop {
             LoopInput::GetTimings(job, reply) => {
                 let _ = reply.send(self.job_timings(&job));
             }
+            LoopInput::CountQueuedJobs(namespace, reply) => {
+                let _ = reply.send(self.scheduler.count_queued_jobs(&namespace));
+            }
             LoopInput::GetWaitReason(job, reply) => {
                 let _ = reply.send(self.scheduler.wait_reason(&job).map(|w| w.to_string()));
             }

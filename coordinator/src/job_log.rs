@@ -22,6 +22,7 @@ use tracing::warn;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::job_events::{describe_end, is_end_line};
+use crate::tenancy;
 
 /// The interval at which new lines are stored. It bounds the lines lost in a leader failure.
 const STORE_INTERVAL: Duration = Duration::from_secs(2);
@@ -89,8 +90,9 @@ pub async fn store_log(context: &CoordinatorContext, job: &JobId) -> bool {
         if ended || lines.is_empty() {
             return Ok(());
         }
-        let location = context.registry.json_store().location(&running_log_file(job, context.epoch));
-        context.stores.put_atomic(&location, encode_lines(lines)?).await.map_err(ExecutionError::from)
+        let store = tenancy::find_job_store(context, job).await?;
+        let location = store.registry.json_store().location(&running_log_file(job, context.epoch));
+        store.stores.put_atomic(&location, encode_lines(lines)?).await.map_err(ExecutionError::from)
     };
     let result = write.await;
     let is_stored = result.is_ok();
@@ -98,7 +100,8 @@ pub async fn store_log(context: &CoordinatorContext, job: &JobId) -> bool {
     is_stored
 }
 
-/// Writes the final log of a job whose end is committed, and then sends the end to the job's watchers.
+/// Writes the final log of a job whose end is committed, and then sends the end to the job's watchers. `context` must
+/// be the one in which the job ran.
 pub async fn end_log(context: &CoordinatorContext, job: &JobId, end_event: v1::JobEnded) {
     // The lock keeps the periodic task from writing the running log again before the feed has ended.
     let _guard = context.feeds.lock_for_storing().await;
@@ -152,7 +155,11 @@ pub async fn restore(context: &CoordinatorContext, jobs: &[JobId]) {
 
 async fn restore_feed(context: &CoordinatorContext, job: &JobId) {
     let feed = context.feeds.for_job(job);
-    match load_log(context.registry.json_store(), job).await {
+    let load = async {
+        let store = tenancy::find_job_store(context, job).await?;
+        load_log(store.registry.json_store(), job).await
+    };
+    match load.await {
         Ok(lines) => feed.restore(lines),
         Err(load_error) => warn!(%job, error = %load_error, "the job's earlier log lines cannot be read"),
     }

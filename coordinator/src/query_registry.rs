@@ -106,10 +106,13 @@ impl QueryRegistry {
         queries
     }
 
-    /// Returns the ad-hoc query with the given id or unique id prefix.
-    pub fn find_query(&self, id_prefix: &str) -> Result<v1::QuestionSummary, Status> {
+    /// Returns the ad-hoc query with the given id or unique id prefix, among those whose namespace is visible.
+    pub fn find_query(&self, id_prefix: &str, is_visible: impl Fn(&str) -> bool) -> Result<v1::QuestionSummary, Status> {
         let (prefix, entries) = (id_prefix.to_ascii_uppercase(), self.lock_entries());
-        let mut candidates = entries.iter().filter(|entry| entry.id.starts_with(&prefix)).filter_map(proto::summarize_query);
+        let is_match = |entry: &&QueryEntry| {
+            entry.id.starts_with(&prefix) && matches!(&entry.owner, QueryOwner::AdHoc(info) if is_visible(&info.namespace))
+        };
+        let mut candidates = entries.iter().filter(is_match).filter_map(proto::summarize_query);
         let message = match (candidates.next(), candidates.next()) {
             (Some(query), None) => return Ok(query),
             (Some(_), Some(_)) => format!("id prefix {id_prefix} matches several queries; use a longer prefix"),
@@ -118,12 +121,10 @@ impl QueryRegistry {
         Err(Status::not_found(message))
     }
 
-    /// Cancels an ad-hoc query and returns its summary from before the cancellation.
-    pub fn cancel(&self, id_prefix: &str) -> Result<v1::QuestionSummary, Status> {
-        let query = self.find_query(id_prefix)?;
+    /// Cancels an ad-hoc query, unless it has finished.
+    pub fn cancel(&self, query: &v1::QuestionSummary) {
         // The protobuf field `question` holds the query id.
         self.end(&query.question, QueryEndState::Cancelled);
-        Ok(query)
     }
 
     /// Returns the stages of a job's most recent query.
@@ -236,9 +237,11 @@ mod tests {
         let registry = QueryRegistry::new(metrics.queries());
         let (first_query, second_query, job_query) =
             (register_ad_hoc_query(&registry), register_ad_hoc_query(&registry), registry.register(QueryOwner::Job("a".into())));
-        assert!(registry.cancel("Q").unwrap_err().message().contains("several"));
-        assert!(registry.cancel(&job_query.id).is_err());
-        assert_eq!(registry.cancel(&first_query.id[..9].to_lowercase()).unwrap().state, "running");
+        assert!(registry.find_query("Q", |_| true).unwrap_err().message().contains("several"));
+        assert!(registry.find_query(&job_query.id, |_| true).is_err());
+        let summary = registry.find_query(&first_query.id[..9].to_lowercase(), |_| true).unwrap();
+        assert_eq!(summary.state, "running");
+        registry.cancel(&summary);
         assert!(first_query.cancel.is_cancelled() && !second_query.cancel.is_cancelled());
         first_query.end(QueryEndState::Succeeded(1));
         drop(second_query);
@@ -246,6 +249,17 @@ mod tests {
         let text = metrics.render().unwrap();
         assert!(text.contains("sheaf_queries_ended_total{outcome=\"cancelled\"} 2\n"), "{text}");
         assert!(text.contains("sheaf_queries_running{kind=\"question\"} 0\n"), "{text}");
+    }
+
+    #[test]
+    fn a_prefix_matches_only_the_queries_of_visible_namespaces() {
+        let registry = QueryRegistry::new(CoordinatorMetrics::new().queries());
+        let request = tonic::Request::new(v1::RunQueryRequest::default());
+        let [own, other] = ["a", "b"].map(|namespace| {
+            registry.register(QueryOwner::AdHoc(AdHocQueryInfo::from_request(&request, "ada", Some(namespace))))
+        });
+        assert_eq!(registry.find_query("Q", |namespace| namespace == "a").unwrap().question, own.id);
+        assert!(registry.find_query(&other.id, |namespace| namespace == "a").unwrap_err().message().contains("not found"));
     }
 
     #[test]

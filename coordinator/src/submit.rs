@@ -11,15 +11,15 @@ use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_proto::v1;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use sheaf_records::gc_roots::ROOTS_FILE;
-use tokio::sync::{Mutex, MutexGuard, oneshot};
+use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard, oneshot};
 use tonic::Status;
 
 use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext, stopping_status};
-use crate::crash;
 use crate::event_loop::LoopInput;
 use crate::validate::{PinnedModels, ValidatedRequest, validate};
 use crate::wire::{internal_status, job_error_to_proto, unavailable_status};
+use crate::{crash, tenancy};
 
 /// The number of lock stripes, which bounds how many requests are validated concurrently.
 const LOCK_STRIPES: usize = 16;
@@ -54,7 +54,7 @@ impl SubmitOptions {
     /// Validates the key and the namespace. Keys are scoped to their namespace, and an empty key is replaced by a
     /// unique one.
     pub fn new(key: String, namespace: String, priority: i32, deadline_ms: Option<u64>) -> Result<Self, Status> {
-        let namespace = if namespace.is_empty() { "default".to_owned() } else { namespace };
+        let namespace = tenancy::resolve_namespace(&namespace).to_owned();
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_' | '.');
         if namespace.len() > MAX_NAMESPACE_BYTES || !namespace.chars().all(is_allowed) {
             return Err(Status::invalid_argument(format!(
@@ -91,7 +91,7 @@ pub struct SubmitOutcome {
 }
 
 /// Accepts a job request, or returns its validation errors. If `spec` already fixes the job's current time, as for a
-/// retry, that time is kept.
+/// retry, that time is kept. The job of a created namespace is confined to that namespace.
 pub async fn submit(
     context: &CoordinatorContext,
     locks: &SubmitLocks,
@@ -103,6 +103,7 @@ pub async fn submit(
     if let Some(duplicate) = find_duplicate(context, &spec, &options.key).await? {
         return Ok(duplicate);
     }
+    let context = &tenancy::enter_namespace(context, &options.namespace).await.map_err(internal_status)?;
     let accepted_at = now();
     let spec = match validate_request(context, spec, accepted_at).await {
         Ok(spec) => spec,
@@ -110,8 +111,9 @@ pub async fn submit(
         Err(error) => return Ok(SubmitOutcome { errors: validation_errors_to_proto(error), ..SubmitOutcome::default() }),
     };
     let spec_hash = context.documents.put(&spec).await.map_err(internal_status)?;
-    let (job, is_new) = enqueue(context, spec_hash, options, accepted_at).await.map_err(internal_status)?;
-    Ok(SubmitOutcome { job: job.0, is_new, errors: Vec::new(), estimate: Some((&spec.estimate).into()) })
+    let (estimate, queue_slot) = (Some((&spec.estimate).into()), tenancy::reserve_queue_slot(context).await?);
+    let (job, is_new) = enqueue(context, (spec, spec_hash), options, accepted_at, queue_slot).await.map_err(internal_status)?;
+    Ok(SubmitOutcome { job: job.0, is_new, errors: Vec::new(), estimate })
 }
 
 /// Returns the job that was already submitted with this key. Fails if that job has a different request.
@@ -123,10 +125,10 @@ async fn find_duplicate(
     let owned_key = key.to_owned();
     let lookup = context.log.read(move |jobs| {
         let job = jobs.0.jobs_by_key.get(&owned_key)?;
-        Some((job.clone(), jobs.0.jobs.get(job)?.spec.clone()))
+        Some((job.clone(), jobs.0.jobs.get(job)?.clone()))
     });
-    let Some((job, spec_hash)) = lookup.await.map_err(unavailable_status)? else { return Ok(None) };
-    let existing_spec: AcceptedJobSpec = context.documents.get(&spec_hash).await.map_err(internal_status)?;
+    let Some((job, record)) = lookup.await.map_err(unavailable_status)? else { return Ok(None) };
+    let existing_spec = tenancy::load_spec(context, &record).await.map_err(internal_status)?;
     // Give the new request the original job's current time first, so that a later submission time does not count as a
     // difference.
     if !spec.request.clone().with_now(existing_spec.now_ns).is_resubmission_of(&existing_spec.request)
@@ -138,6 +140,7 @@ async fn find_duplicate(
             "the key `{key}` was already used for job {job}, which has a different definition; use a new key"
         )));
     }
+    tenancy::recover_submission_record(context, &job, &record, &existing_spec).await.map_err(internal_status)?;
     Ok(Some(SubmitOutcome { job: job.0, is_new: false, errors: Vec::new(), estimate: Some((&existing_spec.estimate).into()) }))
 }
 
@@ -166,21 +169,25 @@ async fn validate_request(
         estimate,
         retry_of: spec.retry_of,
         cause: spec.cause,
+        submitted_by: spec.submitted_by,
+        accepted_epoch: context.epoch,
     })
 }
 
-/// Writes the job to the Raft log and queues it. `spec` is the document hash of its specification. Returns the job id
+/// Writes the job to the Raft log and the audit log, and queues it. `queue_slot` is held until then. Returns the job id
 /// and whether the job is new.
 async fn enqueue(
     context: &CoordinatorContext,
-    spec: String,
+    (accepted_spec, spec_hash): (AcceptedJobSpec, String),
     options: SubmitOptions,
     accepted_at: Millis,
+    queue_slot: Option<OwnedMutexGuard<()>>,
 ) -> Result<(JobId, bool), ExecutionError> {
     let SubmitOptions { key, namespace, priority, deadline_ms } = options;
     let job = JobId(ulid::Ulid::new().to_string());
+    let spec = tenancy::create_spec_reference(context, &spec_hash);
     // Protect the specification from garbage collection before the log refers to it.
-    context.write_gc_roots(&job, vec![spec.clone()], /* ended */ false).await?;
+    context.write_gc_roots(&job, vec![spec_hash], /* ended */ false).await?;
     let deadline = deadline_ms.map(|ms| accepted_at.plus(Millis(ms)));
     let key = Some(key);
     let new_job = job.clone();
@@ -194,6 +201,7 @@ async fn enqueue(
         };
         // Fault injection point for recovery tests.
         crash::crash_point("after-submit-logged");
+        let audit_result = tenancy::record_submission(&context, &job, &namespace, &accepted_spec).await;
         if is_new {
             let queued = SchedulerEvent::JobQueued { job: job.clone(), namespace, priority, deadline, submitted: accepted_at };
             context.events.send(LoopInput::Event(queued));
@@ -202,7 +210,8 @@ async fn enqueue(
             let removal = context.registry.json_store().remove(&format!("jobs/{new_job}/{ROOTS_FILE}")).await;
             context.warn_unless_term_ended(&new_job, "could not remove the directory of a duplicate submission", removal).await;
         }
-        Ok((job, is_new))
+        drop(queue_slot);
+        audit_result.map(|()| (job, is_new))
     });
     accept_task.await.map_err(|e| ExecutionError::internal(format!("the task that accepts the job failed: {e}")))?
 }

@@ -4,7 +4,7 @@ use serde_json::json;
 use sheaf_cluster::replicated_state::FailKind;
 use sheaf_job::JobError;
 use sheaf_proto::v1;
-use sheaf_records::error::ExecutionError;
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use sheaf_records::job_result::JobResult;
 use tonic::Status;
 
@@ -28,6 +28,11 @@ pub fn job_error_to_proto(error: &JobError) -> v1::JobError {
 
 pub(crate) fn internal_status(error: ExecutionError) -> Status {
     Status::internal(error.message)
+}
+
+/// Converts the failure of a request that is the client's mistake unless its kind is internal.
+pub(crate) fn request_status(error: ExecutionError) -> Status {
+    if error.kind == ExecutionErrorKind::Internal { internal_status(error) } else { Status::invalid_argument(error.message) }
 }
 
 pub(crate) fn unavailable_status(error: impl std::fmt::Display) -> Status {

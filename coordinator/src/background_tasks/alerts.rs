@@ -17,6 +17,7 @@ use tracing::{error, info};
 use super::{BackgroundTaskOptions, key_value};
 use crate::clock::now;
 use crate::context::CoordinatorContext;
+use crate::tenancy;
 
 /// The key prefix of queued alerts in the log.
 const QUEUE_PREFIX: &str = "alert/";
@@ -97,17 +98,29 @@ impl ObservationPoller {
     pub async fn poll(&self, context: &CoordinatorContext, options: &BackgroundTaskOptions) -> Result<(), ExecutionError> {
         let (last_read, mut exported, mut outcome) =
             (key_value::scan_prefix::<u64>(context, LAST_READ_PREFIX).await?, self.0.lock().await, Ok(()));
-        for name in context.registry.names().await? {
-            outcome = outcome.and(
-                poll_model(context, options, &name, last_read.get(&name).copied(), exported.entry(name.clone()).or_default())
-                    .await,
-            );
+        for store in tenancy::list_stores(context).await {
+            let poll_store = async {
+                let (store, mut outcome) = (store?, Ok(()));
+                for name in store.registry.names().await? {
+                    let key = qualify_name(store.namespace(), &name);
+                    let (last_read, last_exported) = (last_read.get(&key).copied(), exported.entry(key).or_default());
+                    outcome = outcome.and(poll_model(&store, options, &name, last_read, last_exported).await);
+                }
+                outcome
+            };
+            outcome = outcome.and(poll_store.await);
         }
         outcome
     }
 }
 
-/// Exports the new observations of one model and queues their alerts.
+/// Returns the name of a model or a trigger in cluster-wide keys and metric labels: `NAMESPACE/NAME` in a created
+/// namespace, and otherwise `NAME`.
+pub fn qualify_name(namespace: Option<&str>, name: &str) -> String {
+    namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"))
+}
+
+/// Exports the new observations of one model in the registry of `context`, and queues their alerts.
 ///
 /// `last_read` is the last observation that any process has checked for alerts, as stored in the log. `last_exported`
 /// is the last one that this process has exported as metrics.
@@ -121,15 +134,16 @@ async fn poll_model(
     let history = ObservationLog::for_model(context.registry.json_store(), model_name);
     let last = history.latest_number().await?;
     let recent = last.saturating_sub(INITIAL_OBSERVATIONS);
-    let (cursor_key, mut stored_cursor) = (format!("{LAST_READ_PREFIX}{model_name}"), last_read);
+    let qualified_name = qualify_name(context.namespace(), model_name);
+    let (cursor_key, mut stored_cursor) = (format!("{LAST_READ_PREFIX}{qualified_name}"), last_read);
     let last_read = last_read.unwrap_or(recent);
     // Export recent observations even if they were processed before a restart, but queue alerts only for new ones.
     for number in last_read.min(recent).max(*last_exported) + 1..=last {
         let Some(observation) = history.get(number).await? else { continue };
-        context.metrics.background().monitoring.export(model_name, &observation);
+        context.metrics.background().monitoring.export(&qualified_name, &observation);
         if number > last_read {
-            let alert =
-                WebhookAlert::from_observation(&observation).map(|alert| prepare_alert(options, &alert)).transpose()?.flatten();
+            let alert = WebhookAlert::from_observation(&observation).map(|alert| alert.in_namespace(context.namespace()));
+            let alert = alert.map(|alert| prepare_alert(options, &alert)).transpose()?.flatten();
             let changes = alert.into_iter().chain([key_value::set(cursor_key.clone(), &number)?]).collect();
             let expected = (cursor_key.clone(), stored_cursor.map(|number| number.to_string()));
             key_value::compare_and_set(context, vec![expected], changes).await?;

@@ -16,7 +16,8 @@ use sheaf_records::{format_rfc3339, retry};
 
 use super::schedule::CronSchedule;
 use crate::clock::now;
-use crate::context::{AcceptedJobSpec, CoordinatorContext};
+use crate::context::CoordinatorContext;
+use crate::tenancy;
 
 /// The scan position of a trigger. Each kind of condition uses its own fields.
 ///
@@ -54,6 +55,7 @@ pub struct TriggerEvent {
 
 /// Evaluates the condition of one trigger. `directory` is where the trigger's state files are stored.
 pub struct ConditionEvaluator<'a> {
+    /// The cluster-wide context, which is used only for the log and the trigger's own files.
     pub context: &'a CoordinatorContext,
     pub trigger: &'a JobTrigger,
     pub directory: String,
@@ -89,6 +91,11 @@ fn event_at(now_ms: i64, description: String) -> Option<TriggerEvent> {
 }
 
 impl ConditionEvaluator<'_> {
+    /// Returns the context through which the directories and models that the condition names are read.
+    async fn enter_namespace(&self) -> Result<CoordinatorContext, ExecutionError> {
+        tenancy::enter_namespace(self.context, tenancy::resolve_namespace(&self.trigger.namespace)).await
+    }
+
     /// Returns the cursor of a new trigger. Past events are ignored, except for a threshold that is currently violated.
     pub async fn initial_cursor(&self) -> Result<TriggerCursor, ExecutionError> {
         let mut cursor = TriggerCursor::default();
@@ -102,8 +109,9 @@ impl ConditionEvaluator<'_> {
                     Some(first.ok_or_else(|| invalid_trigger(format!("the schedule `{cron}` has no future occurrence")))?);
             }
             TriggerCondition::FilesChanged { directory, .. } => {
+                let stores = self.enter_namespace().await?.stores;
                 // Reject glob patterns and regular files.
-                if directory.contains(['*', '?']) || self.context.stores.size(directory).await?.is_some_and(|bytes| bytes > 0) {
+                if directory.contains(['*', '?']) || stores.size(directory).await?.is_some_and(|bytes| bytes > 0) {
                     return Err(invalid_trigger(format!(
                         "{directory} is not a directory; specify the directory in which new files arrive"
                     )));
@@ -120,8 +128,9 @@ impl ConditionEvaluator<'_> {
                 cursor.processed_jobs = read.await?;
             }
             TriggerCondition::ThresholdViolated { model, .. } => {
-                let current = self.context.registry.resolve(model).await?.pinned_reference();
-                let history = ObservationLog::for_model(self.context.registry.json_store(), model_name(model));
+                let registry = self.enter_namespace().await?.registry;
+                let current = registry.resolve(model).await?.pinned_reference();
+                let history = ObservationLog::for_model(registry.json_store(), model_name(model));
                 let last = history.latest_number().await?;
                 cursor.last_observation = last;
                 // Start just before the latest checked observation of the current version, so that a current violation
@@ -159,7 +168,8 @@ impl ConditionEvaluator<'_> {
     /// Lists a directory, skipping empty, hidden and unfinished files. Also returns a name for the listing, derived
     /// from its hash.
     async fn list_files(&self, directory: &str) -> Result<(String, FileListing), ExecutionError> {
-        let files = retry::with_store_retries(|| self.context.stores.list_entries(directory)).await?.into_iter();
+        let stores = self.enter_namespace().await?.stores;
+        let files = retry::with_store_retries(|| stores.list_entries(directory)).await?.into_iter();
         let files = files.filter(|file| file.bytes > 0 && !file.name.split('/').any(is_hidden));
         let listing: FileListing = files.map(|file| (file.name, file.bytes, file.modified_ms)).collect();
         Ok((self.name_listing(&listing)?, listing))
@@ -245,7 +255,7 @@ impl ConditionEvaluator<'_> {
             cursor.processed_jobs.1.push(job.clone());
             if record.namespace == self.trigger.namespace && matches!(record.state, JobState::Ended(JobOutcome::Succeeded { .. }))
             {
-                match self.context.documents.get::<AcceptedJobSpec>(&record.spec).await {
+                match tenancy::load_spec(self.context, &record).await {
                     Ok(spec) if spec.request.job().name == name => {
                         return Ok(event_at(spec.now_ns / 1_000_000, format!("job {job} ({name}) has succeeded")));
                     }
@@ -272,13 +282,13 @@ impl ConditionEvaluator<'_> {
         cooldown_ms: i64,
         cursor: &mut TriggerCursor,
     ) -> Result<Option<TriggerEvent>, ExecutionError> {
-        let (history, now_ms) =
-            (ObservationLog::for_model(self.context.registry.json_store(), model_name(model)), now().0 as i64);
+        let registry = self.enter_namespace().await?.registry;
+        let (history, now_ms) = (ObservationLog::for_model(registry.json_store(), model_name(model)), now().0 as i64);
         let last = history.latest_number().await?;
         if last == cursor.last_observation {
             return Ok(None);
         }
-        let current = self.context.registry.resolve(model).await?.pinned_reference();
+        let current = registry.resolve(model).await?.pinned_reference();
         let mut description = None;
         for number in std::mem::replace(&mut cursor.last_observation, last) + 1..=last {
             let Some(observation) = history.get(number).await?.filter(|observation| observation.model == current) else {

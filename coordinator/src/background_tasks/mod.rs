@@ -13,14 +13,14 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use sheaf_records::error::ExecutionError;
-use sheaf_records::gc::{RetentionPolicy, collect_garbage};
+use sheaf_records::gc::{GcSummary, RetentionPolicy, collect_garbage};
 use sheaf_runtime::webhook::AlertWebhook;
 use tracing::{info, warn};
 
 pub use triggers::TriggerManager;
 
 use crate::context::CoordinatorContext;
-use crate::driver;
+use crate::{driver, tenancy};
 
 /// The time between two evaluations of the triggers.
 const TRIGGER_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,9 +54,7 @@ pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, 
         // A deposed leader may have marked a job as running after its end, which would hold back the collection.
         let ended_jobs = context.read(|jobs| jobs.0.ended_jobs.iter().map(|(_, job)| job.clone()).collect()).await?;
         driver::clean_up_ended_jobs(context.clone(), ended_jobs).await;
-        let report = collect_garbage(&context.registry, retention).await?;
-        info!(files = report.files, bytes = report.bytes, oldest_running_job = report.oldest_running_job, "store cleaned");
-        Ok(())
+        clean_stores(context, retention).await
     };
     tokio::select! {
         never = run_periodically(context, TRIGGER_INTERVAL.min(poll_interval), "could not evaluate triggers", || triggers.advance_all()) => never,
@@ -64,6 +62,22 @@ pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, 
         never = run_periodically(context, poll_interval, "could not deliver alerts; they remain queued", || sender.send(context, options)) => never,
         never = run_periodically(context, GC_INTERVAL, "garbage collection of the store failed", collect_garbage) => never,
     }
+}
+
+/// Collects the garbage in the shared store and in those of the created namespaces. A failure in one of them does not
+/// hold back the others.
+async fn clean_stores(context: &CoordinatorContext, retention: &RetentionPolicy) -> Result<(), ExecutionError> {
+    let mut outcome = Ok(());
+    for store in tenancy::list_stores(context).await {
+        let clean = async move {
+            let store = store?;
+            let GcSummary { files, bytes, oldest_running_job, .. } = collect_garbage(&store.registry, retention).await?;
+            info!(namespace = store.namespace(), files, bytes, oldest_running_job, "store cleaned");
+            Ok::<_, ExecutionError>(())
+        };
+        outcome = outcome.and(clean.await);
+    }
+    outcome
 }
 
 /// Runs `task` forever with a pause between runs. Consecutive identical errors are logged once, and those that are due

@@ -6,6 +6,9 @@
 //!
 //! Every change is a compare-and-set against the state that it was computed from. The leader can therefore evaluate the
 //! triggers from a copy in memory, and does not use the log while nothing is due.
+//!
+//! Each created namespace has its own trigger names, and all other namespaces share theirs. A trigger's key in the log
+//! is `NAME` if it was added outside a created namespace and that key was free, and otherwise `NAME/ID`.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -23,15 +26,18 @@ use sheaf_records::job_result::JobResult;
 use sheaf_records::trigger::{FiringState, JobTemplate, JobTrigger, TriggerCondition, TriggerFiring, TriggerStatus};
 use sheaf_records::{format_rfc3339, now_ns};
 use tokio::sync::Mutex;
+use tonic::Status;
 use tracing::{info, warn};
 
 use super::conditions::{ConditionEvaluator, TriggerCursor, corrupt_file_error, is_hidden};
 use super::key_value::{KeyValueChange, StoredValue};
 use super::{BackgroundTaskOptions, alerts, key_value};
+use crate::access::{self, AuditAction, Caller, NamespaceRole};
 use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
-use crate::crash;
 use crate::submit::{SubmitLocks, SubmitOptions, submit};
+use crate::wire::internal_status;
+use crate::{crash, tenancy};
 
 /// The key prefix of triggers in the log.
 const PREFIX: &str = "trigger/";
@@ -55,7 +61,8 @@ const MAX_MESSAGE_CHARS: usize = 500;
 /// The state of a trigger, as stored in the log.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct TriggerState {
-    /// A unique id that distinguishes the trigger from a removed one with the same name.
+    /// A unique id that distinguishes the trigger from a removed one with the same name. It starts with
+    /// `NAMESPACE/` if the trigger was added to a created namespace, whose store then holds its files.
     id: String,
     /// The location of the job template, relative to the store root.
     template: String,
@@ -69,6 +76,21 @@ struct TriggerState {
 }
 
 impl TriggerState {
+    /// Returns the namespace of the trigger's jobs.
+    fn namespace(&self) -> &str {
+        tenancy::resolve_namespace(&self.status.trigger.namespace)
+    }
+
+    /// Returns the trigger's namespace if it had been created when the trigger was added.
+    fn created_namespace(&self) -> Option<&str> {
+        self.id.split_once('/').map(|(namespace, _)| namespace)
+    }
+
+    /// Returns the trigger's name in metrics.
+    fn metric_label(&self) -> String {
+        alerts::qualify_name(self.created_namespace(), &self.status.trigger.name)
+    }
+
     /// Returns whether only the end of a job can change this state.
     fn waits_for_job(&self) -> bool {
         self.status.error.is_none()
@@ -92,7 +114,7 @@ struct CachedTrigger {
 struct EvaluationState {
     /// The time at which stores were last polled.
     last_poll: Option<Instant>,
-    /// The triggers by name, or `None` if they must be read from the log.
+    /// The triggers by key, or `None` if they must be read from the log.
     triggers: Option<BTreeMap<String, CachedTrigger>>,
 }
 
@@ -116,13 +138,17 @@ impl TriggerManager {
         &self.context
     }
 
-    /// Returns the status of all triggers, sorted by name.
-    pub async fn list(&self) -> Result<Vec<TriggerStatus>, ExecutionError> {
-        Ok(key_value::scan_prefix(&self.context, PREFIX).await?.into_values().map(|state: TriggerState| state.status).collect())
+    /// Returns the status of the triggers that the caller can see, sorted by name.
+    pub(crate) async fn list(&self, caller: &Caller) -> Result<Vec<TriggerStatus>, ExecutionError> {
+        let states = key_value::scan_prefix::<TriggerState>(&self.context, PREFIX).await?.into_values();
+        let mut statuses: Vec<_> =
+            states.filter(|state| tenancy::can_view(caller, state.namespace())).map(|state| state.status).collect();
+        statuses.sort_by(|a, b| (&a.trigger.name, &a.trigger.namespace).cmp(&(&b.trigger.name, &b.trigger.namespace)));
+        Ok(statuses)
     }
 
     /// Adds a trigger, or replaces the one with the same name. A repeated call with the same `request_key` changes
-    /// nothing.
+    /// nothing. The user `added_by` must be an editor in the trigger's namespace.
     pub async fn put(
         &self,
         trigger: JobTrigger,
@@ -133,19 +159,31 @@ impl TriggerManager {
         let mut evaluation = self.update_lock.lock().await;
         evaluation.triggers = None;
         let mut others = key_value::scan_stored::<TriggerState>(&self.context, PREFIX).await?;
-        let stored = others.remove(&trigger.name);
+        let namespace = tenancy::resolve_namespace(&trigger.namespace).to_owned();
+        let (scope, created) =
+            (tenancy::enter_namespace(&self.context, &namespace).await?, access::list_namespaces(&self.context).await?);
+        let is_replaced = |other: &TriggerState| {
+            let are_both_shared = !created.contains_key(&namespace) && !created.contains_key(other.namespace());
+            other.status.trigger.name == trigger.name && (other.namespace() == namespace || are_both_shared)
+        };
+        let previous_key = others.iter().find(|(_, other)| is_replaced(&other.value)).map(|(key, _)| key.clone());
+        let stored = previous_key.as_ref().and_then(|key| others.remove(key));
+        let is_name_free = scope.namespace().is_none() && !others.contains_key(&trigger.name);
         let previous = stored.as_ref().map(|stored| &stored.value);
-        let Some(request_changes) = self.register_request(request_key).await? else {
+        let Some(mut changes) = self.register_request(request_key).await? else {
             // The trigger may have been removed since the first call.
             let removed = TriggerStatus { trigger, created_by: added_by, next_ms: None, error: None, firings: Vec::new() };
             return Ok(previous.map_or(removed, |previous| previous.status.clone()));
         };
         let job = template.instantiate(now_ns()).map_err(|reason| ExecutionError::new(ExecutionErrorKind::Job, reason))?;
-        self.check_output_locations(&trigger, &job)?;
+        Self::check_output_locations(&scope, &trigger, &job)?;
         let job_name = job.name;
         validate_trigger(&trigger, &job_name, &others.into_values().map(|other| other.value).collect::<Vec<_>>())
             .map_err(|reason| ExecutionError::new(ExecutionErrorKind::Job, reason))?;
-        let id = previous.map_or_else(|| ulid::Ulid::new().to_string(), |previous| previous.id.clone());
+        let new_id = || alerts::qualify_name(scope.namespace(), &ulid::Ulid::new().to_string());
+        let id = previous.map_or_else(new_id, |previous| previous.id.clone());
+        let key =
+            previous_key.unwrap_or_else(|| if is_name_free { trigger.name.clone() } else { format!("{}/{id}", trigger.name) });
         // Keep the cursor if the condition is unchanged, so that no event is repeated or lost.
         let cursor = match previous.filter(|previous| previous.status.trigger.condition == trigger.condition) {
             Some(previous) => previous.cursor.clone(),
@@ -155,10 +193,12 @@ impl TriggerManager {
         let hash = hash_bytes(&json);
         let file = format!("{}/job-{}.{}.json", trigger_directory(&id), ulid::Ulid::new(), &hash[..TEMPLATE_HASH_DIGITS]);
         self.context.registry.json_store().write_bytes(&file, json.into()).await?;
+        let event = tenancy::describe_action(&added_by, &namespace, AuditAction::TriggerPut, &trigger.name);
+        changes.push(access::build_audit_change(&self.context, event)?);
         let firings = previous.map(|previous| previous.status.firings.clone()).unwrap_or_default();
         let status = TriggerStatus { trigger, created_by: added_by, next_ms: cursor.next_ms, error: None, firings };
         let state = TriggerState { id, template: file, job_name, cursor, status };
-        Ok(self.commit(stored.as_ref(), state, request_changes).await?.value.status)
+        Ok(self.commit(&key, stored.as_ref(), state, changes).await?.value.status)
     }
 
     /// Returns the changes that record an idempotency key and forget the expired ones, or `None` if it is already
@@ -177,14 +217,13 @@ impl TriggerManager {
     }
 
     /// Rejects a job that writes to the directory that its trigger watches, because it would retrigger itself.
-    fn check_output_locations(&self, trigger: &JobTrigger, job: &Job) -> Result<(), ExecutionError> {
+    fn check_output_locations(context: &CoordinatorContext, trigger: &JobTrigger, job: &Job) -> Result<(), ExecutionError> {
         let TriggerCondition::FilesChanged { directory: watched_directory, .. } = &trigger.condition else { return Ok(()) };
-        let canonical_prefix = |location: &str| {
-            self.context.stores.canonical(location).map(|location| format!("{}/", location.trim_end_matches('/')))
-        };
+        let canonical_prefix =
+            |location: &str| context.stores.canonical(location).map(|location| format!("{}/", location.trim_end_matches('/')));
         let output_locations =
             job.predict.iter().map(|section| &section.to).chain(&job.write.prepared).chain(&job.write.features);
-        for location in output_locations.chain([&self.context.store_root]) {
+        for location in output_locations.chain([&context.store_root]) {
             // A location inside the watched directory is harmless only if it is hidden from the listing.
             if canonical_prefix(location)?
                 .strip_prefix(&canonical_prefix(watched_directory)?)
@@ -202,19 +241,43 @@ impl TriggerManager {
         Ok(())
     }
 
-    /// Removes a trigger. Returns `false` if it does not exist, unless a call with the same `request_key` removed it.
-    pub async fn remove(&self, name: &str, request_key: Option<String>) -> Result<bool, ExecutionError> {
+    /// Removes a trigger that the caller can see. An empty `namespace` matches any. Fails if there is no such trigger,
+    /// unless a call with the same `request_key` removed it.
+    pub(crate) async fn remove(
+        &self,
+        name: &str,
+        namespace: &str,
+        caller: &Caller,
+        request_key: Option<String>,
+    ) -> Result<(), Status> {
         let mut evaluation = self.update_lock.lock().await;
         evaluation.triggers = None;
-        let Some(mut changes) = self.register_request(request_key).await? else { return Ok(true) };
-        let Some(stored) = key_value::scan_stored::<TriggerState>(&self.context, PREFIX).await?.remove(name) else {
-            return Ok(false);
+        let Some(mut changes) = self.register_request(request_key).await.map_err(internal_status)? else { return Ok(()) };
+        let mut matches = key_value::scan_stored::<TriggerState>(&self.context, PREFIX).await.map_err(internal_status)?;
+        matches.retain(|_, StoredValue { value: state, .. }| {
+            state.status.trigger.name == name
+                && (namespace.is_empty() || state.namespace() == namespace)
+                && tenancy::can_view(caller, state.namespace())
+        });
+        let Some((key, StoredValue { value: state, text })) = matches.pop_first() else {
+            let message = format!("trigger `{name:.100}` not found; run `sheaf triggers list` to list the triggers");
+            return Err(Status::not_found(message));
         };
-        let key = format!("{PREFIX}{name}");
-        changes.extend([(key.clone(), None), key_value::set(format!("{REMOVED_PREFIX}{}", stored.value.id), &name)?]);
-        key_value::compare_and_set(&self.context, vec![(key, Some(stored.text))], changes).await?;
+        if !matches.is_empty() {
+            let message = format!("several namespaces have a trigger `{name}`; select one with --namespace");
+            return Err(Status::invalid_argument(message));
+        }
+        caller.require(state.namespace(), NamespaceRole::Editor)?;
+        let remove = async {
+            let event = tenancy::describe_action(caller.name(), state.namespace(), AuditAction::TriggerRemoved, name);
+            changes.push(access::build_audit_change(&self.context, event)?);
+            let key = format!("{PREFIX}{key}");
+            changes.extend([(key.clone(), None), key_value::set(format!("{REMOVED_PREFIX}{}", state.id), &name)?]);
+            key_value::compare_and_set(&self.context, vec![(key, Some(text))], changes).await
+        };
+        remove.await.map_err(internal_status)?;
         self.delete_removed_triggers().await;
-        Ok(true)
+        Ok(())
     }
 
     /// Deletes the files of removed triggers. After a failure, the next change of a trigger or the next leader tries
@@ -246,22 +309,23 @@ impl TriggerManager {
             None => {
                 self.delete_removed_triggers().await;
                 let triggers = key_value::scan_stored(&self.context, PREFIX).await?;
-                triggers.into_iter().map(|(name, stored)| (name, CachedTrigger { stored, idle_at_ended_jobs: None })).collect()
+                triggers.into_iter().map(|(key, stored)| (key, CachedTrigger { stored, idle_at_ended_jobs: None })).collect()
             }
         };
-        for (name, trigger) in &mut triggers {
+        for (key, trigger) in &mut triggers {
+            let label = trigger.stored.value.metric_label();
             // Create the counters at zero, so that a Prometheus `rate` includes the first firing.
             ["started", "refused", "skipped"]
                 .into_iter()
-                .for_each(|outcome| drop(self.context.metrics.background().firings.with_labels([name, outcome])));
-            self.advance(trigger, should_poll).await?;
+                .for_each(|outcome| drop(self.context.metrics.background().firings.with_labels([label.as_str(), outcome])));
+            self.advance(key, trigger, should_poll).await?;
         }
         evaluation.triggers = Some(triggers);
         Ok(())
     }
 
     /// Advances one trigger as far as currently possible.
-    async fn advance(&self, trigger: &mut CachedTrigger, should_poll: bool) -> Result<(), ExecutionError> {
+    async fn advance(&self, key: &str, trigger: &mut CachedTrigger, should_poll: bool) -> Result<(), ExecutionError> {
         let ended_jobs = Some(self.context.feeds.count_ended_jobs());
         // Retry a blocked trigger only once per polling interval, and look at jobs only if another one has ended.
         if (trigger.stored.value.status.error.is_some() && !should_poll)
@@ -285,8 +349,9 @@ impl TriggerManager {
                 trigger.idle_at_ended_jobs = ended_jobs;
                 break;
             }
+            let alert = alert.map(|alert| alert.in_namespace(next.created_namespace()));
             let alert = alert.map(|alert| alerts::prepare_alert(&self.options, &alert)).transpose()?.flatten();
-            trigger.stored = self.commit(Some(&trigger.stored), next, alert.into_iter().collect()).await?;
+            trigger.stored = self.commit(key, Some(&trigger.stored), next, alert.into_iter().collect()).await?;
         }
         Ok(())
     }
@@ -299,11 +364,12 @@ impl TriggerManager {
     /// files that only the old state referenced.
     async fn commit(
         &self,
+        key: &str,
         old: Option<&StoredValue<TriggerState>>,
         new: TriggerState,
         mut changes: Vec<KeyValueChange>,
     ) -> Result<StoredValue<TriggerState>, ExecutionError> {
-        let key = format!("{PREFIX}{}", new.status.trigger.name);
+        let key = format!("{PREFIX}{key}");
         let text = serde_json::to_string(&new).map_err(ExecutionError::internal)?;
         changes.push((key.clone(), Some(text.clone())));
         key_value::compare_and_set(&self.context, vec![(key, old.map(|old| old.text.clone()))], changes).await?;
@@ -379,7 +445,7 @@ impl TriggerManager {
                 let spec = AcceptedJobSpec {
                     now_ns,
                     cause: Some(format!("{}: {}", trigger.name, firing.cause)),
-                    ..AcceptedJobSpec::unvalidated(JobRequest::Run { job })
+                    ..AcceptedJobSpec::unvalidated(JobRequest::Run { job }, &state.status.created_by)
                 };
                 let response = submit(&self.context, &self.submit_locks, spec, options)
                     .await
@@ -404,7 +470,8 @@ impl TriggerManager {
                 Some(JobState::Ended(JobOutcome::Cancelled)) => (FiringState::Cancelled, String::new()),
                 Some(JobState::Ended(JobOutcome::Failed { message, .. })) => (FiringState::Failed, message),
                 Some(JobState::Ended(JobOutcome::Succeeded { result })) => {
-                    match self.context.documents.get::<JobResult>(&result).await {
+                    let documents = tenancy::find_job_store(&self.context, &job).await?.documents;
+                    match documents.get::<JobResult>(&result).await {
                         Err(error) if error.retry => return Err(error),
                         Err(error) => (FiringState::Succeeded, error.message),
                         Ok(result) => {
@@ -423,7 +490,7 @@ impl TriggerManager {
         let outcome = firing.state.name();
         info!(trigger = name, number = firing.number, outcome, job, cause = firing.cause, "trigger fired");
         if matches!(firing.state, FiringState::Started | FiringState::Rejected | FiringState::Skipped) {
-            self.context.metrics.background().firings.with_labels([name, outcome]).inc();
+            self.context.metrics.background().firings.with_labels([state.metric_label().as_str(), outcome]).inc();
         }
         let (event, advice) = match (firing.state, promoted) {
             (FiringState::Rejected, _) => (
@@ -456,8 +523,12 @@ impl TriggerManager {
     }
 }
 
+/// Returns the directory of a trigger's files, relative to the shared store.
 fn trigger_directory(id: &str) -> String {
-    format!("triggers/{id}")
+    match id.split_once('/') {
+        Some((namespace, id)) => format!("{}/triggers/{id}", tenancy::namespace_directory(namespace)),
+        None => format!("triggers/{id}"),
+    }
 }
 
 /// Decodes the template in `job-ID.HASH.json`. Older releases wrote `job-ID.json`, which cannot be verified.
@@ -520,6 +591,12 @@ fn validate_trigger(trigger: &JobTrigger, job_name: &str, others: &[TriggerState
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_files_of_a_trigger_are_in_the_store_of_its_namespace() {
+        assert_eq!(trigger_directory(&alerts::qualify_name(Some("a"), "T")), "namespaces/a/triggers/T");
+        assert_eq!(trigger_directory(&alerts::qualify_name(None, "T")), "triggers/T");
+    }
 
     #[test]
     fn a_template_is_verified_against_the_hash_in_its_name() {

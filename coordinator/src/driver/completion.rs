@@ -18,10 +18,10 @@ use tracing::{error, info, warn};
 use super::DriverOutput;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
-use crate::crash;
 use crate::event_loop::{DriverStopReason, LoopInput};
 use crate::job_events::describe_end;
 use crate::job_log::{self, RUNNING_LOGS_DIR};
+use crate::{crash, tenancy};
 
 /// Completes a job with the given result. If the term ends before the job's end is committed, the next leader resumes
 /// the job.
@@ -80,7 +80,8 @@ async fn release_gc_roots(context: &CoordinatorContext, job: &JobId) -> Result<(
         JobOutcome::Failed { result, .. } => result,
         JobOutcome::Cancelled => None,
     };
-    context.write_gc_roots(job, [spec].into_iter().chain(result).collect(), /* ended */ true).await?;
+    let spec_hash = tenancy::parse_spec_hash(&spec).to_owned();
+    context.write_gc_roots(job, [spec_hash].into_iter().chain(result).collect(), /* ended */ true).await?;
     context.registry.json_store().remove(&format!("jobs/{job}/{RUNNING_FILE}")).await
 }
 
@@ -91,6 +92,17 @@ pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended_jobs: BTreeS
     if ended_jobs.is_empty() {
         return;
     }
+    for store in tenancy::list_stores(&context).await {
+        match store {
+            Ok(store) => clean_up_store(&store, &ended_jobs).await,
+            Err(_) if context.has_term_ended().await => return,
+            Err(error) => warn!(%error, "could not open the store of a namespace to clean up after ended jobs"),
+        }
+    }
+}
+
+/// Deletes the temporary files that ended jobs have left in the store of one context.
+async fn clean_up_store(context: &CoordinatorContext, ended_jobs: &BTreeSet<JobId>) {
     let jobs = join(&context.store_root, "jobs");
     let objects = match context.stores.list(&jobs).await {
         Ok(objects) => objects,
@@ -116,9 +128,9 @@ pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended_jobs: BTreeS
     let jobs: BTreeSet<JobId> = objects.iter().filter_map(job_to_clean).collect();
     for job in jobs {
         info!(%job, "removing the job's leftover files");
-        delete_temporary_files(&context, &job).await;
+        delete_temporary_files(context, &job).await;
         if with_running_log.contains(job.0.as_str()) {
-            let result = finalize_log(&context, &job).await;
+            let result = finalize_log(context, &job).await;
             context.warn_unless_term_ended(&job, "could not store the job's final log", result).await;
         }
     }

@@ -57,11 +57,11 @@ use tokio::task::JoinSet;
 use tracing::{Instrument as _, debug, error_span, info, warn};
 
 use crate::clock::now;
-use crate::context::{AcceptedJobSpec, CoordinatorContext};
-use crate::crash;
+use crate::context::CoordinatorContext;
 use crate::event_loop::{DriverCommand, DriverStopReason, FinishedStage, LoopInput, StageLaunch};
 use crate::stage_aggregator::{ResumePoint, start_aggregator};
 use crate::stage_timings::StageTimings;
+use crate::{crash, tenancy};
 
 use self::checkpoint::CheckpointWriter;
 use self::commit_decision::StopGate;
@@ -111,7 +111,13 @@ pub async fn supervise(context: CoordinatorContext, mut commands: mpsc::Unbounde
 /// Runs a job. Then discards any uncommitted output and records the outcome, unless the term has ended.
 async fn drive_job(context: CoordinatorContext, job: JobId, stop_receiver: oneshot::Receiver<DriverStopReason>) {
     let staged_output = StagedOutput::default();
-    let result = run_until_stopped(&context, &job, &staged_output, stop_receiver).await;
+    let (context, result) = match load_job(&context, &job).await {
+        Ok((job_context, record)) => {
+            let result = run_until_stopped(&job_context, (&job, record), &staged_output, stop_receiver).await;
+            (job_context, result)
+        }
+        Err(error) => (context, Err(DriverStopReason::Fail(error))),
+    };
     if context.has_term_ended().await {
         return debug!("the job is left to the next leader");
     }
@@ -119,16 +125,21 @@ async fn drive_job(context: CoordinatorContext, job: JobId, stop_receiver: onesh
     completion::complete_job(&context, &job, result).await;
 }
 
+/// Returns the context in which a job runs, and its record.
+async fn load_job(context: &CoordinatorContext, job: &JobId) -> Result<(CoordinatorContext, JobRecord), ExecutionError> {
+    let record = context.read(|jobs| jobs.0.jobs.get(job).cloned()).await?;
+    let record = record.ok_or_else(|| ExecutionError::internal(format!("job {job} not found in the log")))?;
+    Ok((tenancy::enter_job_namespace(context, &record).await?, record))
+}
+
 /// Runs a job until it finishes, panics or is stopped.
 async fn run_until_stopped(
     context: &CoordinatorContext,
-    job: &JobId,
+    (job, record): (&JobId, JobRecord),
     staged_output: &StagedOutput,
     stop_receiver: oneshot::Receiver<DriverStopReason>,
 ) -> Result<DriverOutput, DriverStopReason> {
-    let record = context.read(|jobs| jobs.0.jobs.get(job).cloned()).await.map_err(DriverStopReason::Fail)?;
-    let record =
-        record.ok_or_else(|| DriverStopReason::Fail(ExecutionError::internal(format!("job {job} not found in the log"))))?;
+    let _documents = tenancy::share_documents(context, job);
     let stop_gate = StopGate::new(record.is_committing());
     let run = JobDriver::run(context.clone(), (job.clone(), record), staged_output.clone(), stop_gate.clone());
     tokio::select! {
@@ -166,6 +177,10 @@ enum DatasetRole {
 struct JobDriver {
     context: CoordinatorContext,
     job: JobId,
+    /// The job's namespace, whether or not it has been created.
+    namespace: String,
+    /// The user to whom the audit log attributes the job's actions.
+    submitted_by: Option<String>,
     /// The value of `now()` in this job, in nanoseconds since the Unix epoch.
     now_ns: i64,
     /// The fingerprint of the data that the request was validated against.
@@ -225,7 +240,8 @@ impl JobDriver {
         staged: StagedOutput,
         stop_gate: StopGate,
     ) -> Result<DriverOutput, ExecutionError> {
-        let spec: AcceptedJobSpec = context.documents.get(&record.spec).await?;
+        let spec = tenancy::load_spec(&context, &record).await?;
+        tenancy::recover_submission_record(&context, &job, &record, &spec).await?;
         context
             .registry
             .json_store()
@@ -235,6 +251,8 @@ impl JobDriver {
         let mut driver = JobDriver {
             context,
             job,
+            namespace: record.namespace,
+            submitted_by: spec.submitted_by,
             now_ns: spec.now_ns,
             data_fingerprint: spec.data_fingerprint,
             scoring_fingerprint: spec.scoring_fingerprint,

@@ -14,6 +14,8 @@ use sheaf_sql::sql::prepare_diff::first_changed_column;
 
 use super::JobDriver;
 use super::model_analysis::ModelAnalysis;
+use crate::access::AuditAction;
+use crate::tenancy;
 
 /// Sets the aliases. Returns the outcome of the promotion for the job result, if the job requests one.
 pub async fn update_aliases(
@@ -33,6 +35,7 @@ pub async fn update_aliases(
     };
     if let Some(alias) = job.publish.as_ref().and_then(|publish| publish.alias.as_ref()) {
         registry.set_alias(name, alias, version, &reason("published")).await?;
+        record_promotion(driver, (name, version, alias)).await?;
     }
     let Some(rule @ PromotionRule { alias, metric, .. }) = &job.evaluate.promotion else { return Ok(None) };
     let champion = analysis.baselines.get(alias);
@@ -53,6 +56,9 @@ pub async fn update_aliases(
     {
         (promoted, explanation) = (false, format!("the alias {alias} was moved after the models were compared"));
     }
+    if promoted {
+        record_promotion(driver, (name, version, alias)).await?;
+    }
     let text = format!("{name}@{version} is {}promoted to {alias}: {explanation}", if promoted { "" } else { "not " });
     let champion = champion.map(|champion| champion.model.pinned_reference());
     Ok(Some(PromotionResult {
@@ -63,6 +69,13 @@ pub async fn update_aliases(
         difference: difference.map(job_result::MetricDifference::from),
         text,
     }))
+}
+
+/// Writes the audit record of an alias change, under the user who submitted the job. A resumed job repeats this.
+async fn record_promotion(driver: &JobDriver, (name, version, alias): (&str, u32, &str)) -> Result<(), ExecutionError> {
+    let Some(user) = &driver.submitted_by else { return Ok(()) };
+    let object = format!("{name}@{version} as {alias} by job {}", driver.job);
+    tenancy::record_action(&driver.context, user, &driver.namespace, AuditAction::ModelPromoted, &object).await
 }
 
 /// Returns the reason why automatic promotion is not allowed, if any.

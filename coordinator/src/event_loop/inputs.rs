@@ -110,6 +110,8 @@ pub enum LoopInput {
     GetTimings(JobId, oneshot::Sender<Vec<(String, StageTimings)>>),
     /// Requests the reason why a job is waiting.
     GetWaitReason(JobId, oneshot::Sender<Option<String>>),
+    /// Requests the number of jobs of a namespace that are waiting to start.
+    CountQueuedJobs(String, oneshot::Sender<usize>),
 }
 
 /// A step that is ready to start.

@@ -5,7 +5,7 @@
 
 use sheaf_proto::v1;
 use sheaf_query::{QueryProgressSnapshot, QueryStageProgress, TaskMetricSummary};
-use sheaf_runtime::auth::{AuthenticatedPeer, ConnectionOrigin};
+use sheaf_runtime::auth::ConnectionOrigin;
 use tonic::Request;
 
 use super::{QueryEndState, QueryEntry, QueryOwner};
@@ -18,8 +18,10 @@ const MAX_USER_NAME_CHARS: usize = 64;
 /// The client and the SQL statement of an ad-hoc query.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AdHocQueryInfo {
-    /// The name of the authenticated peer.
+    /// The name of the authenticated caller.
     peer_name: String,
+    /// The created namespace in which the query runs. It is empty for any other.
+    pub(super) namespace: String,
     /// The user name that the client reported.
     user: String,
     address: String,
@@ -28,9 +30,10 @@ pub struct AdHocQueryInfo {
 
 impl AdHocQueryInfo {
     /// Extracts the details from an authenticated request.
-    pub fn from_request(request: &Request<v1::RunQueryRequest>) -> Self {
+    pub fn from_request(request: &Request<v1::RunQueryRequest>, caller_name: &str, created_namespace: Option<&str>) -> Self {
         Self {
-            peer_name: request.extensions().get::<AuthenticatedPeer>().map(|peer| peer.name.clone()).unwrap_or_default(),
+            peer_name: caller_name.to_owned(),
+            namespace: created_namespace.unwrap_or_default().to_owned(),
             user: sanitize_for_display(&request.get_ref().user, MAX_USER_NAME_CHARS).replace('\n', " "),
             address: request.extensions().get::<ConnectionOrigin>().map(|origin| origin.address.clone()).unwrap_or_default(),
             sql: sanitize_for_display(&request.get_ref().sql, MAX_TEXT_CHARS),
@@ -41,7 +44,7 @@ impl AdHocQueryInfo {
 /// Returns the summary of an ad-hoc query, or `None` for the query of a job.
 pub(super) fn summarize_query(entry: &QueryEntry) -> Option<v1::QuestionSummary> {
     let QueryOwner::AdHoc(info) = &entry.owner else { return None };
-    let (AdHocQueryInfo { peer_name, user, address, sql }, progress) = (info.clone(), entry.progress.snapshot());
+    let (AdHocQueryInfo { peer_name, namespace, user, address, sql }, progress) = (info.clone(), entry.progress.snapshot());
     let (rows, error) = match &entry.end {
         Some((_, QueryEndState::Succeeded(rows))) => (Some(*rows), String::new()),
         Some((_, QueryEndState::Failed(error))) => (None, sanitize_for_display(error, MAX_TEXT_CHARS)),
@@ -50,6 +53,7 @@ pub(super) fn summarize_query(entry: &QueryEntry) -> Option<v1::QuestionSummary>
     Some(v1::QuestionSummary {
         question: entry.id.clone(),
         asker: peer_name,
+        namespace,
         user,
         address,
         sql,

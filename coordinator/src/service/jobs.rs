@@ -22,6 +22,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use crate::access::{ALL_NAMESPACES, AuditAction, Caller, NamespaceRole};
 use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
@@ -29,6 +30,7 @@ use crate::job_events::{JobFeed, TRACE, describe_end, is_end_line};
 use crate::job_log;
 use crate::query_registry::is_query_id;
 use crate::submit::list_workers;
+use crate::tenancy::{self, can_view, end_on_revocation};
 use crate::wire::{fail_kind_to_proto, internal_status, unavailable_status};
 
 use self::summary::{JobSummarizer, state_name};
@@ -79,8 +81,8 @@ impl JobService for JobServiceImpl {
         self.context.serve_as_leader(self.handle_cancel_job(request)).await
     }
 
-    async fn get_cluster(&self, _: Request<v1::GetClusterRequest>) -> Result<Response<v1::GetClusterResponse>, Status> {
-        self.context.serve_as_leader(self.handle_get_cluster()).await
+    async fn get_cluster(&self, request: Request<v1::GetClusterRequest>) -> Result<Response<v1::GetClusterResponse>, Status> {
+        self.context.serve_as_leader(self.handle_get_cluster(request)).await
     }
 
     async fn drain_worker(&self, request: Request<v1::DrainWorkerRequest>) -> Result<Response<v1::DrainWorkerResponse>, Status> {
@@ -95,12 +97,14 @@ impl JobServiceImpl {
     }
 
     async fn handle_submit_job(&self, request: Request<v1::SubmitJobRequest>) -> Result<Response<v1::SubmitJobResponse>, Status> {
+        let caller = Caller::from_request(&request)?;
         let request = request.into_inner();
+        caller.require(tenancy::resolve_namespace(&request.namespace), NamespaceRole::Editor)?;
         let job_request =
             serde_json::from_str(&request.order).map_err(|e| Status::invalid_argument(format!("malformed job request: {e}")))?;
         let deadline_ms = (request.deadline_ms > 0).then_some(request.deadline_ms);
         let options = SubmitOptions::new(request.idempotency_key, request.namespace, request.priority, deadline_ms)?;
-        let spec = AcceptedJobSpec::unvalidated(job_request);
+        let spec = AcceptedJobSpec::unvalidated(job_request, caller.name());
         let outcome = submit::submit(&self.context, &self.submit_locks, spec, options).await?;
         Ok(Response::new(v1::SubmitJobResponse {
             job: outcome.job,
@@ -111,8 +115,10 @@ impl JobServiceImpl {
     }
 
     async fn handle_retry_job(&self, request: Request<v1::RetryJobRequest>) -> Result<Response<v1::RetryJobResponse>, Status> {
+        let caller = Caller::from_request(&request)?;
         let request = request.into_inner();
-        let (job, record) = lookup::find_job(&self.context, &request.job).await?;
+        let (job, record) = lookup::find_job(&self.context, &caller, &request.job).await?;
+        caller.require(&record.namespace, NamespaceRole::Editor)?;
         match &record.state {
             JobState::Ended(JobOutcome::Failed { .. } | JobOutcome::Cancelled) => {}
             other => {
@@ -120,10 +126,11 @@ impl JobServiceImpl {
                 return Err(Status::failed_precondition(message));
             }
         }
-        let original_spec: AcceptedJobSpec = self.context.documents.get(&record.spec).await.map_err(internal_status)?;
+        let original_spec = tenancy::load_spec(&self.context, &record).await.map_err(internal_status)?;
         // Keep the job's fixed current time (`now_ns`), so that the retry produces the same model as the first attempt
         // would have.
-        let spec = AcceptedJobSpec { retry_of: Some(job.0.clone()), ..original_spec };
+        let spec =
+            AcceptedJobSpec { retry_of: Some(job.0.clone()), submitted_by: Some(caller.name().to_owned()), ..original_spec };
         let deadline_ms = record.deadline.map(|deadline| deadline.since(record.submitted).0);
         let options = SubmitOptions::new(request.idempotency_key, record.namespace, record.priority, deadline_ms)?;
         let outcome = submit::submit(&self.context, &self.submit_locks, spec, options).await?;
@@ -137,7 +144,8 @@ impl JobServiceImpl {
     }
 
     async fn handle_watch_job(&self, request: Request<v1::WatchJobRequest>) -> Result<Response<JobEventStream>, Status> {
-        let (job, record) = lookup::find_job(&self.context, &request.into_inner().job).await?;
+        let caller = Caller::from_request(&request)?;
+        let (job, record) = lookup::find_job(&self.context, &caller, &request.into_inner().job).await?;
         let feed = self.context.feeds.for_job(&job);
         if record.has_ended() && feed.is_empty() {
             // The job ended under a previous leader, so its feed is gone, but the Raft log has its outcome. Leave the
@@ -147,16 +155,18 @@ impl JobServiceImpl {
         }
         let (events, stream) = mpsc::channel(64);
         tokio::spawn(forward_events(feed, events, self.context.clone()));
-        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+        Ok(Response::new(Box::pin(end_on_revocation(ReceiverStream::new(stream), caller.revoked()))))
     }
 
     async fn handle_get_job_log(&self, request: Request<v1::GetJobLogRequest>) -> Result<Response<LogLineStream>, Status> {
+        let caller = Caller::from_request(&request)?;
         let request = request.into_inner();
-        let (job, record) = lookup::find_job(&self.context, &request.job).await?;
+        let (job, record) = lookup::find_job(&self.context, &caller, &request.job).await?;
         let feed = self.context.feeds.for_job(&job);
         if record.has_ended() && feed.is_empty() {
             // The job ended under a previous leader. Its lines are in the store, and its outcome is in the Raft log.
-            let mut lines = job_log::load_log(self.context.registry.json_store(), &job).await.map_err(internal_status)?;
+            let store = tenancy::open_job_store(&self.context, &record).map_err(internal_status)?;
+            let mut lines = job_log::load_log(store.registry.json_store(), &job).await.map_err(internal_status)?;
             // The final line is added below, whether or not the previous leader managed to store it.
             let stored_line = lines.pop_if(|line| is_end_line(line));
             let end_event = self.build_end_event(&record).await?;
@@ -168,15 +178,16 @@ impl JobServiceImpl {
         let (lines, stream) = mpsc::channel(64);
         let follow = request.follow.then(|| self.context.clone());
         tokio::spawn(forward_lines(feed, lines, follow, request.tail as usize, request.trace));
-        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+        Ok(Response::new(Box::pin(end_on_revocation(ReceiverStream::new(stream), caller.revoked()))))
     }
 
     async fn handle_get_job(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::GetJobResponse>, Status> {
+        let caller = Caller::from_request(&request)?;
         if is_query_id(&request.get_ref().job) {
-            let query = self.context.query_registry.find_query(&request.get_ref().job)?;
+            let query = lookup::find_query(&self.context, &caller, &request.get_ref().job)?;
             return Ok(Response::new(v1::GetJobResponse { job: None, question: Some(query) }));
         }
-        let (job, record) = lookup::find_job(&self.context, &request.into_inner().job).await?;
+        let (job, record) = lookup::find_job(&self.context, &caller, &request.into_inner().job).await?;
         let mut summary = self.summaries.summary(&self.context, &job, &record).await?;
         summary.result = summary::load_result_json(&self.context, &record).await?;
         summary.stages = self.context.query_registry.stages(&job);
@@ -185,8 +196,10 @@ impl JobServiceImpl {
     }
 
     async fn handle_list_jobs(&self, request: Request<v1::ListJobsRequest>) -> Result<Response<v1::ListJobsResponse>, Status> {
-        let queries = lookup::list_queries(&self.context, request.get_ref());
-        let (records, matched) = lookup::list_jobs(&self.context, request.into_inner()).await?;
+        let caller = Caller::from_request(&request)?;
+        tenancy::require_any_role(&caller)?;
+        let queries = lookup::list_queries(&self.context, &caller, request.get_ref());
+        let (records, matched) = lookup::list_jobs(&self.context, &caller, request.into_inner()).await?;
         let mut jobs = Vec::with_capacity(records.len());
         for (job, record) in &records {
             jobs.push(self.summaries.summary_for_listing(&self.context, job, record).await?);
@@ -195,12 +208,17 @@ impl JobServiceImpl {
     }
 
     async fn handle_cancel_job(&self, request: Request<v1::CancelJobRequest>) -> Result<Response<v1::CancelJobResponse>, Status> {
+        let caller = Caller::from_request(&request)?;
         if is_query_id(&request.get_ref().job) {
-            let previous = self.context.query_registry.cancel(&request.get_ref().job)?;
-            return Ok(Response::new(v1::CancelJobResponse { job: previous.question, state: previous.state, question: true }));
+            return self.cancel_query(&caller, &request.get_ref().job).await.map(Response::new);
         }
-        let (job, mut record) = lookup::find_job(&self.context, &request.into_inner().job).await?;
+        let (job, mut record) = lookup::find_job(&self.context, &caller, &request.into_inner().job).await?;
+        caller.require(&record.namespace, NamespaceRole::Editor)?;
         if !record.has_ended() {
+            // The record precedes the request, so that no failover can leave a job cancelled by an unknown user.
+            let audit =
+                tenancy::record_action(&self.context, caller.name(), &record.namespace, AuditAction::JobCancelled, &job.0);
+            audit.await.map_err(internal_status)?;
             let (context, job_id) = (self.context.clone(), job.clone());
             // Use a separate task, so that a client disconnect cannot leave a cancellation logged but not carried out.
             let cancel_task = tokio::spawn(async move {
@@ -210,13 +228,33 @@ impl JobServiceImpl {
             let reply = cancel_task.await.map_err(unavailable_status)?.map_err(unavailable_status)?;
             // The entry is rejected only if the job has ended in the meantime. Report that, as a repeated call would.
             if matches!(reply, LogEntryReply::Rejected(_)) {
-                record = lookup::find_job(&self.context, &job.0).await?.1;
+                record = lookup::find_job(&self.context, &caller, &job.0).await?.1;
             }
         }
         Ok(Response::new(v1::CancelJobResponse { job: job.0, state: state_name(&record.state).to_owned(), question: false }))
     }
 
-    async fn handle_get_cluster(&self) -> Result<Response<v1::GetClusterResponse>, Status> {
+    /// Cancels an ad-hoc query, and returns its state from before the cancellation.
+    async fn cancel_query(&self, caller: &Caller, id_prefix: &str) -> Result<v1::CancelJobResponse, Status> {
+        let query = lookup::find_query(&self.context, caller, id_prefix)?;
+        // A query outside the created namespaces has no namespace, and needs a role in all of them.
+        let namespace = if query.namespace.is_empty() { ALL_NAMESPACES } else { query.namespace.as_str() };
+        caller.require(namespace, NamespaceRole::Editor)?;
+        if query.state == "running" {
+            let audit =
+                tenancy::record_action(&self.context, caller.name(), namespace, AuditAction::JobCancelled, &query.question);
+            audit.await.map_err(internal_status)?;
+            self.context.query_registry.cancel(&query);
+        }
+        Ok(v1::CancelJobResponse { job: query.question, state: query.state, question: true })
+    }
+
+    async fn handle_get_cluster(
+        &self,
+        request: Request<v1::GetClusterRequest>,
+    ) -> Result<Response<v1::GetClusterResponse>, Status> {
+        let caller = Caller::from_request(&request)?;
+        tenancy::require_any_role(&caller)?;
         let (mut workers, running_tasks) =
             (list_workers(&self.context).await?, self.context.query_registry.count_running_tasks());
         let excluded = self.context.queries.scheduler().excluded_workers();
@@ -225,9 +263,16 @@ impl JobServiceImpl {
             if let Some(reason) = excluded.get(&worker.worker) {
                 worker.trouble = format!("worker {} is excluded from queries: {reason}", worker.worker);
             }
+            // The reason can name the jobs and files of any namespace.
+            if !worker.trouble.is_empty() && !tenancy::can_view_all(&caller) {
+                worker.trouble =
+                    format!("worker {} was excluded after a failure; ask an administrator for details", worker.worker);
+            }
         }
         let count_jobs = |jobs: &crate::replicated_state::ReplicatedJobs| {
-            let count_in_state = |state: JobState| jobs.0.jobs.values().filter(|job| job.state == state).count() as u64;
+            let count_in_state = |state: JobState| {
+                jobs.0.jobs.values().filter(|job| job.state == state && can_view(&caller, &job.namespace)).count() as u64
+            };
             (count_in_state(JobState::Queued), count_in_state(JobState::Running))
         };
         let (queued_jobs, running_jobs) = self.context.log.read(count_jobs).await.map_err(unavailable_status)?;
@@ -246,6 +291,7 @@ impl JobServiceImpl {
         &self,
         request: Request<v1::DrainWorkerRequest>,
     ) -> Result<Response<v1::DrainWorkerResponse>, Status> {
+        Caller::from_request(&request)?.require_cluster_admin()?;
         let worker = request.into_inner().worker;
         if !list_workers(&self.context).await?.iter().any(|summary| summary.worker == worker) {
             return Err(Status::not_found(format!("worker {worker} not found")));

@@ -17,10 +17,12 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use crate::access::{Caller, NamespaceRole};
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::query_registry::{AdHocQueryInfo, QueryEndState, QueryOwner, QueryRegistration};
-use crate::wire::job_error_to_proto;
+use crate::tenancy;
+use crate::wire::{internal_status, job_error_to_proto};
 
 /// The maximum number of partitions that a client may request.
 const MAX_PARTITIONS: usize = 1024;
@@ -58,10 +60,15 @@ impl QueryService for QueryServiceImpl {
     type RunQueryStream = Pin<Box<dyn Stream<Item = Result<v1::RunQueryResponse, Status>> + Send>>;
 
     async fn run_query(&self, request: Request<v1::RunQueryRequest>) -> Result<Response<Self::RunQueryStream>, Status> {
-        if self.context.has_term_ended().await {
-            return Err(self.context.step_down_status());
+        let (caller, namespace) = (Caller::from_request(&request)?, tenancy::resolve_namespace(&request.get_ref().namespace));
+        caller.require(namespace, NamespaceRole::Editor)?;
+        let enter_namespace = async { tenancy::enter_namespace(&self.context, namespace).await.map_err(internal_status) };
+        let context = self.context.serve_as_leader(enter_namespace).await?;
+        if let Some(namespace) = context.namespace() {
+            let message = format!("the query engine cannot confine an ad-hoc query to the locations of namespace {namespace}");
+            return Err(Status::failed_precondition(message));
         }
-        let info = AdHocQueryInfo::from_request(&request);
+        let info = AdHocQueryInfo::from_request(&request, caller.name(), context.namespace());
         let query = DecodedQuery::decode(request.into_inner())?;
         let limit_error = |_| {
             Status::resource_exhausted(format!(
@@ -71,7 +78,7 @@ impl QueryService for QueryServiceImpl {
         let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(limit_error)?;
         let (responses, stream) = mpsc::channel(RESPONSE_BUFFER);
         let registration = self.context.query_registry.register(QueryOwner::AdHoc(info));
-        tokio::spawn(serve_query(self.context.clone(), query, registration, responses, permit));
+        tokio::spawn(serve_query(context, caller, query, registration, responses, permit));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 }
@@ -87,7 +94,7 @@ struct DecodedQuery {
 impl DecodedQuery {
     fn decode(request: v1::RunQueryRequest) -> Result<Self, Status> {
         let malformed = |field: &str, e: serde_json::Error| Status::invalid_argument(format!("malformed {field}: {e}"));
-        let v1::RunQueryRequest { sql, tables, params, max_rows, max_bytes, explain, partitions, now_ns, user: _ } = request;
+        let v1::RunQueryRequest { sql, tables, params, max_rows, max_bytes, explain, partitions, now_ns, .. } = request;
         let tables = serde_json::from_str(&tables).map_err(|e| malformed("tables", e))?;
         let params = match params.is_empty() {
             true => Default::default(),
@@ -104,9 +111,11 @@ impl DecodedQuery {
     }
 }
 
-/// Runs a query until it completes, the client disconnects, it is cancelled, or the term ends.
+/// Runs a query until it completes, the client disconnects, it is cancelled, the caller loses access, or the term
+/// ends.
 async fn serve_query(
     context: CoordinatorContext,
+    caller: Caller,
     query: DecodedQuery,
     registration: QueryRegistration,
     responses: ResponseSender,
@@ -117,6 +126,7 @@ async fn serve_query(
         biased;
         () = responses.closed() => return,
         () = context.closing.cancelled() => Err(context.step_down_status()),
+        status = caller.revoked() => Err(status),
         () = registration.cancel.cancelled() => {
             Err(Status::cancelled(format!("query {} was cancelled with `sheaf jobs cancel` or in `sheaf top`", registration.id)))
         }

@@ -6,12 +6,14 @@
 use std::sync::Arc;
 
 use sheaf_proto::v1::{self, trigger_service_server::TriggerService};
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_records::trigger::TriggerStatus;
-use sheaf_runtime::auth::AuthenticatedPeer;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::trigger::{JobTrigger, TriggerStatus};
 use tonic::{Request, Response, Status};
 
+use crate::access::{Caller, NamespaceRole};
 use crate::background_tasks::TriggerManager;
+use crate::tenancy;
+use crate::wire::request_status;
 
 /// The metadata key under which a change carries its idempotency key.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -25,21 +27,29 @@ pub struct TriggerServiceImpl(pub Arc<TriggerManager>);
 #[tonic::async_trait]
 impl TriggerService for TriggerServiceImpl {
     async fn put_trigger(&self, request: Request<v1::PutTriggerRequest>) -> Result<Response<v1::PutTriggerResponse>, Status> {
-        let peer_name = request.extensions().get::<AuthenticatedPeer>().map(|peer| peer.name.clone()).unwrap_or_default();
+        let caller = Caller::from_request(&request)?;
+        tenancy::require_any_role(&caller)?;
         let malformed = |e| Status::invalid_argument(format!("malformed trigger: {e}"));
-        let trigger = serde_json::from_str(&request.get_ref().trigger).map_err(malformed)?;
+        let trigger: JobTrigger = serde_json::from_str(&request.get_ref().trigger).map_err(malformed)?;
+        caller.require(tenancy::resolve_namespace(&trigger.namespace), NamespaceRole::Editor)?;
         let template = serde_json::from_str(&request.get_ref().template).map_err(malformed)?;
-        let (triggers, request_key) = (Arc::clone(&self.0), read_request_key(&request)?);
+        let (triggers, request_key) = (Arc::clone(&self.0), read_request_key(&request, &caller)?);
+        let user = caller.name().to_owned();
         let put = async {
-            let put_result = tokio::spawn(async move { triggers.put(trigger, &template, peer_name, request_key).await }).await;
-            put_result.map_err(ExecutionError::internal).flatten().map_err(to_status)
+            let put_result = tokio::spawn(async move { triggers.put(trigger, &template, user, request_key).await }).await;
+            put_result.map_err(ExecutionError::internal).flatten().map_err(request_status)
         };
         let trigger_status = self.0.context().serve_as_leader(put).await?;
         Ok(Response::new(v1::PutTriggerResponse { standing: serialize_status(&trigger_status)? }))
     }
 
-    async fn list_triggers(&self, _: Request<v1::ListTriggersRequest>) -> Result<Response<v1::ListTriggersResponse>, Status> {
-        let statuses = self.0.context().serve_as_leader(async { self.0.list().await.map_err(to_status) }).await?;
+    async fn list_triggers(
+        &self,
+        request: Request<v1::ListTriggersRequest>,
+    ) -> Result<Response<v1::ListTriggersResponse>, Status> {
+        let caller = Caller::from_request(&request)?;
+        tenancy::require_any_role(&caller)?;
+        let statuses = self.0.context().serve_as_leader(async { self.0.list(&caller).await.map_err(request_status) }).await?;
         Ok(Response::new(v1::ListTriggersResponse { standing: statuses.iter().map(serialize_status).collect::<Result<_, _>>()? }))
     }
 
@@ -47,34 +57,30 @@ impl TriggerService for TriggerServiceImpl {
         &self,
         request: Request<v1::RemoveTriggerRequest>,
     ) -> Result<Response<v1::RemoveTriggerResponse>, Status> {
-        let (triggers, request_key, name) = (Arc::clone(&self.0), read_request_key(&request)?, request.into_inner().name);
-        let not_found =
-            Status::not_found(format!("trigger `{name:.100}` not found; run `sheaf triggers list` to list the triggers"));
+        let caller = Caller::from_request(&request)?;
+        let (triggers, request_key) = (Arc::clone(&self.0), read_request_key(&request, &caller)?);
+        let v1::RemoveTriggerRequest { name, namespace } = request.into_inner();
         let remove = async {
-            let removed = tokio::spawn(async move { triggers.remove(&name, request_key).await }).await;
-            removed.map_err(ExecutionError::internal).flatten().map_err(to_status)
+            let removed = tokio::spawn(async move { triggers.remove(&name, &namespace, &caller, request_key).await }).await;
+            removed.map_err(|error| Status::internal(error.to_string())).flatten()
         };
-        self.0.context().serve_as_leader(remove).await?.then(|| Response::new(v1::RemoveTriggerResponse {})).ok_or(not_found)
+        self.0.context().serve_as_leader(remove).await.map(|()| Response::new(v1::RemoveTriggerResponse {}))
     }
 }
 
-/// Returns the idempotency key of a request, if it has one.
-fn read_request_key<T>(request: &Request<T>) -> Result<Option<String>, Status> {
+/// Returns the idempotency key of a request, if it has one. Every user who is not a cluster administrator has separate
+/// keys.
+fn read_request_key<T>(request: &Request<T>, caller: &Caller) -> Result<Option<String>, Status> {
     let Some(value) = request.metadata().get(IDEMPOTENCY_KEY) else { return Ok(None) };
     match value.to_str() {
-        Ok(key) if (1..=MAX_KEY_BYTES).contains(&key.len()) => Ok(Some(key.to_owned())),
+        Ok(key) if (1..=MAX_KEY_BYTES).contains(&key.len()) => {
+            // Metadata cannot contain a newline, so no key of an administrator has this form.
+            Ok(Some(if caller.is_cluster_admin() { key.to_owned() } else { format!("{}\n{key}", caller.name()) }))
+        }
         _ => Err(Status::invalid_argument(format!("`{IDEMPOTENCY_KEY}` must have 1 to {MAX_KEY_BYTES} ASCII characters"))),
     }
 }
 
 fn serialize_status(trigger_status: &TriggerStatus) -> Result<String, Status> {
     serde_json::to_string(trigger_status).map_err(|e| Status::internal(e.to_string()))
-}
-
-fn to_status(error: ExecutionError) -> Status {
-    if error.kind == ExecutionErrorKind::Internal {
-        Status::internal(error.message)
-    } else {
-        Status::invalid_argument(error.message)
-    }
 }

@@ -172,7 +172,7 @@ impl WorkerService for WorkerServiceImpl {
         if is_transient_key(&hash) {
             return self.fetch_payload(hash, piece).await.map(Response::new);
         }
-        let documents = &self.context.documents;
+        let documents = crate::tenancy::find_worker_documents(&self.context, &hash).await;
         let document = match piece {
             // A worker that fetches pieces verifies the hash of the whole document itself.
             Some(v1::Piece { from, most }) => documents.get_range(&hash, from..from.saturating_add(most)).await,

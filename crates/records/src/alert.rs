@@ -18,6 +18,9 @@ pub struct WebhookAlert {
     pub event: String,
     /// The model or trigger that the alert is about.
     pub subject: String,
+    /// The namespace of the subject, if that is a created namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
     /// The time at which the condition began, as RFC 3339 in UTC.
     pub since: String,
     /// The violated thresholds.
@@ -33,7 +36,15 @@ impl WebhookAlert {
     /// Creates an alert that lists no thresholds.
     pub fn new(id: String, event: &str, subject: &str, since: String, summary: &str, advice: String) -> Self {
         let text = format!("{summary}\nRecommended action: {advice}");
-        Self { id, event: event.to_owned(), subject: subject.to_owned(), since, violations: Vec::new(), advice, text }
+        let (event, subject) = (event.to_owned(), subject.to_owned());
+        Self { id, event, subject, namespace: None, since, violations: Vec::new(), advice, text }
+    }
+
+    /// Attributes the alert to a created namespace. With `None`, it is unchanged.
+    #[must_use]
+    pub fn in_namespace(self, namespace: Option<&str>) -> Self {
+        let Some(namespace) = namespace else { return self };
+        Self { namespace: Some(namespace.to_owned()), text: format!("namespace {namespace}: {}", self.text), ..self }
     }
 
     /// Returns an alert if the observation violates a new threshold or resolves the last active violation.

@@ -94,6 +94,17 @@ impl DocumentStore {
         result.map_err(|e| ExecutionError::from(e).context(format!("read document {hash}")))
     }
 
+    /// Returns whether a document is in the in-memory cache.
+    pub fn is_cached(&self, hash: &str) -> bool {
+        self.cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner).contains_key(hash)
+    }
+
+    /// Returns whether a document exists, without reading it.
+    pub async fn contains(&self, hash: &str) -> Result<bool, ExecutionError> {
+        let location = self.location(hash)?;
+        Ok(retry::with_store_retries(|| self.stores.size(&location)).await?.is_some())
+    }
+
     /// Reads a document and deserializes it from JSON.
     pub async fn get<T: DeserializeOwned>(&self, hash: &str) -> Result<T, ExecutionError> {
         let bytes = self.get_bytes(hash).await?;

@@ -10,7 +10,7 @@ use sheaf_job::file::{self, JobOverrides, JobSource};
 /// A rule that submits a job automatically.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JobTrigger {
-    /// The name, which is unique within a cluster.
+    /// The name. It is unique within a created namespace, and among all other namespaces together.
     pub name: String,
     /// The condition that fires the trigger.
     #[serde(rename = "cause")]

@@ -1,4 +1,6 @@
 //! Job lookup by id or unique id prefix, and filtering for job listings.
+//!
+//! Jobs and queries that the caller cannot see are treated as if they did not exist.
 
 use std::cmp::Reverse;
 
@@ -8,8 +10,10 @@ use sheaf_proto::v1;
 use tonic::Status;
 
 use super::unavailable_status;
+use crate::access::Caller;
 use crate::context::CoordinatorContext;
 use crate::query_registry::is_query_id;
+use crate::tenancy::can_view;
 
 /// The maximum number of jobs listed in the error for an ambiguous prefix.
 const MAX_LISTED_MATCHES: usize = 5;
@@ -18,11 +22,11 @@ const MAX_LISTED_MATCHES: usize = 5;
 const STATES: &[&str] = &["queued", "running", "succeeded", "failed", "cancelled"];
 
 /// Returns the job with the given id or unique id prefix.
-pub async fn find_job(context: &CoordinatorContext, id_prefix: &str) -> Result<(JobId, JobRecord), Status> {
+pub async fn find_job(context: &CoordinatorContext, caller: &Caller, id_prefix: &str) -> Result<(JobId, JobRecord), Status> {
     if id_prefix.is_empty() || id_prefix.len() > 64 {
         return Err(Status::not_found(format!("invalid job id `{id_prefix}`; pass a job id or a prefix of one")));
     }
-    if is_query_id(id_prefix) && context.query_registry.find_query(id_prefix).is_ok() {
+    if is_query_id(id_prefix) && find_query(context, caller, id_prefix).is_ok() {
         return Err(Status::invalid_argument(format!(
             "{id_prefix} is a query, not a job; queries can only be shown or cancelled"
         )));
@@ -30,7 +34,8 @@ pub async fn find_job(context: &CoordinatorContext, id_prefix: &str) -> Result<(
     let prefix = id_prefix.to_ascii_uppercase();
     let range_start = JobId(prefix.clone());
     let candidates = context.log.read(move |jobs| {
-        let jobs = jobs.0.jobs.range(range_start..).take_while(|(id, _)| id.0.starts_with(&prefix)).take(MAX_LISTED_MATCHES + 1);
+        let jobs = jobs.0.jobs.range(range_start..).take_while(|(id, _)| id.0.starts_with(&prefix));
+        let jobs = jobs.filter(|(_, record)| can_view(caller, &record.namespace)).take(MAX_LISTED_MATCHES + 1);
         jobs.map(|(id, record)| (id.clone(), record.clone())).collect::<Vec<_>>()
     });
     let mut candidates = candidates.await.map_err(unavailable_status)?;
@@ -50,9 +55,15 @@ pub async fn find_job(context: &CoordinatorContext, id_prefix: &str) -> Result<(
     }
 }
 
+/// Returns the ad-hoc query with the given id or unique id prefix.
+pub fn find_query(context: &CoordinatorContext, caller: &Caller, id_prefix: &str) -> Result<v1::QuestionSummary, Status> {
+    context.query_registry.find_query(id_prefix, |namespace| can_view(caller, namespace))
+}
+
 /// Returns the newest jobs that match a list request, and the total number of matches.
 pub async fn list_jobs(
     context: &CoordinatorContext,
+    caller: &Caller,
     request: v1::ListJobsRequest,
 ) -> Result<(Vec<(JobId, JobRecord)>, u32), Status> {
     let v1::ListJobsRequest { state, namespace, limit, .. } = request;
@@ -62,7 +73,9 @@ pub async fn list_jobs(
     let limit = if limit == 0 { usize::MAX } else { limit as usize };
     let read = context.log.read(move |jobs| {
         let is_match = |record: &JobRecord| {
-            (state.is_empty() || name(&record.state) == state) && (namespace.is_empty() || record.namespace == namespace)
+            (state.is_empty() || name(&record.state) == state)
+                && (namespace.is_empty() || record.namespace == namespace)
+                && can_view(caller, &record.namespace)
         };
         let mut matching_jobs: Vec<(Reverse<Millis>, Reverse<&JobId>, &JobRecord)> = Vec::new();
         matching_jobs
@@ -75,14 +88,17 @@ pub async fn list_jobs(
 }
 
 /// Returns the newest ad-hoc queries that match a list request.
-pub fn list_queries(context: &CoordinatorContext, request: &v1::ListJobsRequest) -> Vec<v1::QuestionSummary> {
-    // Queries belong to no namespace. Finished queries are listed only on request.
+pub fn list_queries(context: &CoordinatorContext, caller: &Caller, request: &v1::ListJobsRequest) -> Vec<v1::QuestionSummary> {
+    // Finished queries are listed only on request.
     let mut queries = match request.state.as_str() {
-        _ if !request.namespace.is_empty() => Vec::new(),
         state if request.ended_questions => context.query_registry.list_queries(state),
         "" | "running" => context.query_registry.list_queries("running"),
         _ => Vec::new(),
     };
+    // Only the queries of created namespaces have a namespace.
+    queries.retain(|query| {
+        (request.namespace.is_empty() || query.namespace == request.namespace) && can_view(caller, &query.namespace)
+    });
     if request.limit > 0 {
         queries.truncate(request.limit as usize);
     }

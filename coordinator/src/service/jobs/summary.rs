@@ -11,7 +11,8 @@ use tonic::Status;
 
 pub use super::lookup::name as state_name;
 use super::{fail_kind_to_proto, internal_status, waiting_reason};
-use crate::context::{AcceptedJobSpec, CoordinatorContext};
+use crate::context::CoordinatorContext;
+use crate::tenancy;
 use crate::wire::serialize_result;
 
 /// The maximum number of cached requests.
@@ -30,12 +31,12 @@ struct RequestInfo {
 pub struct JobSummarizer(Mutex<BTreeMap<String, Arc<RequestInfo>>>);
 
 impl JobSummarizer {
-    async fn load_request_info(&self, context: &CoordinatorContext, spec_hash: &str) -> Result<Arc<RequestInfo>, Status> {
-        let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(spec_hash).cloned();
+    async fn load_request_info(&self, context: &CoordinatorContext, record: &JobRecord) -> Result<Arc<RequestInfo>, Status> {
+        let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&record.spec).cloned();
         if let Some(request_info) = cached {
             return Ok(request_info);
         }
-        let accepted_spec: AcceptedJobSpec = context.documents.get(spec_hash).await.map_err(internal_status)?;
+        let accepted_spec = tenancy::load_spec(context, record).await.map_err(internal_status)?;
         let request_info = Arc::new(RequestInfo {
             name: accepted_spec.request.job().name.clone(),
             retry_of: accepted_spec.retry_of.unwrap_or_default(),
@@ -45,7 +46,7 @@ impl JobSummarizer {
         if cache.len() >= MAX_CACHED_REQUESTS {
             cache.clear();
         }
-        cache.insert(spec_hash.to_owned(), Arc::clone(&request_info));
+        cache.insert(record.spec.clone(), Arc::clone(&request_info));
         Ok(request_info)
     }
 
@@ -57,7 +58,7 @@ impl JobSummarizer {
         job: &JobId,
         record: &JobRecord,
     ) -> Result<v1::JobSummary, Status> {
-        let request_info = self.load_request_info(context, &record.spec).await.unwrap_or_else(|status| {
+        let request_info = self.load_request_info(context, record).await.unwrap_or_else(|status| {
             tracing::warn!(job = job.0, error = status.message(), "could not read the request of a job");
             Arc::new(RequestInfo { name: "(job request missing from the store)".into(), ..RequestInfo::default() })
         });
@@ -66,7 +67,7 @@ impl JobSummarizer {
 
     /// Returns a job's summary, without its result.
     pub async fn summary(&self, context: &CoordinatorContext, job: &JobId, record: &JobRecord) -> Result<v1::JobSummary, Status> {
-        let request_info = self.load_request_info(context, &record.spec).await?;
+        let request_info = self.load_request_info(context, record).await?;
         self.build_summary(&request_info, context, job, record).await
     }
 
@@ -131,8 +132,8 @@ pub async fn load_result_json(context: &CoordinatorContext, record: &JobRecord) 
         JobState::Ended(JobOutcome::Failed { result, .. }) => result.as_ref(),
         _ => None,
     };
-    match hash {
-        Some(hash) => Ok(serialize_result(context, context.documents.get(hash).await.map_err(internal_status)?)),
-        None => Ok(String::new()),
-    }
+    let Some(hash) = hash else { return Ok(String::new()) };
+    let store = tenancy::open_job_store(context, record).map_err(internal_status)?;
+    let result = store.documents.get(hash).await.map_err(internal_status)?;
+    Ok(serialize_result(&store, result))
 }

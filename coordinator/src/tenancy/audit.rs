@@ -1,0 +1,51 @@
+//! Audit records of the actions that users take in a namespace.
+
+use sheaf_cluster::id::JobId;
+use sheaf_cluster::replicated_state::JobRecord;
+use sheaf_records::error::ExecutionError;
+
+use crate::access::{self, AuditAction, AuditEvent};
+use crate::context::{AcceptedJobSpec, CoordinatorContext};
+
+/// Returns the event that describes an action in a namespace.
+pub fn describe_action(user: &str, namespace: &str, action: AuditAction, object: &str) -> AuditEvent {
+    AuditEvent { user: user.to_owned(), namespace: Some(namespace.to_owned()), action, object: object.to_owned() }
+}
+
+/// Records an action. There is one audit log, whatever the scope of `context` is.
+pub async fn record_action(
+    context: &CoordinatorContext,
+    user: &str,
+    namespace: &str,
+    action: AuditAction,
+    object: &str,
+) -> Result<(), ExecutionError> {
+    access::audit(context.unscoped(), describe_action(user, namespace, action, object)).await
+}
+
+/// Records that a job was submitted or retried, unless that has been recorded before. A job of an older release names
+/// no submitter, and gets no record.
+pub async fn record_submission(
+    context: &CoordinatorContext,
+    job: &JobId,
+    namespace: &str,
+    spec: &AcceptedJobSpec,
+) -> Result<(), ExecutionError> {
+    let Some(user) = &spec.submitted_by else { return Ok(()) };
+    let action = if spec.retry_of.is_some() { AuditAction::JobRetried } else { AuditAction::JobSubmitted };
+    record_action(context, user, namespace, action, &job.0).await
+}
+
+/// Records the submission of a job if the leader that accepted it may have failed before it could. A job is queued only
+/// after its record is written, so this does not concern one that has started.
+pub async fn recover_submission_record(
+    context: &CoordinatorContext,
+    job: &JobId,
+    record: &JobRecord,
+    spec: &AcceptedJobSpec,
+) -> Result<(), ExecutionError> {
+    if record.started.is_some() || spec.accepted_epoch == context.epoch {
+        return Ok(());
+    }
+    record_submission(context, job, &record.namespace, spec).await
+}

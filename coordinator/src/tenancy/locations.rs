@@ -1,0 +1,87 @@
+//! Names and locations of namespaces: the directory of each in the store, and the validation of its allowed locations.
+
+use sheaf_storage::stores::StoreRegistry;
+use tonic::Status;
+
+use crate::context::CoordinatorContext;
+
+/// The namespace of a request that names none.
+const DEFAULT_NAMESPACE: &str = "default";
+
+/// Returns the namespace that a request refers to, in which an empty name stands for the default one.
+pub fn resolve_namespace(name: &str) -> &str {
+    if name.is_empty() { DEFAULT_NAMESPACE } else { name }
+}
+
+/// Returns the directory of a created namespace, relative to the shared store.
+pub fn namespace_directory(name: &str) -> String {
+    format!("namespaces/{name}")
+}
+
+/// Replaces the allowed locations of a namespace by their canonical forms, sorted and without duplicates. Fails if the
+/// coordinator may not access one of them, or if one overlaps the store.
+pub fn check_locations(context: &CoordinatorContext, locations: &mut Vec<String>) -> Result<(), Status> {
+    let context = context.unscoped();
+    *locations = canonicalize_locations(&context.stores, &context.store_root, locations).map_err(Status::invalid_argument)?;
+    Ok(())
+}
+
+fn canonicalize_locations(stores: &StoreRegistry, store_root: &str, locations: &[String]) -> Result<Vec<String>, String> {
+    let store = stores.canonical(store_root).map_err(|error| error.to_string())?;
+    let canonicalize = |location: &String| {
+        if location.contains(['*', '?']) {
+            return Err(format!("{location} is a glob pattern; allow a directory or an object store prefix instead"));
+        }
+        let canonical = stores.canonical(location).map_err(|error| error.to_string())?;
+        match overlaps(&canonical, &store) {
+            true => Err(format!(
+                "{location} overlaps the store {store_root}, which holds the models and jobs of other namespaces; allow a \
+                 location that is outside the store and does not contain it"
+            )),
+            false => Ok(canonical),
+        }
+    };
+    let mut canonical = locations.iter().map(canonicalize).collect::<Result<Vec<_>, String>>()?;
+    canonical.sort();
+    canonical.dedup();
+    Ok(canonical)
+}
+
+/// Returns whether one of two canonical locations contains the other.
+pub(super) fn overlaps(first: &str, second: &str) -> bool {
+    let [first, second] = [first, second].map(|location| format!("{}/", location.trim_end_matches('/')));
+    first.starts_with(&second) || second.starts_with(&first)
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use sheaf_storage::stores::StoreOptions;
+
+    use super::*;
+
+    #[test]
+    fn overlap_is_decided_by_whole_path_components() {
+        assert!(overlaps("s3://lake/", "s3://lake/store") && overlaps("/store/models", "/store") && overlaps("/", "/store"));
+        assert!(!overlaps("s3://lake/store2", "s3://lake/store") && !overlaps("s3://lake2/", "s3://lake/"));
+    }
+
+    #[test]
+    fn locations_are_canonicalized_and_may_not_overlap_the_store() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().canonicalize().unwrap();
+        let at = |name: &str| format!("{}/{name}", root.display());
+        std::fs::create_dir(at("store")).unwrap();
+        std::os::unix::fs::symlink(at("store"), at("link")).unwrap();
+        let stores = StoreRegistry::new(StoreOptions { local_roots: vec![root.clone()], ..StoreOptions::default() }).unwrap();
+        let check = |locations: &[String]| canonicalize_locations(&stores, &at("store"), locations);
+
+        assert_eq!(check(&[at("b/"), format!("file://{}", at("a")), at("b")]).unwrap(), [at("a"), at("b")]);
+        for name in ["", "store", "store/namespaces/b", "link/models"] {
+            let error = check(&[at(name)]).unwrap_err();
+            assert!(error.contains("overlaps the store"), "{name}: {error}");
+        }
+        assert!(check(&["/".to_owned()]).unwrap_err().contains("outside the allowed folders"));
+        assert!(check(&[at("a/*")]).unwrap_err().contains("glob pattern"));
+    }
+}

@@ -1,0 +1,27 @@
+//! Multi-tenancy: isolates the data, models and jobs of the namespaces that an administrator has created.
+//!
+//! Isolation rests on one mechanism. All work for a created namespace uses a *scoped context*: a `CoordinatorContext`
+//! whose store is `STORE/namespaces/NAME`, and whose object stores allow only that directory and the namespace's
+//! locations. Validation, planning and the job drivers are unaware of namespaces, and cannot reach anything else.
+//!
+//! Workers may access more than one namespace, but they never choose a location. They read the files that the scoped
+//! context has pinned, and write to the directories that it has resolved.
+//!
+//! A namespace that was never created uses the cluster-wide context.
+
+mod audit;
+mod documents;
+mod locations;
+mod quotas;
+mod scope;
+mod visibility;
+
+pub use audit::{describe_action, record_action, record_submission, recover_submission_record};
+pub use documents::{find_worker_documents, share_documents};
+pub use locations::{check_locations, namespace_directory, resolve_namespace};
+pub use quotas::{apply_quotas, reserve_queue_slot};
+pub use scope::{
+    create_spec_reference, enter_job_namespace, enter_namespace, find_job_store, list_stores, load_spec, open_job_store,
+    parse_spec_hash,
+};
+pub use visibility::{can_view, can_view_all, end_on_revocation, require_any_role};

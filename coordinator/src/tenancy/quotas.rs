@@ -1,0 +1,42 @@
+//! Resource quotas of created namespaces. The scheduler limits their running jobs, and submission their queued jobs.
+
+use std::sync::Arc;
+
+use sheaf_cluster::SchedulerEvent;
+use sheaf_records::error::ExecutionError;
+use tokio::sync::{OwnedMutexGuard, oneshot};
+use tonic::Status;
+
+use crate::access;
+use crate::context::{CoordinatorContext, stopping_status};
+use crate::event_loop::LoopInput;
+use crate::wire::internal_status;
+
+/// Sends the current quotas to the scheduler. It is called at the start of a term and after every change of a namespace.
+pub async fn apply_quotas(context: &CoordinatorContext) -> Result<(), ExecutionError> {
+    // The lock keeps older settings from reaching the scheduler after newer ones.
+    let _guard = context.scopes.quota_lock.lock().await;
+    let namespaces = access::list_namespaces(context.unscoped()).await?;
+    let quotas = namespaces.into_iter().map(|(namespace, settings)| (namespace, settings.max_running_jobs)).collect();
+    context.events.send(LoopInput::Event(SchedulerEvent::QuotasChanged { quotas }));
+    Ok(())
+}
+
+/// Fails if the namespace of a scoped context may not queue another job. The caller must keep the result until it has
+/// sent the job to the scheduler.
+pub async fn reserve_queue_slot(context: &CoordinatorContext) -> Result<Option<OwnedMutexGuard<()>>, Status> {
+    let Some(namespace) = context.namespace() else { return Ok(None) };
+    let settings = access::find_namespace(context.unscoped(), namespace).await.map_err(internal_status)?;
+    let Some(limit) = settings.and_then(|settings| settings.max_queued_jobs) else { return Ok(None) };
+    let guard = Arc::clone(&context.scopes.quota_lock).lock_owned().await;
+    // Ask the scheduler, because the log still lists a job as queued for a moment after it has been started.
+    let (reply, queued_jobs) = oneshot::channel();
+    context.events.send(LoopInput::CountQueuedJobs(namespace.to_owned(), reply));
+    if queued_jobs.await.map_err(|_| stopping_status())? >= limit {
+        return Err(Status::resource_exhausted(format!(
+            "namespace {namespace} has reached its limit of queued jobs ({limit}); wait for a job to start, cancel one, or ask \
+             a cluster administrator to raise the limit with `sheaf namespaces update`"
+        )));
+    }
+    Ok(Some(guard))
+}
