@@ -64,10 +64,6 @@ impl QueryService for QueryServiceImpl {
         caller.require(namespace, NamespaceRole::Editor)?;
         let enter_namespace = async { tenancy::enter_namespace(&self.context, namespace).await.map_err(internal_status) };
         let context = self.context.serve_as_leader(enter_namespace).await?;
-        if let Some(namespace) = context.namespace() {
-            let message = format!("the query engine cannot confine an ad-hoc query to the locations of namespace {namespace}");
-            return Err(Status::failed_precondition(message));
-        }
         let info = AdHocQueryInfo::from_request(&request, caller.name(), context.namespace());
         let query = DecodedQuery::decode(request.into_inner())?;
         let limit_error = |_| {

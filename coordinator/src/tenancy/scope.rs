@@ -103,6 +103,7 @@ fn create_scope(
     };
     Ok(CoordinatorContext {
         store_root: registry.json_store().base.clone(),
+        queries: context.queries.with_stores(stores.clone()),
         scopes: NamespaceScopes { current: Some((namespace.to_owned(), Arc::new(context.clone()))), ..context.scopes.clone() },
         documents,
         registry,

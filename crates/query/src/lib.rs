@@ -111,6 +111,11 @@ impl DistributedQueryRunner {
         Self { tracker: tracker.clone(), ..self.clone() }
     }
 
+    /// Returns a handle to the same scheduler whose queries can refer only to the locations that `stores` allows.
+    pub fn with_stores(&self, stores: StoreRegistry) -> Self {
+        Self { stores, ..self.clone() }
+    }
+
     /// Returns the gRPC routes that the coordinator serves to workers.
     pub fn routes(&self) -> Routes {
         self.scheduler.routes()

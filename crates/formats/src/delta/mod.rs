@@ -30,7 +30,7 @@ pub use layout::DeltaLayout;
 pub use log::{DeltaColumn, DeltaDataFile, DeltaTableState};
 pub(crate) use mapping::ColumnMapper;
 pub use partitioning::{PartitionBuffer, PartitionFile};
-pub(crate) use rewrite::{describe_file, rewrite_to_ipc};
+pub(crate) use rewrite::{check_deletion_vector, describe_file, rewrite_to_ipc};
 pub use skipping::LogStatistics;
 pub use statistics::{FileDescription, NanColumns};
 

@@ -13,9 +13,11 @@ use bytes::Bytes;
 use delta_kernel::actions::deletion_vector::DeletionVectorDescriptor;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use object_store::path::Path;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedObject;
 use sheaf_storage::read_transform::ParquetRewrite;
+use sheaf_storage::stores::{StoreRegistry, canonical_location};
 use tokio::runtime::Handle;
 use url::Url;
 
@@ -33,6 +35,24 @@ pub(crate) fn describe_file(table: &Url, file: &DeltaDataFile, mapping: FileMapp
         deletion_vector: deleted,
         excluded_columns: mapping.excluded,
     }
+}
+
+/// Rejects a deletion vector that is stored outside the locations that `stores` allows. The log can name any path, and
+/// the workers that read the vector may be allowed to read more than the job is.
+pub(crate) fn check_deletion_vector(
+    stores: &StoreRegistry,
+    table: &Url,
+    file: &DeltaDataFile,
+    location: &str,
+) -> Result<(), DataError> {
+    let Some(vector) = &file.deletion_vector else { return Ok(()) };
+    let to_input_error =
+        |error: &dyn std::fmt::Display| DataError::input(location, format!("cannot read the deletion vector: {error}"));
+    let vector: DeletionVectorDescriptor = serde_json::from_value(vector.descriptor.clone()).map_err(|e| to_input_error(&e))?;
+    let Some(url) = vector.absolute_path(table).map_err(|e| to_input_error(&e))? else { return Ok(()) };
+    let path = Path::from_url_path(url.path()).map_err(|e| to_input_error(&e))?;
+    // The vector is read from the object store of its data file.
+    stores.resolve(&canonical_location(location, &path)).map(drop)
 }
 
 /// Returns the live rows of a file as an Arrow IPC stream.

@@ -97,6 +97,9 @@ async fn read_footers(
         return Ok((DatasetSource::Parquet, footers));
     }
     for ((file, log_entry), mapping) in files.iter_mut().zip(&log.files).zip(mappings) {
+        if stores.is_narrowed() {
+            delta::check_deletion_vector(stores, &log.url, log_entry, &file.location)?;
+        }
         file.decoding = Some(FileDecoding {
             parquet_rewrite: Some(delta::describe_file(&log.url, log_entry, mapping)),
             ..FileDecoding::default()
