@@ -153,6 +153,7 @@ async fn validate_request(
     // A time of 0 means that none has been fixed yet.
     let now_ns = if spec.now_ns == 0 { accepted_at.0 as i64 * 1_000_000 } else { spec.now_ns };
     let request = spec.request.with_now(now_ns);
+    tenancy::check_job_outputs(context, &request)?;
     let pinned_models = PinnedModels { existing_model: spec.existing, warm_start_model: spec.warm_start_model };
     let ValidatedRequest { data_fingerprint, mut estimate, existing_model: existing, warm_start_model, scoring_fingerprint } =
         validate(context, &request, pinned_models, now_ns).await?;

@@ -1,5 +1,8 @@
 //! Names and locations of namespaces: the directory of each in the store, and the validation of its allowed locations.
 
+use sheaf_job::JobError;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_request::JobRequest;
 use sheaf_storage::stores::StoreRegistry;
 use tonic::Status;
 
@@ -47,6 +50,34 @@ fn canonicalize_locations(stores: &StoreRegistry, store_root: &str, locations: &
     Ok(canonical)
 }
 
+/// Fails if a job of a created namespace has an output in the namespace's store. The scoped context must be able to
+/// write there, so its object stores do not prevent this.
+pub fn check_job_outputs(context: &CoordinatorContext, request: &JobRequest) -> Result<(), ExecutionError> {
+    match context.namespace() {
+        Some(_) => reject_outputs_in_store(&context.stores, &context.store_root, request),
+        None => Ok(()),
+    }
+}
+
+fn reject_outputs_in_store(stores: &StoreRegistry, store_root: &str, request: &JobRequest) -> Result<(), ExecutionError> {
+    let (store, job) = (stores.canonical(store_root)?, request.job());
+    let predictions = match request {
+        JobRequest::Run { .. } => job.predict.as_ref().map(|section| &section.to),
+        JobRequest::Predict(predict) => Some(&predict.destination),
+    };
+    let (prepared, features) = (job.write.prepared.as_ref(), job.write.features.as_ref());
+    let mut errors = Vec::new();
+    for (path, location) in [("predict.to", predictions), ("write.prepared", prepared), ("write.features", features)] {
+        let Some(location) = location else { continue };
+        // A location that cannot be resolved is reported by the job's validation.
+        if stores.canonical(location).is_ok_and(|canonical| overlaps(&canonical, &store)) {
+            let error = JobError::at(path, format!("{location} is in the namespace's store, which holds its models and jobs"));
+            errors.push(error.hint("write to one of the locations that `sheaf namespaces list` shows"));
+        }
+    }
+    if errors.is_empty() { Ok(()) } else { Err(ExecutionError::job(errors)) }
+}
+
 /// Returns whether one of two canonical locations contains the other.
 pub(super) fn overlaps(first: &str, second: &str) -> bool {
     let [first, second] = [first, second].map(|location| format!("{}/", location.trim_end_matches('/')));
@@ -64,6 +95,24 @@ mod tests {
     fn overlap_is_decided_by_whole_path_components() {
         assert!(overlaps("s3://lake/", "s3://lake/store") && overlaps("/store/models", "/store") && overlaps("/", "/store"));
         assert!(!overlaps("s3://lake/store2", "s3://lake/store") && !overlaps("s3://lake2/", "s3://lake/"));
+    }
+
+    #[test]
+    fn outputs_may_not_be_in_the_store() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().canonicalize().unwrap();
+        let at = |name: &str| format!("{}/{name}", root.display());
+        std::fs::create_dir(at("store")).unwrap();
+        std::os::unix::fs::symlink(at("store"), at("link")).unwrap();
+        let stores = StoreRegistry::new(StoreOptions { local_roots: vec![root.clone()], ..StoreOptions::default() }).unwrap();
+        let check = |name: &str| {
+            let job = serde_json::json!({"version": 1, "name": "j", "tables": [], "predict": {"to": at(name)}});
+            reject_outputs_in_store(&stores, &at("store"), &JobRequest::Run { job: serde_json::from_value(job).unwrap() })
+        };
+        check("store2/out").unwrap();
+        for name in ["store", "store/models/out", "link/jobs/out"] {
+            assert_eq!(check(name).unwrap_err().errors[0].path, "predict.to", "{name}");
+        }
     }
 
     #[test]
