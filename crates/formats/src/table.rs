@@ -3,7 +3,7 @@
 //! Every file that a query may need is pinned, which records its version, and is then opened by its file format.
 
 pub mod delta_table;
-mod discovery;
+pub mod discovery;
 pub mod listing;
 pub mod partitions;
 mod schema_merge;

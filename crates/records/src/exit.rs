@@ -1,7 +1,7 @@
 //! Process exit codes. Scripts depend on them, so they are all defined here.
 
 /// The reason why the process exits. The discriminant is the exit code.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[repr(u8)]
 pub enum ExitReason {
     /// The command succeeded.

@@ -1,21 +1,21 @@
 //! Mark-and-sweep garbage collection of the store.
 //!
-//! Removes the documents (content-addressed files in `objects/`) that no job or model references and, on request, old
-//! jobs, model versions and monitoring observations. It can run concurrently with any other operation;
+//! Removes the documents (content-addressed files in `objects/`) and the uploads that no job or model references and,
+//! on request, old jobs, model versions and monitoring observations. It can run concurrently with any other operation;
 //! [`crate::gc_roots`] describes the protocol. If a root cannot be read, collection stops before any document is
 //! removed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use sheaf_storage::stores::{ObjectEntry, is_remote};
+use sheaf_storage::stores::ObjectEntry;
 
 use crate::error::{ExecutionError, ExecutionErrorKind};
 use crate::gc_roots::{GC_MARKER_DIR, GC_MARKER_VALIDITY, JobGcRoots, ROOTS_FILE, RUNNING_FILE, RunningMarker};
 use crate::json_store::JsonStore;
 use crate::registry::{ModelRecord, ModelRegistry, rollback_stack, version_file};
+use crate::transfer::{DOWNLOADS_DIR, LAST_USED_FILE, UPLOADS_DIR, check_id};
 use crate::trigger::JobTemplate;
 use crate::versioned::VersionedRecord;
 use crate::{observation, retry};
@@ -27,6 +27,8 @@ const ASSUME_KILLED_AFTER_DAYS: u32 = 7;
 ///
 /// Older releases do not record GC roots, so one of their jobs may need any document for this long.
 const JOB_HISTORY_DAYS: u32 = 30;
+/// The time after its last use for which an upload or download is retained. Queries and previews leave no GC roots.
+const TRANSFER_RETENTION: Duration = DAY;
 
 /// The retention policy of a garbage collection. A limit of `None` retains everything of that kind.
 #[derive(Debug, Clone)]
@@ -93,6 +95,7 @@ pub async fn collect_garbage(registry: &ModelRegistry, policy: &RetentionPolicy)
     }
     collector.collect_observations().await?;
     collector.sweep_documents().await?;
+    collector.sweep_transfers().await?;
     Ok(collector.summary)
 }
 
@@ -228,6 +231,8 @@ impl GarbageCollector<'_> {
             // loop.
             protected
                 .extend(record.warm_start.iter().filter(|parent| parent.name == record.name).filter_map(|parent| parent.version));
+            // Reproducing the model, or scoring with some of its tables, reads the uploads that it was trained on.
+            self.reachable.extend(record.job.tables.iter().flat_map(|table| extract_hashes(table.path.as_bytes())));
             exports.extend(record.exports.into_values().map(|export| export.file));
             self.reachable.extend(
                 [Some(record.artifact), record.training_profile, record.warm_start.map(|parent| parent.artifact)]
@@ -266,16 +271,50 @@ impl GarbageCollector<'_> {
         // Only a file whose name is a hash is a document.
         let is_unreachable = |hash: &str| extract_hashes(hash.as_bytes()) == [hash] && !self.reachable.contains(hash);
         garbage.retain(|file| file.modified_ms < self.horizon_ms && file.name.strip_suffix(".json").is_some_and(is_unreachable));
-        let mut garbage = self.exclude_legacy_requests(garbage).await?;
+        let garbage = self.exclude_legacy_requests(garbage).await?;
+        self.remove_unless_reused("objects", garbage, None).await
+    }
+
+    /// Removes the uploads that no retained job or model reads, and the downloads that no client has fetched.
+    async fn sweep_transfers(&mut self) -> Result<(), ExecutionError> {
+        for parent in [UPLOADS_DIR, DOWNLOADS_DIR] {
+            for (id, mut files) in group_by_directory(self.store.list(parent).await?) {
+                let is_needed = if parent == UPLOADS_DIR { self.reachable.contains(&id) } else { self.in_use.contains(&id) };
+                // Ignore directories that Sheaf did not create.
+                if is_needed
+                    || check_id(&id).is_err()
+                    || !self.all_older_than(&files, self.policy.min_age.max(TRANSFER_RETENTION))
+                {
+                    continue;
+                }
+                // Files are removed from the end of the list, and the one that shows a new use must go last.
+                files.sort_by_key(|file| file.name != LAST_USED_FILE);
+                let (directory, last_used) =
+                    (format!("{parent}/{id}"), files.first().filter(|file| file.name == LAST_USED_FILE).cloned());
+                self.remove_unless_reused(&directory, files, last_used.as_ref()).await?;
+                self.prune(&directory).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes files under GC markers, except those that have been used again since they were listed. A use rewrites
+    /// the file `last_used` if there is one, and otherwise the file itself.
+    async fn remove_unless_reused(
+        &mut self,
+        directory: &str,
+        mut garbage: Vec<ObjectEntry>,
+        last_used: Option<&ObjectEntry>,
+    ) -> Result<(), ExecutionError> {
         // A dry run only counts the files, so it needs no GC marker.
         while let Some(file) = garbage.pop_if(|_| self.policy.dry_run) {
-            self.remove("objects", &file).await?;
+            self.remove(directory, &file).await?;
         }
         while !garbage.is_empty() {
             let marker = format!("{GC_MARKER_DIR}/{}.json", ulid::Ulid::new());
             // The marker is empty, so that it can be created on a full disk.
             self.store.write_bytes(&marker, bytes::Bytes::new()).await?;
-            let result = self.remove_batch(&mut garbage).await;
+            let result = self.remove_batch(directory, &mut garbage, last_used).await;
             self.store.remove(&marker).await.and(result)?;
         }
         Ok(())
@@ -298,36 +337,31 @@ impl GarbageCollector<'_> {
         Ok(garbage)
     }
 
-    /// Removes documents for as long as the current GC marker is valid. Skips any that were rewritten since they were
-    /// listed.
-    async fn remove_batch(&mut self, garbage: &mut Vec<ObjectEntry>) -> Result<(), ExecutionError> {
+    /// Does the work of [`Self::remove_unless_reused`] for as long as the current GC marker is valid.
+    async fn remove_batch(
+        &mut self,
+        directory: &str,
+        garbage: &mut Vec<ObjectEntry>,
+        last_used: Option<&ObjectEntry>,
+    ) -> Result<(), ExecutionError> {
         let start = Instant::now();
         while let Some(file) = garbage.pop_if(|_| start.elapsed() < GC_MARKER_VALIDITY) {
-            let location = self.store.location(&format!("objects/{}", file.name));
+            let listed = last_used.unwrap_or(&file);
+            let location = self.store.location(&format!("{directory}/{}", listed.name));
             let written_ms = retry::with_store_retries(|| self.store.stores.modified_ms(&location)).await?;
             // Check the time again, because the lookup may have stalled for so long that writers no longer wait for the
             // marker.
-            if written_ms.is_some_and(|written_ms| written_ms <= file.modified_ms) && start.elapsed() < GC_MARKER_VALIDITY * 10 {
-                self.remove("objects", &file).await?;
+            if written_ms.is_some_and(|written_ms| written_ms <= listed.modified_ms) && start.elapsed() < GC_MARKER_VALIDITY * 10
+            {
+                self.remove(directory, &file).await?;
             }
         }
         Ok(())
     }
 
-    /// Removes the empty directories of a finished job. Object stores have no directories.
+    /// Removes empty directories, unless this is a dry run.
     async fn prune(&self, directory: &str) -> Result<(), ExecutionError> {
-        fn prune(directory: &Path) {
-            let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-            entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).for_each(|entry| prune(&entry.path()));
-            // This fails, as intended, if the directory is not empty.
-            let _ = std::fs::remove_dir(directory);
-        }
-        if !self.policy.dry_run && !is_remote(&self.store.base) {
-            let location = self.store.location(directory);
-            self.store.stores.check_write_fence(&location).await?;
-            prune(&self.store.stores.resolve_local_path(&location)?);
-        }
-        Ok(())
+        if self.policy.dry_run { Ok(()) } else { self.store.remove_empty_directories(directory).await }
     }
 }
 
@@ -342,8 +376,10 @@ fn group_by_directory(files: Vec<ObjectEntry>) -> BTreeMap<String, Vec<ObjectEnt
     directories
 }
 
-/// Returns every string in a JSON document that looks like a SHA-256 hash, regardless of its key.
+/// Returns every string or path segment in a JSON document that looks like a SHA-256 hash, regardless of its key.
 fn extract_hashes(text: &[u8]) -> Vec<String> {
-    let hashes = text.split(|byte| *byte == b'"').filter(|token| token.len() == 64 && token.iter().all(u8::is_ascii_hexdigit));
+    let hashes = text
+        .split(|byte| matches!(byte, b'"' | b'/'))
+        .filter(|token| token.len() == 64 && token.iter().all(u8::is_ascii_hexdigit));
     hashes.map(|hash| String::from_utf8_lossy(hash).into_owned()).collect()
 }

@@ -1,11 +1,13 @@
 //! Reads and writes named JSON files in the store (a local directory or an object store prefix), with retries for
 //! transient errors.
 
+use std::path::Path;
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::{ObjectEntry, StoreRegistry};
+use sheaf_storage::stores::{ObjectEntry, StoreRegistry, is_remote};
 
 use crate::error::ExecutionError;
 use crate::{record_checksum, retry};
@@ -68,6 +70,22 @@ impl JsonStore {
     pub async fn remove(&self, name: &str) -> Result<(), ExecutionError> {
         let location = self.location(name);
         Ok(retry::with_store_retries(|| self.stores.delete(&location)).await?)
+    }
+
+    /// Removes the empty directories at and below `directory`. Object stores have no directories.
+    pub(crate) async fn remove_empty_directories(&self, directory: &str) -> Result<(), ExecutionError> {
+        fn prune(directory: &Path) {
+            let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+            entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).for_each(|entry| prune(&entry.path()));
+            // This fails, as intended, if the directory is not empty.
+            let _ = std::fs::remove_dir(directory);
+        }
+        if !is_remote(&self.base) {
+            let location = self.location(directory);
+            self.stores.check_write_fence(&location).await?;
+            prune(&self.stores.resolve_local_path(&location)?);
+        }
+        Ok(())
     }
 
     /// Lists the files under a directory.

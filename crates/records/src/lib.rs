@@ -12,6 +12,7 @@ pub mod error;
 pub mod exit;
 pub mod gc;
 pub mod gc_roots;
+pub mod inspection_task;
 pub mod job_request;
 pub mod job_result;
 pub mod json_store;
@@ -27,6 +28,7 @@ mod record_checksum;
 pub mod registry;
 pub mod retry;
 pub mod stage_spec;
+pub mod transfer;
 pub mod trigger;
 pub mod versioned;
 

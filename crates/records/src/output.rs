@@ -28,7 +28,7 @@ use self::objects::ObjectCommitter;
 use crate::error::{ExecutionError, ExecutionErrorKind};
 
 /// The name of the commit marker, which lists the files of an output.
-const MARKER: &str = "_sheaf.json";
+pub const MARKER: &str = "_sheaf.json";
 
 /// The number of the attempt of a run that is never resumed, and of the attempts of older releases.
 const SOLE_ATTEMPT: u64 = 0;

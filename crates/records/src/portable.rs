@@ -32,7 +32,7 @@ struct PortableModel {
 /// Returns an error if a document cannot be read.
 pub async fn pack(record: &ModelRecord, documents: &DocumentStore) -> Result<Vec<u8>, ExecutionError> {
     let mut contents = BTreeMap::new();
-    for hash in std::iter::once(&record.artifact).chain(&record.training_profile) {
+    for hash in record.document_hashes() {
         let bytes = documents.get_bytes(hash).await?;
         let text = String::from_utf8(bytes.to_vec())
             .map_err(|_| ExecutionError::internal(format!("document {hash} is not valid UTF-8")))?;
@@ -59,7 +59,7 @@ pub async fn unpack(bytes: &[u8], documents: &DocumentStore) -> Result<ModelReco
         );
         return Err(ExecutionError::new(ExecutionErrorKind::Data, message));
     }
-    for hash in std::iter::once(&packed.record.artifact).chain(&packed.record.training_profile) {
+    for hash in packed.record.document_hashes() {
         let text = packed.documents.get(hash).ok_or_else(|| corrupt(format!("document {hash} is missing")))?;
         let bytes = Bytes::from(text.clone().into_bytes());
         let actual_hash = crate::canonical_json::hash_bytes(&bytes);

@@ -29,7 +29,7 @@ use crate::job_result::JobResult;
 use crate::json_store::JsonStore;
 use crate::model_origin::ImportOrigin;
 use crate::versioned::VersionedRecord;
-pub use aliases::{AliasChange, AliasChangeReason, rollback_stack};
+pub use aliases::{AliasChange, AliasChangeReason, check_alias_name, rollback_stack};
 
 /// The metadata of a model: its lineage, its results and the hash of its artifact.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -91,6 +91,11 @@ impl ModelRecord {
     /// Returns an immutable reference to the model: `NAME@VERSION`, or its job ID if it is not published.
     pub fn pinned_reference(&self) -> String {
         ModelId::from_record(&self.job_id, self).pinned_reference()
+    }
+
+    /// Returns the hashes of the documents that make up the model: its artifact and its training profile.
+    pub fn document_hashes(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.artifact).chain(&self.training_profile)
     }
 
     /// Returns whether this model can replace `other` in production.

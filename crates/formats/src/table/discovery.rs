@@ -18,6 +18,8 @@ pub struct TableFiles {
     pub format: TableFormat,
     /// The canonical location of the file, or of the directory that contains the files.
     pub root: String,
+    /// The glob pattern that selects the files, relative to the root.
+    pub pattern: Option<String>,
     /// The canonical location of each file and its path relative to the root, in byte order of that path.
     pub files: Vec<(String, String)>,
     /// The metadata that an object store listed with the files.
@@ -81,7 +83,7 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     if listed_files.is_empty() && matcher.is_none() && stores.size(&root).await.map_err(to_job_error)?.is_some() {
         let name = single_file_name(base, &root);
         let format = detect_format(&[&name], table, job_path)?;
-        return Ok(TableFiles { format, files: vec![(root.clone(), name)], root, objects, warning: None });
+        return Ok(TableFiles { format, files: vec![(root.clone(), name)], root, pattern: None, objects, warning: None });
     }
     let lakehouse_format = detect_lakehouse_format(stores, &listed_files, &root).await;
     // Without a glob, the directory of a lakehouse table must be read through its metadata, which is supported only for
@@ -101,7 +103,7 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
                 )
                 .into());
         };
-        return Ok(TableFiles { format: TableFormat::Delta, root, files: Vec::new(), objects, warning: None });
+        return Ok(TableFiles { format: TableFormat::Delta, root, files: Vec::new(), pattern: None, objects, warning: None });
     }
     if table.format == Some(TableFormat::Delta) {
         return Err(
@@ -146,7 +148,7 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     let warning = (matcher.is_none() && !excluded_files.is_empty())
         .then(|| ignored_files_warning(&excluded_files))
         .or_else(|| lakehouse_format.map(bypassed_log_warning));
-    Ok(TableFiles { format, root, files, objects, warning })
+    Ok(TableFiles { format, root, pattern: pattern.map(str::to_owned), files, objects, warning })
 }
 
 /// Table formats whose directories also hold files that are no longer part of the table.

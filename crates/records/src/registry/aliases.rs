@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sheaf_job::file::is_registry_name;
 
 use super::{ModelRegistry, RegistryError};
 use crate::versioned::VersionedRecord;
@@ -17,7 +18,7 @@ const LOOKBACK: u32 = 16;
 /// The author of an alias change and the reason for it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct AliasChangeReason {
-    /// The operating system user, or the name of a job.
+    /// The user of a cluster or of the operating system, or the name of a job.
     #[serde(rename = "by")]
     pub author: String,
     /// The reason, as free text.
@@ -64,6 +65,16 @@ struct AliasFile {
     // The version that each alias points to.
     #[serde(flatten)]
     versions: BTreeMap<String, u32>,
+}
+
+/// Checks the name of an alias. `NAME@latest` and `NAME@3` already have a meaning, so it cannot look like either.
+pub fn check_alias_name(alias: &str) -> Result<(), RegistryError> {
+    if !is_registry_name(alias) || alias == "latest" || alias.bytes().all(|b| b.is_ascii_digit()) {
+        return Err(RegistryError::Usage(format!(
+            "`{alias:.100}` is not a valid alias\n  hint: use only a-z, 0-9, `.`, `_` and `-`; an alias cannot be a number or `latest`"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the versions that successive rollbacks of `alias` restore, as a stack whose last element is restored first.

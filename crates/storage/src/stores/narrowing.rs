@@ -48,6 +48,15 @@ impl StoreRegistry {
         Self { inner: Arc::new(state), ..self.clone() }
     }
 
+    /// Returns the allowed directories and object store prefixes, in the form that [`Self::narrow_to`] takes.
+    pub fn list_allowed_locations(&self) -> Vec<String> {
+        let directories = self.inner.roots.iter().map(|root| root.to_string_lossy().into_owned());
+        let buckets = self.inner.remotes.iter();
+        let prefixes =
+            buckets.flat_map(|(root, bucket)| bucket.prefixes.iter().map(|path| location::canonical_location(root, path)));
+        directories.chain(prefixes).collect()
+    }
+
     /// Returns whether this handle allows less than its process may access. Every location that it passes on to
     /// another process must then be checked here first.
     pub fn is_narrowed(&self) -> bool {
@@ -100,6 +109,7 @@ mod tests {
         let options = StoreOptions { remotes: vec![remote("s3://lake/teams"), remote("s3://other")], ..StoreOptions::default() };
         let locations = ["s3://lake/teams/a", "s3://lake/private", "s3://unknown/a"].map(str::to_owned);
         let narrowed = StoreRegistry::new(options).unwrap().narrow_to(&locations, String::new());
+        assert_eq!(narrowed.list_allowed_locations(), ["s3://lake/teams/a"]);
         assert_eq!(narrowed.canonical("s3a://lake/teams/a/x").unwrap(), "s3://lake/teams/a/x");
         for location in ["s3://lake/teams/ab", "s3://lake/teams", "s3://lake/private", "s3://other/a", "s3://unknown/a"] {
             assert!(matches!(narrowed.canonical(location), Err(DataError::Denied { .. })), "{location}");
