@@ -12,14 +12,19 @@ const ZERO_COPY_FIELDS: &[&str] = &[
     ".sheaf.v1.FetchChaptersResponse.chapters",
     ".sheaf.v1.FetchDocumentResponse.document",
     ".sheaf.v1.FetchMessageResponse.message",
+    ".sheaf.v1.ImportModelRequest.piece",
+    ".sheaf.v1.InspectDataResponse.report",
+    ".sheaf.v1.ReadDownloadResponse.piece",
+    ".sheaf.v1.ReadModelDocumentResponse.piece",
     ".sheaf.v1.Reduce.request",
     ".sheaf.v1.RelayPieceResponse.piece",
     ".sheaf.v1.SchemaTask.task",
     ".sheaf.v1.SchemaTaskResult.output",
+    ".sheaf.v1.UploadTableRequest.piece",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["common", "workers", "jobs", "nodes", "queries", "triggers", "members", "raft", "access"]
+    let files = ["common", "workers", "jobs", "nodes", "queries", "triggers", "members", "raft", "access", "models", "data"]
         .map(|name| format!("sheaf/v1/{name}.proto"));
     for file in &files {
         println!("cargo:rerun-if-changed={file}");

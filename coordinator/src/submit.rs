@@ -218,7 +218,7 @@ async fn enqueue(
 }
 
 /// Converts a validation failure to its list of job errors, or to a single error without a path if it has no list.
-fn validation_errors_to_proto(error: ExecutionError) -> Vec<v1::JobError> {
+pub(crate) fn validation_errors_to_proto(error: ExecutionError) -> Vec<v1::JobError> {
     match error.errors.is_empty() {
         true => vec![v1::JobError { path: String::new(), message: error.message, hint: String::new() }],
         false => error.errors.iter().map(job_error_to_proto).collect(),

@@ -16,7 +16,7 @@ mod search;
 mod warm_start;
 
 use arrow_schema::SchemaRef;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use sheaf_dataflow::checks;
 use sheaf_dataflow::pipeline::{ColumnUse, PipelineFitter};
 use sheaf_dataflow::plan::{DatasetPlan, RequiredPass, plan};
@@ -72,7 +72,7 @@ pub struct PinnedModels {
 }
 
 /// The plan of a job, as shown by `sheaf plan`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct ValidatedJobPlan {
     /// Phases in order.
     pub phases: Vec<String>,
@@ -107,11 +107,15 @@ pub struct ValidatedJobPlan {
     #[serde(skip)]
     pub dataset_plan: Option<DatasetPlan>,
     /// The schema of the prepared rows.
-    #[serde(skip)]
+    #[serde(skip, default = "create_empty_schema")]
     pub prepared_schema: SchemaRef,
     /// The schema of the rows that the `predict` section scores.
     #[serde(skip)]
     pub scored_schema: Option<SchemaRef>,
+}
+
+fn create_empty_schema() -> SchemaRef {
+    arrow_schema::Schema::empty().into()
 }
 
 /// Validates a job request. Errors carry their paths in the job file. Models in `pinned` are not resolved again.

@@ -1,5 +1,7 @@
 //! Conversions of job results and errors to the forms that clients receive.
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use sheaf_cluster::replicated_state::FailKind;
 use sheaf_job::JobError;
@@ -37,6 +39,16 @@ pub(crate) fn request_status(error: ExecutionError) -> Status {
 
 pub(crate) fn unavailable_status(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
+}
+
+/// Serializes a field of a response that holds JSON.
+pub(crate) fn to_json<T: Serialize>(value: &T) -> Result<String, Status> {
+    serde_json::to_string(value).map_err(|e| Status::internal(e.to_string()))
+}
+
+/// Parses a field of a request that holds JSON.
+pub(crate) fn parse_json<T: DeserializeOwned>(text: &str, field: &str) -> Result<T, Status> {
+    serde_json::from_str(text).map_err(|e| Status::invalid_argument(format!("malformed {field}: {e}")))
 }
 
 /// Serializes a job's result for clients, adding the store location so that they can find the model.

@@ -14,6 +14,7 @@ mod exchange;
 mod fetch;
 mod file_pages;
 mod heap;
+mod inspection;
 mod iterative_stage;
 pub mod metrics;
 mod options;

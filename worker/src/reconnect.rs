@@ -22,6 +22,7 @@ use tracing::{debug, info, warn};
 
 use crate::cache::ShardCache;
 pub use crate::error::WorkerError;
+use crate::inspection::InspectionRunner;
 use crate::metrics::{WorkerAdminPages, WorkerMetrics};
 pub use crate::options::WorkerOptions;
 use crate::queries::WorkerQueryService;
@@ -89,6 +90,7 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<WorkerExit> {
         threads,
         paranoid: options.paranoid,
         instruction_set,
+        inspections: Arc::new(InspectionRunner::new(&options, spill_dir.path())),
         metrics: WorkerMetrics::new(),
     };
     let result = control_runtime.block_on(async {

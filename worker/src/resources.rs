@@ -8,6 +8,7 @@ use sheaf_storage::stores::StoreRegistry;
 
 use crate::cache::ShardCache;
 use crate::exchange::ExchangeEndpoint;
+use crate::inspection::InspectionRunner;
 use crate::metrics::WorkerMetrics;
 
 /// The resources that all stages of a worker share.
@@ -32,6 +33,8 @@ pub struct WorkerResources {
     pub paranoid: bool,
     /// The SIMD instruction set of the kernels.
     pub instruction_set: SimdLevel,
+    /// The runner of remote clients' inspection tasks.
+    pub inspections: Arc<InspectionRunner>,
     /// The worker's metrics.
     pub metrics: WorkerMetrics,
 }

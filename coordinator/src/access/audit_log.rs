@@ -45,8 +45,12 @@ pub enum AuditAction {
     JobRetried,
     /// The cancellation of a job was requested. The object is its ID.
     JobCancelled,
-    /// A job moved an alias. The object names the model version and the alias.
+    /// A job or a user moved an alias. The object names the model version and the alias.
     ModelPromoted,
+    /// A user rolled an alias back. The object names the restored version and the alias.
+    ModelRolledBack,
+    /// A user imported a model. The object is the published version.
+    ModelImported,
     /// A trigger was added or replaced. The object is its name.
     TriggerPut,
     /// A trigger was removed. The object is its name.
@@ -94,9 +98,9 @@ pub struct AuditEvent {
 impl AuditEvent {
     /// Returns the key of the marker, if the action happens only once per object.
     fn marker_key(&self) -> Option<String> {
-        use AuditAction::{JobCancelled, JobRetried, JobSubmitted, ModelPromoted};
+        use AuditAction::{JobCancelled, JobRetried, JobSubmitted, ModelPromoted, ModelRolledBack};
         let namespace = self.namespace.as_deref().unwrap_or_default();
-        matches!(self.action, JobSubmitted | JobRetried | JobCancelled | ModelPromoted)
+        matches!(self.action, JobSubmitted | JobRetried | JobCancelled | ModelPromoted | ModelRolledBack)
             .then(|| format!("{MARKER_PREFIX}{}/{namespace}/{}", self.action.name(), self.object))
     }
 }

@@ -12,7 +12,9 @@ use sheaf_cluster::replicated_state::{ClusterLogEntry, JobState};
 use sheaf_cluster::{SchedulerEvent, SchedulerStateMachine, SchedulingOptions};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::access_service_server::AccessServiceServer;
+use sheaf_proto::v1::data_service_server::DataServiceServer;
 use sheaf_proto::v1::job_service_server::JobServiceServer;
+use sheaf_proto::v1::model_service_server::ModelServiceServer;
 use sheaf_proto::v1::node_service_server::NodeServiceServer;
 use sheaf_proto::v1::query_service_server::QueryServiceServer;
 use sheaf_proto::v1::trigger_service_server::TriggerServiceServer;
@@ -44,17 +46,24 @@ use crate::metrics::CoordinatorMetrics;
 use crate::query_registry::QueryRegistry;
 use crate::replicated_state::ReplicatedJobs;
 use crate::service::access::AccessServiceImpl;
+use crate::service::data::DataServiceImpl;
 use crate::service::jobs::JobServiceImpl;
+use crate::service::models::ModelServiceImpl;
 use crate::service::nodes::NodeServiceImpl;
 use crate::service::queries::QueryServiceImpl;
 use crate::service::reassembly::PartialAssembler;
 use crate::service::schema_pool::SchemaPool;
+use crate::service::transfers::UploadSlots;
 use crate::service::triggers::TriggerServiceImpl;
 use crate::service::workers::WorkerServiceImpl;
 use crate::{driver, job_log};
 
 /// The maximum size of a request to the node service.
 const MAX_NODE_MESSAGE_BYTES: usize = 16 << 10;
+
+/// The maximum size of a request to the model and data services. An inspection request of this size fits into a message
+/// to a worker, however many of its characters need escaping.
+const MAX_DATA_REQUEST_BYTES: usize = MAX_MESSAGE_BYTES / 8;
 
 /// The time for which the shutdown of a term's runtime waits for tasks that are in the middle of a computation.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -195,6 +204,9 @@ struct LeaderServices {
 impl LeaderServices {
     fn into_routes(self) -> Routes {
         let Self { context, nodes, triggers, schema_pool } = self;
+        let upload_slots = UploadSlots::default();
+        let models = ModelServiceImpl { context: context.clone(), upload_slots: upload_slots.clone() };
+        let data = DataServiceImpl { context: context.clone(), workers: Arc::clone(&schema_pool), upload_slots };
         // Workers must report the same self-test hash to join, which ensures bit-for-bit identical results.
         let kernel_hash = sheaf_learn::kernels::self_test();
         let workers =
@@ -217,6 +229,8 @@ impl LeaderServices {
             .add_service(jobs)
             .add_service(queries)
             .add_service(TriggerServiceServer::new(TriggerServiceImpl(triggers)))
+            .add_service(ModelServiceServer::new(models).max_decoding_message_size(MAX_DATA_REQUEST_BYTES))
+            .add_service(DataServiceServer::new(data).max_decoding_message_size(MAX_DATA_REQUEST_BYTES))
             .add_service(access)
             .add_service(nodes)
     }

@@ -3,6 +3,8 @@
 //!
 //! Inference happens before a job exists and has no side effects, so it bypasses the Raft log and the scheduler. A task
 //! goes to the least loaded worker. If that worker is lost or cannot read the file, the task goes to another one.
+//!
+//! The inspection tasks of remote clients have no side effects either, and use the same streams.
 
 use crate::metrics::schema_inference::SchemaMetrics;
 use std::collections::{BTreeMap, HashMap};
@@ -13,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sheaf_formats::schema_tasks::TASK_PROTOCOL;
 use sheaf_proto::v1::{self, infer_schemas_request::Report, infer_schemas_response::Command};
+use sheaf_records::inspection_task::INSPECTION_TASK_KIND;
 use sheaf_storage::stores::schema_workers::SchemaWorkers;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
@@ -127,6 +130,33 @@ impl SchemaPool {
         Ok(())
     }
 
+    /// Runs an inspection task on a worker and returns its report. If that worker is lost, another one takes over.
+    pub(crate) async fn run_inspection(&self, task: Bytes) -> Result<Bytes, Status> {
+        for _ in 0..MAX_LOSSES {
+            // The workers may still be connecting after a failover.
+            let assign = async {
+                loop {
+                    let connected = self.connected.notified();
+                    match self.assign(INSPECTION_TASK_KIND, &task, &[]) {
+                        Some(attempt) => return attempt,
+                        None => connected.await,
+                    }
+                }
+            };
+            let mut attempt = tokio::time::timeout(STARTUP_TIMEOUT, assign).await.map_err(|_| {
+                Status::aborted(
+                    "this command needs a worker of the coordinator's release, but none is connected; see `sheaf cluster status`",
+                )
+            })?;
+            if let Ok(result) = (&mut attempt.result).await {
+                return result
+                    .error
+                    .map_or(Ok(result.output), |error| Err(Status::aborted(format!("the command failed on a worker: {error}"))));
+            }
+        }
+        Err(Status::aborted(format!("{MAX_LOSSES} workers were lost while they ran this command; check their logs")))
+    }
+
     fn add_worker(&self, worker: PoolWorker) -> u64 {
         let mut state = self.lock();
         state.last_id += 1;
@@ -148,18 +178,22 @@ impl SchemaPool {
         self.metrics.bytes.inc_by(result.bytes_read);
         let mut state = self.lock();
         let Some(worker) = state.workers.get_mut(&worker) else { return };
-        if let Some(error) = result.error.as_deref()
+        if let Some(reply) = worker.pending.remove(&result.id) {
+            // The task may have been cancelled in the meantime.
+            let _ = reply.send(result);
+        }
+    }
+
+    /// Logs the failure of a schema inference task, unless the worker has failed before.
+    fn log_first_failure(&self, worker: u64, result: &v1::SchemaTaskResult) {
+        if let Some(worker) = self.lock().workers.get_mut(&worker)
             && !std::mem::replace(&mut worker.has_failed, true)
         {
             warn!(
                 worker = worker.name,
-                error,
+                error = result.error.as_deref(),
                 "a worker could not read a file to infer its schema; the file will be read on another worker or on the coordinator"
             );
-        }
-        if let Some(reply) = worker.pending.remove(&result.id) {
-            // The task may have been cancelled in the meantime.
-            let _ = reply.send(result);
         }
     }
 
@@ -222,6 +256,7 @@ impl SchemaWorkers for SchemaPool {
                 self.metrics.tasks.with_label("completed").inc();
                 return Ok(Some(result.output));
             }
+            self.log_first_failure(attempt.worker, &result);
             self.metrics.tasks.with_label("failed").inc();
             // A failure that is specific to one worker does not count toward the limit.
             failures += usize::from(!result.is_worker_specific);

@@ -1,19 +1,19 @@
 //! The trigger service: the gRPC API for adding, listing and removing triggers, which submit a job automatically when a
 //! condition is met.
 //!
-//! The protobuf field `standing` holds a [`TriggerStatus`] as JSON. The name is kept for compatibility.
+//! The protobuf field `standing` holds a `TriggerStatus` as JSON. The name is kept for compatibility.
 
 use std::sync::Arc;
 
 use sheaf_proto::v1::{self, trigger_service_server::TriggerService};
 use sheaf_records::error::ExecutionError;
-use sheaf_records::trigger::{JobTrigger, TriggerStatus};
+use sheaf_records::trigger::JobTrigger;
 use tonic::{Request, Response, Status};
 
 use crate::access::{Caller, NamespaceRole};
 use crate::background_tasks::TriggerManager;
 use crate::tenancy;
-use crate::wire::request_status;
+use crate::wire::{request_status, to_json};
 
 /// The metadata key under which a change carries its idempotency key.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -40,7 +40,7 @@ impl TriggerService for TriggerServiceImpl {
             put_result.map_err(ExecutionError::internal).flatten().map_err(request_status)
         };
         let trigger_status = self.0.context().serve_as_leader(put).await?;
-        Ok(Response::new(v1::PutTriggerResponse { standing: serialize_status(&trigger_status)? }))
+        Ok(Response::new(v1::PutTriggerResponse { standing: to_json(&trigger_status)? }))
     }
 
     async fn list_triggers(
@@ -50,7 +50,7 @@ impl TriggerService for TriggerServiceImpl {
         let caller = Caller::from_request(&request)?;
         tenancy::require_any_role(&caller)?;
         let statuses = self.0.context().serve_as_leader(async { self.0.list(&caller).await.map_err(request_status) }).await?;
-        Ok(Response::new(v1::ListTriggersResponse { standing: statuses.iter().map(serialize_status).collect::<Result<_, _>>()? }))
+        Ok(Response::new(v1::ListTriggersResponse { standing: statuses.iter().map(to_json).collect::<Result<_, _>>()? }))
     }
 
     async fn remove_trigger(
@@ -79,8 +79,4 @@ fn read_request_key<T>(request: &Request<T>, caller: &Caller) -> Result<Option<S
         }
         _ => Err(Status::invalid_argument(format!("`{IDEMPOTENCY_KEY}` must have 1 to {MAX_KEY_BYTES} ASCII characters"))),
     }
-}
-
-fn serialize_status(trigger_status: &TriggerStatus) -> Result<String, Status> {
-    serde_json::to_string(trigger_status).map_err(|e| Status::internal(e.to_string()))
 }

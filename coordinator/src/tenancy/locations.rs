@@ -3,6 +3,7 @@
 use sheaf_job::JobError;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::job_request::JobRequest;
+use sheaf_records::transfer::is_download_location;
 use sheaf_storage::stores::StoreRegistry;
 use tonic::Status;
 
@@ -50,8 +51,8 @@ fn canonicalize_locations(stores: &StoreRegistry, store_root: &str, locations: &
     Ok(canonical)
 }
 
-/// Fails if a job of a created namespace has an output in the namespace's store. The scoped context must be able to
-/// write there, so its object stores do not prevent this.
+/// Fails if a job of a created namespace has an output in the namespace's store, other than a download. The scoped
+/// context must be able to write there, so its object stores do not prevent this.
 pub fn check_job_outputs(context: &CoordinatorContext, request: &JobRequest) -> Result<(), ExecutionError> {
     match context.namespace() {
         Some(_) => reject_outputs_in_store(&context.stores, &context.store_root, request),
@@ -70,7 +71,10 @@ fn reject_outputs_in_store(stores: &StoreRegistry, store_root: &str, request: &J
     for (path, location) in [("predict.to", predictions), ("write.prepared", prepared), ("write.features", features)] {
         let Some(location) = location else { continue };
         // A location that cannot be resolved is reported by the job's validation.
-        if stores.canonical(location).is_ok_and(|canonical| overlaps(&canonical, &store)) {
+        if stores
+            .canonical(location)
+            .is_ok_and(|canonical| overlaps(&canonical, &store) && !is_download_location(&store, &canonical))
+        {
             let error = JobError::at(path, format!("{location} is in the namespace's store, which holds its models and jobs"));
             errors.push(error.hint("write to one of the locations that `sheaf namespaces list` shows"));
         }

@@ -5,7 +5,8 @@
 //! locations. Validation, planning and the job drivers are unaware of namespaces, and cannot reach anything else.
 //!
 //! Workers may access more than one namespace, but they never choose a location. They read the files that the scoped
-//! context has pinned, and write to the directories that it has resolved.
+//! context has pinned, and write to the directories that it has resolved. An inspection task resolves its own paths, so
+//! it receives the scoped context's locations and narrows its object stores in the same way.
 //!
 //! A namespace that was never created uses the cluster-wide context.
 
@@ -22,6 +23,6 @@ pub use locations::{check_job_outputs, check_locations, namespace_directory, res
 pub use quotas::{apply_quotas, reserve_queue_slot};
 pub use scope::{
     create_spec_reference, enter_job_namespace, enter_namespace, find_job_store, list_stores, load_spec, open_job_store,
-    parse_spec_hash,
+    parse_spec_hash, serve_in_namespace,
 };
 pub use visibility::{can_view, can_view_all, end_on_revocation, require_any_role};

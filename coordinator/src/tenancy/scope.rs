@@ -13,11 +13,13 @@ use sheaf_cluster::replicated_state::JobRecord;
 use sheaf_records::documents::join;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::registry::ModelRegistry;
+use tonic::{Response, Status};
 
-use super::locations::{namespace_directory, overlaps};
-use crate::access;
+use super::locations::{namespace_directory, overlaps, resolve_namespace};
+use crate::access::{self, Caller, NamespaceRole};
 use crate::context::{AcceptedJobSpec, CoordinatorContext, NamespaceScopes, NamespaceStore};
 use crate::plan_cache::JobPlanCache;
+use crate::wire::internal_status;
 
 /// The prefix of a reference to a job specification that is in the store of the job's namespace.
 const SCOPED_SPEC_PREFIX: &str = "namespace:";
@@ -30,6 +32,24 @@ pub async fn enter_namespace(context: &CoordinatorContext, namespace: &str) -> R
     let (shared_store, mut locations) = (context.stores.canonical(&context.store_root)?, settings.allowed_locations);
     locations.retain(|location| !overlaps(location, &shared_store));
     create_scope(context, namespace, Some(locations))
+}
+
+/// Serves a call that needs `role` in a namespace, with the context of that namespace. The call is cancelled if the
+/// caller loses access or the term ends.
+pub async fn serve_in_namespace<T, F: Future<Output = Result<T, Status>>>(
+    context: &CoordinatorContext,
+    caller: &Caller,
+    namespace: &str,
+    role: NamespaceRole,
+    call: impl FnOnce(CoordinatorContext) -> F,
+) -> Result<Response<T>, Status> {
+    let namespace = resolve_namespace(namespace);
+    caller.require(namespace, role)?;
+    let scoped_call = async { Box::pin(call(enter_namespace(context, namespace).await.map_err(internal_status)?)).await };
+    tokio::select! {
+        result = context.serve_as_leader(scoped_call) => result.map(Response::new),
+        status = caller.revoked() => Err(status),
+    }
 }
 
 /// Returns the context in which a job runs.

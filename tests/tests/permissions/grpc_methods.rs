@@ -5,8 +5,10 @@ use std::path::Path;
 
 use sheaf_proto::v1;
 use sheaf_proto::v1::access_service_client::AccessServiceClient;
+use sheaf_proto::v1::data_service_client::DataServiceClient;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
 use sheaf_proto::v1::member_service_client::MemberServiceClient;
+use sheaf_proto::v1::model_service_client::ModelServiceClient;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
 use sheaf_proto::v1::trigger_service_client::TriggerServiceClient;
 use sheaf_records::trigger::{JobTemplate, JobTrigger, TriggerCondition};
@@ -66,6 +68,22 @@ const CASES: &[(&str, Requirement)] = &[
     ("/sheaf.v1.TriggerService/PutTrigger", RoleInNamespace(Editor)),
     ("/sheaf.v1.TriggerService/ListTriggers", AnyRole),
     ("/sheaf.v1.TriggerService/RemoveTrigger", RoleForObject(Editor)),
+    ("/sheaf.v1.ModelService/ListModels", RoleInNamespace(Viewer)),
+    ("/sheaf.v1.ModelService/GetModel", RoleInNamespace(Viewer)),
+    ("/sheaf.v1.ModelService/ReadModelDocument", RoleInNamespace(Viewer)),
+    ("/sheaf.v1.ModelService/ImportModel", RoleInNamespace(Editor)),
+    ("/sheaf.v1.ModelService/GetAliases", RoleInNamespace(Viewer)),
+    ("/sheaf.v1.ModelService/SetAlias", RoleInNamespace(Editor)),
+    ("/sheaf.v1.ModelService/ListObservations", RoleInNamespace(Viewer)),
+    ("/sheaf.v1.ModelService/AddObservation", RoleInNamespace(Editor)),
+    ("/sheaf.v1.DataService/PlanJob", RoleInNamespace(Editor)),
+    ("/sheaf.v1.DataService/InspectData", RoleInNamespace(Editor)),
+    ("/sheaf.v1.DataService/ResolvePath", RoleInNamespace(Editor)),
+    ("/sheaf.v1.DataService/FindUpload", RoleInNamespace(Editor)),
+    ("/sheaf.v1.DataService/UploadTable", RoleInNamespace(Editor)),
+    ("/sheaf.v1.DataService/CreateDownload", RoleInNamespace(Editor)),
+    ("/sheaf.v1.DataService/ReadDownload", RoleInNamespace(Editor)),
+    ("/sheaf.v1.DataService/DeleteDownload", RoleInNamespace(Editor)),
     ("/sheaf.v1.MemberService/ListMembers", AnyRole),
     ("/sheaf.v1.MemberService/AddMember", ClusterAdmin),
     ("/sheaf.v1.MemberService/RemoveMember", ClusterAdmin),
@@ -144,6 +162,11 @@ fn find_rejection(requirement: Requirement, user: &str, grant: Option<(Role, &st
     (!is_allowed).then_some(rejection)
 }
 
+/// Counts an error as success if it has a message that only a caller with the permission can get.
+fn accept_error<T>(result: Result<T, Status>, message: &str) -> Result<(), Status> {
+    result.map(drop).or_else(|status| if status.message().contains(message) { Ok(()) } else { Err(status) })
+}
+
 /// The objects that the requests refer to.
 struct RequestFixture {
     /// The channel of the client certificate.
@@ -194,6 +217,8 @@ impl RequestFixture {
             "/sheaf.v1.TriggerService" => self.call_trigger_service(channel.clone(), name).await,
             "/sheaf.v1.MemberService" => self.call_member_service(channel.clone(), name).await,
             "/sheaf.v1.AccessService" => self.call_access_service(channel.clone(), name).await,
+            "/sheaf.v1.ModelService" => Self::call_model_service(channel.clone(), name).await,
+            "/sheaf.v1.DataService" => Self::call_data_service(channel.clone(), name).await,
             _ => return call(channel, method).await,
         };
         result.map_or_else(|status| status.code(), |()| Code::Ok)
@@ -229,6 +254,63 @@ impl RequestFixture {
             .run_query(v1::RunQueryRequest { sql, tables, namespace, ..Default::default() })
             .await
             .map(drop)
+    }
+
+    async fn call_model_service(channel: ClusterChannel, method: &str) -> Result<(), Status> {
+        let (mut client, namespace, name) = (ModelServiceClient::new(channel), "red".to_owned(), "absent".to_owned());
+        let not_found = "model `absent";
+        match method {
+            "ListModels" => client.list_models(v1::ListModelsRequest { namespace }).await.map(drop),
+            "GetModel" => accept_error(client.get_model(v1::GetModelRequest { namespace, reference: name }).await, not_found),
+            "ReadModelDocument" => {
+                let request = v1::ReadModelDocumentRequest { namespace, reference: name, ..Default::default() };
+                accept_error(client.read_model_document(request).await, not_found)
+            }
+            "ImportModel" => {
+                let request = v1::ImportModelRequest { namespace, name, piece: "{".into() };
+                accept_error(client.import_model(futures::stream::iter([request])).await, "corrupt or truncated")
+            }
+            "GetAliases" => client.get_aliases(v1::GetAliasesRequest { namespace, name, include_history: true }).await.map(drop),
+            "SetAlias" => {
+                let request = v1::SetAliasRequest { namespace, name, alias: "best".to_owned(), version: 1, ..Default::default() };
+                accept_error(client.set_alias(request).await, not_found)
+            }
+            "ListObservations" => {
+                client.list_observations(v1::ListObservationsRequest { namespace, name, limit: 1 }).await.map(drop)
+            }
+            "AddObservation" => {
+                let request = v1::AddObservationRequest { namespace, observation: String::new() };
+                accept_error(client.add_observation(request).await, "malformed observation")
+            }
+            _ => panic!("add a request for {method}"),
+        }
+    }
+
+    async fn call_data_service(channel: ClusterChannel, method: &str) -> Result<(), Status> {
+        let (mut client, namespace, id, path) =
+            (DataServiceClient::new(channel), "red".to_owned(), "0".repeat(64), "a.csv".to_owned());
+        match method {
+            "PlanJob" => {
+                accept_error(client.plan_job(v1::PlanJobRequest { namespace, job: String::new() }).await, "malformed job")
+            }
+            "InspectData" => {
+                let request = v1::InspectDataRequest { namespace, request: String::new() };
+                accept_error(client.inspect_data(request).await, "malformed request")
+            }
+            "ResolvePath" => client.resolve_path(v1::ResolvePathRequest { namespace, path }).await.map(drop),
+            "FindUpload" => client.find_upload(v1::FindUploadRequest { namespace, digest: id, file_count: 1 }).await.map(drop),
+            "UploadTable" => {
+                let request = v1::UploadTableRequest { namespace, path, piece: "x\n1\n".into() };
+                client.upload_table(futures::stream::iter([request])).await.map(drop)
+            }
+            "CreateDownload" => client.create_download(v1::CreateDownloadRequest { namespace }).await.map(drop),
+            "ReadDownload" => {
+                let request = v1::ReadDownloadRequest { namespace, id, file: path, offset: 0 };
+                accept_error(client.read_download(request).await, "a.csv not found")
+            }
+            "DeleteDownload" => client.delete_download(v1::DeleteDownloadRequest { namespace, id }).await.map(drop),
+            _ => panic!("add a request for {method}"),
+        }
     }
 
     async fn call_trigger_service(&self, channel: ClusterChannel, method: &str) -> Result<(), Status> {

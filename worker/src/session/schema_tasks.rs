@@ -1,7 +1,8 @@
 //! Runs the coordinator's schema inference tasks for as long as a session lasts.
 //!
 //! The worker opens a stream and announces how many tasks it can run at once (its task slots). The coordinator then
-//! sends tasks, each of which summarizes some input files, and may cancel them.
+//! sends tasks, each of which summarizes some input files, and may cancel them. Inspection tasks arrive on the same
+//! stream, but have their own slots, so that a long one does not delay the submission of jobs.
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -15,6 +16,7 @@ use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::{self, infer_schemas_request::Report, infer_schemas_response::Command};
 use sheaf_query::QueryWorker;
 use sheaf_records::error::format_error_chain;
+use sheaf_records::inspection_task::INSPECTION_TASK_KIND;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::{Semaphore, mpsc};
@@ -59,6 +61,16 @@ async fn serve_stream(name: &str, client: &mut CoordinatorClient, resources: &Wo
     while let Some(response) = commands.message().await? {
         running_tasks.retain(|_, task| !task.is_finished());
         match response.command {
+            Some(Command::Run(v1::SchemaTask { id, kind, task })) if kind == INSPECTION_TASK_KIND => {
+                let (runner, send) = (Arc::clone(&resources.inspections), send.clone());
+                let inspection = async move {
+                    send(Report::Finished(match runner.run(&task).await {
+                        Ok(output) => v1::SchemaTaskResult { id, output, ..Default::default() },
+                        Err(error) => v1::SchemaTaskResult { id, error: Some(format!("{error:#}")), ..Default::default() },
+                    }));
+                };
+                running_tasks.insert(id, AbortOnDropHandle::new(tokio::spawn(inspection)));
+            }
             Some(Command::Run(task)) => {
                 let (id, stores, slots, send) =
                     (task.id, resources.stores.with_new_byte_counter(), Arc::clone(&slots), send.clone());

@@ -1,0 +1,165 @@
+//! The data service: the gRPC API for planning jobs, inspecting data and transferring files, for clients that cannot
+//! access the cluster's files. The coordinator passes files and reports on without decoding their rows.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use sheaf_proto::v1::{self, data_service_server::DataService};
+use sheaf_records::documents::join;
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_records::inspection_task::InspectionTask;
+use sheaf_records::job_request::JobRequest;
+use sheaf_records::retry::with_store_retries;
+use sheaf_records::transfer::{self, TableUpload};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::schema_pool::SchemaPool;
+use super::transfers::{UploadSlots, check_received_size, piece_range, receive_first, receive_next};
+use crate::access::Caller;
+use crate::access::NamespaceRole::Editor;
+use crate::context::CoordinatorContext;
+use crate::submit::validation_errors_to_proto;
+use crate::tenancy::{self, serve_in_namespace};
+use crate::validate::{ValidatedJobPlan, ValidationSources, plan_job};
+use crate::wire::{internal_status, parse_json, request_status, to_json};
+
+/// Implements [`DataService`].
+pub struct DataServiceImpl {
+    /// The cluster-wide context.
+    pub context: CoordinatorContext,
+    /// The workers that run inspection tasks.
+    pub workers: Arc<SchemaPool>,
+    /// The limit on concurrent uploads.
+    pub upload_slots: UploadSlots,
+}
+
+#[tonic::async_trait]
+impl DataService for DataServiceImpl {
+    async fn plan_job(&self, request: Request<v1::PlanJobRequest>) -> Result<Response<v1::PlanJobResponse>, Status> {
+        let (caller, request) = (Caller::from_request(&request)?, request.get_ref());
+        serve_in_namespace(&self.context, &caller, &request.namespace, Editor, |context| async move {
+            match plan_request(&context, JobRequest::Run { job: parse_json(&request.job, "job")? }).await {
+                Ok(plan) => Ok(v1::PlanJobResponse { plan: to_json(&plan)?, errors: Vec::new() }),
+                Err(error) if error.kind == ExecutionErrorKind::Internal => Err(internal_status(error)),
+                Err(error) => Ok(v1::PlanJobResponse { plan: String::new(), errors: validation_errors_to_proto(error) }),
+            }
+        })
+        .await
+    }
+
+    async fn inspect_data(&self, request: Request<v1::InspectDataRequest>) -> Result<Response<v1::InspectDataResponse>, Status> {
+        let (caller, v1::InspectDataRequest { namespace, request }) = (Caller::from_request(&request)?, request.into_inner());
+        serve_in_namespace(&self.context, &caller, &namespace, Editor, |context| async move {
+            parse_json::<serde::de::IgnoredAny>(&request, "request")?;
+            let (allowed_locations, access_hint) = (context.stores.list_allowed_locations(), context.stores.remedy().to_owned());
+            let task = InspectionTask { request, store: context.store_root.clone(), allowed_locations, access_hint };
+            Ok(v1::InspectDataResponse { report: self.workers.run_inspection(to_json(&task)?.into()).await? })
+        })
+        .await
+    }
+
+    async fn resolve_path(&self, request: Request<v1::ResolvePathRequest>) -> Result<Response<v1::ResolvePathResponse>, Status> {
+        let (caller, request) = (Caller::from_request(&request)?, request.get_ref());
+        serve_in_namespace(&self.context, &caller, &request.namespace, Editor, |context| async move {
+            // A symlink that leads out of an allowed directory is the cluster's too, so that reading it is denied.
+            let all_stores = &context.unscoped().stores;
+            let is_cluster_path = all_stores.resolve_local_path(&request.path).is_ok()
+                || all_stores.list_allowed_locations().iter().any(|root| Path::new(&request.path).starts_with(root));
+            let is_missing =
+                context.stores.resolve_local_path(&request.path).is_ok_and(|path| matches!(path.try_exists(), Ok(false)));
+            Ok(v1::ResolvePathResponse { is_cluster_path, is_missing })
+        })
+        .await
+    }
+
+    async fn find_upload(&self, request: Request<v1::FindUploadRequest>) -> Result<Response<v1::FindUploadResponse>, Status> {
+        let (caller, request) = (Caller::from_request(&request)?, request.get_ref());
+        serve_in_namespace(&self.context, &caller, &request.namespace, Editor, |context| async move {
+            let found = transfer::find_upload(context.registry.json_store(), &request.digest, request.file_count as usize).await;
+            Ok(v1::FindUploadResponse { location: found.map_err(request_status)? })
+        })
+        .await
+    }
+
+    async fn upload_table(
+        &self,
+        request: Request<Streaming<v1::UploadTableRequest>>,
+    ) -> Result<Response<v1::UploadTableResponse>, Status> {
+        let (caller, mut messages) = (Caller::from_request(&request)?, request.into_inner());
+        let first = receive_first(&mut messages).await?;
+        serve_in_namespace(&self.context, &caller, &first.namespace.clone(), Editor, |context| async move {
+            let _slot = self.upload_slots.acquire().await?;
+            let upload = receive_table(first, &mut messages).await?;
+            Ok(v1::UploadTableResponse { location: upload.save(context.registry.json_store()).await.map_err(request_status)? })
+        })
+        .await
+    }
+
+    async fn create_download(
+        &self,
+        request: Request<v1::CreateDownloadRequest>,
+    ) -> Result<Response<v1::CreateDownloadResponse>, Status> {
+        let (caller, request) = (Caller::from_request(&request)?, request.get_ref());
+        serve_in_namespace(&self.context, &caller, &request.namespace, Editor, |context| async move {
+            let id = transfer::create_download_id();
+            let location = transfer::locate_download(&context.store_root, &id).map_err(internal_status)?;
+            Ok(v1::CreateDownloadResponse { id, location })
+        })
+        .await
+    }
+
+    async fn read_download(
+        &self,
+        request: Request<v1::ReadDownloadRequest>,
+    ) -> Result<Response<v1::ReadDownloadResponse>, Status> {
+        let (caller, request) = (Caller::from_request(&request)?, request.get_ref());
+        serve_in_namespace(&self.context, &caller, &request.namespace, Editor, |context| async move {
+            transfer::check_relative_path(&request.file).map_err(request_status)?;
+            let location =
+                join(&transfer::locate_download(&context.store_root, &request.id).map_err(request_status)?, &request.file);
+            let result = with_store_retries(|| context.stores.get_range(&location, piece_range(request.offset))).await;
+            let (piece, total_bytes) = result.map_err(|error| request_status(error.into()))?;
+            Ok(v1::ReadDownloadResponse { piece, total_bytes })
+        })
+        .await
+    }
+
+    async fn delete_download(
+        &self,
+        request: Request<v1::DeleteDownloadRequest>,
+    ) -> Result<Response<v1::DeleteDownloadResponse>, Status> {
+        let (caller, request) = (Caller::from_request(&request)?, request.get_ref());
+        serve_in_namespace(&self.context, &caller, &request.namespace, Editor, |context| async move {
+            transfer::delete_download(context.registry.json_store(), &request.id).await.map_err(request_status)?;
+            Ok(v1::DeleteDownloadResponse {})
+        })
+        .await
+    }
+}
+
+/// Plans a job with the checks that its submission would make.
+async fn plan_request(context: &CoordinatorContext, request: JobRequest) -> Result<ValidatedJobPlan, ExecutionError> {
+    let now_ns = sheaf_records::now_ns();
+    let request = request.with_now(now_ns);
+    tenancy::check_job_outputs(context, &request)?;
+    let sources = ValidationSources { stores: &context.stores, registry: &context.registry, documents: &context.documents };
+    plan_job(&sources, request.job(), now_ns).await
+}
+
+/// Assembles the files of an upload from its messages.
+async fn receive_table(
+    first: v1::UploadTableRequest,
+    messages: &mut Streaming<v1::UploadTableRequest>,
+) -> Result<TableUpload, Status> {
+    let (mut files, mut total_bytes, mut next) = (BTreeMap::<String, BytesMut>::new(), 0, Some(first));
+    while let Some(v1::UploadTableRequest { path, piece, .. }) = next {
+        transfer::check_relative_path(&path).map_err(request_status)?;
+        total_bytes += piece.len();
+        files.entry(path).or_default().extend_from_slice(&piece);
+        check_received_size(total_bytes, files.len())?;
+        next = receive_next(messages).await?;
+    }
+    Ok(TableUpload(files.into_iter().map(|(path, bytes)| (path, bytes.freeze())).collect()))
+}
