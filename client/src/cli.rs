@@ -12,6 +12,7 @@ pub mod pki;
 mod predict;
 mod production;
 mod query;
+mod target;
 mod triggers;
 
 use std::path::PathBuf;
@@ -43,6 +44,7 @@ pub use production::{AlertArgs, CleanArgs, MonitorArgs, RetentionArgs, ServeArgs
 pub use query::{
     CsvArgs, DataCommand, DataSchemaArgs, HeadArgs, PreviewArgs, PreviewStage, PreviewStageArgs, ProfileArgs, RowFormat, SqlArgs,
 };
+pub use target::TargetArgs;
 pub use triggers::{AddTriggerArgs, TriggerArgs, TriggersCommand};
 
 const EXAMPLES: &str = "\
@@ -124,8 +126,8 @@ pub enum CliCommand {
              card-fraud@3 --input prepared.parquet --to scored/ --workers 4\n  sheaf predict card-fraud@3 --input new/ \
              --to why/ --explain=5\n\n--explain, --leaves and --staged apply to tree models. Feature contributions are \
              SHAP values on the scale of the raw\nscore (log-odds for binary classification); together with `base_value` \
-             they sum to that score.\nWithout --workers, scoring runs in this process and gives bit-for-bit identical \
-             results."
+             they sum to that score.\nWithout --workers, scoring runs in this process, or with --remote on a running \
+             cluster. The results are\nbit-for-bit identical."
     )]
     Predict(PredictArgs),
     /// Serves models over HTTP (MLflow's /invocations and the Open Inference Protocol) with JSON, CSV or Arrow input
@@ -278,6 +280,9 @@ pub enum CliCommand {
     /// Creates TLS certificates and join tokens for a multi-machine cluster
     #[command(subcommand)]
     Pki(PkiCommand),
+    /// Runs a preview, a data profile or a model comparison for a worker
+    #[command(name = sheaf_records::inspection_task::INSPECTION_COMMAND, hide = true)]
+    InspectionTask,
 }
 
 /// Output format of a command's result.
@@ -373,9 +378,16 @@ pub struct ClusterArgs {
 /// Location of the store, which holds models and job data.
 #[derive(Debug, Clone, Args)]
 pub struct StoreArgs {
-    /// Directory or URL of the store, which holds the model registry, artifacts and job data
-    #[arg(long, env = "SHEAF_STORE", default_value = DEFAULT_STORE, value_name = "URL")]
-    pub store: String,
+    /// Directory or URL of the store, which holds the model registry, artifacts and job data [default: .sheaf]
+    #[arg(long, env = "SHEAF_STORE", value_name = "URL")]
+    pub store: Option<String>,
+}
+
+impl StoreArgs {
+    /// Returns the given location, or the default one.
+    pub fn location(&self) -> &str {
+        self.store.as_deref().unwrap_or(DEFAULT_STORE)
+    }
 }
 
 /// Arguments shared by all commands that can run on an embedded cluster.
@@ -395,15 +407,22 @@ pub struct LocalArgs {
     pub quiet: bool,
 }
 
-/// Arguments of commands that always run on an embedded cluster, such as `run` and `demo`.
+/// Arguments of commands that run a job on an embedded cluster, such as `run` and `monitor`.
 #[derive(Debug, Args)]
 pub struct EmbeddedArgs {
-    /// Number of worker processes
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=256))]
-    pub workers: u32,
+    /// Number of worker processes [default: 2]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
+    pub workers: Option<u32>,
     /// Cluster, store and output settings.
     #[command(flatten)]
     pub local: LocalArgs,
+}
+
+impl EmbeddedArgs {
+    /// Returns the given number of workers, or the default one.
+    pub fn worker_count(&self) -> u32 {
+        self.workers.unwrap_or(2)
+    }
 }
 
 /// Arguments of `sheaf top`.
@@ -475,6 +494,9 @@ pub struct PlanArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: OutputFormat,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 /// Arguments of `sheaf data generate`.

@@ -35,6 +35,20 @@ pub struct ClusterConnection {
     pub allow: Vec<String>,
 }
 
+impl ClusterConnection {
+    /// Returns whether the credentials are an API token, whose user is not expected to have access to the store.
+    pub fn uses_api_token(&self) -> bool {
+        matches!(self.target.credentials, ClusterCredentials::Token { .. })
+    }
+}
+
+/// Returns whether the environment or the current context has an API token.
+pub fn is_api_token_configured() -> bool {
+    // A command that works on this machine must not fail because no cluster is configured.
+    ["SHEAF_API_TOKEN", "SHEAF_API_TOKEN_FILE"].into_iter().any(|name| env_var(name).is_some())
+        || resolve_connection(&ConnectArgs::default()).is_ok_and(|connection| connection.uses_api_token())
+}
+
 /// Reads an environment variable of this process. An empty value counts as unset.
 pub fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())

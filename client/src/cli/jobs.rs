@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::{ClusterRequestArgs, ConnectArgs, JobFileArgs, OutputFormat, duration};
+use super::{ClusterRequestArgs, ConnectArgs, JobFileArgs, OnOff, OutputFormat, duration};
 
 /// Timeout of commands that wait for a job.
 #[derive(Debug, Clone, Copy, Default, Args)]
@@ -37,6 +37,12 @@ pub struct SubmitArgs {
     /// Idempotency key: submitting again with the same key returns the existing job
     #[arg(long, value_name = "KEY")]
     pub key: Option<String>,
+    /// Uploads the input tables that exist only on this machine, up to 256 MiB each [default: on with an API token]
+    #[arg(long, value_enum, hide_possible_values = true, value_name = "on|off")]
+    pub upload: Option<OnOff>,
+    /// Allows uploads from another directory (the job file's directory and the paths of --table are always allowed)
+    #[arg(long, value_name = "DIR")]
+    pub allow_root: Vec<PathBuf>,
     /// Shows progress until the job ends; the exit code reflects the outcome
     #[arg(long)]
     pub watch: bool,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{AllowRootArgs, EmbeddedArgs, OutputFormat, StoreArgs, parse_name_value};
+use super::{AllowRootArgs, EmbeddedArgs, OutputFormat, StoreArgs, TargetArgs, parse_name_value};
 
 /// Subcommands of `sheaf models`.
 #[derive(Debug, Subcommand)]
@@ -72,12 +72,12 @@ pub enum ModelsCommand {
 pub struct AliasArgs {
     /// The model version, store and output format.
     #[command(flatten)]
-    pub target: ShowArgs,
+    pub version: ShowArgs,
     /// Alias to move
-    #[arg(default_value = "production")]
+    #[arg(default_value = "production", help_heading = None)]
     pub alias: String,
     /// Reason to record in the alias history
-    #[arg(long = "reason", alias = "why", default_value = "", hide_default_value = true, value_name = "TEXT")]
+    #[arg(long = "reason", alias = "why", default_value = "", hide_default_value = true, value_name = "TEXT", help_heading = None)]
     pub reason: String,
 }
 
@@ -92,6 +92,9 @@ pub struct CardArgs {
     /// Store location.
     #[command(flatten)]
     pub store: StoreArgs,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 /// Arguments of `sheaf models reproduce`.
@@ -108,6 +111,9 @@ pub struct ReproduceArgs {
     /// Embedded cluster settings.
     #[command(flatten)]
     pub embedded: EmbeddedArgs,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 /// Arguments of `sheaf models publish`.
@@ -162,6 +168,9 @@ pub struct ImportArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: OutputFormat,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 /// Arguments of `sheaf models compare`.
@@ -191,12 +200,18 @@ pub struct CompareArgs {
     /// Number of rows to show, starting with the largest prediction difference
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub rows: usize,
+    /// Allows access to another directory or object store URL, for a table that is not replaced
+    #[arg(long, value_name = "DIR")]
+    pub allow_root: Vec<PathBuf>,
     /// Store location.
     #[command(flatten)]
     pub store: StoreArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: OutputFormat,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 /// Arguments of `sheaf models export`.
@@ -216,6 +231,9 @@ pub struct ExportArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: OutputFormat,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 /// Arguments of `sheaf models list`.
@@ -227,6 +245,9 @@ pub struct ListArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: OutputFormat,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 /// Arguments of `sheaf models show` and `sheaf models history`.
@@ -240,4 +261,7 @@ pub struct ShowArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: OutputFormat,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use sheaf_job::{ContributionOutput, MAX_CONTRIBUTIONS, PredictionDetails, TableFormat, WriteMode};
 
-use super::{LocalArgs, OnOff, parse_name_value};
+use super::{LocalArgs, OnOff, TargetArgs, parse_name_value};
 
 /// Arguments of `sheaf predict`.
 #[derive(Debug, Args)]
@@ -54,7 +54,7 @@ pub struct PredictArgs {
     /// still written [default: on if the model's job has a `monitor` section, except when streaming through a pipe]
     #[arg(long, value_enum, hide_possible_values = true, value_name = "on|off")]
     pub monitor: Option<OnOff>,
-    /// Number of worker processes; if omitted, scoring runs in this process
+    /// Number of worker processes; if omitted, scoring runs in this process or on a running cluster
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub workers: Option<u32>,
     /// Allows access to another directory or object store URL (paths on the command line and the current directory are
@@ -64,6 +64,9 @@ pub struct PredictArgs {
     /// Cluster, store and output settings.
     #[command(flatten)]
     pub local: LocalArgs,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 impl PredictArgs {

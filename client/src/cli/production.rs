@@ -9,7 +9,7 @@ use sheaf_records::gc::RetentionPolicy;
 use sheaf_runtime::memory::parse_size;
 use sheaf_runtime::webhook::{AlertWebhook, WebhookFormat};
 
-use super::{AllowRootArgs, EmbeddedArgs, OnOff, OutputFormat, StoreArgs, duration, parse_name_value};
+use super::{AllowRootArgs, EmbeddedArgs, OnOff, OutputFormat, StoreArgs, TargetArgs, duration, parse_name_value};
 use crate::error::CommandError;
 
 /// Alert webhook settings.
@@ -139,6 +139,9 @@ pub struct MonitorArgs {
     /// Embedded cluster settings.
     #[command(flatten)]
     pub embedded: EmbeddedArgs,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 /// Subcommands of `sheaf store`.

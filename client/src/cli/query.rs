@@ -7,7 +7,8 @@ use sheaf_job::{CsvOptions, DateOrder};
 use sheaf_runtime::memory::parse_size;
 
 use super::{
-    AllowRootArgs, ClusterArgs, ConnectArgs, GenerateArgs, OutputFormat, StoreArgs, help_with_dataset_sizes, parse_name_value,
+    AllowRootArgs, ClusterArgs, ConnectArgs, GenerateArgs, OnOff, OutputFormat, StoreArgs, TargetArgs, help_with_dataset_sizes,
+    parse_name_value,
 };
 
 /// Output format for rows.
@@ -115,6 +116,9 @@ pub struct SqlArgs {
     /// Namespace whose data the query may read [env: SHEAF_NAMESPACE] [default: from the context, or `default`]
     #[arg(long, value_name = "NAMESPACE", conflicts_with = "workers")]
     pub namespace: Option<String>,
+    /// Uploads the input tables that exist only on this machine, up to 256 MiB each [default: on with an API token]
+    #[arg(long, value_enum, hide_possible_values = true, value_name = "on|off", conflicts_with = "workers")]
+    pub upload: Option<OnOff>,
     /// Lists SQL functions, optionally only those with a word in their name or description: sheaf sql --functions date
     #[arg(long)]
     pub functions: bool,
@@ -154,7 +158,7 @@ pub enum DataCommand {
              generate diabetes-risk --rows 50000 --out data")
     )]
     Generate(GenerateArgs),
-    /// Shows the first rows of a table, or of a job's prepared data or features; needs no cluster
+    /// Shows the first rows of a table, or of a job's prepared data or features
     #[command(
         after_help = "Examples:\n  sheaf data head data/transactions\n  sheaf data head 'logs/2026-*/*.csv' -n 3 --delimiter \
              ';'\n  sheaf data head job.yaml --table customers\n  sheaf data head job.yaml --after prepare -o json\n  \
@@ -164,8 +168,7 @@ pub enum DataCommand {
              job's."
     )]
     Head(HeadArgs),
-    /// Shows the column types and size of a table, or the columns of a job's prepared data or features; needs no
-    /// cluster
+    /// Shows the column types and size of a table, or the columns of a job's prepared data or features
     #[command(
         after_help = "Examples:\n  sheaf data schema data/transactions\n  sheaf data schema job.yaml --table customers -o json\n  \
              sheaf data schema job.yaml --after prepare\n  sheaf data schema job.yaml --after features -o json\n\n--after \
@@ -174,8 +177,7 @@ pub enum DataCommand {
              in the job."
     )]
     Schema(DataSchemaArgs),
-    /// Profiles each column of a table, a query or a job's prepared data: missing values, distributions and warnings;
-    /// needs no cluster
+    /// Profiles each column of a table, a query or a job's prepared data: missing values, distributions and warnings
     #[command(
         after_help = "Examples:\n  sheaf data profile data/transactions\n  sheaf data profile 'logs/2026-*/*.csv' --target \
              clicked\n  sheaf data profile job.yaml --duplicates\n  sheaf data profile \"SELECT * FROM t WHERE amount > \
@@ -222,6 +224,9 @@ pub struct ProfileArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: OutputFormat,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 /// Selects the data that `sheaf data head` and `sheaf data schema` preview.
@@ -261,6 +266,9 @@ pub struct HeadArgs {
     /// With CSV output, puts an apostrophe before text that a spreadsheet would read as a formula, such as =SUM(1)
     #[arg(long)]
     pub csv_safe: bool,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 /// Selects the stage of a job whose output is previewed.
@@ -296,6 +304,9 @@ pub struct DataSchemaArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: OutputFormat,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 /// Parses an RFC 3339 timestamp into nanoseconds since the Unix epoch.

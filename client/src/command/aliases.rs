@@ -1,38 +1,38 @@
 //! Model aliases: `sheaf models promote`, `rollback` and `history`.
 
 use serde_json::json;
-use sheaf_job::file::is_registry_name;
-use sheaf_records::artifact::ModelArtifact;
 use sheaf_records::exit::ExitReason;
-use sheaf_records::registry::{AliasChangeReason, ModelRecord, ModelRegistry, model_name, rollback_stack};
+use sheaf_records::registry::{AliasChangeReason, ModelRecord, check_alias_name, model_name, rollback_stack};
 
-use super::{models, print_result};
+use super::print_result;
+use super::target::CommandTarget;
 use crate::cli::{AliasArgs, ShowArgs};
 use crate::error::CommandError;
 use crate::render::monitoring;
 
 /// Points an alias at a model version.
 pub async fn promote(args: AliasArgs) -> Result<ExitReason, CommandError> {
-    let registry = models::open_registry(&args.target.store)?;
-    let record = registry.resolve(&args.target.model).await?;
-    let current = registry.aliases(model_name(&args.target.model)).await?.remove(&args.alias);
-    move_alias(&registry, &args, &record, current, /* is_rollback */ false).await
+    let target = CommandTarget::open(&args.version.command_target, &args.version.store).await?;
+    let record = target.resolve(&args.version.model).await?;
+    let current = target.read_aliases(model_name(&args.version.model)).await?.remove(&args.alias);
+    move_alias(&target, &args, &record, current, /* is_rollback */ false).await
 }
 
 /// Moves an alias back to a version that had it earlier.
 pub async fn rollback(args: AliasArgs) -> Result<ExitReason, CommandError> {
-    let (registry, name, alias) = (models::open_registry(&args.target.store)?, model_name(&args.target.model), &args.alias);
-    let current = registry.resolve(&format!("{name}@{alias}")).await?.version;
+    let target = CommandTarget::open(&args.version.command_target, &args.version.store).await?;
+    let (name, alias) = (model_name(&args.version.model), &args.alias);
+    let current = target.resolve(&format!("{name}@{alias}")).await?.version;
     // After `@`, only a version number or the alias being rolled back is valid.
     if let Some((_, other_alias)) =
-        args.target.model.split_once('@').filter(|(_, selector)| selector != alias && selector.parse::<u32>().is_err())
+        args.version.model.split_once('@').filter(|(_, selector)| selector != alias && selector.parse::<u32>().is_err())
     {
         return Err(CommandError::usage(format!(
             "`{other_alias}` is not a version number\n  hint: to roll back that alias, run `sheaf models rollback {name} {other_alias}`"
         )));
     }
-    let earlier_versions = rollback_stack(&registry.history(name).await?, alias);
-    let target_reference = match earlier_versions.last() {
+    let earlier_versions = rollback_stack(&target.read_alias_history(name).await?, alias);
+    let reference = match earlier_versions.last() {
         None => {
             return Err(CommandError::usage(format!(
                 "no earlier version of {name} had the alias {alias}\n  hint: use `sheaf models promote` to point it at \
@@ -40,11 +40,11 @@ pub async fn rollback(args: AliasArgs) -> Result<ExitReason, CommandError> {
             )));
         }
         // Without an explicit version, roll back to the previous one.
-        Some(last) if args.target.model == name || args.target.model == format!("{name}@{alias}") => format!("{name}@{last}"),
-        Some(_) => args.target.model.clone(),
+        Some(last) if args.version.model == name || args.version.model == format!("{name}@{alias}") => format!("{name}@{last}"),
+        Some(_) => args.version.model.clone(),
     };
-    let record = registry.resolve(&target_reference).await?;
-    // The target must be one of the versions that had the alias before the current one.
+    let record = target.resolve(&reference).await?;
+    // It must be one of the versions that had the alias before the current one.
     if record.version == current || !earlier_versions.iter().any(|version| Some(*version) == record.version) {
         let problem = if record.version == current {
             format!("already has the alias {alias}")
@@ -52,37 +52,30 @@ pub async fn rollback(args: AliasArgs) -> Result<ExitReason, CommandError> {
             format!("did not have the alias {alias} before the current version")
         };
         return Err(CommandError::usage(format!(
-            "{target_reference} {problem}\n  hint: specify the version to roll back to, or just `{name}` for the previous one"
+            "{reference} {problem}\n  hint: specify the version to roll back to, or just `{name}` for the previous one"
         )));
     }
-    move_alias(&registry, &args, &record, current, /* is_rollback */ true).await
+    move_alias(&target, &args, &record, current, /* is_rollback */ true).await
 }
 
 /// Points the alias at `record`. Fails if the alias no longer points at `current` (compare-and-swap).
 async fn move_alias(
-    registry: &ModelRegistry,
+    target: &CommandTarget,
     args: &AliasArgs,
     record: &ModelRecord,
     current: Option<u32>,
     is_rollback: bool,
 ) -> Result<ExitReason, CommandError> {
     let alias = &args.alias;
-    // `NAME@latest` and `NAME@3` already have a meaning, so an alias cannot look like either.
-    if !is_registry_name(alias) || alias == "latest" || alias.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(CommandError::usage(format!(
-            "`{alias}` is not a valid alias\n  hint: use only a-z, 0-9, `.`, `_` and `-`; an alias cannot be a number or `latest`"
-        )));
-    }
+    check_alias_name(alias)?;
     let (Some(name), Some(version)) = (&record.name, record.version) else {
         return Err(CommandError::usage(
             "an alias can only point at a published model\n  hint: specify NAME@VERSION, as shown by `sheaf models list`",
         ));
     };
-    // Check that the model loads, because servers that follow the alias will switch to it.
-    ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?;
     let user = ["SHEAF_USER", "USER", "LOGNAME"].into_iter().find_map(crate::connect::env_var);
     let user = user.unwrap_or_else(|| format!("user {}", rustix::process::getuid().as_raw()));
-    if !registry
+    if !target
         .set_alias(
             name,
             alias,
@@ -106,7 +99,7 @@ async fn move_alias(
         ));
     }
     let result = json!({"name": name, "alias": alias, "version": version, "before": current, "sha256": record.sha256});
-    print_result(args.target.output, &result, |_, _| match current {
+    print_result(args.version.output, &result, |_, _| match current {
         Some(current) if current == version => format!("{name}@{version} already has the alias {alias}"),
         Some(current) => format!("{name}@{version} is now {alias}, replacing {name}@{current}"),
         None => format!("{name}@{version} is now {alias}"),
@@ -115,10 +108,10 @@ async fn move_alias(
 
 /// Prints the alias history of a model, optionally filtered by alias or version.
 pub async fn history(args: ShowArgs) -> Result<ExitReason, CommandError> {
-    let registry = models::open_registry(&args.store)?;
+    let target = CommandTarget::open(&args.command_target, &args.store).await?;
     // Resolve the reference only to report an unknown model as an error.
-    registry.resolve(&args.model).await?;
-    let mut changes = registry.history(model_name(&args.model)).await?;
+    target.resolve(&args.model).await?;
+    let mut changes = target.read_alias_history(model_name(&args.model)).await?;
     if let Some((_, selector)) = args.model.split_once('@').filter(|(_, selector)| *selector != "latest") {
         changes.retain(|change| {
             change.alias == selector

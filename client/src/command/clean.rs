@@ -4,7 +4,7 @@ use serde_json::json;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::gc::{self, RetentionPolicy};
 
-use super::{models, print_result};
+use super::{print_result, setup};
 use crate::cli::CleanArgs;
 use crate::error::CommandError;
 use crate::render::{format, key_value_list};
@@ -13,14 +13,14 @@ use crate::render::{format, key_value_list};
 pub async fn clean(
     CleanArgs { retention: keep, min_age, abandoned, dry_run, store, output }: CleanArgs,
 ) -> Result<ExitReason, CommandError> {
-    if !store.store.contains("://") && !std::path::Path::new(&store.store).is_dir() {
+    if !store.location().contains("://") && !std::path::Path::new(store.location()).is_dir() {
         return Err(CommandError::new(
             ExitReason::NotFound,
-            format!("no store found at {}; specify its location with --store", store.store),
+            format!("no store found at {}; specify its location with --store", store.location()),
         ));
     }
     let retention = RetentionPolicy { min_age, abandoned, dry_run, ..keep.to_policy().unwrap_or_default() };
-    let report = gc::collect_garbage(&models::open_registry(&store)?, &retention).await?;
+    let report = gc::collect_garbage(&setup::open_registry(&store)?, &retention).await?;
     print_result(output, &json!(report), |_, style| {
         let describe_retained = |job| {
             format!(

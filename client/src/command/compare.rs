@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use futures::StreamExt as _;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sheaf_dataflow::dataset::{Dataset, NO_ROWS};
 use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
@@ -24,21 +25,44 @@ use sheaf_learn::model::{Model, PredictionTask, most_probable_class};
 use sheaf_learn::program::{self, ProgramSpec};
 use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::documents::DocumentStore;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::job_request::pin_now;
 use sheaf_records::registry::{ModelRecord, ModelRegistry};
 use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
-use sheaf_storage::scratch::ScratchDir;
 use sheaf_storage::stores::StoreRegistry;
 
+use super::inspection::{InspectionContext, InspectionReport, InspectionRequest};
+use super::remote::UploadSources;
 use super::scoring_input::{ScoringDataFlags, prepare_dataset};
-use super::{print, print_json, setup};
-use crate::cli::{CompareArgs, OutputFormat};
+use super::setup;
+use super::target::CommandTarget;
+use crate::cli::CompareArgs;
 use crate::error::CommandError;
 use crate::render::{OutputStyle, comparison};
+
+/// The models to compare, and the jobs that prepare their rows.
+#[derive(Serialize, Deserialize)]
+pub struct ComparisonRequest {
+    options: ComparisonOptions,
+    /// An immutable reference to each model, with the index of its job.
+    models: Vec<(String, usize)>,
+    /// The distinct preparation jobs.
+    pub jobs: Vec<Job>,
+}
+
+/// The options of [`CompareArgs`] that affect the comparison.
+#[derive(Serialize, Deserialize)]
+struct ComparisonOptions {
+    /// The models as the user named them.
+    models: Vec<String>,
+    is_input_prepared: bool,
+    target: Option<String>,
+    keep: Vec<String>,
+    replicates: u32,
+    rows: usize,
+}
 
 /// One of the models being compared.
 struct ComparedModel {
@@ -83,18 +107,12 @@ struct PreparedRows {
 
 /// Evaluates models on the same rows and prints the comparison.
 pub async fn compare(args: CompareArgs) -> Result<ExitReason, CommandError> {
-    let store = setup::store_location(&args.store)?;
-    let registry_stores = setup::open_stores(setup::store_options(&store, &[])?)?;
-    let (registry, documents) =
-        (ModelRegistry::new(registry_stores.clone(), &store), DocumentStore::new(registry_stores, &store));
+    let target = CommandTarget::open(&args.command_target, &args.store).await?;
     let mut records = Vec::new();
     for reference in &args.models {
-        records.push(registry.resolve(reference).await?);
+        records.push(target.resolve(reference).await?);
     }
-    let scratch = ScratchDir::new(None, "sheaf-compare-");
-    let scratch =
-        scratch.map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create a temporary directory: {e}")))?;
-    let mut roots = vec![scratch.path().to_owned()];
+    let mut roots = args.allow_root.clone();
     // An imported model has no SQL, so it scores the rows of the first model that was not imported.
     let primary = records.iter().position(|record| record.imported.is_none()).unwrap_or(0);
     let (mut jobs, mut table_indices): (Vec<Job>, Vec<usize>) = (Vec::new(), Vec::new());
@@ -107,37 +125,69 @@ pub async fn compare(args: CompareArgs) -> Result<ExitReason, CommandError> {
         table_indices.push(existing_index.unwrap_or(jobs.len()));
         jobs.extend(existing_index.is_none().then_some(job));
     }
-    let stores = setup::open_stores(setup::store_options(&store, &roots)?)?;
-    let mut models = Vec::new();
-    for ((record, reference), table_index) in records.into_iter().zip(&args.models).zip(table_indices) {
-        let artifact = ModelArtifact::load(&documents, &record.artifact, &record.sha256).await?;
-        models.push(ComparedModel { reference: reference.clone(), record, artifact, table_index });
-    }
-    let task = models[0].artifact.model.task();
-    if let Some(other) = models.iter().find(|model| model.artifact.model.task() != task) {
-        let (first_task, other_task) = (task.name(), other.artifact.model.task().name());
-        return Err(CommandError::usage(format!(
-            "{} and {} cannot be compared because their tasks differ: {first_task} and {other_task}",
-            args.models[0], other.reference
-        )));
-    }
-    let mut tables = Vec::new();
-    // Run each distinct preparation job once, in its own scratch subdirectory.
-    for (i, mut job) in jobs.into_iter().enumerate() {
-        let table_models: Vec<&ComparedModel> = models.iter().filter(|model| model.table_index == i).collect();
-        configure_scoring_input(&args, &mut job, &table_models);
-        tables.push(prepare_rows(job, &stores, &scratch.path().join(i.to_string())).await?);
-    }
-    let primary_target = models[primary].artifact.pipeline.target.clone();
-    let mut model_scores = Vec::new();
-    for model in &models {
-        let scores = score_model(&args, model, &tables[model.table_index], primary_target.as_ref(), &stores).await;
-        model_scores.push(scores.map_err(|e| CommandError { message: format!("{}: {}", model.reference, e.message), ..e })?);
-    }
-    let result = comparison_json(&args, &models, &model_scores)?;
-    match args.output {
-        OutputFormat::Json => print_json(&result),
-        OutputFormat::Table => print(&comparison::model_comparison(&result, &OutputStyle::stdout())),
+    let CompareArgs { models, target: target_column, keep, replicates, rows, .. } = args;
+    let options =
+        ComparisonOptions { models, is_input_prepared: args.input.is_some(), target: target_column, keep, replicates, rows };
+    let references = records.iter().map(ModelRecord::pinned_reference);
+    let request =
+        InspectionRequest::Comparison(ComparisonRequest { options, models: references.zip(table_indices).collect(), jobs });
+    let report = match &target.cluster {
+        Some(cluster) => {
+            let uploads = UploadSources::new(&args.allow_root, args.table.iter().map(|(_, path)| path).chain(&args.input))?;
+            request.run_on_cluster(cluster, &uploads).await
+        }
+        None => {
+            let scratch = setup::create_scratch_dir("sheaf-compare-")?;
+            roots.push(scratch.path().to_owned());
+            let stores = setup::open_stores(setup::store_options(target.local_store(), &roots)?)?;
+            let store_and_scratch = Some((target.local_store(), scratch.path()));
+            request
+                .run(&InspectionContext { stores, store_and_scratch, query_memory_bytes: None, style: OutputStyle::stdout() })
+                .await
+        }
+    };
+    report.map_err(|error| error.report(None))?.print(args.output)
+}
+
+impl ComparisonRequest {
+    /// Prepares the rows, scores them with each model, and compares the results.
+    pub async fn run(self, context: &InspectionContext<'_>) -> Result<InspectionReport, CommandError> {
+        let (args, jobs, stores) = (self.options, self.jobs, &context.stores);
+        let (store, scratch) = context.store_and_scratch.ok_or_else(|| ExecutionError::internal("a comparison needs a store"))?;
+        let (registry, mut models) = (ModelRegistry::new(stores.clone(), store), Vec::new());
+        for ((pinned_reference, table_index), reference) in self.models.into_iter().zip(&args.models) {
+            let record = registry.resolve(&pinned_reference).await?;
+            let artifact = ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?;
+            models.push(ComparedModel { reference: reference.clone(), record, artifact, table_index });
+        }
+        let task = models[0].artifact.model.task();
+        if let Some(other) = models.iter().find(|model| model.artifact.model.task() != task) {
+            let (first_task, other_task) = (task.name(), other.artifact.model.task().name());
+            return Err(CommandError::usage(format!(
+                "{} and {} cannot be compared because their tasks differ: {first_task} and {other_task}",
+                args.models[0], other.reference
+            )));
+        }
+        let mut tables = Vec::new();
+        // Run each distinct preparation job once, in its own scratch subdirectory.
+        for (i, mut job) in jobs.into_iter().enumerate() {
+            let table_models: Vec<&ComparedModel> = models.iter().filter(|model| model.table_index == i).collect();
+            configure_scoring_input(&args, &mut job, &table_models);
+            tables.push(prepare_rows(job, stores, &scratch.join(i.to_string())).await?);
+        }
+        let primary = models.iter().find(|model| model.record.imported.is_none()).unwrap_or(&models[0]);
+        let primary_target = primary.artifact.pipeline.target.clone();
+        let mut model_scores = Vec::new();
+        for model in &models {
+            let scores = score_model(&args, model, &tables[model.table_index], primary_target.as_ref(), stores).await;
+            model_scores.push(scores.map_err(|e| CommandError { message: format!("{}: {}", model.reference, e.message), ..e })?);
+        }
+        let result = comparison_json(&args, &models, &model_scores)?;
+        Ok(InspectionReport {
+            text: comparison::model_comparison(&result, &context.style),
+            json: result,
+            ..InspectionReport::default()
+        })
     }
 }
 
@@ -165,7 +215,7 @@ fn preparation_job(
 
 /// Records in `job` the column types and features that `models` were trained with, so that its rows are read
 /// accordingly.
-fn configure_scoring_input(args: &CompareArgs, job: &mut Job, models: &[&ComparedModel]) {
+fn configure_scoring_input(args: &ComparisonOptions, job: &mut Job, models: &[&ComparedModel]) {
     let training_tables =
         models.iter().find(|model| model.record.imported.is_none()).map_or(&[][..], |model| &model.record.tables[..]);
     let mut types: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -173,7 +223,7 @@ fn configure_scoring_input(args: &CompareArgs, job: &mut Job, models: &[&Compare
         types.entry(name).or_default().insert(data_type);
     }
     // Prepared rows are read with the types of the features. If the models disagree on one, each converts it itself.
-    if args.input.is_some() || training_tables.is_empty() {
+    if args.is_input_prepared || training_tables.is_empty() {
         types.retain(|_, data_types| data_types.len() == 1);
     }
     let features: Vec<(String, String)> =
@@ -238,7 +288,7 @@ fn target_spec(compared: &ComparedModel, primary_target: Option<&TargetSpec>, co
 
 /// Scores the prepared rows with one model, and computes its metrics if there are labels.
 async fn score_model(
-    args: &CompareArgs,
+    args: &ComparisonOptions,
     compared: &ComparedModel,
     rows: &PreparedRows,
     primary_target: Option<&TargetSpec>,
@@ -420,7 +470,7 @@ fn match_rows(first: &ModelScores, other: &ModelScores, same_rows: bool, key_cou
 
 /// Builds the JSON result: the metrics of each model, and its differences from the first model.
 fn comparison_json(
-    args: &CompareArgs,
+    args: &ComparisonOptions,
     compared_models: &[ComparedModel],
     model_scores: &[ModelScores],
 ) -> Result<Value, CommandError> {
@@ -463,7 +513,7 @@ fn comparison_json(
 }
 
 /// Returns the names of the columns that identify rows in the output: the key, followed by the `--keep` columns.
-fn id_column_names(args: &CompareArgs, models: &[ComparedModel]) -> Vec<String> {
+fn id_column_names(args: &ComparisonOptions, models: &[ComparedModel]) -> Vec<String> {
     let primary = models.iter().find(|model| model.record.imported.is_none()).unwrap_or(&models[0]);
     primary.record.job.columns.key.iter().chain(&args.keep).cloned().collect()
 }
@@ -473,7 +523,7 @@ fn id_column_names(args: &CompareArgs, models: &[ComparedModel]) -> Vec<String> 
 /// In the JSON, `mean` and `largest` summarize the absolute differences, `other_class` counts the rows whose predicted
 /// class differs, and `furthest` lists the rows with the largest differences.
 fn difference_json(
-    args: &CompareArgs,
+    args: &ComparisonOptions,
     task: PredictionTask,
     first: &ModelScores,
     other: &ModelScores,

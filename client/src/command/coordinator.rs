@@ -27,7 +27,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
     let group = args.group.to_options();
     group.validate().map_err(|error| CommandError::usage(error.to_string()))?;
     let is_replicated = group.join_existing || group.peers.len() > 1;
-    let store = setup::store_location(&StoreArgs { store: args.store.clone() })?;
+    let store = setup::store_location(&StoreArgs { store: Some(args.store.clone()) })?;
     // The store directory exists by now, so it can be allowed like any other location.
     let locations: Vec<String> = args.allow.iter().chain([&store]).cloned().collect();
     let store_options = setup::allow_options(&locations, ALLOW_HINT)?;

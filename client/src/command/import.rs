@@ -6,13 +6,13 @@ use chrono::{SecondsFormat, Utc};
 use serde_json::json;
 use sheaf_job::file::is_registry_name;
 use sheaf_records::canonical_json::hash_bytes;
-use sheaf_records::documents::DocumentStore;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::model_import::{self, ImportError, ImportOptions, ImportOrigin};
 use sheaf_records::portable;
-use sheaf_records::registry::{ModelRecord, ModelRegistry};
+use sheaf_records::registry::ModelRecord;
 
-use super::{print, print_json, setup};
+use super::target::CommandTarget;
+use super::{print, print_json};
 use crate::cli::{ImportArgs, OutputFormat};
 use crate::error::CommandError;
 
@@ -36,13 +36,12 @@ pub async fn import(args: ImportArgs) -> Result<ExitReason, CommandError> {
              starting with a letter or digit"
         )));
     }
-    let store = setup::store_location(&args.store)?;
-    let stores = setup::open_stores(setup::store_options(&store, &[])?)?;
-    let (documents, registry) = (DocumentStore::new(stores.clone(), &store), ModelRegistry::new(stores, &store));
+    let target = CommandTarget::open(&args.command_target, &args.store).await?;
+    let documents = target.local_registry.documents();
     if bytes.starts_with(portable::MAGIC_PREFIX) {
         let record = portable::unpack(&bytes, &documents).await?;
         let name = args.name.clone().unwrap_or_else(|| record.job.name.clone());
-        return print_portable_import(&args, &registry.publish(&name, record).await?);
+        return print_portable_import(&args, &target.publish(&name, record).await?);
     }
     let options = read_options(&args)?;
     let import_failure = |error: ImportError| CommandError::usage(format!("{path}: {}\n  hint: {}", error.message, error.hint));
@@ -56,7 +55,7 @@ pub async fn import(args: ImportArgs) -> Result<ExitReason, CommandError> {
     };
     let document = documents.put(&imported.artifact).await?;
     let now = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, /* use_z */ true);
-    let record = registry.publish(&name, imported.record(origin, document, now)?).await?;
+    let record = target.publish(&name, imported.record(origin, document, now)?).await?;
     let pipeline = &imported.artifact.pipeline;
     let version = record.version.unwrap_or_default();
     match args.output {

@@ -57,8 +57,8 @@ pub async fn list(args: JobsListArgs) -> Result<ExitReason, CommandError> {
 
 /// Shows the details of a job or an ad-hoc query.
 pub async fn show(args: ShowJobArgs) -> Result<ExitReason, CommandError> {
-    let mut client = connect(&resolve_connection(&args.request.connect)?).await?;
-    let response = client.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
+    let connection = resolve_connection(&args.request.connect)?;
+    let response = connect(&connection).await?.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
     // The protocol's `question` field is set if the ID belongs to an ad-hoc query.
     if let Some(query) = &response.question {
         return match args.request.output {
@@ -78,7 +78,12 @@ pub async fn show(args: ShowJobArgs) -> Result<ExitReason, CommandError> {
             value["result"] = json!(result);
             print_json(&value)
         }
-        OutputFormat::Table => print(&job_card(&job, result.as_ref(), super::setup::now_ms(), &OutputStyle::stdout())),
+        OutputFormat::Table => {
+            // The suggested commands name the store only for a user who may be able to open it.
+            let result =
+                result.map(|result| JobResult { store: result.store.filter(|_| !connection.uses_api_token()), ..result });
+            print(&job_card(&job, result.as_ref(), super::setup::now_ms(), &OutputStyle::stdout()))
+        }
     }
 }
 

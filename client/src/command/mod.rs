@@ -15,6 +15,7 @@ mod generate;
 mod health;
 mod import;
 mod init;
+mod inspection;
 mod jobs;
 mod json_aliases;
 mod members;
@@ -26,6 +27,7 @@ mod predict;
 mod preview;
 mod profile;
 mod reference;
+mod remote;
 mod reproduce;
 mod result_writer;
 mod run;
@@ -37,6 +39,7 @@ mod sql;
 mod start;
 mod streaming;
 mod submit;
+mod target;
 mod top;
 mod triggers;
 mod upload;
@@ -127,6 +130,7 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Metrics(args) => reference::metrics(&args),
         CliCommand::Schema(SchemaCommand::Job) => print_json(&sheaf_job::file::schema()),
         CliCommand::Pki(command) => pki::pki(command),
+        CliCommand::InspectionTask => block_on(inspection::run_task()),
         CliCommand::Init(args) => block_on(init::init(args)),
         CliCommand::Run(args) => block_on(run::run(args)),
         CliCommand::Plan(args) => block_on(plan::plan(args)),
@@ -200,6 +204,18 @@ fn print_result(
 /// Prints a job's result, as JSON with sorted keys or as text.
 fn print_job_result(output: OutputFormat, result: &JobResult) -> Result<ExitReason, CommandError> {
     print_result(output, &serde_json::json!(result), |_, style| crate::render::job_result(result, style))
+}
+
+/// Prints the result of a job. Without access to its store, the commands that the text suggests do not name the store.
+fn print_cluster_job_result(
+    output: OutputFormat,
+    result: &JobResult,
+    has_store_access: bool,
+) -> Result<ExitReason, CommandError> {
+    match has_store_access || output == OutputFormat::Json {
+        true => print_job_result(output, result),
+        false => print_job_result(output, &JobResult { store: None, ..result.clone() }),
+    }
 }
 
 /// Prints one JSON value on standard output.

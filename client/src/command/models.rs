@@ -1,5 +1,4 @@
-//! Model registry commands: `sheaf models list`, `show`, `card` and `export`. They read the store directly and need no
-//! coordinator.
+//! Model registry commands: `sheaf models list`, `show`, `card` and `export`.
 
 use std::fs::Permissions;
 use std::io::Write as _;
@@ -7,37 +6,30 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::documents::DocumentStore;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
-use sheaf_records::observation::ObservationLog;
 use sheaf_records::profile::TrainingProfile;
-use sheaf_records::registry::{ModelRecord, ModelRegistry, model_name};
+use sheaf_records::registry::{ModelRecord, model_name};
 use sheaf_records::{onnx, portable};
 
-use super::{print, print_json, setup};
-use crate::cli::{CardArgs, ExportArgs, ListArgs, OutputFormat, ShowArgs, StoreArgs};
+use super::target::CommandTarget;
+use super::{print, print_json};
+use crate::cli::{CardArgs, ExportArgs, ListArgs, OutputFormat, ShowArgs};
 use crate::error::CommandError;
 use crate::render::{OutputStyle, model_card, models_table};
 
-/// Opens the registry of a store.
-pub fn open_registry(args: &StoreArgs) -> Result<ModelRegistry, CommandError> {
-    let store = setup::store_location(args)?;
-    let stores = setup::open_stores(setup::store_options(&store, &[])?)?;
-    Ok(ModelRegistry::new(stores, store))
-}
-
 /// Lists all models.
 pub async fn list(args: ListArgs) -> Result<ExitReason, CommandError> {
-    let registry = open_registry(&args.store)?;
+    let target = CommandTarget::open(&args.command_target, &args.store).await?;
     let mut models = Vec::new();
-    for record in registry.list().await? {
-        let aliases = registry.aliases(record.name.as_deref().unwrap_or_default()).await?;
-        let version_aliases: Vec<&String> = aliases.iter().filter(|(_, v)| Some(**v) == record.version).map(|(a, _)| a).collect();
-        let mut manifest = manifest(&record)?;
-        manifest["aliases"] = json!(version_aliases);
-        models.push(manifest);
+    for versions in target.list_models().await?.chunk_by(|a, b| a.name == b.name) {
+        let aliases = target.read_aliases(versions[0].name.as_deref().unwrap_or_default()).await?;
+        for record in versions {
+            let mut manifest = manifest(record)?;
+            manifest["aliases"] =
+                aliases.iter().filter(|(_, v)| Some(**v) == record.version).map(|(alias, _)| alias.as_str()).collect();
+            models.push(manifest);
+        }
     }
     match args.output {
         OutputFormat::Json => print_json(&Value::Array(models)),
@@ -47,23 +39,20 @@ pub async fn list(args: ListArgs) -> Result<ExitReason, CommandError> {
 
 /// Shows one model.
 pub async fn show(args: ShowArgs) -> Result<ExitReason, CommandError> {
-    let registry = open_registry(&args.store)?;
-    let record = registry.resolve(&args.model).await?;
-    super::print_result(args.output, &detailed_manifest(&registry, &record).await?, |manifest, style| {
+    let target = CommandTarget::open(&args.command_target, &args.store).await?;
+    let record = target.resolve(&args.model).await?;
+    super::print_result(args.output, &detailed_manifest(&target, &record).await?, |manifest, style| {
         model_card(manifest, &record.result, style)
     })
 }
 
 /// Writes an HTML model card.
 pub async fn card(args: CardArgs) -> Result<ExitReason, CommandError> {
-    let registry = open_registry(&args.store)?;
-    let record = registry.resolve(&args.model).await?;
-    let (mut manifest, model) = (detailed_manifest(&registry, &record).await?, record.pinned_reference());
-    manifest["inputs"] =
-        json!(ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?.pipeline.inputs);
-    let mut observations = ObservationLog::for_model(registry.json_store(), model_name(&model))
-        .read_latest(super::monitor::MAX_PLOTTED_OBSERVATIONS)
-        .await?;
+    let target = CommandTarget::open(&args.command_target, &args.store).await?;
+    let record = target.resolve(&args.model).await?;
+    let (mut manifest, model) = (detailed_manifest(&target, &record).await?, record.pinned_reference());
+    manifest["inputs"] = json!(target.load_artifact(&record).await?.pipeline.inputs);
+    let mut observations = target.read_observations(model_name(&model), super::monitor::MAX_PLOTTED_OBSERVATIONS).await?;
     observations.retain(|observation| observation.model == model);
     write_atomically(&args.out, crate::report::render_model_card(&model, &manifest, &record.result, &observations).as_bytes())
         .map_err(|e| {
@@ -76,10 +65,10 @@ pub async fn card(args: CardArgs) -> Result<ExitReason, CommandError> {
 }
 
 /// Returns the model's manifest, extended with its training profile, aliases, alias history and parent models.
-async fn detailed_manifest(registry: &ModelRegistry, record: &ModelRecord) -> Result<Value, CommandError> {
+async fn detailed_manifest(target: &CommandTarget, record: &ModelRecord) -> Result<Value, CommandError> {
     let mut manifest = manifest(record)?;
     if let Some(document) = &record.training_profile {
-        let mut profile: TrainingProfile = registry.documents().get(document).await?;
+        let mut profile: TrainingProfile = target.fetch_documents(record, [document]).await?.documents().get(document).await?;
         // Omit the distributions from the manifest.
         profile.columns.iter_mut().chain(&mut profile.predictions).for_each(|column| column.histogram = None);
         manifest["profile"] = json!(profile);
@@ -89,14 +78,14 @@ async fn detailed_manifest(registry: &ModelRegistry, record: &ModelRecord) -> Re
     let mut parents: Vec<Value> =
         record.warm_start.iter().map(|parent| json!({"model": parent.pinned_reference(), "how": "continues"})).collect();
     if let (Some(name), Some(version)) = (&record.name, record.version) {
-        manifest["aliases"] = registry
-            .aliases(name)
+        manifest["aliases"] = target
+            .read_aliases(name)
             .await?
             .into_iter()
             .filter(|(_, aliased)| *aliased == version)
             .map(|(alias, _)| alias)
             .collect();
-        let mut changes = registry.history(name).await?;
+        let mut changes = target.read_alias_history(name).await?;
         changes.retain(|change| change.version == version || change.previous_version == Some(version));
         let promotions = changes.iter().filter(|change| change.version == version && !change.reason.rollback);
         parents.extend(promotions.filter_map(|change| {
@@ -110,16 +99,11 @@ async fn detailed_manifest(registry: &ModelRegistry, record: &ModelRecord) -> Re
 
 /// Exports a model as ONNX or in Sheaf's portable format. The file is written atomically.
 pub async fn export(args: ExportArgs) -> Result<ExitReason, CommandError> {
-    let store = setup::store_location(&args.store)?;
-    let stores = setup::open_stores(setup::store_options(&store, &[])?)?;
-    let record = ModelRegistry::new(stores.clone(), &store).resolve(&args.model).await?;
-    let documents = DocumentStore::new(stores, &store);
+    let target = CommandTarget::open(&args.command_target, &args.store).await?;
+    let record = target.resolve(&args.model).await?;
     let bytes = match args.format.as_str() {
-        "sheaf" => portable::pack(&record, &documents).await?,
-        _ => {
-            let artifact = ModelArtifact::load(&documents, &record.artifact, &record.sha256).await?;
-            onnx::export(&artifact).map_err(ExecutionError::from)?
-        }
+        "sheaf" => portable::pack(&record, &target.fetch_documents(&record, record.document_hashes()).await?.documents()).await?,
+        _ => onnx::export(&target.load_artifact(&record).await?).map_err(ExecutionError::from)?,
     };
     write_atomically(&args.out, &bytes).map_err(|e| {
         CommandError::new(

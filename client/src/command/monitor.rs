@@ -1,24 +1,23 @@
 //! Drift monitoring: `sheaf monitor`.
 //!
-//! Runs a job of the form `{model, tables, monitor}` on an embedded cluster, or shows the stored results (observations)
-//! of earlier runs.
+//! Runs a job of the form `{model, tables, monitor}`, or shows the stored results (observations) of earlier runs.
 
 use serde_json::json;
 use sheaf_job::{Job, MonitorSpec, TableSpec};
 use sheaf_records::alert::WebhookAlert;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
-use sheaf_records::job_request::JobRequest;
 use sheaf_records::job_result::JobResult;
-use sheaf_records::observation::ObservationLog;
 use sheaf_records::registry::{ModelRecord, model_name};
 
-use super::run::{RunOutcome, job_exit, run_on_embedded_cluster, write_report};
+use super::remote::UploadSources;
+use super::run::{RunOutcome, job_exit, write_report};
 use super::scoring_input::{ScoringDataFlags, implicit_root};
-use super::{models, print_job_result, print_result, setup};
+use super::target::CommandTarget;
+use super::{print_cluster_job_result, print_result, setup};
 use crate::cli::MonitorArgs;
 use crate::error::CommandError;
-use crate::render::{ProgressReporter, monitoring};
+use crate::render::monitoring;
 use crate::watch::WatchOutcome;
 
 /// Name of the table for `--labels` if the model's `monitor` section does not name one.
@@ -29,11 +28,10 @@ pub const MAX_PLOTTED_OBSERVATIONS: u64 = 200;
 /// Checks new rows for drift, or shows the monitoring history.
 pub async fn monitor(args: MonitorArgs) -> Result<ExitReason, CommandError> {
     let (local, webhook) = (&args.embedded.local, args.alerts.webhook()?);
-    let registry = models::open_registry(&local.store)?;
-    let record = registry.resolve(&args.model).await?;
-    let history = ObservationLog::for_model(registry.json_store(), model_name(&args.model));
+    let target = CommandTarget::open_for_job(&args.command_target, local, args.embedded.workers).await?;
+    let (record, name) = (target.resolve(&args.model).await?, model_name(&args.model));
     if let Some(limit) = args.history {
-        let mut observations = history.read_latest(limit).await?;
+        let mut observations = target.read_observations(name, limit).await?;
         // A bare model name covers all versions.
         observations.retain(|observation| !args.model.contains('@') || observation.model == record.pinned_reference());
         if let Some(file) = &args.report {
@@ -45,23 +43,27 @@ pub async fn monitor(args: MonitorArgs) -> Result<ExitReason, CommandError> {
             monitoring::observations_table(&observations).render_all(style, "no monitoring results for this model yet")
         });
     }
-    let outcome = run_monitoring_job(&args, &record).await?;
+    let outcome = run_monitoring_job(&target, &args, &record).await?;
     if let Some(result) = &outcome.result {
-        print_job_result(local.output, result)?;
+        print_cluster_job_result(local.output, result, target.cluster.is_none())?;
         if let Some((webhook, alert)) = webhook.zip(result.monitor.as_ref().and_then(WebhookAlert::from_observation))
             && let Err(reason) = webhook.send_with_retries(&alert).await
         {
             eprintln!("warning: failed to deliver the alert: {reason}");
         }
         if let Some(file) = &args.report {
-            write_report(file, result, &history.read_latest(MAX_PLOTTED_OBSERVATIONS).await?)?;
+            write_report(file, result, &target.read_observations(name, MAX_PLOTTED_OBSERVATIONS).await?)?;
         }
     }
     job_exit(outcome, |error| ExecutionError::from(error).into())
 }
 
-/// Builds the monitoring job and runs it on an embedded cluster.
-async fn run_monitoring_job(args: &MonitorArgs, record: &ModelRecord) -> Result<WatchOutcome, CommandError> {
+/// Builds the monitoring job and runs it.
+async fn run_monitoring_job(
+    target: &CommandTarget,
+    args: &MonitorArgs,
+    record: &ModelRecord,
+) -> Result<WatchOutcome, CommandError> {
     let (Job { name, params, mut tables, monitor, .. }, mut roots) =
         ScoringDataFlags { table: &args.table, input: None, set: &args.set }.scoring_job(record)?;
     let mut monitor: Box<MonitorSpec> = monitor.unwrap_or_default();
@@ -74,18 +76,8 @@ async fn run_monitoring_job(args: &MonitorArgs, record: &ModelRecord) -> Result<
         tables.push(TableSpec { types, ..TableSpec::from_path(labels.as_str(), path) });
     }
     let job = Job { model: Some(record.pinned_reference()), params, tables, monitor: Some(monitor), ..Job::named(name) };
-    let (local, roots) = (&args.embedded.local, [roots, args.roots.allow_root.clone()].concat());
-    let store = setup::store_location(&local.store)?;
-    let (store_options, progress) =
-        (setup::store_options(&store, &roots)?, if local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() });
-    match run_on_embedded_cluster(
-        setup::embedded_options(&local.cluster, args.embedded.workers, store, store_options),
-        &JobRequest::Run { job },
-        None,
-        &progress,
-    )
-    .await?
-    {
+    let uploads = UploadSources::new(&args.roots.allow_root, args.table.iter().map(|(_, path)| path).chain(&args.labels))?;
+    match target.run_job(job, &args.embedded, &[roots, args.roots.allow_root.clone()].concat(), uploads).await? {
         RunOutcome::Rejected(errors) => Err(ExecutionError::job(errors).into()),
         RunOutcome::Interrupted => Err(CommandError::new(ExitReason::Interrupted, "interrupted; no results were saved")),
         RunOutcome::Ended(outcome) => Ok(outcome),

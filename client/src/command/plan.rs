@@ -1,12 +1,18 @@
 //! Dry run: `sheaf plan` validates a job and shows its plan without running it.
 
+use std::path::PathBuf;
+
 use sheaf_coordinator::validate::{ValidatedJobPlan, ValidationSources, plan_job};
+use sheaf_proto::v1;
 use sheaf_records::documents::DocumentStore;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use sheaf_records::exit::ExitReason;
 use sheaf_records::job_request::pin_now;
 use sheaf_records::registry::ModelRegistry;
 
+use super::remote::{RemoteCluster, UploadSources, parse_response};
+use super::run::job_error_from_proto;
+use super::target::CommandTarget;
 use super::{print, print_json, setup};
 use crate::cli::{OutputFormat, PlanArgs};
 use crate::error::CommandError;
@@ -16,16 +22,14 @@ use crate::render::{ColumnAlign, OutputStyle, format, table};
 /// Plans a job file.
 pub async fn plan(args: PlanArgs) -> Result<ExitReason, CommandError> {
     let loaded = setup::load_job_file(&args.file)?;
-    let store = setup::store_location(&args.store)?;
-    let mut roots = args.roots.allow_root.clone();
-    roots.push(loaded.directory.clone());
-    let stores = setup::open_stores(setup::store_options(&store, &roots)?)?;
-    let now_ns = setup::now_ns();
-    let mut job = loaded.file.job.clone();
-    pin_now(&mut job, now_ns);
-    let (registry, documents) = (ModelRegistry::new(stores.clone(), &store), DocumentStore::new(stores.clone(), &store));
-    let sources = ValidationSources { stores: &stores, registry: &registry, documents: &documents };
-    let plan = plan_job(&sources, &job, now_ns).await.map_err(|error| planning_failure(&loaded, error))?;
+    let target = CommandTarget::open(&args.command_target, &args.store).await?;
+    let (job, roots) = (&loaded.file.job, [&args.roots.allow_root[..], std::slice::from_ref(&loaded.directory)].concat());
+    let plan = match &target.cluster {
+        Some(cluster) => {
+            plan_on_cluster(cluster, &loaded, &UploadSources::new(&roots, args.file.table.iter().map(|(_, path)| path))?).await?
+        }
+        None => plan_locally(target.local_store(), &loaded, &roots).await?,
+    };
     // If the job has a `point_in_time` section, show the SQL that was generated for it.
     let history_sql = job.tables.iter().find(|table| !table.generated_columns.is_empty()).and_then(|table| table.sql.as_deref());
     let history_sql = history_sql.map(sheaf_job::history::without_spec);
@@ -41,6 +45,31 @@ pub async fn plan(args: PlanArgs) -> Result<ExitReason, CommandError> {
         }
         OutputFormat::Table => print(&escape_message(&render_plan(&plan, history_sql, args.sql, &OutputStyle::stdout()))),
     }
+}
+
+/// Plans a job in this process, with access to the store and to `roots`.
+async fn plan_locally(store: &str, loaded: &setup::LoadedJobFile, roots: &[PathBuf]) -> Result<ValidatedJobPlan, CommandError> {
+    let stores = setup::open_stores(setup::store_options(store, roots)?)?;
+    let (mut job, now_ns) = (loaded.file.job.clone(), setup::now_ns());
+    pin_now(&mut job, now_ns);
+    let (registry, documents) = (ModelRegistry::new(stores.clone(), store), DocumentStore::new(stores.clone(), store));
+    let sources = ValidationSources { stores: &stores, registry: &registry, documents: &documents };
+    plan_job(&sources, &job, now_ns).await.map_err(|error| planning_failure(loaded, error))
+}
+
+/// Has the coordinator plan a job, after uploading its local tables.
+async fn plan_on_cluster(
+    cluster: &RemoteCluster,
+    loaded: &setup::LoadedJobFile,
+    uploads: &UploadSources,
+) -> Result<ValidatedJobPlan, CommandError> {
+    let mut job = loaded.file.job.clone();
+    cluster.upload_job_tables(&mut job, uploads).await?;
+    let job = serde_json::to_string(&job).map_err(ExecutionError::internal)?;
+    let response =
+        cluster.data_client().plan_job(v1::PlanJobRequest { namespace: cluster.namespace.clone(), job }).await?.into_inner();
+    let errors: Vec<_> = response.errors.into_iter().map(job_error_from_proto).collect();
+    if errors.is_empty() { parse_response(response.plan) } else { Err(loaded.report_job_errors(&errors, ExitReason::Usage)) }
 }
 
 /// Reports a planning error. Unless it is internal, the exit code is that of an invalid job, as for `sheaf submit`.

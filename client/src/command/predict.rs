@@ -1,6 +1,7 @@
 //! Batch prediction: `sheaf predict`.
 //!
-//! Scoring runs on an embedded cluster or in this process. Both use the same scoring code and give identical results.
+//! Scoring runs in this process, on an embedded cluster or on a running one. All use the same scoring code and give
+//! identical results.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::score::{pipeline_features, set_scoring_input, training_parse_options};
-use sheaf_job::{CsvOptions, LabelUse, PredictionDetails};
+use sheaf_job::{LabelUse, PredictionDetails};
 use sheaf_learn::algorithm::MergeablePartial as _;
 use sheaf_learn::drift::DriftCounts;
 use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger};
@@ -20,16 +21,18 @@ use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::job_request::{JobRequest, PredictRequest, pin_now};
 use sheaf_records::job_result::{JobResult, PhaseDuration};
+use sheaf_records::observation::MonitoringObservation;
 use sheaf_records::output::StagedFile;
 use sheaf_records::registry::{ModelRecord, ModelRegistry};
 use sheaf_score::chunk::{ChunkDestination, write_chunk};
 use sheaf_score::drift_monitor::{self, DriftMonitor};
 use sheaf_sql::session::create_session;
-use sheaf_storage::scratch::ScratchDir;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 
+use super::remote::{RemoteCluster, UploadSources};
 use super::run::{RunOutcome, job_exit, run_on_embedded_cluster};
 use super::scoring_input::{ScoringDataFlags, prepare_dataset};
+use super::target::CommandTarget;
 use super::{print_job_result, setup, streaming};
 use crate::cli::{OnOff, PredictArgs};
 use crate::error::CommandError;
@@ -39,16 +42,13 @@ use crate::watch::interrupted;
 /// Scores rows with a model and writes the predictions.
 pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
     let is_piped = streaming::is_piped(&args)?;
-    let store = setup::store_location(&args.local.store)?;
-    let registry_stores = setup::open_stores(setup::store_options(&store, &[])?)?;
-    let registry = ModelRegistry::new(registry_stores, &store);
-    let record = registry.resolve(&args.model).await?;
+    let target = CommandTarget::open_for_job(&args.command_target, &args.local, args.workers).await?;
+    let record = target.resolve(&args.model).await?;
     let details = validate_extra_outputs(&args, &record)?;
     let data_flags = ScoringDataFlags { table: &args.table, input: args.input.as_deref(), set: &args.set };
     let (mut job, mut roots) = data_flags.scoring_job(&record)?;
-    let features =
-        pipeline_features(&ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?.pipeline);
-    set_scoring_input(&mut job, &record.tables, &features, LabelUse::Optional);
+    let artifact = target.load_artifact(&record).await?;
+    set_scoring_input(&mut job, &record.tables, &pipeline_features(&artifact.pipeline), LabelUse::Optional);
     job.scoring.iter_mut().for_each(|input| input.passthrough_columns.clone_from(&args.keep));
     roots.extend(args.allow_root.iter().cloned());
     let destination = setup::absolute_location(&args.to)?;
@@ -71,52 +71,73 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
             .then(|| record.pinned_reference()),
     };
     if is_piped {
-        return predict_streaming(&args, &request, training_parse_options(&record.tables), &store).await;
+        return predict_streaming(&args, &request, &target, &record, artifact).await;
+    }
+    let progress = if args.local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
+    if let Some(cluster) = &target.cluster {
+        return report_outcome(&args, predict_on_cluster(&args, request, cluster, &progress).await?);
     }
     roots.extend(output_root(&request.destination)?);
-    let options = setup::store_options(&store, &roots)?;
-    let progress = if args.local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
-    // Without `--workers`, score in this process.
-    let Some(workers) = args.workers else {
-        let scratch = ScratchDir::new(None, "sheaf-predict-");
-        let scratch =
-            scratch.map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create a temporary directory: {e}")))?;
-        let mut options = options;
-        options.local_roots.push(scratch.path().to_owned());
-        let stores = setup::open_stores(options)?;
-        let registry = ModelRegistry::new(stores.clone(), &store);
-        return tokio::select! {
-                    result = predict_in_process(&request, &registry, &stores, scratch.path(), &progress) => {
-        let (result, violations) = result?;
-        print_prediction_result(&args, &result).and(check_violations(violations))
-        }
-                    () = interrupted() => Err(CommandError::new(ExitReason::Interrupted, "interrupted; nothing was written")),
-                };
+    let (store, mut options) = (target.local_store(), setup::store_options(target.local_store(), &roots)?);
+    if let Some(workers) = args.workers {
+        let options = setup::embedded_options(&args.local.cluster, workers, store.to_owned(), options);
+        return report_outcome(&args, run_on_embedded_cluster(options, &JobRequest::Predict(request), None, &progress).await?);
+    }
+    let scratch = setup::create_scratch_dir("sheaf-predict-")?;
+    options.local_roots.push(scratch.path().to_owned());
+    let stores = setup::open_stores(options)?;
+    let (result, violations) = tokio::select! {
+        result = predict_in_process(&request, artifact, &target.local_registry, &stores, scratch.path(), &progress) => result?,
+        () = interrupted() => return report_outcome(&args, RunOutcome::Interrupted),
     };
-    let options = setup::embedded_options(&args.local.cluster, workers, store, options);
-    match run_on_embedded_cluster(options, &JobRequest::Predict(request), None, &progress).await? {
+    print_job_result(args.local.output, &result).and(check_violations(violations))
+}
+
+/// Runs the prediction as a job of a running cluster. Local tables are uploaded, and a local output is downloaded.
+async fn predict_on_cluster(
+    args: &PredictArgs,
+    mut request: PredictRequest,
+    cluster: &RemoteCluster,
+    progress: &ProgressReporter,
+) -> Result<RunOutcome, CommandError> {
+    let uploads = UploadSources::new(&args.allow_root, args.table.iter().map(|(_, path)| path).chain(&args.input))?;
+    cluster.upload_job_tables(&mut request.job, &uploads.with_quiet(args.local.quiet)).await?;
+    if is_remote(&request.destination) || cluster.resolve_path(&request.destination).await?.is_cluster_path {
+        return cluster.run_job(&JobRequest::Predict(request), progress).await;
+    }
+    let local_stores = setup::open_stores(setup::store_options_for_roots(output_root(&request.destination)?.as_slice())?)?;
+    cluster.predict_to_local_directory(request, &local_stores, progress).await
+}
+
+/// Prints the result of a prediction job, and returns its exit code or its error.
+fn report_outcome(args: &PredictArgs, outcome: RunOutcome) -> Result<ExitReason, CommandError> {
+    match outcome {
         RunOutcome::Rejected(errors) => Err(ExecutionError::job(errors).into()),
         RunOutcome::Interrupted => Err(CommandError::new(ExitReason::Interrupted, "interrupted; nothing was written")),
         RunOutcome::Ended(outcome) => {
             if let Some(result) = &outcome.result {
-                print_prediction_result(&args, result)?;
+                print_job_result(args.local.output, result)?;
             }
             job_exit(outcome, |error| ExecutionError::from(error).into())
         }
     }
 }
 
-/// Scores rows from standard input and writes the predictions to standard output.
+/// Scores rows from standard input and writes the predictions to standard output. The rows stay in this process, even
+/// if the model comes from a cluster.
 async fn predict_streaming(
     args: &PredictArgs,
     request: &PredictRequest,
-    csv_options: CsvOptions,
-    store: &str,
+    target: &CommandTarget,
+    record: &ModelRecord,
+    artifact: ModelArtifact,
 ) -> Result<ExitReason, CommandError> {
-    let stores = setup::open_stores(setup::store_options(store, &[])?)?;
-    let registry = ModelRegistry::new(stores.clone(), store);
-    let artifact = ModelArtifact::load(&registry.documents(), &request.artifact, &request.model).await?;
-    let monitor = DriftMonitor::for_request(&registry, request, &artifact).await?;
+    let (stores, csv_options) = (target.local_registry.json_store().stores.clone(), training_parse_options(&record.tables));
+    let mut monitor = None;
+    if request.monitored_model.is_some() {
+        let registry = target.fetch_documents(record, &record.training_profile).await?;
+        monitor = Some(DriftMonitor::open(registry, record, &artifact, request.job.monitor.as_deref()).await?);
+    }
     let mut scorer = sheaf_score::build_scorer(artifact, request);
     scorer.drift = monitor.as_ref().map(|monitor| Arc::clone(&monitor.drift_spec));
     let threads = args.local.cluster.threads.map(|threads| threads as usize);
@@ -133,30 +154,18 @@ async fn predict_streaming(
         streaming::score_stdin(&scorer, job.as_ref(), &csv_options, &stores, threads, &runtime)
     });
     let drift_counts = task.await.map_err(|e| CommandError::new(ExitReason::Failed, format!("scoring failed: {e}")))??;
-    check_violations(record_observation(&registry, monitor, drift_counts, &mut JobResult::default()).await?)
+    let Some(observation) = create_observation(monitor, drift_counts) else { return Ok(ExitReason::Success) };
+    check_violations(target.add_observation(observation).await?.describe_violations())
 }
 
-/// Stores the drift statistics as an observation and adds it to `result`. Returns a description of any violated
-/// thresholds.
-async fn record_observation(
-    registry: &ModelRegistry,
-    monitor: Option<DriftMonitor>,
-    drift_counts: Option<DriftCounts>,
-    result: &mut JobResult,
-) -> Result<Option<String>, ExecutionError> {
-    let observation = monitor.zip(drift_counts).map(|(monitor, drift_counts)| {
-        monitor.observe(&drift_counts, &ulid::Ulid::new().to_string(), "predict", setup::now_ns())
-    });
-    drift_monitor::report_observation(registry, observation, result).await
+/// Computes the monitoring result of the scored rows, if they were monitored.
+fn create_observation(monitor: Option<DriftMonitor>, drift_counts: Option<DriftCounts>) -> Option<MonitoringObservation> {
+    Some(monitor?.observe(&drift_counts?, &ulid::Ulid::new().to_string(), "predict", setup::now_ns()))
 }
 
 /// Converts a description of violated thresholds into an error with exit code 8.
 fn check_violations(violations: Option<String>) -> Result<ExitReason, CommandError> {
     violations.map_or(Ok(ExitReason::Success), |violations| Err(CommandError::new(ExitReason::Limit, violations)))
-}
-
-fn print_prediction_result(args: &PredictArgs, result: &JobResult) -> Result<ExitReason, CommandError> {
-    print_job_result(args.local.output, result)
 }
 
 /// Returns the requested extra outputs, after checking that the model's algorithm supports them.
@@ -189,13 +198,13 @@ fn output_root(destination: &str) -> Result<Option<PathBuf>, CommandError> {
 /// Returns the job result and a description of any violated monitoring thresholds.
 async fn predict_in_process(
     request: &PredictRequest,
+    artifact: ModelArtifact,
     registry: &ModelRegistry,
     stores: &StoreRegistry,
     scratch: &Path,
     progress: &ProgressReporter,
 ) -> Result<(JobResult, Option<String>), CommandError> {
     let start = std::time::Instant::now();
-    let artifact = ModelArtifact::load(&registry.documents(), &request.artifact, &request.model).await?;
     let monitor = DriftMonitor::for_request(registry, request, &artifact).await?;
     let now_ns = setup::now_ns();
     let mut job = request.job.clone();
@@ -271,6 +280,7 @@ async fn predict_in_process(
         warnings: Some(job_plan.warnings.clone()),
         ..JobResult::from_prediction(request, rows, path)
     };
-    let violations = record_observation(registry, monitor, drift_merger.total().flatten(), &mut result).await?;
+    let observation = create_observation(monitor, drift_merger.total().flatten());
+    let violations = drift_monitor::report_observation(registry, observation, &mut result).await?;
     Ok((result, violations))
 }

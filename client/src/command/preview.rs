@@ -1,28 +1,25 @@
 //! Data preview: `sheaf data head` and `sheaf data schema`.
 //!
-//! Shows the rows or columns of any table that a job can read, or of a job's prepared data or features. Runs in this
-//! process, without a cluster.
+//! Shows the rows or columns of any table that a job can read, or of a job's prepared data or features.
 
-use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sheaf_dataflow::inspect::{self, TableInfo};
 use sheaf_dataflow::preview::{self, FeaturePreview, PreviewError, PreviewSample, StageColumn};
-use sheaf_dataflow::query::QueryRows;
-use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
 use sheaf_job::{CsvOptions, Job, JobError, TableFormat as FileFormat, TableSpec};
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::job_request::pin_now;
-use sheaf_storage::error::DataError;
-use sheaf_storage::stores::{StoreRegistry, is_remote};
+use sheaf_storage::stores::is_remote;
 
+use super::inspection::{InspectionContext, InspectionError, InspectionReport, InspectionRequest};
 use super::result_writer::{ResultSummary, ResultWriter};
 use super::scoring_input::implicit_root;
+use super::setup;
 use super::setup::LoadedJobFile;
-use super::{print, print_json, print_warning, setup};
-use crate::cli::{DataSchemaArgs, HeadArgs, JobFileArgs, OutputFormat, PreviewArgs, PreviewStage, PreviewStageArgs};
+use crate::cli::{DataSchemaArgs, HeadArgs, JobFileArgs, PreviewArgs, PreviewStage, PreviewStageArgs, TargetArgs};
 use crate::error::CommandError;
 use crate::render::escape::{escape_message, escape_value};
 use crate::render::{ColumnAlign, OutputStyle, format, table};
@@ -38,81 +35,105 @@ pub async fn head(args: HeadArgs) -> Result<ExitReason, CommandError> {
     let start = std::time::Instant::now();
     let mut writer = ResultWriter::new(args.output, None)?.with_csv_safe(args.csv_safe)?;
     let data = PreviewData::open(&args.preview)?;
-    let mut rows = match requested_stage(&args.after)? {
-        Some(PreviewStage::Prepare) => data.prepared_rows(args.rows).await?,
-        Some(PreviewStage::Features) => data.fit_features(&args.after).await?.rows(args.rows as usize, &data)?,
-        None => {
-            let table = data.table(args.preview.table.as_deref(), "--table NAME or --after prepare")?;
-            let head =
-                inspect::preview_table(&data.stores, &table, args.rows as usize).await.map_err(|e| data.report_error(e))?;
-            if !head.unreadable.is_empty() {
-                let names: Vec<_> = head.unreadable.iter().map(|c| format!("{} ({})", c.name, c.data_type)).collect();
-                eprintln!("omitted columns with unsupported types: {}", escape_value(&names.join(", ")));
-            }
-            head.rows
-        }
-    };
-    let count = write_rows(&mut rows, &mut writer, &data).await?;
-    rows.warnings.iter().for_each(|warning| print_warning(warning));
-    writer.finish(&ResultSummary { rows: count, truncated: false, seconds: start.elapsed().as_secs_f64() })?;
-    Ok(ExitReason::Success)
-}
-
-/// Writes all rows to `writer` and returns their number.
-async fn write_rows(rows: &mut QueryRows, writer: &mut ResultWriter, data: &PreviewData) -> Result<u64, CommandError> {
+    let mut report = data.inspect(&args.preview, &args.after, Some(args.rows), &args.command_target).await?;
+    let mut rows = report.rows.take().ok_or_else(|| ExecutionError::internal("the preview has no rows"))?;
     writer.start(&rows.schema)?;
     let mut count = 0;
-    while let Some(batch) = rows.next().await.map_err(|e| data.report_error(e))? {
+    while let Some(batch) = rows.next().await.map_err(|error| data.report_error(error))? {
         count += batch.num_rows() as u64;
         writer.add(&batch)?;
     }
-    Ok(count)
+    report.print_messages();
+    writer.finish(&ResultSummary { rows: count, truncated: false, seconds: start.elapsed().as_secs_f64() })?;
+    Ok(ExitReason::Success)
 }
 
 /// Shows the columns and their types.
 pub async fn schema(args: DataSchemaArgs) -> Result<ExitReason, CommandError> {
     let data = PreviewData::open(&args.preview)?;
-    match requested_stage(&args.after)? {
-        Some(PreviewStage::Prepare) => return print_stage_columns(&args, &data.prepared_columns().await?, None),
-        Some(PreviewStage::Features) => {
-            let features = data.fit_features(&args.after).await?;
-            return print_stage_columns(&args, &features.0.columns, Some(&features));
+    data.inspect(&args.preview, &args.after, None, &args.command_target).await?.print(args.output)
+}
+
+/// A request for the first rows or for the columns of some data.
+#[derive(Serialize, Deserialize)]
+pub struct PreviewRequest {
+    subject: PreviewSubject,
+    /// The number of rows to return, or `None` to describe the columns.
+    row_count: Option<u32>,
+    /// The value of `now()`, in nanoseconds since the Unix epoch.
+    now_ns: i64,
+}
+
+/// The data that a preview shows.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum PreviewSubject {
+    /// A table, and the path under which the user knows it. An upload changes the table's own path.
+    Table { table: Box<TableSpec>, display_path: String },
+    /// The result of a job's `prepare` query.
+    Prepared(Box<Job>),
+    /// A job's feature matrix, with the steps fitted on the first `fit_rows` prepared rows, or on all.
+    Features { job: Box<Job>, fit_rows: Option<u64> },
+}
+
+impl PreviewRequest {
+    /// Returns the tables that the preview reads.
+    pub fn tables_mut(&mut self) -> &mut [TableSpec] {
+        match &mut self.subject {
+            PreviewSubject::Table { table, .. } => std::slice::from_mut(table),
+            PreviewSubject::Prepared(job) | PreviewSubject::Features { job, .. } => &mut job.tables,
         }
-        None => {}
     }
-    let table = data.table(args.preview.table.as_deref(), "--table NAME, or --after prepare")?;
-    let info = inspect::inspect_table(&data.stores, &table).await.map_err(|e| data.report_error(e))?;
-    match args.output {
-        OutputFormat::Json => {
-            let mut value = serde_json::to_value(&info).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
-            value["path"] = json!(table.path);
-            print_json(&value)
+
+    /// Computes the preview.
+    pub async fn run(self, context: &InspectionContext<'_>) -> Result<InspectionReport, InspectionError> {
+        let (stores, runner, mut report) = (&context.stores, context.create_query_runner(), InspectionReport::default());
+        match (self.subject, self.row_count) {
+            (PreviewSubject::Table { table, .. }, Some(count)) => {
+                let head = inspect::preview_table(stores, &table, count as usize).await?;
+                if !head.unreadable.is_empty() {
+                    let names: Vec<_> = head.unreadable.iter().map(|c| format!("{} ({})", c.name, c.data_type)).collect();
+                    report.notes.push(format!("omitted columns with unsupported types: {}", escape_value(&names.join(", "))));
+                }
+                report.rows = Some(head.rows);
+            }
+            (PreviewSubject::Table { table, display_path }, None) => {
+                let info = inspect::inspect_table(stores, &table).await?;
+                report.text = escape_message(&render_table_info(&display_path, &info, &context.style)).into_owned();
+                report.json = json!(info);
+                report.json["path"] = display_path.into();
+                report.warnings = info.warnings;
+            }
+            (PreviewSubject::Prepared(job), Some(count)) => {
+                report.rows = Some(runner.prepared_rows(&job, self.now_ns, Some(u64::from(count))).await?);
+            }
+            (PreviewSubject::Prepared(job), None) => {
+                let columns = preview::prepared_columns(stores, &job, self.now_ns).await?;
+                (report.json, report.text) = (json!({"columns": columns}), render_stage_columns(&columns, &context.style));
+            }
+            (PreviewSubject::Features { job, fit_rows }, count) => {
+                let preview = FeaturePreview::fit(&runner, stores, &job, self.now_ns, fit_rows).await?;
+                match count {
+                    Some(count) => report.rows = Some(preview.head(count as usize)?),
+                    None => {
+                        report.json =
+                            json!({"columns": preview.columns, "fitted_over": preview.sample, "warnings": preview.warnings});
+                        report.text = render_stage_columns(&preview.columns, &context.style);
+                    }
+                }
+                (report.notes, report.warnings) = (vec![fit_summary(&preview.sample)], preview.warnings);
+            }
         }
-        OutputFormat::Table => {
-            info.warnings.iter().for_each(|warning| print_warning(warning));
-            print(&escape_message(&render_table_info(&table.path, &info, &OutputStyle::stdout())))
-        }
+        report.warnings.extend(report.rows.iter_mut().flat_map(|rows| rows.warnings.drain(..)));
+        Ok(report)
     }
 }
 
-/// Prints the columns of a job's prepared data or features.
-fn print_stage_columns(
-    args: &DataSchemaArgs,
-    columns: &[StageColumn],
-    features: Option<&PreviewedFeatures>,
-) -> Result<ExitReason, CommandError> {
-    match args.output {
-        OutputFormat::Json => {
-            let mut value = json!({"columns": columns});
-            if let Some(PreviewedFeatures(preview)) = features {
-                value["fitted_over"] = json!(preview.sample);
-                value["warnings"] = json!(preview.warnings);
-            }
-            print_json(&value)
-        }
-        OutputFormat::Table => {
-            features.iter().for_each(|features| features.print_fit_summary());
-            print(&render_stage_columns(columns, &OutputStyle::stdout()))
+impl From<PreviewError> for InspectionError {
+    fn from(error: PreviewError) -> Self {
+        match error {
+            PreviewError::Job(errors) => ExecutionError::job(errors).into(),
+            PreviewError::Data(error) => error.into(),
         }
     }
 }
@@ -134,24 +155,6 @@ fn requested_stage(stage_args: &PreviewStageArgs) -> Result<Option<PreviewStage>
     match (stage_args.stage, stage_args.fit_rows) {
         (Some(PreviewStage::Features), _) | (_, None) => Ok(stage_args.stage),
         (_, Some(_)) => Err(CommandError::usage("--fit-rows can only be used with --after features")),
-    }
-}
-
-/// The feature matrix of a job's first rows.
-struct PreviewedFeatures(FeaturePreview);
-
-impl PreviewedFeatures {
-    /// Returns the first rows of the matrix, and reports which rows the steps were fitted on.
-    fn rows(&self, rows: usize, data: &PreviewData) -> Result<QueryRows, CommandError> {
-        let rows = self.0.head(rows).map_err(|e| data.report_preview_error(e))?;
-        self.print_fit_summary();
-        Ok(rows)
-    }
-
-    /// Prints which rows the steps were fitted on, and any warnings, to standard error.
-    fn print_fit_summary(&self) {
-        eprintln!("{}", fit_summary(&self.0.sample));
-        self.0.warnings.iter().for_each(|warning| print_warning(warning));
     }
 }
 
@@ -185,9 +188,9 @@ fn render_table_info(path: &str, info: &TableInfo, style: &OutputStyle) -> Strin
     format!("{path}\n{}\n\n{}", summary_parts.join(", "), table(style, &headers, &lines))
 }
 
-/// The data to preview, with the object stores to read it from.
+/// The data to preview, with the locations that may be read for it.
 struct PreviewData {
-    stores: StoreRegistry,
+    roots: Vec<PathBuf>,
     source: PreviewSource,
 }
 
@@ -200,15 +203,15 @@ enum PreviewSource {
 }
 
 impl PreviewData {
-    /// Resolves the path or job file in `args`, and opens the object stores that it may read.
+    /// Resolves the path or job file in `args`.
     fn open(args: &PreviewArgs) -> Result<Self, CommandError> {
         let (source, mut roots) = if is_job_file(&args.path) { job_source(args)? } else { path_source(args)? };
         roots.extend(args.roots.allow_root.iter().cloned());
-        Ok(Self { stores: setup::open_stores(setup::store_options_for_roots(&roots)?)?, source })
+        Ok(Self { roots, source })
     }
 
-    /// Returns the selected table. `choices` lists the flags that select one, for the error message.
-    fn table(&self, name: Option<&str>, choices: &str) -> Result<TableSpec, CommandError> {
+    /// Returns the selected table.
+    fn table(&self, name: Option<&str>) -> Result<TableSpec, CommandError> {
         let loaded = match &self.source {
             PreviewSource::Path(table) => return Ok(table.as_ref().clone()),
             PreviewSource::Job(loaded) => loaded,
@@ -217,7 +220,12 @@ impl PreviewData {
         let names = || tables.iter().map(|table| table.name.as_str()).collect::<Vec<_>>().join(", ");
         let table = match (name, tables.as_slice()) {
             (None, [only_table]) => only_table,
-            (None, _) => return Err(CommandError::usage(format!("the job has several tables; specify {choices} ({})", names()))),
+            (None, _) => {
+                return Err(CommandError::usage(format!(
+                    "the job has several tables; specify --table NAME or --after prepare ({})",
+                    names()
+                )));
+            }
             (Some(name), _) => tables
                 .iter()
                 .find(|table| table.name == name)
@@ -228,60 +236,50 @@ impl PreviewData {
                 format!("query it with sheaf sql \"SELECT * FROM {} LIMIT …\", or preview the tables that it reads", table.name);
             let error =
                 JobError::at(format!("tables.{}", table.name), "cannot preview a view because it has no files").hint(hint);
-            return Err(self.report_error(error.into()));
+            return Err(self.report_error(ExecutionError::from(error)));
         }
         Ok(table.clone())
     }
 
-    /// Returns the job with `$now` fixed to the current time, and that time in nanoseconds.
-    fn job(&self) -> Result<(Job, i64), CommandError> {
+    /// Returns the job with `$now` fixed to the given time.
+    fn job(&self, now_ns: i64) -> Result<Box<Job>, CommandError> {
         let PreviewSource::Job(loaded) = &self.source else {
             return Err(CommandError::usage("--after can only be used with a job file"));
         };
-        let (mut job, now_ns) = (loaded.file.job.clone(), setup::now_ns());
+        let mut job = Box::new(loaded.file.job.clone());
         pin_now(&mut job, now_ns);
-        Ok((job, now_ns))
+        Ok(job)
     }
 
-    /// Returns an in-process query runner with one partition, so that rows come in file order.
-    fn local_runner(&self) -> LocalQueryRunner {
-        LocalQueryRunner::new(self.stores.clone(), LocalOptions { partitions: NonZeroUsize::MIN, memory_bytes: None })
-    }
-
-    /// Returns the job's first prepared rows.
-    async fn prepared_rows(&self, rows: u32) -> Result<QueryRows, CommandError> {
-        let (job, now_ns) = self.job()?;
-        self.local_runner().prepared_rows(&job, now_ns, Some(u64::from(rows))).await.map_err(|e| self.report_error(e))
-    }
-
-    /// Returns the columns of the job's prepared data.
-    async fn prepared_columns(&self) -> Result<Vec<StageColumn>, CommandError> {
-        let (job, now_ns) = self.job()?;
-        preview::prepared_columns(&self.stores, &job, now_ns).await.map_err(|e| self.report_preview_error(e))
-    }
-
-    /// Fits the feature steps on the job's first rows.
-    async fn fit_features(&self, stage_args: &PreviewStageArgs) -> Result<PreviewedFeatures, CommandError> {
-        let (job, now_ns) = self.job()?;
-        let max_rows = Some(stage_args.fit_rows.unwrap_or(DEFAULT_FIT_ROWS)).filter(|max_rows| *max_rows > 0);
-        let preview = FeaturePreview::fit(&self.local_runner(), &self.stores, &job, now_ns, max_rows).await;
-        preview.map(PreviewedFeatures).map_err(|e| self.report_preview_error(e))
-    }
-
-    /// Converts a preview error to a command error. For a job file, it prints the location in the file.
-    fn report_preview_error(&self, error: PreviewError) -> CommandError {
-        match (error, &self.source) {
-            (PreviewError::Job(errors), PreviewSource::Job(loaded)) => loaded.report_error(ExecutionError::job(errors)),
-            (PreviewError::Job(errors), PreviewSource::Path(_)) => ExecutionError::job(errors).into(),
-            (PreviewError::Data(error), _) => self.report_error(error),
-        }
+    /// Previews `row_count` rows of the selected table or stage, or its columns if that is `None`.
+    async fn inspect(
+        &self,
+        args: &PreviewArgs,
+        stage_args: &PreviewStageArgs,
+        row_count: Option<u32>,
+        target: &TargetArgs,
+    ) -> Result<InspectionReport, CommandError> {
+        let now_ns = setup::now_ns();
+        let subject = match requested_stage(stage_args)? {
+            Some(PreviewStage::Prepare) => PreviewSubject::Prepared(self.job(now_ns)?),
+            Some(PreviewStage::Features) => {
+                let fit_rows = Some(stage_args.fit_rows.unwrap_or(DEFAULT_FIT_ROWS)).filter(|rows| *rows > 0);
+                PreviewSubject::Features { job: self.job(now_ns)?, fit_rows }
+            }
+            None => {
+                let table = self.table(args.table.as_deref())?;
+                PreviewSubject::Table { display_path: table.path.clone(), table: Box::new(table) }
+            }
+        };
+        let request = InspectionRequest::Preview(PreviewRequest { subject, row_count, now_ns });
+        request.run_on_target(target, &self.roots).await.map_err(|error| self.report_error(error))
     }
 
     /// Converts an error to a command error. For a job file, it prints the location in the file.
-    fn report_error(&self, error: DataError) -> CommandError {
+    fn report_error(&self, error: impl Into<InspectionError>) -> CommandError {
         match &self.source {
-            PreviewSource::Job(loaded) => loaded.report_error(ExecutionError::from(error)),
-            PreviewSource::Path(_) => error.into(),
+            PreviewSource::Job(loaded) => error.into().report(Some(loaded)),
+            PreviewSource::Path(_) => error.into().report(None),
         }
     }
 }

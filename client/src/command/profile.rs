@@ -1,13 +1,12 @@
-//! Data profiling: `sheaf data profile` computes column statistics in this process.
+//! Data profiling: `sheaf data profile` computes column statistics in one process.
 
-use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sheaf_dataflow::data_profile::{
     ColumnHistogram, DataProfileOptions, DataProfileReport, DataProfiler, WeightedSummary, profiling_job,
 };
-use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
 use sheaf_job::checks::PREPARED;
 use sheaf_job::features::schema::suggest_name;
 use sheaf_job::file::parse_query_param;
@@ -18,10 +17,11 @@ use sheaf_records::exit::ExitReason;
 use sheaf_records::job_request::pin_now;
 use sheaf_storage::stores::is_remote;
 
+use super::inspection::{InspectionContext, InspectionReport, InspectionRequest};
 use super::preview::is_job_file;
 use super::scoring_input::implicit_root;
-use super::{print, print_json, setup, sql};
-use crate::cli::{JobFileArgs, OutputFormat, ProfileArgs};
+use super::{setup, sql};
+use crate::cli::{JobFileArgs, ProfileArgs};
 use crate::error::CommandError;
 use crate::render::escape::{escape_message, escape_value};
 use crate::render::{ColumnAlign, OutputStyle, format, plot, table};
@@ -33,53 +33,63 @@ const MAX_ASSOCIATIONS: usize = 15;
 /// Columns with at most this many distinct values show their top values instead of quartiles.
 const LOW_CARDINALITY: u64 = 6;
 
+/// The rows to profile, and the options of [`ProfileArgs`] that affect the profile.
+#[derive(Serialize, Deserialize)]
+pub struct ProfileRequest {
+    /// The job whose prepared rows are profiled.
+    pub job: Job,
+    target: Option<String>,
+    group_column: Option<String>,
+    duplicates: bool,
+    bins: Option<u16>,
+    weight: Option<String>,
+    time: Option<String>,
+}
+
 /// Profiles a table, a query or a job's prepared data.
 pub async fn profile(args: ProfileArgs) -> Result<ExitReason, CommandError> {
-    let (mut job, mut roots) = job_to_profile(&args)?;
-    roots.extend(args.roots.allow_root.iter().cloned());
-    let (stores, now_ns) = (setup::open_stores(setup::store_options_for_roots(&roots)?)?, setup::now_ns());
-    pin_now(&mut job, now_ns);
-    let target = args.target.clone().or_else(|| job.columns.target.clone());
-    // One partition reads the rows in file order, which makes the floating-point results reproducible.
-    let runner = LocalQueryRunner::new(stores.clone(), LocalOptions { partitions: NonZeroUsize::MIN, memory_bytes: None });
-    let compute_profile = async |job: &Job, profile_options: DataProfileOptions| {
-        let profiler = DataProfiler { runner: &runner, stores: &stores, job, now_ns };
-        profiler.compute_profile(&profile_options).await.map_err(ExecutionError::from)
-    };
-    let (weight, time) = (args.weight.clone(), args.time.clone());
-    let options = DataProfileOptions { target: target.clone(), duplicates: false, bins: args.histogram, weight, time };
-    let data_profile = compute_profile(&job, DataProfileOptions { duplicates: args.duplicates, ..options.clone() }).await?;
-    let mut groups = Vec::new();
-    if let Some(group_column) = &args.by {
-        for (label, predicate) in group_predicates(&data_profile, group_column)? {
-            let group_profile = compute_profile(&filter_job(&job, &predicate), options.clone()).await?;
-            if group_profile.rows == 0 {
-                let hint = "timestamps and long strings cannot be grouped by; derive a column of short values in a SELECT, such \
-                     as `CAST(at AS DATE)`";
-                return Err(CommandError::usage(format!("--by: no rows match the value {label} of `{group_column}`; {hint}")));
+    let (job, mut roots) = job_to_profile(&args)?;
+    roots.extend(args.roots.allow_root);
+    let ProfileArgs { by: group_column, duplicates, histogram: bins, weight, time, .. } = args;
+    let target = args.target.or_else(|| job.columns.target.clone());
+    let request =
+        InspectionRequest::Profile(Box::new(ProfileRequest { job, target, group_column, duplicates, bins, weight, time }));
+    request.run_on_target(&args.command_target, &roots).await.map_err(|error| error.report(None))?.print(args.output)
+}
+
+impl ProfileRequest {
+    /// Computes the profile of all rows, and then that of each group.
+    pub async fn run(self, context: &InspectionContext<'_>) -> Result<InspectionReport, CommandError> {
+        let Self { mut job, target, group_column, duplicates, bins, weight, time } = self;
+        let (runner, now_ns) = (context.create_query_runner(), setup::now_ns());
+        pin_now(&mut job, now_ns);
+        let compute_profile = async |job: &Job, profile_options: DataProfileOptions| {
+            let profiler = DataProfiler { runner: &runner, stores: &context.stores, job, now_ns };
+            profiler.compute_profile(&profile_options).await.map_err(ExecutionError::from)
+        };
+        let options = DataProfileOptions { target: target.clone(), duplicates: false, bins, weight, time };
+        let data_profile = compute_profile(&job, DataProfileOptions { duplicates, ..options.clone() }).await?;
+        let render = |profile: &DataProfileReport| render_profile(profile, target.as_deref(), &context.style);
+        let (mut json, mut text, mut groups) = (json!(data_profile), render(&data_profile), Vec::new());
+        if let Some(group_column) = &group_column {
+            for (label, predicate) in group_predicates(&data_profile, group_column)? {
+                let group_profile = compute_profile(&filter_job(&job, &predicate), options.clone()).await?;
+                if group_profile.rows == 0 {
+                    let hint = "timestamps and long strings cannot be grouped by; derive a column of short values in a SELECT, \
+                         such as `CAST(at AS DATE)`";
+                    return Err(CommandError::usage(format!(
+                        "--by: no rows match the value {label} of `{group_column}`; {hint}"
+                    )));
+                }
+                text += &format!("\n{group_column} = {label}: {}", render(&group_profile));
+                // The key `rows` holds the profile of the group's rows.
+                groups.push(json!({"by": group_column, "value": label, "rows": group_profile}));
             }
-            groups.push((label, group_profile));
         }
-    }
-    let group_column = args.by.as_deref().unwrap_or_default();
-    match args.output {
-        OutputFormat::Json => {
-            let mut output = json!(data_profile);
-            if !groups.is_empty() {
-                // In each group, the key `rows` holds the profile of the group's rows.
-                output["groups"] =
-                    groups.iter().map(|(value, profile)| json!({"by": group_column, "value": value, "rows": profile})).collect();
-            }
-            print_json(&output)
+        if !groups.is_empty() {
+            json["groups"] = groups.into();
         }
-        OutputFormat::Table => {
-            let style = OutputStyle::stdout();
-            let mut out = render_profile(&data_profile, target.as_deref(), &style);
-            groups.iter().for_each(|(value, profile)| {
-                out += &format!("\n{group_column} = {value}: {}", render_profile(profile, target.as_deref(), &style))
-            });
-            print(&escape_message(&out))
-        }
+        Ok(InspectionReport { json, text: escape_message(&text).into_owned(), ..InspectionReport::default() })
     }
 }
 

@@ -8,27 +8,27 @@ use sheaf_job::{EvaluateSpec, Job, PublishSpec, WriteSpec};
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::search::SearchCandidate;
 use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::documents::DocumentStore;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
-use sheaf_records::job_request::JobRequest;
 use sheaf_records::job_result::PREPARED_ROWS;
 use sheaf_records::registry::ModelRecord;
 use sheaf_records::{NUMERIC_CHANGES, NUMERIC_VERSION};
 
-use super::run::{RunOutcome, job_exit, run_on_embedded_cluster};
+use super::remote::UploadSources;
+use super::run::{RunOutcome, job_exit};
 use super::scoring_input::replace_tables;
-use super::{models, print, print_job_result, print_json, setup};
+use super::target::CommandTarget;
+use super::{print, print_cluster_job_result, print_json, setup};
 use crate::cli::{OutputFormat, PublishArgs, ReproduceArgs};
 use crate::error::CommandError;
-use crate::render::{OutputStyle, ProgressReporter, key_value_list};
+use crate::render::{OutputStyle, key_value_list};
 use crate::watch::WatchOutcome;
 
 /// Retrains a model and compares the model hashes.
 pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> {
     let local = &args.embedded.local;
-    let registry = models::open_registry(&local.store)?;
-    let record = registry.resolve(&args.model).await?;
+    let target = CommandTarget::open_for_job(&args.command_target, &args.embedded.local, args.embedded.workers).await?;
+    let record = target.resolve(&args.model).await?;
     let mut job = training_job(&record, &args.model)?;
     // Keep only the evaluation settings that affect the model itself.
     let EvaluateSpec { custom_metrics, calibrate, threshold, .. } = job.evaluate;
@@ -38,14 +38,12 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> 
     if let Some(tune) = record.result.tune.as_ref().filter(|tune| !tune.reproducible) {
         restrict_to_trial(&mut job, &record, tune.best as u64)?;
     }
-    let outcome = rerun_job(job, &args).await?;
+    let outcome = rerun_job(&target, job, &args).await?;
     let job_id = outcome.result.as_ref().and_then(|result| result.job.get()).cloned().unwrap_or_default();
     job_exit(outcome, |error| ExecutionError::from(error).into())?;
-    let retrained = registry.resolve(&job_id).await?;
-    let store = setup::store_location(&local.store)?;
-    let documents = DocumentStore::new(setup::open_stores(setup::store_options(&store, &[])?)?, &store);
+    let retrained = target.resolve(&job_id).await?;
     // In artifact format 1 the hash covers more than the pipeline and the model, so recompute it in the current format.
-    let ModelArtifact { pipeline, model, .. } = ModelArtifact::load(&documents, &record.artifact, &record.sha256).await?;
+    let ModelArtifact { pipeline, model, .. } = target.load_artifact(&record).await?;
     let expected = ModelArtifact::new(pipeline, model).sha256()?;
     let (is_identical, changes) = (expected == retrained.sha256, describe_changes(&record, &retrained));
     match local.output {
@@ -98,15 +96,16 @@ pub async fn publish(PublishArgs { trial, name, alias, reproduce: args }: Publis
             "`{invalid}` is not a valid model name or alias\n  hint: use only a-z, 0-9, `.`, `_` and `-`"
         )));
     }
-    let record = models::open_registry(&args.embedded.local.store)?.resolve(&args.model).await?;
+    let target = CommandTarget::open_for_job(&args.command_target, &args.embedded.local, args.embedded.workers).await?;
+    let record = target.resolve(&args.model).await?;
     let mut job = training_job(&record, &args.model)?;
     restrict_to_trial(&mut job, &record, trial)?;
     job.evaluate.promotion = None;
     let original_publish = job.publish.take().unwrap_or_default();
     job.publish = Some(PublishSpec { model: name.or(original_publish.model), alias, export: original_publish.export });
-    let outcome = rerun_job(job, &args).await?;
+    let outcome = rerun_job(&target, job, &args).await?;
     if let Some(result) = &outcome.result {
-        print_job_result(args.embedded.local.output, result)?;
+        print_cluster_job_result(args.embedded.local.output, result, target.cluster.is_none())?;
     }
     job_exit(outcome, |error| ExecutionError::from(error).into())
 }
@@ -142,23 +141,13 @@ fn restrict_to_trial(job: &mut Job, record: &ModelRecord, number: u64) -> Result
     Ok(())
 }
 
-/// Runs the job on an embedded cluster, with the table locations given in `args`.
-async fn rerun_job(mut job: Job, args: &ReproduceArgs) -> Result<WatchOutcome, CommandError> {
-    let local = &args.embedded.local;
+/// Runs the job with the table locations given in `args`.
+async fn rerun_job(target: &CommandTarget, mut job: Job, args: &ReproduceArgs) -> Result<WatchOutcome, CommandError> {
     let roots =
         [vec![setup::absolute_location(".")?.into()], args.roots.allow_root.clone(), replace_tables(&mut job, &args.table)?]
             .concat();
-    let store = setup::store_location(&local.store)?;
-    let store_options = setup::store_options(&store, &roots)?;
-    let progress = if local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
-    match run_on_embedded_cluster(
-        setup::embedded_options(&local.cluster, args.embedded.workers, store, store_options),
-        &JobRequest::Run { job },
-        None,
-        &progress,
-    )
-    .await?
-    {
+    let uploads = UploadSources::new(&args.roots.allow_root, args.table.iter().map(|(_, path)| path))?;
+    match target.run_job(job, &args.embedded, &roots, uploads).await? {
         RunOutcome::Rejected(errors) => Err(CommandError::usage(format!(
             "{}\n  hint: if a table has moved, give its location with --table NAME=PATH",
             ExecutionError::job(errors)

@@ -25,7 +25,7 @@ const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Runs a job file.
 pub async fn run(args: RunArgs) -> Result<ExitReason, CommandError> {
     let loaded = setup::load_job_file(&args.file)?;
-    let (workers, local) = (args.embedded.workers, &args.embedded.local);
+    let (workers, local) = (args.embedded.worker_count(), &args.embedded.local);
     let store = setup::store_location(&local.store)?;
     let mut roots = args.roots.allow_root.clone();
     roots.push(loaded.directory.clone());

@@ -5,7 +5,7 @@ use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_serve::{ModelServer, ServeOptions};
 
 use super::coordinator::write_address;
-use super::{block_on_with_threads, models, print};
+use super::{block_on_with_threads, print, setup};
 use crate::cli::{OnOff, ServeArgs};
 use crate::error::CommandError;
 
@@ -25,7 +25,7 @@ pub fn serve(args: ServeArgs) -> Result<ExitReason, CommandError> {
         alerts: args.alerts.webhook()?,
     };
     block_on_with_threads(options.threads, async {
-        let (registry, scheme) = (models::open_registry(&args.store)?, if options.tls.is_some() { "https" } else { "http" });
+        let (registry, scheme) = (setup::open_registry(&args.store)?, if options.tls.is_some() { "https" } else { "http" });
         for model in &options.models {
             // Resolve each model first, so that a missing one gives the "not found" exit code.
             registry.resolve(model).await?;

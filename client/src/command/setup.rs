@@ -8,6 +8,8 @@ use sheaf_job::JobError;
 use sheaf_job::file::{self, JobDiagnostic, JobFile, JobOverrides, JobSource};
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
+use sheaf_records::registry::ModelRegistry;
+use sheaf_storage::scratch::ScratchDir;
 use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry, is_remote};
 
 use crate::cli::{ClusterArgs, JobFileArgs, StoreArgs};
@@ -135,7 +137,7 @@ pub fn now_ms() -> u64 {
 
 /// Returns the absolute location of the store, and creates it if it is a local directory.
 pub fn store_location(args: &StoreArgs) -> Result<String, CommandError> {
-    let location = absolute_location(&args.store)?;
+    let location = absolute_location(args.location())?;
     if !is_remote(&location) {
         std::fs::create_dir_all(&location)
             .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create the store {location}: {e}")))?;
@@ -216,6 +218,18 @@ fn configured_remotes() -> Result<Vec<RemoteStoreConfig>, CommandError> {
 /// Opens the object stores in this process.
 pub fn open_stores(options: StoreOptions) -> Result<StoreRegistry, CommandError> {
     Ok(StoreRegistry::new(options)?)
+}
+
+/// Opens the registry of a store.
+pub fn open_registry(args: &StoreArgs) -> Result<ModelRegistry, CommandError> {
+    let store = store_location(args)?;
+    Ok(ModelRegistry::new(open_stores(store_options(&store, &[])?)?, store))
+}
+
+/// Creates a temporary directory whose name starts with `prefix`.
+pub fn create_scratch_dir(prefix: &str) -> Result<ScratchDir, CommandError> {
+    ScratchDir::new(None, prefix)
+        .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create a temporary directory: {e}")))
 }
 
 /// Returns the options for a command's embedded cluster.

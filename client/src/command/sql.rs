@@ -19,12 +19,13 @@ use sheaf_sql::functions::catalog::SqlFunctionInfo;
 use sheaf_sql::session::list_functions;
 use tonic::{Status, Streaming};
 
+use super::remote::{RemoteCluster, UploadSources};
 use super::result_writer::{ResultSummary, ResultWriter};
 use super::run::job_error_from_proto;
 use super::scoring_input::implicit_root;
 use super::upload::PendingUpload;
 use super::{print, print_json, print_warning, setup};
-use crate::cli::{CsvArgs, RowFormat, SqlArgs};
+use crate::cli::{CsvArgs, OnOff, RowFormat, SqlArgs};
 use crate::connect::{connect_query_service, resolve_connection};
 use crate::embedded::{EmbeddedCluster, QueryClient};
 use crate::error::{CommandError, is_interrupted_response};
@@ -128,8 +129,7 @@ fn output_format(requested: Option<RowFormat>, output_path: Option<&Path>) -> Re
 
 /// Builds the gRPC request from the flags. A limit or partition count of 0 means that none was given.
 fn build_request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryRequest, CommandError> {
-    let tables: Vec<TableSpec> =
-        setup::absolute_tables(&args.table)?.into_iter().map(|t| table_from_flag(t, &args.csv)).collect();
+    let tables = list_tables(args)?;
     let param = |(name, value): &(String, String)| -> Result<(String, JobParam), CommandError> {
         let param = parse_query_param(name, value).map_err(|e| CommandError::usage(format!("--set {name}: {e}")))?;
         Ok((name.clone(), param))
@@ -150,6 +150,11 @@ fn build_request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryReques
         user: std::env::var("USER").or_else(|_| std::env::var("LOGNAME")).unwrap_or_default(),
         namespace: String::new(),
     })
+}
+
+/// Returns the tables that the flags register.
+fn list_tables(args: &SqlArgs) -> Result<Vec<TableSpec>, CommandError> {
+    Ok(setup::absolute_tables(&args.table)?.into_iter().map(|table| table_from_flag(table, &args.csv)).collect())
 }
 
 /// Builds a table from a `--table` flag. The CSV options only affect delimited text files.
@@ -206,9 +211,15 @@ async fn execute_query(
             }
             _ => failure,
         })?;
-        let client = connect_query_service(&connection).await?;
         let namespace = args.namespace.clone().unwrap_or_else(|| connection.namespace.clone());
-        let request = v1::RunQueryRequest { namespace, ..request };
+        let mut request = v1::RunQueryRequest { namespace, ..request };
+        if args.upload.map_or(connection.uses_api_token(), OnOff::is_on) {
+            let (mut tables, uploads) = (list_tables(args)?, UploadSources::new(&[], args.table.iter().map(|(_, path)| path))?);
+            let cluster = RemoteCluster::connect(&connection, Some(&request.namespace)).await?;
+            cluster.upload_tables(&mut tables, &uploads.with_quiet(args.quiet)).await?;
+            request.tables = json!(tables).to_string();
+        }
+        let client = connect_query_service(&connection).await?;
         let is_replicated = split_addresses(&connection.target.address)?.len() > 1;
         return tokio::select! {
             outcome = run_query(client, request, is_replicated, writer, progress) => outcome,

@@ -12,9 +12,10 @@ use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::job_request::JobRequest;
 
+use super::remote::{RemoteCluster, UploadSources};
 use super::run::{job_error_from_proto, job_exit};
-use super::{print, print_job_result, print_json, setup, with_timeout};
-use crate::cli::{OutputFormat, RetryArgs, SubmitArgs, WatchArgs};
+use super::{print, print_cluster_job_result, print_json, setup, with_timeout};
+use crate::cli::{OnOff, OutputFormat, RetryArgs, SubmitArgs, WatchArgs};
 use crate::connect::{connect, resolve_connection};
 use crate::embedded::JobClient;
 use crate::error::CommandError;
@@ -33,6 +34,12 @@ pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
     if let Some(name) = &args.name {
         job.name.clone_from(name);
     }
+    let cluster = RemoteCluster::connect(&connection, args.namespace.as_deref()).await?;
+    if args.upload.map_or(connection.uses_api_token(), OnOff::is_on) {
+        let directories = [&args.allow_root[..], std::slice::from_ref(&loaded.directory)].concat();
+        let uploads = UploadSources::new(&directories, args.file.table.iter().map(|(_, path)| path))?;
+        cluster.upload_job_tables(&mut job, &uploads.with_quiet(args.quiet)).await?;
+    }
     let request_json = serde_json::to_string(&JobRequest::Run { job })
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to serialize the job request: {e}")))?;
     // The protocol's `order` field holds the job request as JSON.
@@ -40,10 +47,10 @@ pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
         idempotency_key: choose_idempotency_key(args.key.as_deref()),
         order: request_json,
         priority: args.priority,
-        namespace: args.namespace.clone().unwrap_or_else(|| connection.namespace.clone()),
+        namespace: cluster.namespace.clone(),
         deadline_ms: args.deadline.map_or(0, |d| d.as_millis() as u64),
     };
-    let mut client = connect(&connection).await?;
+    let mut client = cluster.job_client();
     let response = client.submit_job(request).await?.into_inner();
     let report_errors = |errors: Vec<v1::JobError>| {
         let errors: Vec<JobError> = errors.into_iter().map(job_error_from_proto).collect();
@@ -59,7 +66,12 @@ pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
     if !args.watch && !args.wait {
         return submitted.print(args.request.output);
     }
-    let waiter = JobWaiter { timeout: args.wait_args.timeout, output: args.request.output, quiet: quiet || args.wait };
+    let waiter = JobWaiter {
+        timeout: args.wait_args.timeout,
+        output: args.request.output,
+        quiet: quiet || args.wait,
+        uses_api_token: connection.uses_api_token(),
+    };
     waiter.wait_for(client, &submitted.job, |error| loaded.report_job_errors(&[error], ExitReason::Usage)).await
 }
 
@@ -81,7 +93,8 @@ pub async fn retry(args: RetryArgs) -> Result<ExitReason, CommandError> {
     if !args.watch {
         return submitted.print(args.request.output);
     }
-    let waiter = JobWaiter { timeout: None, output: args.request.output, quiet: args.quiet };
+    let waiter =
+        JobWaiter { timeout: None, output: args.request.output, quiet: args.quiet, uses_api_token: connection.uses_api_token() };
     waiter.wait_for(client, &submitted.job, |error| ExecutionError::from(error).into()).await
 }
 
@@ -91,13 +104,18 @@ pub async fn watch(args: WatchArgs) -> Result<ExitReason, CommandError> {
     let mut client = connect(&connection).await?;
     let response = client.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
     let job = response.job.map_or(args.job, |job| job.job);
-    let waiter = JobWaiter { timeout: args.wait_args.timeout, output: args.request.output, quiet: args.quiet };
+    let waiter = JobWaiter {
+        timeout: args.wait_args.timeout,
+        output: args.request.output,
+        quiet: args.quiet,
+        uses_api_token: connection.uses_api_token(),
+    };
     waiter.wait_for(client, &job, |error| ExecutionError::from(error).into()).await
 }
 
 /// Returns the user's idempotency key or a unique one, so that the job is created only once however often the request is
 /// sent. The coordinator would treat an empty key as a different one each time.
-fn choose_idempotency_key(user_key: Option<&str>) -> String {
+pub(super) fn choose_idempotency_key(user_key: Option<&str>) -> String {
     user_key.filter(|key| !key.is_empty()).map_or_else(|| format!("once-{}", ulid::Ulid::new()), str::to_owned)
 }
 
@@ -166,6 +184,7 @@ struct JobWaiter {
     timeout: Option<Duration>,
     output: OutputFormat,
     quiet: bool,
+    uses_api_token: bool,
 }
 
 impl JobWaiter {
@@ -193,7 +212,7 @@ impl JobWaiter {
 
     fn print_job_result(&self, outcome: &WatchOutcome) -> Result<(), CommandError> {
         if let Some(result) = &outcome.result {
-            print_job_result(self.output, result)?;
+            print_cluster_job_result(self.output, result, !self.uses_api_token)?;
         }
         Ok(())
     }

@@ -1,0 +1,177 @@
+//! Data inspection: previews, profiles and model comparisons, which read rows in one process and return a small report.
+//!
+//! The same code runs in the user's process or, for a remote cluster, in a subprocess of a worker. It therefore prints
+//! nothing, and takes everything that it needs from an [`InspectionRequest`].
+
+mod process;
+mod wire;
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use sheaf_dataflow::query::QueryRows;
+use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
+use sheaf_job::{JobError, TableSpec};
+use sheaf_proto::v1;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::exit::ExitReason;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
+
+pub use self::process::run_task;
+use super::compare::ComparisonRequest;
+use super::preview::PreviewRequest;
+use super::profile::ProfileRequest;
+use super::remote::{RemoteCluster, UploadSources, exists_locally};
+use super::{print, print_json, print_warning, setup};
+use crate::cli::{OutputFormat, TargetArgs};
+use crate::error::{CommandError, exit_code_for_kind};
+use crate::render::OutputStyle;
+use crate::render::escape::escape_message;
+
+/// The computation to run.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum InspectionRequest {
+    /// `sheaf data head` or `sheaf data schema`.
+    Preview(PreviewRequest),
+    /// `sheaf data profile`.
+    Profile(Box<ProfileRequest>),
+    /// `sheaf models compare`.
+    Comparison(ComparisonRequest),
+}
+
+/// The files, memory and output style that an inspection may use.
+pub struct InspectionContext<'a> {
+    pub stores: StoreRegistry,
+    /// The store that holds the models, and a temporary directory. Only a comparison needs them.
+    pub store_and_scratch: Option<(&'a str, &'a Path)>,
+    /// The memory above which queries spill to disk, or `None` if it is unlimited.
+    pub query_memory_bytes: Option<usize>,
+    /// The style of the user's terminal.
+    pub style: OutputStyle,
+}
+
+impl InspectionContext<'_> {
+    /// Returns a query runner with one partition. It reads rows in file order, which makes results reproducible.
+    pub fn create_query_runner(&self) -> LocalQueryRunner {
+        let options = LocalOptions { partitions: std::num::NonZeroUsize::MIN, memory_bytes: self.query_memory_bytes };
+        LocalQueryRunner::new(self.stores.clone(), options)
+    }
+}
+
+/// The output of an inspection, ready to be printed.
+#[derive(Default, Serialize, Deserialize)]
+pub struct InspectionReport {
+    /// The output for `-o json`, which includes the notes and warnings.
+    pub json: serde_json::Value,
+    /// The output for `-o table`.
+    pub text: String,
+    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
+    /// The rows of `sheaf data head`.
+    #[serde(skip)]
+    pub rows: Option<QueryRows>,
+}
+
+impl InspectionReport {
+    /// Prints a report that has no rows.
+    pub fn print(&self, output: OutputFormat) -> Result<ExitReason, CommandError> {
+        if output == OutputFormat::Json {
+            return print_json(&self.json);
+        }
+        self.print_messages();
+        print(&self.text)
+    }
+
+    /// Prints the notes and warnings to standard error.
+    pub fn print_messages(&self) {
+        self.notes.iter().for_each(|note| eprintln!("{}", escape_message(note)));
+        self.warnings.iter().for_each(|warning| print_warning(warning));
+    }
+}
+
+/// The error of an inspection.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct InspectionError {
+    exit: ExitReason,
+    message: String,
+    /// The errors that have a position in the job file.
+    job_errors: Vec<JobError>,
+}
+
+impl InspectionError {
+    /// Converts the error. If the data comes from a job file, job errors are printed with their locations in it.
+    pub fn report(self, job_file: Option<&setup::LoadedJobFile>) -> CommandError {
+        match job_file.filter(|_| !self.job_errors.is_empty()) {
+            Some(job_file) => job_file.report_job_errors(&self.job_errors, self.exit),
+            None => CommandError::new(self.exit, self.message),
+        }
+    }
+}
+
+impl From<CommandError> for InspectionError {
+    fn from(CommandError { exit, message }: CommandError) -> Self {
+        Self { exit, message, job_errors: Vec::new() }
+    }
+}
+
+impl From<ExecutionError> for InspectionError {
+    fn from(error: ExecutionError) -> Self {
+        Self { exit: exit_code_for_kind(error.kind), message: error.message, job_errors: error.errors }
+    }
+}
+
+impl From<DataError> for InspectionError {
+    fn from(error: DataError) -> Self {
+        ExecutionError::from(error).into()
+    }
+}
+
+impl InspectionRequest {
+    /// Returns the tables that the inspection reads.
+    fn tables_mut(&mut self) -> Vec<&mut TableSpec> {
+        match self {
+            Self::Preview(request) => request.tables_mut().iter_mut().collect(),
+            Self::Profile(request) => request.job.tables.iter_mut().collect(),
+            Self::Comparison(request) => request.jobs.iter_mut().flat_map(|job| &mut job.tables).collect(),
+        }
+    }
+
+    /// Runs the inspection in this process.
+    pub async fn run(self, context: &InspectionContext<'_>) -> Result<InspectionReport, InspectionError> {
+        match self {
+            Self::Preview(request) => Box::pin(request.run(context)).await,
+            Self::Profile(request) => Ok(Box::pin(request.run(context)).await?),
+            Self::Comparison(request) => Ok(Box::pin(request.run(context)).await?),
+        }
+    }
+
+    /// Runs the inspection on a worker of a cluster, after uploading its local tables.
+    pub async fn run_on_cluster(
+        mut self,
+        cluster: &RemoteCluster,
+        uploads: &UploadSources,
+    ) -> Result<InspectionReport, InspectionError> {
+        for table in self.tables_mut() {
+            cluster.upload_tables(std::slice::from_mut(table), uploads).await?;
+        }
+        let request = wire::encode_request(self, OutputStyle::stdout())?;
+        let response =
+            cluster.data_client().inspect_data(v1::InspectDataRequest { namespace: cluster.namespace.clone(), request }).await;
+        wire::decode_outcome(&response.map_err(CommandError::from)?.into_inner().report)
+    }
+
+    /// Runs an inspection that needs no models wherever the flags select. It may read or upload the local `roots`.
+    ///
+    /// If all of its tables are on this machine, only an explicit flag sends it to a cluster.
+    pub async fn run_on_target(mut self, target: &TargetArgs, roots: &[PathBuf]) -> Result<InspectionReport, InspectionError> {
+        let has_all_tables = self.tables_mut().iter().all(|table| table.sql.is_some() || exists_locally(&table.path));
+        if let Some(cluster) = RemoteCluster::select(target, has_all_tables).await? {
+            return self.run_on_cluster(&cluster, &UploadSources::new(roots, [])?).await;
+        }
+        let stores = setup::open_stores(setup::store_options_for_roots(roots)?)?;
+        self.run(&InspectionContext { stores, store_and_scratch: None, query_memory_bytes: None, style: OutputStyle::stdout() })
+            .await
+    }
+}

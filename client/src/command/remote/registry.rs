@@ -1,0 +1,109 @@
+//! Calls to the model registry of a remote cluster.
+
+use bytes::Bytes;
+use serde_json::json;
+use sheaf_proto::MAX_MESSAGE_BYTES;
+use sheaf_proto::v1::{self, model_service_client::ModelServiceClient};
+use sheaf_records::canonical_json::hash_bytes;
+use sheaf_records::documents::DocumentStore;
+use sheaf_records::exit::ExitReason;
+use sheaf_records::observation::MonitoringObservation;
+use sheaf_records::registry::{AliasChangeReason, ModelRecord};
+use sheaf_records::transfer::check_upload_size;
+use sheaf_runtime::connect::ClusterChannel;
+
+use super::{RemoteCluster, copy_pieces, parse_response, split_into_pieces};
+use crate::error::CommandError;
+
+impl RemoteCluster {
+    fn model_client(&self) -> ModelServiceClient<ClusterChannel> {
+        ModelServiceClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    /// Returns every version of every model.
+    pub async fn list_models(&self) -> Result<Vec<ModelRecord>, CommandError> {
+        let request = v1::ListModelsRequest { namespace: self.namespace.clone() };
+        let (mut responses, mut records) = (self.model_client().list_models(request).await?.into_inner(), Vec::new());
+        while let Some(response) = responses.message().await? {
+            records.push(parse_response(response.record)?);
+        }
+        Ok(records)
+    }
+
+    /// Returns the record that a model reference names.
+    pub async fn resolve_model(&self, reference: &str) -> Result<ModelRecord, CommandError> {
+        let request = v1::GetModelRequest { namespace: self.namespace.clone(), reference: reference.to_owned() };
+        parse_response(self.model_client().get_model(request).await?.into_inner().record)
+    }
+
+    /// Copies one document of a model into a local store, after verifying its hash.
+    pub async fn download_document(
+        &self,
+        record: &ModelRecord,
+        hash: &str,
+        documents: &DocumentStore,
+    ) -> Result<(), CommandError> {
+        let read_piece = async |offset| {
+            let (namespace, reference) = (self.namespace.clone(), record.pinned_reference());
+            let request = v1::ReadModelDocumentRequest { namespace, reference, hash: hash.to_owned(), offset };
+            let response = self.model_client().read_model_document(request).await?.into_inner();
+            Ok((response.piece, response.total_bytes))
+        };
+        let mut content = Vec::new();
+        copy_pieces(read_piece, &mut content).await?;
+        if hash_bytes(&content) != hash {
+            let message = format!("document {hash} in the cluster's store is corrupt: its content does not match its hash");
+            return Err(CommandError::new(ExitReason::Failed, message));
+        }
+        Ok(documents.put_bytes(hash, content.into()).await?)
+    }
+
+    /// Publishes a portable model file as a new version of `name`.
+    pub async fn import_model(&self, name: &str, file: Bytes) -> Result<ModelRecord, CommandError> {
+        check_upload_size(file.len() as u64, 1).map_err(|reason| {
+            CommandError::usage(format!("cannot upload the model: {reason}\n  hint: import it directly, with --store"))
+        })?;
+        let to_message = |piece| v1::ImportModelRequest { namespace: self.namespace.clone(), name: name.to_owned(), piece };
+        let messages: Vec<_> = split_into_pieces(&file).map(to_message).collect();
+        parse_response(self.model_client().import_model(futures::stream::iter(messages)).await?.into_inner().record)
+    }
+
+    /// Returns the aliases of a model and, on request, their history.
+    pub async fn get_aliases(&self, name: &str, include_history: bool) -> Result<v1::GetAliasesResponse, CommandError> {
+        let request = v1::GetAliasesRequest { namespace: self.namespace.clone(), name: name.to_owned(), include_history };
+        Ok(self.model_client().get_aliases(request).await?.into_inner())
+    }
+
+    /// Moves an alias unless it has moved in the meantime. The cluster records the authenticated user as the author.
+    pub async fn set_alias(
+        &self,
+        name: &str,
+        alias: &str,
+        version: u32,
+        reason: &AliasChangeReason,
+    ) -> Result<bool, CommandError> {
+        let request = v1::SetAliasRequest {
+            namespace: self.namespace.clone(),
+            name: name.to_owned(),
+            alias: alias.to_owned(),
+            version,
+            expected_version: reason.expected_version.flatten(),
+            is_rollback: reason.rollback,
+            reason: reason.message.clone(),
+        };
+        Ok(self.model_client().set_alias(request).await?.into_inner().is_applied)
+    }
+
+    /// Returns the latest observations of a model, oldest first.
+    pub async fn list_observations(&self, name: &str, limit: u64) -> Result<Vec<MonitoringObservation>, CommandError> {
+        let request = v1::ListObservationsRequest { namespace: self.namespace.clone(), name: name.to_owned(), limit };
+        self.model_client().list_observations(request).await?.into_inner().observations.iter().map(parse_response).collect()
+    }
+
+    /// Appends an observation to its model's history, and returns it as stored.
+    pub async fn add_observation(&self, observation: &MonitoringObservation) -> Result<MonitoringObservation, CommandError> {
+        let request =
+            v1::AddObservationRequest { namespace: self.namespace.clone(), observation: json!(observation).to_string() };
+        parse_response(self.model_client().add_observation(request).await?.into_inner().observation)
+    }
+}

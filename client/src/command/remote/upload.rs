@@ -1,0 +1,122 @@
+//! Upload of local input tables to a remote cluster.
+//!
+//! A path is uploaded only if it exists on this machine, does not belong to the cluster, and is one that the command
+//! could also read locally. A job file or a model from someone else can therefore not upload arbitrary files.
+
+use std::path::{Path, PathBuf};
+
+use sheaf_job::{Job, TableSpec};
+use sheaf_proto::v1;
+use sheaf_records::documents::join;
+use sheaf_records::transfer::{LocalTable, TableUpload};
+use sheaf_storage::stores::{StoreOptions, is_remote};
+
+use super::{RemoteCluster, split_into_pieces};
+use crate::command::scoring_input::implicit_root;
+use crate::command::{print_warning, setup};
+use crate::error::CommandError;
+use crate::render::escape::escape_value;
+use crate::render::format;
+
+/// Hint for a local table outside the directories from which the command may upload.
+const ALLOW_ROOT_HINT: &str = "the cluster does not have this path; to upload it, allow its directory with `--allow-root DIR`";
+
+/// The local paths from which a command may upload.
+pub struct UploadSources {
+    /// Directories in which every table may be uploaded.
+    directories: Vec<PathBuf>,
+    /// The absolute paths of the tables that the user named on the command line.
+    named_paths: Vec<String>,
+    /// Whether to hide the notice of each upload.
+    quiet: bool,
+}
+
+impl UploadSources {
+    /// Allows the tables in `directories`, and those that the user has named.
+    pub fn new<'a>(directories: &[PathBuf], named_paths: impl IntoIterator<Item = &'a String>) -> Result<Self, CommandError> {
+        let directories = directories.iter().filter(|directory| directory.is_dir()).cloned().collect();
+        let named_paths = named_paths.into_iter().map(|path| setup::absolute_location(path)).collect::<Result<_, _>>()?;
+        Ok(Self { directories, named_paths, quiet: false })
+    }
+
+    /// Returns these sources with the notices hidden or shown.
+    pub fn with_quiet(self, quiet: bool) -> Self {
+        Self { quiet, ..self }
+    }
+
+    async fn read_table(&self, table: &TableSpec) -> Result<LocalTable, CommandError> {
+        let named_root = implicit_root(&table.path).filter(|_| self.named_paths.contains(&table.path));
+        let local_roots = self.directories.iter().cloned().chain(named_root).collect();
+        let stores = setup::open_stores(StoreOptions { local_roots, remotes: Vec::new(), remedy: ALLOW_ROOT_HINT.to_owned() })?;
+        Ok(LocalTable::read(&stores, table).await?)
+    }
+}
+
+/// Returns the file or directory on this machine that a table's path names, or the directory in which its glob starts.
+fn find_local_base(location: &str) -> Option<PathBuf> {
+    let path = Path::new(location.strip_prefix("file://").unwrap_or(location));
+    let glob_base = || implicit_root(location).filter(|base| location.contains(['*', '?', '[']) && base.is_dir());
+    if is_remote(location) { None } else { path.exists().then(|| path.to_owned()).or_else(glob_base) }
+}
+
+/// Returns whether a table's path exists on this machine.
+pub fn exists_locally(location: &str) -> bool {
+    find_local_base(location).is_some()
+}
+
+impl RemoteCluster {
+    /// Uploads the local tables of a job, including those of its `predict` section.
+    pub async fn upload_job_tables(&self, job: &mut Job, sources: &UploadSources) -> Result<(), CommandError> {
+        let scored_tables = job.predict.iter_mut().flat_map(|section| &mut section.tables);
+        for table in scored_tables {
+            // The files are selected with the format of the table that this one replaces.
+            let original = job.tables.iter().find(|original| original.name == table.name);
+            let mut merged = original.map_or_else(|| table.clone(), |original| original.replaced_by(table));
+            self.upload_tables(std::slice::from_mut(&mut merged), sources).await?;
+            table.path = merged.path;
+        }
+        self.upload_tables(&mut job.tables, sources).await
+    }
+
+    /// Uploads the tables that are local, and replaces their paths with those of the uploads.
+    pub async fn upload_tables(&self, tables: &mut [TableSpec], sources: &UploadSources) -> Result<(), CommandError> {
+        for table in tables {
+            let Some(base) = find_local_base(&table.path) else { continue };
+            let resolved = self.resolve_path(&base.to_string_lossy()).await?;
+            if resolved.is_cluster_path && !resolved.is_missing {
+                continue;
+            }
+            let LocalTable { upload, selector, warning } = sources.read_table(table).await?;
+            warning.iter().for_each(|warning| print_warning(&format!("table {}: {warning}", table.name)));
+            let directory = self.upload_files(&upload, (!sources.quiet).then_some(&table.path)).await?;
+            table.path = join(&directory, &selector.unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// Asks the coordinator whether an absolute path refers to the cluster's file system.
+    pub async fn resolve_path(&self, path: &str) -> Result<v1::ResolvePathResponse, CommandError> {
+        let request = v1::ResolvePathRequest { namespace: self.namespace.clone(), path: path.to_owned() };
+        Ok(self.data_client().resolve_path(request).await?.into_inner())
+    }
+
+    /// Sends the files unless the cluster already has them, and returns their directory. A transfer is announced under
+    /// `label`, if there is one.
+    async fn upload_files(&self, upload: &TableUpload, label: Option<&String>) -> Result<String, CommandError> {
+        let (digest, file_count) = (upload.compute_digest(), upload.0.len() as u32);
+        let request = v1::FindUploadRequest { namespace: self.namespace.clone(), digest, file_count };
+        if let Some(location) = self.data_client().find_upload(request).await?.into_inner().location {
+            return Ok(location);
+        }
+        if let Some(label) = label {
+            let size = format::bytes(upload.0.values().map(|file| file.len() as u64).sum());
+            eprintln!("uploading {} ({size}) to namespace {}", escape_value(label), escape_value(&self.namespace));
+        }
+        let mut messages = Vec::new();
+        for (path, file) in &upload.0 {
+            let to_message = |piece| v1::UploadTableRequest { namespace: self.namespace.clone(), path: path.clone(), piece };
+            messages.extend(split_into_pieces(file).map(to_message));
+        }
+        Ok(self.data_client().upload_table(futures::stream::iter(messages)).await?.into_inner().location)
+    }
+}
