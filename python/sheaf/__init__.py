@@ -12,7 +12,7 @@ The package runs the same jobs as the `sheaf` command and trains bit-for-bit ide
 
 from importlib import metadata
 
-from ._cluster import Cluster, cluster
+from ._cluster import Cluster, cluster, set_default_cluster
 from ._job import Job, Plan, Run
 from ._model import Model, model, models
 from ._others import Comparison, compare, import_model
@@ -57,5 +57,6 @@ __all__ = [
     "models",
     "profile",
     "program",
+    "set_default_cluster",
     "sql",
 ]

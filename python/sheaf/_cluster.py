@@ -10,10 +10,11 @@ import subprocess
 import tempfile
 import threading
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from ._program import SheafError, program
+from ._program import SheafError, call, call_json, program
 
 
 class Cluster:
@@ -26,6 +27,7 @@ class Cluster:
         address: str | Sequence[str] | None = None,
         api_token_file: str | os.PathLike[str] | None = None,
         tls_ca: str | os.PathLike[str] | None = None,
+        namespace: str | None = None,
     ) -> None:
         if (context is None) == (address is None):
             raise ValueError("pass exactly one of `context` and `address`")
@@ -35,12 +37,14 @@ class Cluster:
         if address == "":
             raise ValueError("`address` is empty; pass HOST:PORT, or a list of such addresses")
         self._name = context or address or ""
-        self._env = {"SHEAF_CONTEXT": context} if context else {"SHEAF_ADDR": address or ""}
+        self._env = {"SHEAF_CONTEXT": context, "SHEAF_ADDR": ""} if context else {"SHEAF_ADDR": address or ""}
         if api_token_file is not None:
             # A token in the environment would take precedence over the file.
             self._env |= {"SHEAF_API_TOKEN_FILE": os.path.abspath(api_token_file), "SHEAF_API_TOKEN": ""}
         if tls_ca is not None:
             self._env["SHEAF_TLS_CA"] = os.path.abspath(tls_ca)
+        if namespace is not None:
+            self._env["SHEAF_NAMESPACE"] = namespace
 
     def __repr__(self) -> str:
         return f"<sheaf cluster {self._name}>"
@@ -54,6 +58,10 @@ class Cluster:
         `folders` are the local directories that the job reads. Only the local cluster uses them.
         """
         return self._env
+
+    @cached_property
+    def _uses_api_token(self) -> bool:
+        return not self.is_local and call_json(["whoami"], env=self._env)["token_id"] is not None
 
 
 class Session(Cluster):
@@ -168,6 +176,7 @@ def store() -> str:
 
 
 _local_session: Session | None = None
+_default_cluster: Cluster | None = None
 
 
 def session() -> Session:
@@ -178,12 +187,36 @@ def session() -> Session:
     return _local_session
 
 
+def set_default_cluster(cluster: Cluster | None) -> None:
+    """Makes every call without `on=` use an existing cluster, with its model registry. This includes the estimators.
+
+    `None` selects the local cluster again. The setting applies to this process only.
+    """
+    if not isinstance(cluster, Cluster | None):
+        raise TypeError(f"expected the result of sheaf.cluster(...) or None, got {cluster!r}")
+    global _default_cluster
+    _default_cluster = None if cluster is None or cluster.is_local else cluster
+
+
+def select_cluster(on: Cluster | None) -> Cluster:
+    """Returns `on`, or else the default cluster. The local cluster is not started by this."""
+    return on or _default_cluster or session()
+
+
+def inspect_data(cluster: Cluster, args: Sequence[str], **options: Any) -> Any:
+    """Runs a subcommand of `sheaf data` on an existing cluster, or in a local process without starting any workers."""
+    if cluster.is_local:
+        return call(["data", *args, "--local"], **options)
+    return call(["data", *args, "--remote"], env=cluster.env(), **options)
+
+
 def cluster(
     context: str | None = None,
     *,
     address: str | Sequence[str] | None = None,
     api_token_file: str | os.PathLike[str] | None = None,
     tls_ca: str | os.PathLike[str] | None = None,
+    namespace: str | None = None,
     workers: int | None = None,
     memory: str | None = None,
     threads: int | None = None,
@@ -206,6 +239,8 @@ def cluster(
         come from the environment, such as `SHEAF_API_TOKEN`, or from the context.
     tls_ca : str or path, optional
         The certificate of the cluster's certificate authority. Without one, a token is sent only on loopback.
+    namespace : str, optional
+        The namespace of the jobs, files and models. By default, it comes from `SHEAF_NAMESPACE` or from the context.
     workers : int, optional
         The number of local worker processes.
     memory : str, optional
@@ -216,9 +251,9 @@ def cluster(
     if context is not None or address is not None:
         if any(option is not None for option in (workers, memory, threads)):
             raise ValueError("`workers`, `memory` and `threads` cannot be combined with `context` or `address`")
-        return Cluster(context, address=address, api_token_file=api_token_file, tls_ca=tls_ca)
-    if api_token_file is not None or tls_ca is not None:
-        raise ValueError("`api_token_file` and `tls_ca` require `context` or `address`")
+        return Cluster(context, address=address, api_token_file=api_token_file, tls_ca=tls_ca, namespace=namespace)
+    if any(option is not None for option in (api_token_file, tls_ca, namespace)):
+        raise ValueError("`api_token_file`, `tls_ca` and `namespace` require `context` or `address`")
     global _local_session
     if _local_session is not None:
         _local_session.close()

@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from ._cluster import store
+from ._cluster import Cluster
 from ._frames import is_frame, is_location, read_stream, stream, to_table
-from ._model import Model
+from ._model import Model, open_model
 from ._program import InvalidJob, call, call_json
+from ._registry import select_registry
 
 if TYPE_CHECKING:
     from ._import_sources import ModelSource
@@ -33,6 +34,7 @@ def import_model(
     categories: Mapping[str, Iterable[Any]] | None = None,
     missing: float | None = None,
     rows: Any = None,
+    on: Cluster | None = None,
 ) -> Model:
     """Imports an XGBoost, LightGBM or scikit-learn model into the registry, and returns the new version.
 
@@ -59,6 +61,8 @@ def import_model(
     rows : DataFrame or array, optional
         A sample of the training rows, with their pandas dtypes. It supplies the column names and categories that the
         object does not store, and is added to the probe rows.
+    on : Cluster, optional
+        The cluster whose registry to use. The default is the one of `set_default_cluster`, or else the local store.
     """
     metadata: dict[str, Any] = {
         "columns": list(columns),
@@ -81,11 +85,11 @@ def import_model(
             metadata["classes"] = metadata["classes"] or source.classes
             command = _build_command(source.file, metadata, source.missing, options, folder)
             _check_in_scratch_store(source, command, set(metadata["categories"]), sample, folder / "store")
-        store_location = store()
-        report = call_json([*command, *([f"--name={name}"] if name is not None else []), "--store", store_location])
+        registry = select_registry(on)
+        report = registry.call_json([*command, *([f"--name={name}"] if name is not None else [])])
     for note in report.get("notes", []):
         print(f"note: {note}", file=sys.stderr)
-    return Model(f"{report['name']}@{report['version']}", store_location)
+    return open_model(f"{report['name']}@{report['version']}", registry)
 
 
 def _build_command(

@@ -18,12 +18,13 @@ from typing import Any
 
 import pyarrow as pa
 
-from ._cluster import Cluster, session, store
+from ._cluster import Cluster, inspect_data, select_cluster, session, store
 from ._errors import locate_in_python
 from ._frames import category_columns, is_frame, is_location, is_text, read_stream, to_table
 from ._model import Model
-from ._program import CheckFailedError, SheafError, call, call_json
+from ._program import CheckFailedError, SheafError, Unreachable, call, call_json
 from ._progress_bar import ProgressBar
+from ._registry import select_registry
 from ._results import AttributeDict, save_page, slices, trials
 from ._yaml import literal, write
 
@@ -131,23 +132,27 @@ class Job:
         target.write_text(write(self._document(entries)), encoding="utf-8")
         return target
 
-    def prepared(self, limit: int = 1000, changes: Mapping[str, Any] | None = None) -> pa.Table:
-        """Returns the first `limit` rows of the `prepare` query. `changes` overrides settings, as in `run`."""
-        return self._head("prepare", limit, changes)
+    def prepared(
+        self, limit: int = 1000, changes: Mapping[str, Any] | None = None, *, on: Cluster | None = None
+    ) -> pa.Table:
+        """Returns the first `limit` rows of the `prepare` query. `changes` and `on` are as in `run`."""
+        return self._head("prepare", limit, changes, select_cluster(on))
 
-    def features(self, limit: int = 1000, changes: Mapping[str, Any] | None = None) -> pa.Table:
+    def features(
+        self, limit: int = 1000, changes: Mapping[str, Any] | None = None, *, on: Cluster | None = None
+    ) -> pa.Table:
         """Returns the first `limit` rows after the feature steps.
 
         For this preview, the steps are fitted on the first 100,000 prepared rows.
         """
-        return self._head("features", limit, changes)
+        return self._head("features", limit, changes, select_cluster(on))
 
-    def plan(self, changes: Mapping[str, Any] | None = None) -> Plan:
+    def plan(self, changes: Mapping[str, Any] | None = None, *, on: Cluster | None = None) -> Plan:
         """Returns the job's plan without running it: the role of each column, and estimates of rows and memory."""
-        arguments, folders = self._arguments(changes, tables=True)
-        arguments = ["plan", *arguments, *_roots(folders), "--store", store()]
-        facts = call_json(arguments, rewrite=self._rewrite)
-        return Plan(facts, call(arguments, is_notice=lambda _: False).decode())
+        arguments, folders = self._arguments(changes, select_cluster(on), tables=True)
+        registry, command = select_registry(on), ["plan", *arguments, *_roots(folders)]
+        details = registry.call_json(command, rewrite=self._rewrite)
+        return Plan(details, registry.call(command, is_notice=lambda _: False).decode())
 
     def run(
         self,
@@ -165,7 +170,8 @@ class Job:
         changes : mapping, optional
             Settings to override for this run, by their dotted path, such as `{"train.trees": 500}`.
         on : Cluster, optional
-            The cluster to run on. The default is the local cluster.
+            The cluster to run on. The default is the one of `set_default_cluster`, or else the local cluster. Frames
+            and local files are uploaded to an existing cluster.
         quiet : bool, default=False
             Whether to hide the progress bar.
 
@@ -176,10 +182,9 @@ class Job:
         CheckFailedError
             If a check fails or a metric violates its threshold.
         """
-        cluster = on or session()
-        if not cluster.is_local:
-            self._reject_frames(cluster)
-        arguments, folders = self._arguments(changes, tables=True)
+        cluster = select_cluster(on)
+        arguments, folders = self._arguments(changes, cluster, tables=True)
+        arguments += [] if cluster.is_local else ["--upload=on", *_roots(folders)]
         env = cluster.env(folders)
         # Submitting again with the same idempotency key returns the same job, which recovers its ID after Ctrl-C.
         submit = ["submit", *arguments, "--key", f"python-{uuid.uuid4()}"]
@@ -199,12 +204,14 @@ class Job:
             bar.close()
         return Run(result["job"], cluster, result)
 
-    def _head(self, stage: str, limit: int, changes: Mapping[str, Any] | None) -> pa.Table:
-        arguments, folders = self._arguments(changes, tables=False)
+    def _head(self, stage: str, limit: int, changes: Mapping[str, Any] | None, cluster: Cluster) -> pa.Table:
+        arguments, folders = self._arguments(changes, cluster, tables=False)
         options = ["--after", stage, "-n", str(limit), "-o", "arrow", *_roots(folders)]
-        return call(["data", "head", *arguments, *options], read=read_stream, rewrite=self._rewrite)
+        return inspect_data(cluster, ["head", *arguments, *options], read=read_stream, rewrite=self._rewrite)
 
-    def _arguments(self, changes: Mapping[str, Any] | None, *, tables: bool) -> tuple[list[str], list[Path]]:
+    def _arguments(
+        self, changes: Mapping[str, Any] | None, cluster: Cluster, *, tables: bool
+    ) -> tuple[list[str], list[Path]]:
         """Returns the command-line arguments for the job, and the directories that it reads.
 
         `tables` is whether the subcommand accepts `--table`.
@@ -214,9 +221,9 @@ class Job:
         if self._file is not None:
             arguments = [str(self._file), *options, *_table_options(entries, tables)]
             if tables:
-                self._warn_of_categories(arguments, folders)
+                self._warn_of_categories(arguments, folders, cluster)
             return arguments, [self._file.parent, *folders]
-        file = self._write_job_file(self._document(entries, changes))
+        file = self._write_job_file(self._document(entries, changes, cluster))
         return [str(file), *options], [file.parent, *folders]
 
     def _write_job_file(self, document: Mapping[str, Any]) -> Path:
@@ -234,7 +241,9 @@ class Job:
             message = message.replace(str(frame), f"<frame {name}>")
         return message
 
-    def _document(self, entries: Mapping[str, Any], changes: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    def _document(
+        self, entries: Mapping[str, Any], changes: Mapping[str, Any] | None = None, on: Cluster | None = None
+    ) -> dict[str, Any]:
         """Returns the job as the mapping that a job file holds, with the integer categories of frames declared."""
         sections = {"version": 1, "name": "notebook", **self._sections}
         head = {name: sections.pop(name) for name in ("version", "name")}
@@ -244,12 +253,14 @@ class Job:
         columns = dict(sections.get("columns") or {})
         declared = columns.get("categorical") or []
         declared = [declared] if isinstance(declared, str) else list(declared)
-        found = [literal(name) for name in self._integer_categories(document, changes)]
+        found = [literal(name) for name in self._integer_categories(document, changes, select_cluster(on))]
         if found:
             document["columns"] = columns | {"categorical": list(dict.fromkeys(declared + found))}
         return document
 
-    def _integer_categories(self, document: Mapping[str, Any], changes: Mapping[str, Any] | None) -> list[str]:
+    def _integer_categories(
+        self, document: Mapping[str, Any], changes: Mapping[str, Any] | None, cluster: Cluster
+    ) -> list[str]:
         """Returns the integer features that are categories in a frame."""
         entries = {name: self._table_entry(name) for name in self._tables}
         categories = set().union(*self._categories.values())
@@ -258,15 +269,17 @@ class Job:
         # Only the `sheaf` command knows which columns `prepare` returns, and which of them have a role.
         file = self._write_job_file({**document, "tables": entries})
         command = [
-            "data",
             "schema",
             str(file),
-            "--after",
-            "prepare",
+            "--after=prepare",
+            "-o",
+            "json",
             *_set_options(changes),
             *_roots(_folders(entries)),
         ]
-        prepared = call_json(command, is_notice=lambda _: False, rewrite=self._rewrite)["columns"]
+        prepared = json.loads(inspect_data(cluster, command, is_notice=lambda _: False, rewrite=self._rewrite))[
+            "columns"
+        ]
         features = {one["name"]: one["type"] for one in prepared if one["role"] == "feature"}
         kinds = {name: kind for name, kind in features.items() if name in categories}
         for name in (name for name, kind in kinds.items() if kind.startswith("float")):
@@ -274,7 +287,7 @@ class Job:
             warnings.warn(message, stacklevel=2)
         return [name for name, kind in kinds.items() if kind.startswith(("int", "uint"))]
 
-    def _warn_of_categories(self, arguments: list[str], folders: list[Path]) -> None:
+    def _warn_of_categories(self, arguments: list[str], folders: list[Path], cluster: Cluster) -> None:
         """Warns about categorical columns that a job file treats as numbers.
 
         The file is not adjusted, because it must behave the same here as in production.
@@ -282,8 +295,8 @@ class Job:
         categories = set().union(*self._categories.values())
         if not categories:
             return
-        command = ["plan", *arguments, *_roots(folders), "--store", store()]
-        for column in call_json(command, is_notice=lambda _: False, rewrite=self._rewrite)["columns"]:
+        registry, command = select_registry(cluster), ["plan", *arguments, *_roots(folders)]
+        for column in registry.call_json(command, is_notice=lambda _: False, rewrite=self._rewrite)["columns"]:
             is_number = column["role"] == "feature" and column["used"] and not re.search("categor|encod", column["why"])
             if is_number and column["name"] in categories:
                 message = f"column `{column['name']}` is a category in the frame, but a number in the job file"
@@ -335,13 +348,6 @@ class Job:
         if isinstance(table, Mapping) and is_frame(table.get("path")):
             return table["path"], {key: value for key, value in table.items() if key != "path"}
         return (table if _is_frame(table) else None), {}
-
-    def _reject_frames(self, cluster: Cluster) -> None:
-        frames = [name for name in self._tables if self._split(name)[0] is not None]
-        if frames:
-            raise ValueError(
-                f"{cluster!r} cannot read the frame `{frames[0]}`: write it to storage that the cluster can access"
-            )
 
 
 class Run:
@@ -405,7 +411,13 @@ class Run:
         if not found:
             raise SheafError(f"job {self.id} did not train a model")
         name = f"{found['name']}@{found['version']}" if found.get("name") else found.get("reference", self.id)
-        return Model(name, str(self.result.get("store") or store()))
+        location = str(self.result.get("store") or store())
+        is_reachable = self._place.is_local or "://" in location or os.path.isdir(location)
+        # An operator who can open the store keeps the use of the model while the cluster is down.
+        with contextlib.suppress(Unreachable):
+            if not is_reachable or self._place._uses_api_token:
+                return Model(name, on=self._place)
+        return Model(name, location)
 
     @property
     def leaderboard(self) -> pa.Table:

@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ._artifact import read_artifact
-from ._cluster import store as default_store
+from ._cluster import Cluster
 from ._frames import (
     convert_like,
     has_duplicates,
@@ -28,7 +28,8 @@ from ._frames import (
     stream,
     to_table,
 )
-from ._program import CheckFailedError, call, call_json
+from ._program import CheckFailedError
+from ._registry import RegistryHandle, select_registry
 from ._results import AttributeDict, save_page
 
 
@@ -43,11 +44,25 @@ class Model:
         The former name of `store`.
     store : str, optional
         The location of the store that holds the registry. The default is `SHEAF_STORE`, or `.sheaf`.
+    on : Cluster, optional
+        An existing cluster whose registry to use, instead of a store. The default is the one of `set_default_cluster`.
     """
 
-    def __init__(self, reference: str, place: str | None = None, *, store: str | None = None) -> None:
-        self.reference = reference
-        self.store = _resolve_alias("store", store, "place", place) or default_store()
+    cluster: Cluster | None = None
+    """The cluster through which the model is used. `store` is empty if there is one."""
+
+    def __init__(
+        self, reference: str, place: str | None = None, *, store: str | None = None, on: Cluster | None = None
+    ) -> None:
+        store = _resolve_alias("store", store, "place", place)
+        if store and on is not None:
+            raise TypeError("pass either `store` or `on`, but not both")
+        registry = RegistryHandle(store) if store else select_registry(on)
+        self.reference, self.store, self.cluster = reference, registry.store, registry.cluster
+
+    @property
+    def _registry(self) -> RegistryHandle:
+        return RegistryHandle(self.store, self.cluster)
 
     def __repr__(self) -> str:
         return f"sheaf.model({self.reference!r})"
@@ -55,7 +70,7 @@ class Model:
     @cached_property
     def record(self) -> dict[str, Any]:
         """The model's registry entry, as printed by `sheaf models show -o json`."""
-        found: dict[str, Any] = call_json(["models", "show", self.reference, "--store", self.store])
+        found: dict[str, Any] = self._registry.call_json(["models", "show", self.reference])
         return found
 
     @property
@@ -74,19 +89,17 @@ class Model:
         return self.record.get("importances") or {}
 
     def publish_trial(self, trial: int, *, name: str | None = None, alias: str | None = None) -> Model:
-        """Retrains another trial of this model's hyperparameter search on this machine, and publishes it."""
+        """Retrains another trial of this model's hyperparameter search, and publishes it."""
         options = [
             f"--{key}={value}"
             for key, value in (("trial", trial), ("name", name), ("alias", alias))
             if value is not None
         ]
-        options += [
-            f"--table={table['name']}={table['path']}" for table in self.record["job"]["tables"] if table["path"]
-        ]
-        published = call_json(["models", "publish", self.reference, *options, "--store", self.store, "--quiet"])[
-            "model"
-        ]
-        return Model(f"{published['name']}@{published['version']}", self.store)
+        if self.cluster is None:
+            tables = self.record["job"]["tables"]
+            options += [f"--table={table['name']}={table['path']}" for table in tables if table["path"]]
+        published = self._registry.call_json(["models", "publish", self.reference, *options, "--quiet"])["model"]
+        return open_model(f"{published['name']}@{published['version']}", self._registry)
 
     def predict(
         self,
@@ -136,7 +149,7 @@ class Model:
         self._clear_cache()
         if not self.record.get("name"):
             return self
-        version = Model(f"{self.record['name']}@{self.record['version']}", self.store)
+        version = open_model(f"{self.record['name']}@{self.record['version']}", self._registry)
         vars(version)["record"] = self.record
         return version
 
@@ -151,8 +164,8 @@ class Model:
     def _score_stream(self, rows: pa.Table, name: str | None, options: list[str]) -> pa.Table:
         """Scores rows with `sheaf predict`. They are rows of the table `name`, or prepared rows if that is `None`."""
         source = ["--input", "-"] if name is None else ["--table", f"{name}=-"]
-        command = ["predict", self.reference, *source, "--to", "-", "--store", self.store, *options]
-        return call(command, write=stream(rows), read=read_stream)
+        command = ["predict", self.reference, *source, "--to", "-", *options]
+        return self._registry.call(command, write=stream(rows), read=read_stream)
 
     def _options(self, explain: bool | int, keep: list[str] | None) -> list[str]:
         options = [f"--keep={','.join(keep)}"] if keep else []
@@ -240,8 +253,8 @@ class Model:
         converted = {name: self._to_table(frame, name) for name, frame in frames.items()}
         with tempfile.TemporaryDirectory(prefix="sheaf-predict-") as folder:
             table_options, target = _table_options(tables | converted, Path(folder)), Path(folder) / "scored"
-            command = ["predict", self.reference, *table_options, "--to", str(target), "--store", self.store, "--quiet"]
-            call([*command, "-o", "json", *options])
+            command = ["predict", self.reference, *table_options, "--to", str(target), "--quiet"]
+            self._registry.call([*command, "-o", "json", *options])
             files = sorted(str(file) for file in target.rglob("*.parquet"))
             scored = ds.dataset(files).to_table()
         identifying = list(dict.fromkeys([*self._key, *keep]))
@@ -262,9 +275,12 @@ class Model:
         first = next(iter(frames.values()), None)
         return scored.to_pandas() if is_pandas(first) else convert_like(first, scored)
 
-    def publish(self, name: str, *, alias: str | None = None) -> Model:
-        """Adds the model to the current registry as a new version of `name`, and optionally gives it an alias."""
-        published = _import_file(self._exported(), default_store(), name)
+    def publish(self, name: str, *, alias: str | None = None, on: Cluster | None = None) -> Model:
+        """Adds the model to a registry as a new version of `name`, and optionally gives it an alias.
+
+        The registry is that of `on`, or of the cluster that the model comes from, or else the default one.
+        """
+        published = _import_file(self._exported(), select_registry(on or self.cluster), name)
         return published if alias is None else published.promote(alias)
 
     def promote(self, alias: str = "production", *, reason: str | None = None, why: str | None = None) -> Model:
@@ -274,7 +290,7 @@ class Model:
         """
         reason = _resolve_alias("reason", reason, "why", why)
         name, version = self._name(), self.record["version"]
-        current = Model(self.reference, self.store).record["version"]
+        current = open_model(self.reference, self._registry).record["version"]
         if current != version:
             raise ValueError(
                 f"{self.reference} was version {version} when it was read, but is version {current} now; "
@@ -293,13 +309,13 @@ class Model:
         reason = _resolve_alias("reason", reason, "why", why)
         name, suffix = self._name(), self.reference.partition("@")[2]
         alias = alias or ("production" if suffix in ("", "latest") or suffix.isdigit() else suffix)
-        current = Model(f"{name}@{alias}", self.store).record["version"]
+        current = open_model(f"{name}@{alias}", self._registry).record["version"]
         has_alias = suffix == alias or current == self.record["version"]
         return self._move_alias("rollback", name if has_alias else f"{name}@{self.record['version']}", alias, reason)
 
     def history(self) -> list[dict[str, Any]]:
         """Returns the alias changes of all versions of this model: what moved, when, by whom and why."""
-        changes: list[dict[str, Any]] = call_json(["models", "history", self._name(), "--store", self.store])
+        changes: list[dict[str, Any]] = self._registry.call_json(["models", "history", self._name()])
         return changes
 
     def _name(self) -> str:
@@ -310,16 +326,16 @@ class Model:
     def _move_alias(self, command: str, reference: str, alias: str, reason: str | None) -> Model:
         # `--why` is the former name of `--reason`, and every release accepts it.
         options = [] if reason is None else [f"--why={reason}"]
-        moved = call_json(["models", command, reference, alias, *options, "--store", self.store])
+        moved = self._registry.call_json(["models", command, reference, alias, *options])
         # The reference may be an alias that points elsewhere now.
         self._clear_cache()
-        return Model(f"{moved['name']}@{moved['version']}", self.store)
+        return open_model(f"{moved['name']}@{moved['version']}", self._registry)
 
     def export(self, path: str | os.PathLike[str], format: str | None = None) -> Path:
         """Writes the model as `"onnx"`, or as `"sheaf"` for `import_model`. The default follows the file's suffix."""
         file = Path(path).absolute()
         format = format or ("sheaf" if file.suffix == ".sheaf" else "onnx")
-        call(["models", "export", self.reference, f"--format={format}", f"--out={file}", "--store", self.store])
+        self._registry.call(["models", "export", self.reference, f"--format={format}", f"--out={file}"])
         return file
 
     def _exported(self) -> bytes:
@@ -334,7 +350,7 @@ class Model:
         """Returns the model card as one HTML page, and writes it to `path` if that is given."""
         with tempfile.TemporaryDirectory(prefix="sheaf-card-") as folder:
             file = Path(folder) / "card.html"
-            call(["models", "card", self.reference, f"--out={file}", "--store", self.store])
+            self._registry.call(["models", "card", self.reference, f"--out={file}"])
             return save_page(file.read_text(encoding="utf-8"), path)
 
     def monitor(
@@ -370,18 +386,14 @@ class Model:
             if report is not None:
                 options.append(f"--report={os.fspath(report)}")
             try:
-                return AttributeDict(
-                    call_json(["monitor", version.reference, *options, "--store", self.store, "--quiet"])
-                )
+                return AttributeDict(self._registry.call_json(["monitor", version.reference, *options, "--quiet"]))
             except CheckFailedError as error:
                 error.result = error.result and AttributeDict(error.result)
                 raise
 
     def observations(self, limit: int = 100) -> list[dict[str, Any]]:
         """Returns the most recent observations that monitoring has stored for this model."""
-        found: list[dict[str, Any]] = call_json(
-            ["monitor", self.reference, f"--history={limit}", "--store", self.store]
-        )
+        found: list[dict[str, Any]] = self._registry.call_json(["monitor", self.reference, f"--history={limit}"])
         return found
 
 
@@ -408,7 +420,7 @@ class EmbeddedModel(Model):
             if name not in vars(self):
                 folder = tempfile.mkdtemp(prefix="sheaf-model-")
                 weakref.finalize(self, _remove_folder, folder, os.getpid())
-                self.reference, self.store = _import_file(self._content, folder, None).reference, folder
+                self.reference, self.store = _import_file(self._content, RegistryHandle(folder), None).reference, folder
         return vars(self)[name]
 
     def _exported(self) -> bytes:
@@ -430,13 +442,13 @@ def _remove_folder(folder: str, owner: int) -> None:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _import_file(exported: bytes, location: str, name: str | None) -> Model:
+def _import_file(exported: bytes, registry: RegistryHandle, name: str | None) -> Model:
     with tempfile.TemporaryDirectory(prefix="sheaf-import-") as folder:
         file = Path(folder) / "model.sheaf"
         file.write_bytes(exported)
         named = [] if name is None else [f"--name={name}"]
-        imported = call_json(["models", "import", str(file), *named, "--store", location])
-    return Model(f"{imported['name']}@{imported['version']}", location)
+        imported = registry.call_json(["models", "import", str(file), *named])
+    return open_model(f"{imported['name']}@{imported['version']}", registry)
 
 
 def _table_location(table: Any, file: Path) -> str:
@@ -453,20 +465,26 @@ def _table_options(tables: dict[str, Any], folder: Path) -> list[str]:
     return [f"--table={name}={_table_location(table, folder / f'{name}.parquet')}" for name, table in tables.items()]
 
 
-def model(reference: str) -> Model:
-    """Opens a model in the registry, as in `sheaf.model("churn@latest")`. Raises `NotFound` if it does not exist."""
-    found = Model(reference)
+def open_model(reference: str, registry: RegistryHandle) -> Model:
+    """Returns a model of a registry, without checking that it exists."""
+    return Model(reference, store=registry.store, on=registry.cluster)
+
+
+def model(reference: str, *, on: Cluster | None = None) -> Model:
+    """Opens a model in the registry, as in `sheaf.model("churn@latest")`. Raises `NotFound` if it does not exist.
+
+    `on` is an existing cluster whose registry to use.
+    """
+    found = Model(reference, on=on)
     _ = found.record  # Raise NotFound now rather than on first use.
     return found
 
 
-def models() -> list[Model]:
-    """Returns the model versions in the registry, as listed by `sheaf models list`."""
-    location = default_store()
-    records = call_json(["models", "list", "--store", location])
-    found = []
-    for record in records:
-        one = Model(f"{record['name']}@{record['version']}", location)
+def models(*, on: Cluster | None = None) -> list[Model]:
+    """Returns the model versions in the local registry or in that of the cluster `on`, as `sheaf models list` does."""
+    registry, found = select_registry(on), []
+    for record in registry.call_json(["models", "list"]):
+        one = open_model(f"{record['name']}@{record['version']}", registry)
         one.__dict__["record"] = record
         found.append(one)
     return found

@@ -10,11 +10,12 @@ from typing import Any
 
 import pyarrow as pa
 
-from ._cluster import store
+from ._cluster import Cluster
 from ._frames import is_location, to_table
 from ._import import import_model
-from ._model import Model
-from ._program import NotFound, call, call_json
+from ._model import Model, open_model
+from ._program import NotFound
+from ._registry import RegistryHandle, select_registry
 
 __all__ = ["Comparison", "compare", "import_model"]
 
@@ -50,6 +51,7 @@ def compare(
     *,
     target: str | None = None,
     keep: Iterable[str] = (),
+    on: Cluster | None = None,
     **tables: Any,
 ) -> Comparison:
     """Evaluates models on the same rows, and finds the rows on which their predictions differ most.
@@ -64,32 +66,35 @@ def compare(
         The column that holds the labels.
     keep : iterable of str
         Input columns to show with the rows that differ most.
+    on : Cluster, optional
+        The cluster that has the models and evaluates them. The default follows the first `Model` object, if any.
     **tables : DataFrame or path
         Input tables by name, instead of `rows`. Each model prepares them with the SQL of its own job.
     """
     if (rows is None) == (not tables):
         raise TypeError("pass either prepared rows or tables as keyword arguments, but not both")
     references = [model.reference if isinstance(model, Model) else model for model in models]
-    location = next((model.store for model in models if isinstance(model, Model)), None) or store()
+    first = next((model for model in models if isinstance(model, Model)), None)
+    registry = first._registry if first and on is None else select_registry(on)
     for model in models:
         if isinstance(model, Model):
-            _check_in_store(model, location)
+            _check_in_registry(model, registry)
     with tempfile.TemporaryDirectory(prefix="sheaf-compare-") as folder:
         given = {"--input": rows} if rows is not None else {f"--table={name}": table for name, table in tables.items()}
         arguments = [f"{option}={_table_location(table, Path(folder))}" for option, table in given.items()]
         arguments += [f"--target={target}"] if target else []
         arguments += [f"--keep={','.join(keep)}"] if keep else []
-        command = ["models", "compare", *references, *arguments, "--store", location]
-        facts = call_json(command)
-        return Comparison(facts, call(command).decode())
+        command = ["models", "compare", *references, *arguments]
+        facts = registry.call_json(command)
+        return Comparison(facts, registry.call(command).decode())
 
 
-def _check_in_store(model: Model, location: str) -> None:
-    """Raises an error unless the reference of a model names the same model in the store at `location`."""
-    if model.store == location:
+def _check_in_registry(model: Model, registry: RegistryHandle) -> None:
+    """Raises an error unless the reference of a model names the same model in `registry`."""
+    if model._registry == registry:
         return
     with contextlib.suppress(NotFound):
-        if Model(model.reference, location).record["sha256"] == model.record["sha256"]:
+        if open_model(model.reference, registry).record["sha256"] == model.record["sha256"]:
             return
     raise ValueError(
         f"{model!r} is not in the same store as the first model, as happens after unpickling; "

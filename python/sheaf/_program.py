@@ -184,6 +184,9 @@ def _parse_json_object(output: Any) -> dict[str, Any] | None:
 def _listen(stream: IO[bytes], messages: list[str], progress: Progress | None) -> None:
     for raw in stream:
         line = raw.decode("utf-8", "replace").rstrip("\n")
+        # The notice of an upload would name the temporary file of a frame.
+        if line.startswith("uploading "):
+            continue
         event = _parse_json_object(line) if line.startswith("{") else None
         if event is None:
             messages.append(line)

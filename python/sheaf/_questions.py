@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -9,10 +10,10 @@ from typing import Any
 
 import pyarrow as pa
 
-from ._cluster import Cluster, session
+from ._cluster import Cluster, inspect_data, select_cluster
 from ._frames import is_location, read_stream
 from ._job import _absolute, _folder, discard_frame, write_frame
-from ._program import call, call_json
+from ._program import call
 from ._results import AttributeDict
 
 
@@ -28,20 +29,17 @@ def sql(
     statement : str
         The SQL query.
     on : Cluster, optional
-        The cluster to run on. The default is the local cluster.
+        The cluster to run on. The default is the one of `set_default_cluster`, or else the local cluster.
     params : mapping, optional
         Values for the `$name` placeholders. They are bound as parameters, never inserted into the SQL text.
     **tables : DataFrame, path or URL
         The tables, under the names that the statement uses.
     """
-    cluster = on or session()
+    cluster = select_cluster(on)
     names, folders, frames = _table_arguments(tables)
-    if frames and not cluster.is_local:
-        raise ValueError(
-            f"{cluster!r} cannot read the frame `{frames[0]}`: write it to storage that the cluster can access"
-        )
     try:
         options = [f"--set={name}={value}" for name, value in (params or {}).items()]
+        options += [] if cluster.is_local else ["--upload=on"]
         command = ["sql", statement, "-o", "arrow", *names, *options]
         return call(command, env=cluster.env(folders), read=read_stream)
     finally:
@@ -60,11 +58,12 @@ class Profile:
         return self._text
 
 
-def profile(what: Any, *, target: str | None = None, **tables: Any) -> Profile:
+def profile(what: Any, *, target: str | None = None, on: Cluster | None = None, **tables: Any) -> Profile:
     """Computes summary statistics for every column.
 
     The first argument is a DataFrame, a path, or a SELECT statement over `tables`. With a `target`, the profile also
-    measures how strongly each other column is associated with it, and warns about likely target leakage.
+    measures how strongly each other column is associated with it, and warns about likely target leakage. `on` is
+    an existing cluster that computes the profile.
     """
     frame = None if is_location(what) else write_frame(what, "profile")
     names, folders, frames = _table_arguments(tables)
@@ -72,8 +71,9 @@ def profile(what: Any, *, target: str | None = None, **tables: Any) -> Profile:
         subject = str(frame) if frame else os.fspath(what)
         roots = [f"--allow-root={folder}" for folder in {*folders, *([frame.parent] if frame else [])}]
         options = [f"--target={target}"] if target else []
-        command = ["data", "profile", subject, *names, *options, *roots]
-        return Profile(call_json(command), call(command).decode())
+        cluster, command = select_cluster(on), ["profile", subject, *names, *options, *roots]
+        details = json.loads(inspect_data(cluster, [*command, "-o", "json"]))
+        return Profile(details, inspect_data(cluster, command).decode())
     finally:
         _discard_frames(frames + ([str(frame)] if frame else []))
 

@@ -121,10 +121,6 @@ class Jobs(Case):
             sheaf.sql("SELECT * FROM t", t=twice)
         with self.assertRaisesRegex(TypeError, "frame or a 2-D array"):
             sheaf.sql("SELECT * FROM t", t=np.zeros(3))
-        with self.assertRaisesRegex(ValueError, "cannot read the frame"):
-            sheaf.sql("SELECT * FROM t", t=orders(), on=sheaf.Cluster("prod"))
-        with self.assertRaisesRegex(ValueError, "cannot read the frame `orders`"):
-            returns(orders()).run(on=sheaf.Cluster("prod"))
 
 
 class Models(Case):

@@ -9,4 +9,5 @@ mod harness;
 mod http_routes;
 mod isolation;
 mod quotas;
+mod remote;
 mod tokens;

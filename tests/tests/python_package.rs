@@ -41,6 +41,11 @@ fn drift_metrics_match_scipy() {
 }
 
 #[test]
+fn commands_and_the_package_work_against_a_remote_cluster() {
+    passes("test_remote");
+}
+
+#[test]
 fn mlflow_integration() {
     passes("test_mlflow");
 }
