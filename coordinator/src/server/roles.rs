@@ -22,6 +22,8 @@ use crate::replicated_state::ReplicatedJobs;
 
 /// The interval at which the member's health is copied to the gRPC health service.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(100);
+/// The same interval while the member is healthy, which it rarely stops being.
+const HEALTHY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Owns the server of the current role.
 pub(super) struct RoleSupervisor {
@@ -180,7 +182,8 @@ fn log_drain_failure(finished: Result<(), tokio::task::JoinError>) {
 
 async fn report_health(node: &RaftNode<ReplicatedJobs>, health: &CoordinatorHealth) -> Infallible {
     loop {
-        health.set_member_status(node.health().is_ok()).await;
-        tokio::time::sleep(HEALTH_INTERVAL).await;
+        let is_healthy = node.health().is_ok();
+        health.set_member_status(is_healthy).await;
+        tokio::time::sleep(if is_healthy { HEALTHY_INTERVAL } else { HEALTH_INTERVAL }).await;
     }
 }

@@ -62,8 +62,9 @@ const CONNECTION_WINDOW: u32 = 16 << 20;
 /// The maximum HTTP/2 frame size. The default of 16 KiB would split a partial result of a few megabytes into hundreds
 /// of frames.
 const MAX_FRAME_BYTES: u32 = 256 << 10;
-/// The interval between HTTP/2 keep-alive pings.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// The divisor of a connection's keep-alive timeout that gives the interval between its HTTP/2 pings. More frequent pings
+/// would hardly detect a failure sooner, and are most of what a coordinator does while its workers compute.
+const KEEP_ALIVE_INTERVAL_DIVISOR: u32 = 2;
 /// The timeout of a keep-alive ping. The reply queues behind data in flight, which can take a while on a slow link.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The keep-alive timeout of connections to workers and of a worker's control connection. It is short, to detect a
@@ -272,7 +273,7 @@ async fn open_channel(dialer: dial::TransportDialer, keep_alive_timeout: Duratio
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(MAX_FRAME_BYTES)
-        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .http2_keep_alive_interval(keep_alive_timeout / KEEP_ALIVE_INTERVAL_DIVISOR)
         .keep_alive_timeout(keep_alive_timeout)
         .http2_max_header_list_size(MAX_HEADER_BYTES)
         .keep_alive_while_idle(true);
@@ -298,7 +299,7 @@ pub fn server_builder() -> Server {
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(MAX_FRAME_BYTES)
-        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
+        .http2_keepalive_interval(Some(KEEP_ALIVE_TIMEOUT / KEEP_ALIVE_INTERVAL_DIVISOR))
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
 }
 
