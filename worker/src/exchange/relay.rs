@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _};
 use sheaf_proto::v1;
+use sheaf_runtime::broadcast::is_transient_key;
 use tokio::sync::OnceCell;
 use tonic::{Code, Status};
 use tracing::debug;
@@ -21,6 +22,8 @@ use crate::fetch;
 
 /// The number of leading bytes of a value that come directly from the coordinator, together with its size.
 const HEAD_BYTES: u64 = 16 << 10;
+/// The same for a transient value. It is always too large for one such request, so only its size is of interest.
+const TRANSIENT_HEAD_BYTES: u64 = 64;
 /// The size of a relayed piece.
 const PIECE_BYTES: u64 = 256 << 10;
 /// The number of pieces that one worker fetches at once.
@@ -65,7 +68,8 @@ impl WorkerExchange {
         }
         // Read the first bytes and the total size from the coordinator. `most` is the maximum number of bytes to
         // return.
-        let (head, size) = fetch::document_piece(&self.client, key, v1::Piece { from: 0, most: HEAD_BYTES }).await?;
+        let most = if is_transient_key(key) { TRANSIENT_HEAD_BYTES } else { HEAD_BYTES };
+        let (head, size) = fetch::document_piece(&self.client, key, v1::Piece { from: 0, most }).await?;
         // All workers derive the same first relay from the key. The pieces then go round-robin over the relays.
         let first_relay = xxhash_rust::xxh3::xxh3_64(key.as_bytes()) as u32 as usize;
         let offsets = (head.len() as u64..size).step_by(PIECE_BYTES as usize).enumerate();
