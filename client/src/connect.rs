@@ -43,10 +43,15 @@ impl ClusterConnection {
 }
 
 /// Returns whether the environment or the current context has an API token.
-pub fn is_api_token_configured() -> bool {
-    // A command that works on this machine must not fail because no cluster is configured.
-    ["SHEAF_API_TOKEN", "SHEAF_API_TOKEN_FILE"].into_iter().any(|name| env_var(name).is_some())
-        || resolve_connection(&ConnectArgs::default()).is_ok_and(|connection| connection.uses_api_token())
+pub fn is_api_token_configured() -> Result<bool, CommandError> {
+    if ["SHEAF_API_TOKEN", "SHEAF_API_TOKEN_FILE"].into_iter().any(|name| env_var(name).is_some()) {
+        return Ok(true);
+    }
+    let contexts = read_contexts()?;
+    if contexts.contexts.values().all(|context| context.api_token.is_none()) {
+        return Ok(false);
+    }
+    Ok(resolve(&ConnectArgs::default(), &env_var, &contexts)?.uses_api_token())
 }
 
 /// Reads an environment variable of this process. An empty value counts as unset.

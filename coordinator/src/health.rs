@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use sheaf_proto::v1::{
-    job_service_server, node_service_server, query_service_server, trigger_service_server, worker_service_server,
+    data_service_server, job_service_server, model_service_server, node_service_server, query_service_server,
+    trigger_service_server, worker_service_server,
 };
 use sheaf_runtime::leader::LEADER_HEALTH_SERVICE;
 use tonic_health::ServingStatus;
@@ -24,6 +25,8 @@ const LEADER_SERVICES: &[&str] = &[
     query_service_server::SERVICE_NAME,
     trigger_service_server::SERVICE_NAME,
     node_service_server::SERVICE_NAME,
+    model_service_server::SERVICE_NAME,
+    data_service_server::SERVICE_NAME,
 ];
 
 /// The serving status, which starts as not serving. It is cheap to clone.

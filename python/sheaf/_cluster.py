@@ -10,11 +10,10 @@ import subprocess
 import tempfile
 import threading
 from collections.abc import Iterable, Mapping, Sequence
-from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from ._program import SheafError, call, call_json, program
+from ._program import SheafError, Unreachable, call, call_json, program
 
 
 class Cluster:
@@ -37,7 +36,7 @@ class Cluster:
         if address == "":
             raise ValueError("`address` is empty; pass HOST:PORT, or a list of such addresses")
         self._name = context or address or ""
-        self._env = {"SHEAF_CONTEXT": context, "SHEAF_ADDR": ""} if context else {"SHEAF_ADDR": address or ""}
+        self._env = {"SHEAF_CONTEXT": context} if context else {"SHEAF_ADDR": address or ""}
         if api_token_file is not None:
             # A token in the environment would take precedence over the file.
             self._env |= {"SHEAF_API_TOKEN_FILE": os.path.abspath(api_token_file), "SHEAF_API_TOKEN": ""}
@@ -59,9 +58,12 @@ class Cluster:
         """
         return self._env
 
-    @cached_property
     def _uses_api_token(self) -> bool:
-        return not self.is_local and call_json(["whoami"], env=self._env)["token_id"] is not None
+        try:
+            return not self.is_local and call_json(["whoami"], env=self._env)["token_id"] is not None
+        except SheafError as error:
+            # Releases without tokens reject the request. If in doubt, do not bypass the cluster's roles.
+            return isinstance(error, Unreachable)
 
 
 class Session(Cluster):

@@ -22,7 +22,7 @@ from ._cluster import Cluster, inspect_data, select_cluster, session, store
 from ._errors import locate_in_python
 from ._frames import category_columns, is_frame, is_location, is_text, read_stream, to_table
 from ._model import Model
-from ._program import CheckFailedError, SheafError, Unreachable, call, call_json
+from ._program import CheckFailedError, SheafError, call, call_json
 from ._progress_bar import ProgressBar
 from ._registry import select_registry
 from ._results import AttributeDict, save_page, slices, trials
@@ -217,7 +217,9 @@ class Job:
         `tables` is whether the subcommand accepts `--table`.
         """
         entries = {name: self._table_entry(name) for name in self._tables}
-        folders, options = _folders(entries), _set_options(changes)
+        # A cluster may be sent only these tables, and not their neighbors that a job file might name.
+        folders = _folders(entries) if cluster.is_local else [Path(path) for path in _local_paths(entries)]
+        options = _set_options(changes)
         if self._file is not None:
             arguments = [str(self._file), *options, *_table_options(entries, tables)]
             if tables:
@@ -253,7 +255,7 @@ class Job:
         columns = dict(sections.get("columns") or {})
         declared = columns.get("categorical") or []
         declared = [declared] if isinstance(declared, str) else list(declared)
-        found = [literal(name) for name in self._integer_categories(document, changes, select_cluster(on))]
+        found = [literal(name) for name in self._integer_categories(document, changes, on or session())]
         if found:
             document["columns"] = columns | {"categorical": list(dict.fromkeys(declared + found))}
         return document
@@ -353,9 +355,12 @@ class Job:
 class Run:
     """A submitted job, which is either running or finished."""
 
+    _has_api_token = False  # The value for runs that an earlier release has pickled.
+
     def __init__(self, job: str, place: Cluster, result: dict[str, Any] | None = None) -> None:
         self.id = job
         self._place = place
+        self._has_api_token = place._uses_api_token()
         self._result = result
         self._model: Model | None = None
 
@@ -414,10 +419,7 @@ class Run:
         location = str(self.result.get("store") or store())
         is_reachable = self._place.is_local or "://" in location or os.path.isdir(location)
         # An operator who can open the store keeps the use of the model while the cluster is down.
-        with contextlib.suppress(Unreachable):
-            if not is_reachable or self._place._uses_api_token:
-                return Model(name, on=self._place)
-        return Model(name, location)
+        return Model(name, location) if is_reachable and not self._has_api_token else Model(name, on=self._place)
 
     @property
     def leaderboard(self) -> pa.Table:
@@ -483,8 +485,12 @@ def _folder(location: str) -> Path:
 
 
 def _folders(entries: Mapping[str, Any]) -> list[Path]:
+    return [_folder(path) for path in _local_paths(entries)]
+
+
+def _local_paths(entries: Mapping[str, Any]) -> list[str]:
     paths = [location.get("path") if isinstance(location, dict) else location for location in entries.values()]
-    return [_folder(path) for path in paths if isinstance(path, str) and "://" not in path]
+    return [path for path in paths if isinstance(path, str) and "://" not in path]
 
 
 def _set_options(changes: Mapping[str, Any] | None) -> list[str]:

@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -184,8 +185,8 @@ def _parse_json_object(output: Any) -> dict[str, Any] | None:
 def _listen(stream: IO[bytes], messages: list[str], progress: Progress | None) -> None:
     for raw in stream:
         line = raw.decode("utf-8", "replace").rstrip("\n")
-        # The notice of an upload would name the temporary file of a frame.
-        if line.startswith("uploading "):
+        # The upload of a frame needs no notice, which would only name a temporary file.
+        if re.match(r"uploading .*/sheaf-(python|predict|monitor|compare)-", line):
             continue
         event = _parse_json_object(line) if line.startswith("{") else None
         if event is None:

@@ -7,7 +7,9 @@ import io
 import json
 import os
 import pickle
+import re
 import shlex
+import shutil
 import subprocess
 import tempfile
 import time
@@ -172,6 +174,13 @@ class Remote(unittest.TestCase):
             self.assert_fails("submit outside.yaml", 2, "--allow-root")
         self.assert_fails("submit risk.yaml --table rows=new.parquet --upload off", 2, "outside the allowed")
         self.assertEqual(self.list_uploads(), before)
+        # Naming one table in Python does not let the job file upload its neighbors.
+        self.new.to_parquet(self.root / "named.parquet")
+        self.write_job("pair", "", tables={"other": str(self.root / "outside.parquet"), "rows": "new.parquet"})
+        with self.assertRaisesRegex(sheaf.InvalidJob, "outside.parquet"):
+            sheaf.Job(self.laptop / "pair.yaml", tables={"rows": self.root / "named.parquet"}).run(on=self.cluster)
+        job = sheaf.Job(tables={"rows": self.root / "named.parquet"}, **SECTIONS)
+        self.assertEqual(job.plan(on=self.cluster).details.rows, 600)
         self.assertEqual(self.ask(f"plan outside.yaml --allow-root {self.root}")["rows"], 50)
 
     def test_cleaning_keeps_the_uploads_of_models_and_recent_ones(self):
@@ -224,6 +233,22 @@ class Remote(unittest.TestCase):
         self.assert_fails("predict risk --input new.parquet --to none --remote --workers 2", 2, "--workers cannot")
         # A preview of a local file contacts no cluster, so it works with a token that is not valid.
         self.sheaf("data head new.parquet", env=self.user | {"SHEAF_API_TOKEN": "expired"})
+
+    def test_suggested_commands_find_the_model_that_was_trained(self):
+        self.write_job("twin", "new.parquet", publish={})
+        self.addCleanup(shutil.rmtree, self.laptop / ".sheaf")
+        for line, penalty in [("submit twin.yaml --wait", 1), ("run twin.yaml --workers 1", 2)]:
+            output = self.sheaf(f"{line} --set train.l2={penalty}").stdout.decode()
+            self.assertEqual(self.ask(re.search("sheaf (models show .*)", output)[1])["parameters"]["l2"], penalty)
+        self.assertIn(b"pass --local", self.sheaf("models promote twin@1").stderr)
+
+    def test_a_mistyped_context_is_reported(self):
+        env = self.admin | {"SHEAF_CONFIG_DIR": str(self.root / "contexts")}
+        self.sheaf(
+            f"context add team --addr {self.user['SHEAF_ADDR']} --api-token-file ../token --namespace red", env=env
+        )
+        self.assertEqual(self.ask("models show risk", env=env)["name"], "risk")
+        self.assertIn(b"taem", self.sheaf("models list", env=env | {"SHEAF_CONTEXT": "taem"}).stderr)
 
     def test_other_teams_files_stay_unreadable(self):
         self.rows.to_parquet(self.root / "lake/blue/rows.parquet")

@@ -83,9 +83,11 @@ fn write_job(dataset: &DemoDataset, file: &Path) -> Result<(), CommandError> {
 /// Returns the commands to suggest after a successful demo.
 fn next_steps(dataset: &DemoDataset, directory: &Path, file: &Path) -> String {
     let (name, table, directory, file) = (dataset.name, dataset.tables[0], directory.display(), file.display());
+    let local = super::find_local_flag();
     format!(
-        "\nThe demo's job file is {file}. Try:\n  sheaf plan {file}\n  sheaf run {file} --workers 3\n  sheaf models show \
-         {name}@latest\n  sheaf predict {name}@latest --table {table}={directory}/data/{table} --to {directory}/predictions"
+        "\nThe demo's job file is {file}. Try:\n  sheaf plan {file}{local}\n  sheaf run {file} --workers 3\n  sheaf models show \
+         {name}@latest{local}\n  sheaf predict {name}@latest --table {table}={directory}/data/{table} \
+         --to {directory}/predictions{local}"
     )
 }
 

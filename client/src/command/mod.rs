@@ -59,6 +59,7 @@ use crate::embedded::STORES_VARIABLE;
 use crate::error::CommandError;
 use crate::render::OutputStyle;
 use crate::render::escape::{escape_message, escape_styled};
+use crate::render::report::{job_result_with_flags, store_option};
 
 /// Runs a command, prints its error if it fails, and returns the exit code.
 pub fn dispatch(cli: CliArgs) -> ExitReason {
@@ -201,21 +202,18 @@ fn print_result(
     }
 }
 
-/// Prints a job's result, as JSON with sorted keys or as text.
-fn print_job_result(output: OutputFormat, result: &JobResult) -> Result<ExitReason, CommandError> {
-    print_result(output, &serde_json::json!(result), |_, style| crate::render::job_result(result, style))
+/// Prints a job's result, as JSON with sorted keys or as text. The commands that the text suggests use the cluster that
+/// `cluster_flags` selects, or else open the job's store.
+fn print_job_result(output: OutputFormat, result: &JobResult, cluster_flags: Option<&str>) -> Result<ExitReason, CommandError> {
+    print_result(output, &serde_json::json!(result), |_, style| {
+        let store_flag = Some(store_option(result)).filter(|flag| !flag.is_empty());
+        job_result_with_flags(result, cluster_flags.or(store_flag.as_deref()).unwrap_or(find_local_flag()), style)
+    })
 }
 
-/// Prints the result of a job. Without access to its store, the commands that the text suggests do not name the store.
-fn print_cluster_job_result(
-    output: OutputFormat,
-    result: &JobResult,
-    has_store_access: bool,
-) -> Result<ExitReason, CommandError> {
-    match has_store_access || output == OutputFormat::Json {
-        true => print_job_result(output, result),
-        false => print_job_result(output, &JobResult { store: None, ..result.clone() }),
-    }
+/// Returns the flag that a suggested command needs in order to use the default store on this machine, if any.
+fn find_local_flag() -> &'static str {
+    if matches!(crate::connect::is_api_token_configured(), Ok(false)) { "" } else { " --local" }
 }
 
 /// Prints one JSON value on standard output.

@@ -14,7 +14,7 @@ use super::remote::UploadSources;
 use super::run::{RunOutcome, job_exit, write_report};
 use super::scoring_input::{ScoringDataFlags, implicit_root};
 use super::target::CommandTarget;
-use super::{print_cluster_job_result, print_result, setup};
+use super::{print_job_result, print_result, setup};
 use crate::cli::MonitorArgs;
 use crate::error::CommandError;
 use crate::render::monitoring;
@@ -45,7 +45,7 @@ pub async fn monitor(args: MonitorArgs) -> Result<ExitReason, CommandError> {
     }
     let outcome = run_monitoring_job(&target, &args, &record).await?;
     if let Some(result) = &outcome.result {
-        print_cluster_job_result(local.output, result, target.cluster.is_none())?;
+        print_job_result(local.output, result, target.cluster_flags.as_deref())?;
         if let Some((webhook, alert)) = webhook.zip(result.monitor.as_ref().and_then(WebhookAlert::from_observation))
             && let Err(reason) = webhook.send_with_retries(&alert).await
         {

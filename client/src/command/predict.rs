@@ -75,22 +75,26 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
     }
     let progress = if args.local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
     if let Some(cluster) = &target.cluster {
-        return report_outcome(&args, predict_on_cluster(&args, request, cluster, &progress).await?);
+        return report_outcome(&args, &target, predict_on_cluster(&args, request, cluster, &progress).await?);
     }
     roots.extend(output_root(&request.destination)?);
     let (store, mut options) = (target.local_store(), setup::store_options(target.local_store(), &roots)?);
     if let Some(workers) = args.workers {
         let options = setup::embedded_options(&args.local.cluster, workers, store.to_owned(), options);
-        return report_outcome(&args, run_on_embedded_cluster(options, &JobRequest::Predict(request), None, &progress).await?);
+        return report_outcome(
+            &args,
+            &target,
+            run_on_embedded_cluster(options, &JobRequest::Predict(request), None, &progress).await?,
+        );
     }
     let scratch = setup::create_scratch_dir("sheaf-predict-")?;
     options.local_roots.push(scratch.path().to_owned());
     let stores = setup::open_stores(options)?;
     let (result, violations) = tokio::select! {
         result = predict_in_process(&request, artifact, &target.local_registry, &stores, scratch.path(), &progress) => result?,
-        () = interrupted() => return report_outcome(&args, RunOutcome::Interrupted),
+        () = interrupted() => return report_outcome(&args, &target, RunOutcome::Interrupted),
     };
-    print_job_result(args.local.output, &result).and(check_violations(violations))
+    print_job_result(args.local.output, &result, None).and(check_violations(violations))
 }
 
 /// Runs the prediction as a job of a running cluster. Local tables are uploaded, and a local output is downloaded.
@@ -110,13 +114,13 @@ async fn predict_on_cluster(
 }
 
 /// Prints the result of a prediction job, and returns its exit code or its error.
-fn report_outcome(args: &PredictArgs, outcome: RunOutcome) -> Result<ExitReason, CommandError> {
+fn report_outcome(args: &PredictArgs, target: &CommandTarget, outcome: RunOutcome) -> Result<ExitReason, CommandError> {
     match outcome {
         RunOutcome::Rejected(errors) => Err(ExecutionError::job(errors).into()),
         RunOutcome::Interrupted => Err(CommandError::new(ExitReason::Interrupted, "interrupted; nothing was written")),
         RunOutcome::Ended(outcome) => {
             if let Some(result) = &outcome.result {
-                print_job_result(args.local.output, result)?;
+                print_job_result(args.local.output, result, target.cluster_flags.as_deref())?;
             }
             job_exit(outcome, |error| ExecutionError::from(error).into())
         }

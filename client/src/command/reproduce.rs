@@ -18,7 +18,7 @@ use super::remote::UploadSources;
 use super::run::{RunOutcome, job_exit};
 use super::scoring_input::replace_tables;
 use super::target::CommandTarget;
-use super::{print, print_cluster_job_result, print_json, setup};
+use super::{print, print_job_result, print_json, setup};
 use crate::cli::{OutputFormat, PublishArgs, ReproduceArgs};
 use crate::error::CommandError;
 use crate::render::{OutputStyle, key_value_list};
@@ -105,7 +105,7 @@ pub async fn publish(PublishArgs { trial, name, alias, reproduce: args }: Publis
     job.publish = Some(PublishSpec { model: name.or(original_publish.model), alias, export: original_publish.export });
     let outcome = rerun_job(&target, job, &args).await?;
     if let Some(result) = &outcome.result {
-        print_cluster_job_result(args.embedded.local.output, result, target.cluster.is_none())?;
+        print_job_result(args.embedded.local.output, result, target.cluster_flags.as_deref())?;
     }
     job_exit(outcome, |error| ExecutionError::from(error).into())
 }

@@ -42,7 +42,7 @@ pub async fn run(args: RunArgs) -> Result<ExitReason, CommandError> {
                 if let Some(file) = &args.report {
                     write_report(file, result, &[])?;
                 }
-                print_job_result(local.output, result)?;
+                print_job_result(local.output, result, None)?;
             }
             job_exit(outcome, |error| loaded.report_job_errors(&[error], ExitReason::Usage))
         }

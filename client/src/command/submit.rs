@@ -12,16 +12,16 @@ use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::job_request::JobRequest;
 
-use super::remote::{RemoteCluster, UploadSources};
+use super::remote::{RemoteCluster, UploadSources, format_cluster_flags};
 use super::run::{job_error_from_proto, job_exit};
-use super::{print, print_cluster_job_result, print_json, setup, with_timeout};
-use crate::cli::{OnOff, OutputFormat, RetryArgs, SubmitArgs, WatchArgs};
+use super::{print, print_job_result, print_json, setup, with_timeout};
+use crate::cli::{ConnectArgs, OnOff, OutputFormat, RetryArgs, SubmitArgs, WatchArgs};
 use crate::connect::{connect, resolve_connection};
 use crate::embedded::JobClient;
 use crate::error::CommandError;
 use crate::render::ProgressReporter;
 use crate::render::jobs::estimate_text;
-use crate::watch::{WatchOutcome, follow, interrupted};
+use crate::watch::{follow, interrupted};
 
 /// Submits a job file.
 pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
@@ -70,7 +70,7 @@ pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
         timeout: args.wait_args.timeout,
         output: args.request.output,
         quiet: quiet || args.wait,
-        uses_api_token: connection.uses_api_token(),
+        token_connection: connection.uses_api_token().then_some(args.request.connect),
     };
     waiter.wait_for(client, &submitted.job, |error| loaded.report_job_errors(&[error], ExitReason::Usage)).await
 }
@@ -93,8 +93,12 @@ pub async fn retry(args: RetryArgs) -> Result<ExitReason, CommandError> {
     if !args.watch {
         return submitted.print(args.request.output);
     }
-    let waiter =
-        JobWaiter { timeout: None, output: args.request.output, quiet: args.quiet, uses_api_token: connection.uses_api_token() };
+    let waiter = JobWaiter {
+        timeout: None,
+        output: args.request.output,
+        quiet: args.quiet,
+        token_connection: connection.uses_api_token().then_some(args.request.connect),
+    };
     waiter.wait_for(client, &submitted.job, |error| ExecutionError::from(error).into()).await
 }
 
@@ -108,7 +112,7 @@ pub async fn watch(args: WatchArgs) -> Result<ExitReason, CommandError> {
         timeout: args.wait_args.timeout,
         output: args.request.output,
         quiet: args.quiet,
-        uses_api_token: connection.uses_api_token(),
+        token_connection: connection.uses_api_token().then_some(args.request.connect),
     };
     waiter.wait_for(client, &job, |error| ExecutionError::from(error).into()).await
 }
@@ -184,7 +188,8 @@ struct JobWaiter {
     timeout: Option<Duration>,
     output: OutputFormat,
     quiet: bool,
-    uses_api_token: bool,
+    /// The connection flags of a user with an API token, for whom suggested commands must go through the cluster.
+    token_connection: Option<ConnectArgs>,
 }
 
 impl JobWaiter {
@@ -192,7 +197,7 @@ impl JobWaiter {
     /// ended.
     async fn wait_for(
         self,
-        client: JobClient,
+        mut client: JobClient,
         job: &str,
         report_error: impl FnOnce(JobError) -> CommandError,
     ) -> Result<ExitReason, CommandError> {
@@ -200,21 +205,22 @@ impl JobWaiter {
         let consequence = format!("the job is still running; reattach with `sheaf jobs watch {job}`");
         let outcome = tokio::select! {
             biased;
-            outcome = with_timeout(self.timeout, &consequence, follow(client, job, &progress)) => outcome?,
+            outcome = with_timeout(self.timeout, &consequence, follow(client.clone(), job, &progress)) => outcome?,
             () = interrupted() => {
                 eprintln!("detached: {consequence}");
                 return Ok(ExitReason::Interrupted);
             }
         };
-        self.print_job_result(&outcome)?;
-        job_exit(outcome, report_error)
-    }
-
-    fn print_job_result(&self, outcome: &WatchOutcome) -> Result<(), CommandError> {
         if let Some(result) = &outcome.result {
-            print_cluster_job_result(self.output, result, !self.uses_api_token)?;
+            let mut cluster_flags = None;
+            if let Some(connect) = self.token_connection.as_ref().filter(|_| self.output == OutputFormat::Table) {
+                let summary =
+                    client.get_job(v1::GetJobRequest { job: job.to_owned() }).await?.into_inner().job.unwrap_or_default();
+                cluster_flags = Some(format_cluster_flags(connect, &summary.namespace));
+            }
+            print_job_result(self.output, result, cluster_flags.as_deref())?;
         }
-        Ok(())
+        job_exit(outcome, report_error)
     }
 }
 

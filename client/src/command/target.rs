@@ -3,7 +3,7 @@
 //! Commands use the model registry and run jobs through [`CommandTarget`], so they have one implementation for both.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use sheaf_job::Job;
 use sheaf_records::artifact::ModelArtifact;
@@ -14,13 +14,14 @@ use sheaf_records::registry::{AliasChange, AliasChangeReason, ModelRecord, Model
 use sheaf_score::drift_monitor::store_observation;
 use sheaf_storage::scratch::ScratchDir;
 
-use super::remote::{RemoteCluster, UploadSources, parse_response};
+use super::remote::{RemoteCluster, UploadSources, format_cluster_flags, parse_response};
 use super::run::{RunOutcome, run_on_embedded_cluster};
 use super::setup;
-use crate::cli::{EmbeddedArgs, LocalArgs, StoreArgs, TargetArgs};
+use crate::cli::{DEFAULT_STORE, EmbeddedArgs, LocalArgs, StoreArgs, TargetArgs};
 use crate::connect::env_var;
 use crate::error::CommandError;
 use crate::render::ProgressReporter;
+use crate::render::escape::escape_value;
 
 /// The registry, and the cluster if there is one, that a command works with.
 pub struct CommandTarget {
@@ -28,6 +29,8 @@ pub struct CommandTarget {
     pub local_registry: ModelRegistry,
     /// The cluster, or `None` if the command works on this machine.
     pub cluster: Option<RemoteCluster>,
+    /// The flags with which a suggested command selects the same cluster.
+    pub cluster_flags: Option<String>,
     _scratch: Option<ScratchDir>,
 }
 
@@ -53,11 +56,16 @@ impl CommandTarget {
             )));
         }
         let Some(cluster) = RemoteCluster::select(args, embedded_flag.is_some() || store.store.is_some()).await? else {
-            return Ok(Self { local_registry: setup::open_registry(store)?, cluster: None, _scratch: None });
+            return Ok(Self { local_registry: setup::open_registry(store)?, cluster: None, cluster_flags: None, _scratch: None });
         };
+        if !args.requests_cluster() && Path::new(DEFAULT_STORE).join("models").is_dir() {
+            let namespace = escape_value(&cluster.namespace);
+            eprintln!("note: using the cluster's models in namespace {namespace}; pass --local for those in {DEFAULT_STORE}");
+        }
+        let cluster_flags = Some(format_cluster_flags(&args.connect, &cluster.namespace));
         let scratch = setup::create_scratch_dir("sheaf-models-")?;
         let local_registry = setup::open_registry(&StoreArgs { store: Some(scratch.path().to_string_lossy().into_owned()) })?;
-        Ok(Self { local_registry, cluster: Some(cluster), _scratch: Some(scratch) })
+        Ok(Self { local_registry, cluster: Some(cluster), cluster_flags, _scratch: Some(scratch) })
     }
 
     /// Returns the location of the store on this machine.

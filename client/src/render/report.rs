@@ -20,6 +20,11 @@ const SPLIT_ORDER: [&str; 3] = ["train", "validation", "test"];
 
 /// Renders every section for which the job result has data. The output ends with a newline.
 pub fn job_result(result: &JobResult, style: &OutputStyle) -> String {
+    job_result_with_flags(result, &store_option(result), style)
+}
+
+/// Works like [`job_result`], and appends `flags` to the suggested commands so that they find the job's model.
+pub fn job_result_with_flags(result: &JobResult, flags: &str, style: &OutputStyle) -> String {
     // A monitoring job trains nothing, so its report has fewer sections.
     if result.monitor.as_ref().is_some_and(|observation| observation.source == "monitor") {
         let sections = [
@@ -29,9 +34,9 @@ pub fn job_result(result: &JobResult, style: &OutputStyle) -> String {
             checks::checks_section,
             warnings_section,
             super::monitoring::monitoring_section,
-            next_steps_section,
         ];
-        return sections.iter().filter_map(|section| section(result, style)).collect::<Vec<_>>().join("\n");
+        let texts = sections.iter().filter_map(|section| section(result, style));
+        return texts.chain(next_steps_section(result, flags, style)).collect::<Vec<_>>().join("\n");
     }
     let sections = [
         headline(result, style),
@@ -50,7 +55,7 @@ pub fn job_result(result: &JobResult, style: &OutputStyle) -> String {
         outputs_section(result, style),
         warnings_section(result, style),
         model_section(result, style),
-        next_steps_section(result, style),
+        next_steps_section(result, flags, style),
     ];
     let rendered: Vec<String> = sections.into_iter().flatten().collect();
     rendered.join("\n")
@@ -274,16 +279,15 @@ pub(super) fn abbreviate_hash(hash: &str, width: usize) -> String {
 }
 
 /// Suggests commands to run next, or explains why nothing was published.
-fn next_steps_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
+fn next_steps_section(result: &JobResult, flags: &str, style: &OutputStyle) -> Option<String> {
     let failed = result.state == Some(ResultState::Failed);
     let has_violation = result.limits.iter().flatten().any(|limit| !limit.passed);
     let lines: Vec<String> = match (&result.monitor, published_reference(result)) {
         (Some(observation), _) => {
-            vec![format!("sheaf monitor {} --history{}", observation.model, store_option(result))]
+            vec![format!("sheaf monitor {} --history{flags}", observation.model)]
         }
         (None, Some(model)) => {
-            let store = store_option(result);
-            vec![format!("sheaf models show {model}{store}"), format!("sheaf predict {model} --table NAME=PATH --to DIR{store}")]
+            vec![format!("sheaf models show {model}{flags}"), format!("sheaf predict {model} --table NAME=PATH --to DIR{flags}")]
         }
         _ if has_violation => {
             vec!["nothing was published because a metric threshold was violated; edit the job file and run it again".to_owned()]
@@ -291,16 +295,16 @@ fn next_steps_section(result: &JobResult, style: &OutputStyle) -> Option<String>
         _ if failed => vec!["nothing was published; fix the error above and run the job again".to_owned()],
         _ => Vec::new(),
     };
-    // Do not wrap commands that include a store path, so that they can be copied.
-    let has_store_path = |text: &String| text.contains(" --store ");
+    // Do not wrap commands that may include a path, so that they can be copied.
+    let has_flags = |text: &String| !flags.is_empty() && text.ends_with(flags);
     let line = |text: &String| {
-        if has_store_path(text) { format!("  {text}\n") } else { format!("  {}\n", wrap(text, style.width - 2, 2)) }
+        if has_flags(text) { format!("  {text}\n") } else { format!("  {}\n", wrap(text, style.width - 2, 2)) }
     };
     section(style, "next steps", lines.iter().map(line).collect())
 }
 
 /// Returns the `--store` option for the job's store, or an empty string for the default store.
-fn store_option(result: &JobResult) -> String {
+pub fn store_option(result: &JobResult) -> String {
     let default_store = std::path::absolute(DEFAULT_STORE).unwrap_or_default();
     match result.store.as_deref() {
         Some(store) if Path::new(store) != default_store => format!(" --store {}", shell_quote(store)),
@@ -309,7 +313,7 @@ fn store_option(result: &JobResult) -> String {
 }
 
 /// Quotes `word` for a POSIX shell if necessary.
-fn shell_quote(word: &str) -> String {
+pub fn shell_quote(word: &str) -> String {
     let is_safe = |c: char| c.is_alphanumeric() || "/._-:@+".contains(c);
     if word.chars().all(is_safe) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }

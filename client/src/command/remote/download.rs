@@ -38,13 +38,17 @@ impl RemoteCluster {
         target.check(local_stores).await?;
         let creation = v1::CreateDownloadRequest { namespace: self.namespace.clone() };
         let v1::CreateDownloadResponse { id, location } = self.data_client().create_download(creation).await?.into_inner();
-        let request = PredictRequest { destination: location, mode: WriteMode::default(), ..request };
+        let request = PredictRequest { destination: location.clone(), mode: WriteMode::default(), ..request };
         let mut outcome = self.run_job(&JobRequest::Predict(request), progress).await?;
         // A job that violates a monitoring threshold fails, but has written its predictions.
         if let RunOutcome::Ended(WatchOutcome { result: Some(result), .. }) = &mut outcome
             && let Some(outputs) = result.outputs.as_mut().filter(|outputs| !outputs.is_empty())
         {
-            *outputs = vec![self.commit_download(&id, &target, local_stores, progress).await?];
+            let add_hint = |error: CommandError| {
+                let hint = format!("the job has ended, and `sheaf sql` can fetch its predictions from {location}");
+                CommandError::new(error.exit, format!("{}\n  hint: {hint}", error.message))
+            };
+            *outputs = vec![self.commit_download(&id, &target, local_stores, progress).await.map_err(add_hint)?];
             let deletion = v1::DeleteDownloadRequest { namespace: self.namespace.clone(), id };
             if let Err(status) = self.data_client().delete_download(deletion).await {
                 print_warning(&format!(
@@ -68,7 +72,7 @@ impl RemoteCluster {
         let staging = output.staging_directory();
         let staged = tokio::select! {
             staged = self.stage_download(id, Path::new(&staging), progress) => staged,
-            () = interrupted() => Err(CommandError::new(ExitReason::Interrupted, "interrupted; nothing was written")),
+            () = interrupted() => Err(CommandError::new(ExitReason::Interrupted, "the download was interrupted")),
         };
         match staged {
             Ok(files) => Ok(output.commit(files).await?),

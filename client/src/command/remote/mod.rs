@@ -4,6 +4,8 @@ mod download;
 mod registry;
 mod upload;
 
+use std::path::PathBuf;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use sheaf_proto::MAX_MESSAGE_BYTES;
@@ -16,13 +18,15 @@ use sheaf_records::transfer::TRANSFER_PIECE_BYTES;
 use sheaf_runtime::connect::ClusterChannel;
 
 pub use self::upload::{UploadSources, exists_locally};
+use super::print_warning;
 use super::run::{RunOutcome, job_error_from_proto};
 use super::submit::choose_idempotency_key;
-use crate::cli::TargetArgs;
+use crate::cli::{ConnectArgs, TargetArgs};
 use crate::connect::{ClusterConnection, connect_channel, is_api_token_configured, resolve_connection};
 use crate::embedded::JobClient;
 use crate::error::CommandError;
 use crate::render::ProgressReporter;
+use crate::render::report::shell_quote;
 use crate::watch::{CANCEL_GRACE, follow, interrupted};
 
 /// A connection to one namespace of a running cluster.
@@ -44,7 +48,14 @@ impl RemoteCluster {
         if args.local && args.requests_cluster() {
             return Err(CommandError::usage("--local cannot be combined with --remote, --namespace or a connection flag"));
         }
-        if !args.requests_cluster() && (args.local || prefers_local || !is_api_token_configured()) {
+        // A broken context must not stop a command that has always worked without one.
+        let has_token = || {
+            is_api_token_configured().unwrap_or_else(|error| {
+                print_warning(&format!("working on this machine, because the context cannot be used: {}", error.message));
+                false
+            })
+        };
+        if !args.requests_cluster() && (args.local || prefers_local || !has_token()) {
             return Ok(None);
         }
         Self::connect(&resolve_connection(&args.connect)?, args.namespace.as_deref()).await.map(Some)
@@ -87,6 +98,22 @@ impl RemoteCluster {
             })??;
         Ok(if outcome.exit == ExitReason::Cancelled { RunOutcome::Interrupted } else { RunOutcome::Ended(outcome) })
     }
+}
+
+/// Returns the flags that select the same cluster and namespace in another command, each with a leading space.
+pub fn format_cluster_flags(args: &ConnectArgs, namespace: &str) -> String {
+    let (tls, path) = (&args.credentials.tls, |file: &Option<PathBuf>| file.as_ref().map(|file| file.display().to_string()));
+    let flags = [
+        ("context", args.context.clone()),
+        ("addr", args.addr.clone()),
+        ("api-token-file", path(&args.api_token_file)),
+        ("secret-file", path(&args.credentials.secret_file)),
+        ("tls-ca", path(&tls.tls_ca)),
+        ("tls-cert", path(&tls.tls_cert)),
+        ("tls-key", path(&tls.tls_key)),
+        ("namespace", Some(namespace.to_owned())),
+    ];
+    flags.into_iter().filter_map(|(name, value)| Some(format!(" --{name} {}", shell_quote(&value?)))).collect()
 }
 
 /// Parses JSON that the cluster has sent.

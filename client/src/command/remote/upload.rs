@@ -10,6 +10,7 @@ use sheaf_proto::v1;
 use sheaf_records::documents::join;
 use sheaf_records::transfer::{LocalTable, TableUpload};
 use sheaf_storage::stores::{StoreOptions, is_remote};
+use tonic::Code;
 
 use super::{RemoteCluster, split_into_pieces};
 use crate::command::scoring_input::implicit_root;
@@ -32,10 +33,11 @@ pub struct UploadSources {
 }
 
 impl UploadSources {
-    /// Allows the tables in `directories`, and those that the user has named.
-    pub fn new<'a>(directories: &[PathBuf], named_paths: impl IntoIterator<Item = &'a String>) -> Result<Self, CommandError> {
-        let directories = directories.iter().filter(|directory| directory.is_dir()).cloned().collect();
-        let named_paths = named_paths.into_iter().map(|path| setup::absolute_location(path)).collect::<Result<_, _>>()?;
+    /// Allows the tables in `roots`, and those that the user has named. A root that is not a directory names one table.
+    pub fn new<'a>(roots: &[PathBuf], named_paths: impl IntoIterator<Item = &'a String>) -> Result<Self, CommandError> {
+        let (directories, tables): (Vec<PathBuf>, Vec<PathBuf>) = roots.iter().cloned().partition(|root| root.is_dir());
+        let named_paths = named_paths.into_iter().cloned().chain(tables.iter().map(|path| path.to_string_lossy().into_owned()));
+        let named_paths = named_paths.map(|path| setup::absolute_location(&path)).collect::<Result<_, _>>()?;
         Ok(Self { directories, named_paths, quiet: false })
     }
 
@@ -97,7 +99,14 @@ impl RemoteCluster {
     /// Asks the coordinator whether an absolute path refers to the cluster's file system.
     pub async fn resolve_path(&self, path: &str) -> Result<v1::ResolvePathResponse, CommandError> {
         let request = v1::ResolvePathRequest { namespace: self.namespace.clone(), path: path.to_owned() };
-        Ok(self.data_client().resolve_path(request).await?.into_inner())
+        match self.data_client().resolve_path(request).await {
+            // An earlier release rejects the method, and reads only its own paths. If the user's role is the reason, the
+            // request that follows reports that.
+            Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+                Ok(v1::ResolvePathResponse { is_cluster_path: true, is_missing: false })
+            }
+            response => Ok(response?.into_inner()),
+        }
     }
 
     /// Sends the files unless the cluster already has them, and returns their directory. A transfer is announced under
