@@ -7,12 +7,13 @@ use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::{Instant, Sleep};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -37,6 +38,8 @@ const ANONYMOUS_LIFETIME_SECONDS: i64 = 30;
 const MAX_HANDSHAKES: usize = 64;
 /// The timeout of a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest interval between two checks of an idle connection's expiry. The system clock can change in between.
+const MAX_EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay after `accept` fails, which usually means that no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -123,12 +126,7 @@ async fn perform_handshake(
     let address = address.to_owned();
     let Some(tls) = tls else {
         let origin = ConnectionOrigin { peer: None, address, expiry: ConnectionExpiry::never() };
-        return Ok(AcceptedConnection {
-            stream: TransportStream::plain(stream),
-            origin,
-            _permit: connection_permit,
-            uncertified: None,
-        });
+        return Ok(AcceptedConnection::new(TransportStream::plain(stream), origin, connection_permit, None));
     };
     let stream = TlsAcceptor::from(tls.config()).accept(stream).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
@@ -146,7 +144,7 @@ async fn perform_handshake(
         }
     };
     let origin = ConnectionOrigin { peer, address, expiry: ConnectionExpiry::until(expires_at) };
-    Ok(AcceptedConnection { stream: TransportStream::tls(stream), origin, _permit: connection_permit, uncertified })
+    Ok(AcceptedConnection::new(TransportStream::tls(stream), origin, connection_permit, uncertified))
 }
 
 /// The limits on TLS connections without a client certificate.
@@ -192,6 +190,13 @@ fn now_seconds() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs() as i64)
 }
 
+/// Returns when to check the expiry next. A connection is valid until the end of its last second.
+fn schedule_expiry_check(expiry: &ConnectionExpiry) -> Instant {
+    let end = Duration::from_secs(u64::try_from(expiry.seconds()).unwrap_or(0) + 1);
+    let remaining = end.saturating_sub(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+    Instant::now() + remaining.min(MAX_EXPIRY_CHECK_INTERVAL)
+}
+
 /// An accepted connection.
 pub struct AcceptedConnection {
     stream: TransportStream,
@@ -199,6 +204,29 @@ pub struct AcceptedConnection {
     /// The permit for the total connection limit.
     _permit: OwnedSemaphorePermit,
     uncertified: Option<UncertifiedSlot>,
+    /// Wakes the reader of an idle connection, so that the connection closes on expiry and not during the next call.
+    expiry_timer: Pin<Box<Sleep>>,
+}
+
+impl AcceptedConnection {
+    fn new(
+        stream: TransportStream,
+        origin: ConnectionOrigin,
+        permit: OwnedSemaphorePermit,
+        uncertified: Option<UncertifiedSlot>,
+    ) -> Self {
+        let expiry_timer = Box::pin(tokio::time::sleep_until(schedule_expiry_check(&origin.expiry)));
+        Self { stream, origin, _permit: permit, uncertified, expiry_timer }
+    }
+
+    /// Completes when the connection has expired. The expiry may have been extended since the timer was set.
+    fn poll_expired(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        while !self.origin.expiry.is_expired() {
+            ready!(self.expiry_timer.as_mut().poll(context));
+            self.expiry_timer.as_mut().reset(schedule_expiry_check(&self.origin.expiry));
+        }
+        Poll::Ready(())
+    }
 }
 
 impl Connected for AcceptedConnection {
@@ -212,8 +240,7 @@ impl Connected for AcceptedConnection {
 impl AsyncRead for AcceptedConnection {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // Keep-alive pings arrive every few seconds, so this check also runs on an idle connection.
-        if this.origin.expiry.is_expired() {
+        if this.poll_expired(context).is_ready() {
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 "the connection's certificate has expired, or the time limit for connections without one was reached",
