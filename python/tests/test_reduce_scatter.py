@@ -55,7 +55,7 @@ class ReduceScatter(Case):
         self.write("wide", tables={"rows": "wide.parquet"}, features=[{"impute": "x100"}], **sections)
         profiles, sent = [], []
         for count in (1, 4):
-            result = self.ask(f"run wide.yaml --workers {count} --threads 1 --store store{count}")
+            result = self.ask(f"run wide.yaml --workers {count} --threads 1 --speculation off --store store{count}")
             store = self.folder / f"store{count}"
             record = json.loads((store / "models/wide/000001.json").read_text())
             profiles.append(json.loads((store / f"objects/{record['training_profile']}.json").read_text()))

@@ -237,7 +237,7 @@ class FormerNames(unittest.TestCase):
 
     def test_reason_and_why(self) -> None:
         model = sheaf.Model("m@1")
-        with mock.patch("sheaf._model.call_json", return_value={"name": "m", "version": 1}) as command:
+        with mock.patch("sheaf._registry.call_json", return_value={"name": "m", "version": 1}) as command:
             for method in (model.promote, model.rollback):
                 for keyword in ("reason", "why"):
                     method(**{keyword: "reviewed"})

@@ -15,9 +15,11 @@ use std::time::Duration;
 use http_body::Frame;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
+use s3s::access::S3Access;
 use s3s::auth::SimpleAuth;
+use s3s::dto::CreateMultipartUploadInput;
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{Body, HttpError, HttpRequest, HttpResponse};
+use s3s::{Body, HttpError, HttpRequest, HttpResponse, S3Request, S3Result};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -61,6 +63,22 @@ struct ServerState {
     corrupt_responses: usize,
 }
 
+/// Lets `s3s-fs` start a multipart upload with a long key.
+///
+/// It uses the key only to name a file of metadata, which Sheaf does not need, and that name must fit into 255 bytes. The
+/// object gets its key when the upload is completed.
+struct LongKeyWorkaround;
+
+#[tonic::async_trait]
+impl S3Access for LongKeyWorkaround {
+    async fn create_multipart_upload(&self, request: &mut S3Request<CreateMultipartUploadInput>) -> S3Result<()> {
+        const MAX_KEY_BYTES: usize = 128;
+        let key = &mut request.input.key;
+        key.truncate(key.floor_char_boundary(MAX_KEY_BYTES));
+        Ok(())
+    }
+}
+
 /// A running mock S3 server. It stops when dropped.
 #[derive(Debug)]
 pub struct MockS3Server {
@@ -83,6 +101,7 @@ impl MockS3Server {
                 auth.register(access_key(user), "secret".into());
             }
             builder.set_auth(auth);
+            builder.set_access(LongKeyWorkaround);
         }
         let (service, calls) = (builder.build(), Arc::new(AtomicU64::new(0)));
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();

@@ -14,6 +14,7 @@ use super::harness::{EXIT_DENIED, OPERATOR, TeamCluster, cluster_options, list_f
 fn laptop_command(teams: &TeamCluster, user: &str, line: &str) -> Command {
     let mut command = teams.command(user, line);
     command.current_dir(teams.folder().join("laptop")).env_remove("SHEAF_STORES").env("SHEAF_NAMESPACE", "red");
+    command.env("SHEAF_TLS_CA", teams.folder().join("tls/ca.pem"));
     command
 }
 
