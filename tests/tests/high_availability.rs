@@ -143,6 +143,31 @@ fn a_new_leader_resumes_training_and_fires_each_trigger_once() {
 }
 
 #[test]
+fn a_group_of_five_survives_the_loss_of_two_leaders() {
+    let workload = TrainingWorkload::materialized();
+    let baseline = workload.baseline(&ScenarioConfig::short(PROGRAM));
+    let options = group_options(GroupNetwork::Loopback).with_group(5, GroupNetwork::Loopback);
+    let mut cluster = TestCluster::start(Path::new(PROGRAM), options);
+    workload.write(cluster.folder());
+    cluster.start_worker(1);
+    let job = cluster.submit("job.yaml", &[]);
+    hold_in_training(&mut cluster, &job);
+
+    let first = cluster.kill_leader();
+    let second = cluster.wait_leader_among(&cluster.other_members(first));
+    cluster.member(second).kill();
+    cluster.resume_worker(1);
+    let status = cluster.wait_end(&job);
+    assert_matches_baseline(&cluster, &status, &baseline);
+
+    cluster.start_member(first);
+    cluster.start_member(second);
+    wait_members(&mut cluster, &[1, 2, 3, 4, 5]);
+    assert_eq!(cluster.list_jobs().len(), 1);
+    cluster.finish();
+}
+
+#[test]
 fn a_tls_group_forms_only_on_one_store_and_survives_a_lost_disk() {
     // Both servers have the same bucket, so only their contents show that the stores differ.
     let [store, other_store] = [(); 2].map(|()| Arc::new(MockS3Server::start(S3Behavior::Healthy)));
