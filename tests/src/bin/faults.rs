@@ -1,8 +1,9 @@
 //! Runs the long form of the fault-injection scenarios and prints their measurements.
 //!
 //! Example: `cargo run -p sheaf-tests --features tools --bin faults -- row1 --minutes 10`. If the first argument is not
-//! a scenario name, this binary behaves as `sheaf`, so no separate build is needed.
+//! a scenario name, this binary behaves as `sheaf`, so no separate build is needed. `--program` tests another binary.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -56,9 +57,9 @@ fn main() -> ExitCode {
     let first = arguments.first().map_or("", String::as_str);
     match first {
         "" | "rows" => list_scenarios(),
-        "all" => SCENARIOS.iter().for_each(|row| run_scenario(row, parse_minutes(&arguments))),
+        "all" => SCENARIOS.iter().for_each(|row| run_scenario(row, &arguments)),
         _ => match SCENARIOS.iter().find(|(name, _, _)| *name == first) {
-            Some(row) => run_scenario(row, parse_minutes(&arguments)),
+            Some(row) => run_scenario(row, &arguments),
             None => return sheaf_client::main(),
         },
     }
@@ -66,7 +67,7 @@ fn main() -> ExitCode {
 }
 
 fn list_scenarios() {
-    println!("usage: faults ROW|all [--minutes N] [--short]\n");
+    println!("usage: faults ROW|all [--minutes N] [--short] [--program PATH]\n");
     for (name, description, _) in SCENARIOS {
         println!("  {name:19} {description}");
     }
@@ -82,9 +83,18 @@ fn parse_minutes(arguments: &[String]) -> Option<f64> {
     Some(given.unwrap_or(10.0))
 }
 
-fn run_scenario((name, description, row): &Scenario, minutes: Option<f64>) {
+/// Returns the absolute path of the binary under test.
+fn find_program(arguments: &[String]) -> PathBuf {
+    let path = match arguments.iter().position(|argument| argument == "--program") {
+        Some(at) => std::fs::canonicalize(arguments.get(at + 1).expect("--program takes a path")),
+        None => std::env::current_exe(),
+    };
+    path.expect("the binary under test should exist")
+}
+
+fn run_scenario((name, description, row): &Scenario, arguments: &[String]) {
     println!("{name}: {description}");
-    let program = std::env::current_exe().expect("the path of the current executable should be available");
+    let (program, minutes) = (find_program(arguments), parse_minutes(arguments));
     let case = ScenarioConfig { program, long: minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0)) };
     let began = Instant::now();
     for measurement in row(&case) {
