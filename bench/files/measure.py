@@ -1,8 +1,6 @@
 """Reading files: rows of ../logistic/make_higgs.py, 29 columns, on two workers.
 
     pip install numpy pyarrow
-    python measure.py PROGRAM FOLDER csv [ROWS]       one CSV file to a logistic model (1,000,000 rows)
-    python measure.py PROGRAM FOLDER parquet [ROWS]   the same rows as Parquet
     python measure.py PROGRAM FOLDER small [FILES]    a sum over CSV files of 100 rows (10,000 files)
     python measure.py PROGRAM FOLDER large [GB]       a sum over hard links to the CSV file (10 GB)
 
@@ -11,7 +9,6 @@ kept in FOLDER. Hard links are read from the page cache: they measure the reader
 """
 
 import itertools
-import json
 import math
 import multiprocessing
 import os
@@ -26,29 +23,28 @@ MAKER = Path(__file__).resolve().parents[1] / "logistic/make_higgs.py"
 
 
 def make(rows: int) -> None:
-    """Writes both files; the text appears last."""
+    """Writes the CSV file atomically."""
     import pyarrow.csv
     import pyarrow.parquet as pq
 
     with tempfile.TemporaryDirectory(dir=".") as folder:
         subprocess.run([sys.executable, str(MAKER), folder, str(rows)], check=True)
         table = pq.read_table(folder).drop_columns("part")
-        pq.write_table(table, f"rows-{rows}.parquet", row_group_size=131_072, use_dictionary=False)
         pyarrow.csv.write_csv(table, f"{folder}/rows.csv")
         os.rename(f"{folder}/rows.csv", f"rows-{rows}.csv")
 
 
-def data(rows: int, ending: str) -> Path:
+def data(rows: int) -> Path:
     """Made by another process: the peak memory of a child begins at that of its parent."""
     if not Path(f"rows-{rows}.csv").exists():
         with multiprocessing.get_context("fork").Pool(1) as pool:
             pool.apply(make, (rows,))
-    return Path(f"rows-{rows}.{ending}")
+    return Path(f"rows-{rows}.csv")
 
 
 def small(files: int) -> Path:
     """A folder of files with the same hundred rows."""
-    with data(ROWS, "csv").open() as lines:
+    with data(ROWS).open() as lines:
         text = "".join(itertools.islice(lines, 101))
     folder = Path(f"small-{files}")
     folder.mkdir(exist_ok=True)
@@ -60,7 +56,7 @@ def small(files: int) -> Path:
 
 def large(gigabytes: int) -> Path:
     """A folder with at least so much text."""
-    source, folder = data(ROWS, "csv"), Path(f"large-{gigabytes}")
+    source, folder = data(ROWS), Path(f"large-{gigabytes}")
     folder.mkdir(exist_ok=True)
     for path in (folder / f"{number:06}.csv" for number in range(math.ceil(gigabytes * 1e9 / source.stat().st_size))):
         if not path.exists():
@@ -81,20 +77,12 @@ def measure(table: Path, command: list[str]) -> None:
 def main() -> None:
     """Measures one mode."""
     program, folder, mode = os.path.abspath(sys.argv[1]), sys.argv[2], sys.argv[3]
-    usual = {"csv": ROWS, "parquet": ROWS, "small": 10_000, "large": 10}[mode]
+    usual = {"small": 10_000, "large": 10}[mode]
     size = int(sys.argv[4]) if len(sys.argv) > 4 else usual
     os.makedirs(folder, exist_ok=True)
     os.chdir(folder)
-    if mode in ("small", "large"):
-        table = small(size) if mode == "small" else large(size)
-        measure(table, [program, "sql", "SELECT count(*) AS n, sum(x27) AS x FROM t", "--table", f"t={table}"])
-        return
-    table = data(size, mode)
-    sections = {"columns": {"target": "label"}, "train": {"algorithm": "logistic_regression"}}
-    Path("job.json").write_text(json.dumps({"version": 1, "name": "bench", "tables": {"rows": str(table)}, **sections}))
-    # A new store, or the prepared rows of the last run would be found again.
-    with tempfile.TemporaryDirectory(dir=".") as store:
-        measure(table, [program, "run", "job.json", "--store", store, "--quiet"])
+    table = small(size) if mode == "small" else large(size)
+    measure(table, [program, "sql", "SELECT count(*) AS n, sum(x27) AS x FROM t", "--table", f"t={table}"])
 
 
 if __name__ == "__main__":

@@ -1,0 +1,59 @@
+"""The files of a workload in the data directory: its datasets and Sheaf's job files."""
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import polars as pl
+from datasets import SEED
+from workloads import WORKLOADS
+
+
+@dataclass(frozen=True)
+class Job:
+    name: str
+    # The timed job file and its input. They differ from those for training only in batch prediction.
+    file: Path
+    input: Path
+    training_file: Path
+    training_input: Path
+
+    @property
+    def output(self) -> Path:
+        return self.file.with_name(f"{self.name}-output")
+
+    def model_path(self, system: str) -> Path:
+        return self.file.with_name(f"{self.name}-{self.training_input.stem}.{system}")
+
+
+def write_job_file(path: Path, table: Path, sections: dict[str, Any]) -> None:
+    job = {"version": 1, "name": path.stem, "seed": SEED, "tables": {"rows": table.name}}
+    path.write_text(json.dumps(job | sections, indent=2) + "\n")
+
+
+def prepare(name: str, directory: Path, scale: float) -> Job:
+    """Generates the datasets that are missing, and writes the job files."""
+    workload = WORKLOADS[name]
+    directory.mkdir(parents=True, exist_ok=True)
+    workload.dataset.generate(directory, scale)
+    file, table = directory / f"{name}.json", directory / workload.dataset.file_name(scale)
+    job = Job(name, file, table, file, table)
+    columns: dict[str, Any] = {} if workload.metric == "sse" else {"target": "label"}
+    if workload.features == "categorical":
+        columns["categorical"] = [column for column in pl.read_parquet_schema(table) if column.startswith("x")]
+    if workload.predict:
+        workload.predict.generate(directory, scale)
+        job = Job(name, file, directory / workload.predict.file_name(scale), directory / f"{name}-model.json", table)
+        write_job_file(file, job.input, {"model": f"{name}-model@latest", "predict": {"to": job.output.name}})
+        columns["key"] = "id"
+    sections = {
+        "columns": columns,
+        "split": {"by": "column", "column": "part"},
+        "train": workload.train,
+        "evaluate": {"metrics": [workload.metric], "splits": ["test"]},
+    }
+    if workload.predict:
+        sections["publish"] = {"model": job.training_file.stem}
+    write_job_file(job.training_file, table, sections)
+    return job

@@ -1,0 +1,117 @@
+"""Compares Sheaf with the fastest single-machine libraries. docs/benchmarks.md describes the method.
+
+    pip install -r bench/suite/requirements.txt
+    python bench/suite/measure.py PROGRAM [WORKLOAD ...] --results results.json
+    python bench/suite/measure.py --results results.json --write-docs
+
+Without PROGRAM, the tables are rendered from the results file. The exit code is 1 if they contain a failed system.
+"""
+
+import argparse
+import importlib.metadata
+import os
+import platform
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import jobs
+import report
+import systems
+from peers import PEERS
+from processes import CORES, RunError
+from results import SHEAF, Outcome, Results, load
+from workloads import WORKLOADS
+
+
+def parse_arguments() -> argparse.Namespace:
+    known_systems = [SHEAF, *PEERS]
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program", nargs="?", type=Path, help="the path of Sheaf's executable")
+    parser.add_argument("workloads", nargs="*", help=f"default: {' '.join(WORKLOADS)}")
+    parser.add_argument("--data", type=Path, default=Path(__file__).with_name(".work"), help="the data directory")
+    parser.add_argument("--rounds", type=int, default=3, help="default: 3; 0 only writes the data and job files")
+    parser.add_argument("--scale", type=float, default=1.0, help="multiplies the number of rows")
+    parser.add_argument("--systems", default=",".join(known_systems), help="default: %(default)s")
+    parser.add_argument("--results", type=Path, help="a JSON file to update; entries that are not measured are kept")
+    parser.add_argument("--write-docs", action="store_true", help="rewrites the tables in docs/benchmarks.md")
+    arguments = parser.parse_intermixed_args()
+    arguments.systems = arguments.systems.split(",")
+    for given, known in ((arguments.workloads, list(WORKLOADS)), (arguments.systems, known_systems)):
+        for name in set(given) - set(known):
+            parser.error(f'unknown name "{name}"; choose from {", ".join(known)}')
+    if arguments.program and not arguments.program.is_file():
+        parser.error(f"{arguments.program} is not a file; give the path of Sheaf's executable")
+    if not arguments.program and not (arguments.results and arguments.results.exists()):
+        parser.error("give a program to measure, or an existing --results file to render")
+    return arguments
+
+
+def describe_hardware() -> str:
+    info = Path("/proc/cpuinfo").read_text()
+    model = re.search(r"model name\s*: (.*)", info)
+    simd = "AVX-512" if "avx512f" in info else "AVX2" if "avx2" in info else platform.machine()
+    return f"{len(os.sched_getaffinity(0))} cores, {model[1] if model else 'unknown processor'} ({simd})"
+
+
+def find_version(program: Path, system: str) -> str:
+    if system == SHEAF:
+        return subprocess.check_output([program, "--version"], text=True).strip()
+    package = PEERS[system].package
+    try:
+        return f"{package} {importlib.metadata.version(package)}"
+    except importlib.metadata.PackageNotFoundError:
+        return f"{package} not installed"
+
+
+def measure_workload(program: Path, job: jobs.Job, selected: list[str], rounds: int) -> dict[str, Outcome]:
+    """Runs the systems in turn in each round, so that a change in the machine's speed affects all of them."""
+    names = [system for system in (SHEAF, *WORKLOADS[job.name].peers) if system in selected]
+    outcomes = {system: Outcome(find_version(program, system)) for system in names}
+    for _ in range(rounds):
+        for system, outcome in outcomes.items():
+            if outcome.error:
+                continue
+            try:
+                last = systems.measure(program, system, job)
+                outcome.rounds.append(last)
+                status = f"{last.cpu_s:6.2f} CPU s {last.wall_s:6.2f} s {last.pss_mib:5.0f} MiB  {last.metric:.6g}"
+            except RunError as error:
+                outcome.error = status = f"failed with {error}"
+            print(f"{job.name:20}{system:19}{status}", file=sys.stderr)
+    return outcomes
+
+
+def measure_all(arguments: argparse.Namespace) -> Results:
+    # Child processes inherit the affinity, so a larger machine also measures two cores.
+    os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:CORES])
+    path, hardware = arguments.results, describe_hardware()
+    results = load(path) if path and path.exists() else Results(hardware, arguments.scale)
+    if (results.hardware, results.scale) != (hardware, arguments.scale):
+        sys.exit(f"{path} was measured at scale {results.scale} on {results.hardware}; use another results file")
+    for name in arguments.workloads or WORKLOADS:
+        job = jobs.prepare(name, arguments.data.resolve(), arguments.scale)
+        if arguments.rounds > 0:
+            outcomes = measure_workload(arguments.program.resolve(), job, arguments.systems, arguments.rounds)
+            results.workloads.setdefault(name, {}).update(outcomes)
+            if path:
+                results.save(path)
+    return results
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    results = measure_all(arguments) if arguments.program else load(arguments.results)
+    if not results.workloads:
+        return
+    tables = report.render(results)
+    print(tables)
+    if arguments.write_docs:
+        report.write_docs(tables)
+    if any(outcome.error for outcomes in results.workloads.values() for outcome in outcomes.values()):
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main()

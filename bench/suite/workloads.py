@@ -1,0 +1,127 @@
+"""The workload registry: data, hyperparameters, test metric and peers."""
+
+from dataclasses import dataclass
+from typing import Any, Literal
+
+import datasets
+from datasets import Dataset
+
+
+@dataclass(frozen=True)
+class Workload:
+    title: str
+    dataset: Dataset
+    # The `train` section of Sheaf's job file, which each peer translates to its own parameters.
+    train: dict[str, Any]
+    peers: tuple[str, ...]
+    metric: str = "auc"
+    features: Literal["dense", "categorical", "sparse"] = "dense"
+    # If set, only the batch prediction of these rows is timed.
+    predict: Dataset | None = None
+
+    @property
+    def multiclass(self) -> bool:
+        return self.train.get("task") == "multiclass"
+
+
+LOGISTIC = {"algorithm": "logistic_regression", "l2": 0, "tolerance": 1e-4, "max_iterations": 100}
+BOOSTING = {
+    "algorithm": "gradient_boosting",
+    "task": "binary",
+    "trees": 100,
+    "growth": "depth_wise",
+    "max_depth": 8,
+    "learning_rate": 0.1,
+    "max_bins": 255,
+    "min_samples_leaf": 20,
+    "l2": 1,
+}
+SHALLOW_BOOSTING = BOOSTING | {"max_depth": 6}
+FOREST = {
+    "algorithm": "random_forest",
+    "task": "binary",
+    "trees": 30,
+    "max_depth": 14,
+    "max_bins": 255,
+    "min_samples_leaf": 1,
+    "colsample_bynode": 5 / 28,
+}
+KMEANS = {"algorithm": "kmeans", "k": 20, "starts": 1, "max_iterations": 20, "tolerance": 0}
+
+LINEAR_PEERS = ("sklearn-newton", "sklearn", "onedal")
+BOOSTING_PEERS = ("lightgbm", "lightgbm-quantized", "xgboost", "catboost")
+
+WORKLOADS = {
+    "logistic": Workload(
+        "Logistic regression, 1,800,000 × 28", Dataset(datasets.dense, 1_800_000), LOGISTIC, LINEAR_PEERS
+    ),
+    "boosting": Workload(
+        "Boosting, 1,000,000 × 28, 100 trees of depth 8",
+        Dataset(datasets.dense, 1_000_000),
+        BOOSTING,
+        (*BOOSTING_PEERS, "onedal"),
+    ),
+    "forest": Workload(
+        "Random forest, 400,000 × 28, 30 trees of depth 14", Dataset(datasets.dense, 400_000), FOREST, ("onedal", "ydf")
+    ),
+    "kmeans": Workload(
+        "k-means, 900,000 × 32, k = 20, 20 iterations",
+        Dataset(datasets.blobs, 900_000),
+        KMEANS,
+        ("onedal", "sklearn", "faiss"),
+        metric="sse",
+    ),
+    "wide": Workload(
+        "Boosting, 50,000 × 500, 40 trees of depth 6",
+        Dataset(datasets.wide, 50_000),
+        SHALLOW_BOOSTING | {"trees": 40},
+        (*BOOSTING_PEERS, "onedal"),
+    ),
+    "categories": Workload(
+        "Boosting, 500,000 × 10 with 1,000 categories each, 100 trees of depth 6",
+        Dataset(datasets.categories, 500_000),
+        SHALLOW_BOOSTING,
+        BOOSTING_PEERS,
+        features="categorical",
+    ),
+    "one-hot": Workload(
+        "Boosting, 500,000 × 500 one-hot columns, 100 trees of depth 6",
+        Dataset(datasets.one_hot, 500_000),
+        SHALLOW_BOOSTING,
+        BOOSTING_PEERS,
+        features="sparse",
+    ),
+    "multiclass": Workload(
+        "Boosting, ten classes, 150,000 × 28, 30 rounds of depth 6",
+        Dataset(datasets.multiclass, 150_000),
+        SHALLOW_BOOSTING | {"task": "multiclass", "trees": 30},
+        (*BOOSTING_PEERS, "onedal"),
+        metric="log_loss",
+    ),
+    "logistic-multiclass": Workload(
+        "Logistic regression, ten classes, 450,000 × 28",
+        Dataset(datasets.multiclass, 450_000),
+        LOGISTIC | {"task": "multiclass"},
+        LINEAR_PEERS,
+        metric="log_loss",
+    ),
+    "small": Workload(
+        "Boosting, 20,000 × 28, 100 trees of depth 6",
+        Dataset(datasets.dense, 20_000),
+        SHALLOW_BOOSTING,
+        (*BOOSTING_PEERS, "onedal", "sklearn", "ydf"),
+    ),
+    "logistic-csv": Workload(
+        "Logistic regression from CSV, 1,800,000 × 28",
+        Dataset(datasets.dense, 1_800_000, "csv"),
+        LOGISTIC,
+        LINEAR_PEERS,
+    ),
+    "predict": Workload(
+        "Batch prediction, 2,000,000 × 28, 100 trees of depth 8",
+        Dataset(datasets.keyed, 100_000),
+        BOOSTING,
+        ("onedal", "xgboost", "lightgbm", "ydf"),
+        predict=Dataset(datasets.keyed, 1_800_000),
+    ),
+}
