@@ -14,6 +14,7 @@
 
 mod cases;
 mod cluster;
+mod fingerprints;
 mod integer_program;
 mod rows;
 

@@ -3,6 +3,8 @@
 //! A kernel has one generic body that is compiled once per instruction set, and the caller selects which version runs.
 //! The instruction set affects speed but never the result.
 
+#[cfg(target_arch = "aarch64")]
+mod neon;
 mod vector;
 mod vector_f32;
 
@@ -24,6 +26,8 @@ enum InstructionSet {
     Avx2,
     #[cfg(target_arch = "x86_64")]
     Avx512,
+    #[cfg(target_arch = "aarch64")]
+    Neon,
 }
 
 /// A computation that is compiled once per instruction set. `run` and everything it calls must be `#[inline(always)]`;
@@ -50,7 +54,10 @@ impl SimdLevel {
 
     /// Returns all instruction sets that this CPU supports, narrowest first.
     pub fn available() -> Vec<SimdLevel> {
-        #[cfg_attr(not(target_arch = "x86_64"), expect(unused_mut, reason = "only x86-64 has more than one instruction set"))]
+        #[cfg_attr(
+            not(any(target_arch = "x86_64", target_arch = "aarch64")),
+            expect(unused_mut, reason = "other architectures have only one instruction set")
+        )]
         let mut instruction_sets = vec![SimdLevel(InstructionSet::Baseline)];
         #[cfg(target_arch = "x86_64")]
         {
@@ -65,6 +72,10 @@ impl SimdLevel {
                 instruction_sets.push(SimdLevel(InstructionSet::Avx512));
             }
         }
+        #[cfg(target_arch = "aarch64")]
+        if std::arch::is_aarch64_feature_detected!("neon") {
+            instruction_sets.push(SimdLevel(InstructionSet::Neon));
+        }
         instruction_sets
     }
 
@@ -78,7 +89,7 @@ impl SimdLevel {
         })
     }
 
-    /// Returns `sse2` (`portable` on other architectures), `avx2` or `avx512`.
+    /// Returns `sse2`, `avx2` or `avx512` on x86-64, `portable` or `neon` on AArch64, and `portable` elsewhere.
     pub fn name(self) -> &'static str {
         match self.0 {
             InstructionSet::Baseline if cfg!(target_arch = "x86_64") => "sse2",
@@ -87,6 +98,8 @@ impl SimdLevel {
             InstructionSet::Avx2 => "avx2",
             #[cfg(target_arch = "x86_64")]
             InstructionSet::Avx512 => "avx512",
+            #[cfg(target_arch = "aarch64")]
+            InstructionSet::Neon => "neon",
         }
     }
 
@@ -103,6 +116,9 @@ impl SimdLevel {
             // SAFETY: as above.
             #[cfg(target_arch = "x86_64")]
             InstructionSet::Avx512 => unsafe { avx512::<vector::Avx512, K>(kernel) },
+            // The AArch64 targets enable NEON by default, so it needs no `target_feature` wrapper.
+            #[cfg(target_arch = "aarch64")]
+            InstructionSet::Neon => baseline::<neon::Neon, K>(kernel),
         }
     }
 }
@@ -141,5 +157,12 @@ mod tests {
         }
         let error = SimdLevel::from_name("mmx").unwrap_err().to_string();
         assert!(error.contains("does not support the instruction set `mmx`"), "{error}");
+    }
+
+    #[test]
+    #[cfg(target_arch = "aarch64")]
+    fn arm_defaults_to_neon_and_accepts_portable() {
+        assert_eq!(SimdLevel::detect().name(), "neon");
+        assert_eq!(SimdLevel::from_name("portable").unwrap().name(), "portable");
     }
 }

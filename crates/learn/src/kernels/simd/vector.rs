@@ -44,7 +44,9 @@ pub(crate) fn prefetch<T>(address: *const T) {
     unsafe {
         std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address.cast());
     }
-    #[cfg(not(target_arch = "x86_64"))]
+    #[cfg(target_arch = "aarch64")]
+    super::neon::prefetch::<1>(address.cast());
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
     let _ = address;
 }
 
@@ -57,7 +59,9 @@ pub(crate) fn prefetch_l2<T>(address: *const T) {
     unsafe {
         std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T1 }>(address.cast());
     }
-    #[cfg(not(target_arch = "x86_64"))]
+    #[cfg(target_arch = "aarch64")]
+    super::neon::prefetch::<2>(address.cast());
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
     let _ = address;
 }
 
@@ -67,7 +71,7 @@ pub(crate) fn prefetch_slice<T>(values: &[T]) {
     values.chunks((64 / size_of::<T>()).max(1)).for_each(|line| prefetch(line.as_ptr()));
 }
 
-/// A portable vector of two `f64` values, used on architectures other than x86-64.
+/// A portable vector of two `f64` values, the baseline on architectures other than x86-64.
 #[cfg(any(not(target_arch = "x86_64"), test))]
 #[derive(Clone, Copy)]
 pub(super) struct PortableF64([f64; 2]);
