@@ -5,11 +5,15 @@
 //! ([`type_inference`]). Parse errors name the file, the record and the column ([`value`]). An empty field is null,
 //! whether quoted or not.
 
+mod batch_decoder;
 mod blocks;
+mod byte_masks;
 mod column_alignment;
 mod decode;
 mod dialect;
 mod field_decoder;
+mod field_index;
+mod float_parser;
 mod header;
 mod inference_tasks;
 mod magic_bytes;
@@ -35,6 +39,7 @@ use crate::batches::BATCH_ROWS;
 use crate::inference_cache::{self, InferenceCache};
 use crate::schema_tasks::TaskRunner;
 use crate::types::{self, ColumnSpec};
+pub use batch_decoder::CsvBatchDecoder;
 use blocks::CsvRecordSummary;
 pub(crate) use decode::decoded_text;
 use field_decoder::{FieldDecoder, field_decoder};
@@ -264,7 +269,7 @@ impl CsvTableSummary {
 /// The UTF-8 byte order mark, which Windows programs write at the start of a file.
 const BOM: &[u8] = b"\xef\xbb\xbf";
 
-/// The maximum number of fields in a batch. The decoder zeroes 16 bytes for each one before it reads any input.
+/// The maximum number of fields in a batch. arrow-csv zeroes 16 bytes for each one before it reads any input.
 const BATCH_FIELDS: usize = 1 << 20;
 
 /// Returns how many records of a file with this many columns are decoded at once.

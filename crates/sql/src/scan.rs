@@ -10,10 +10,11 @@
 //! * CSV columns are scanned as strings and parsed by `from_text` above the scan. DataFusion's typed CSV scan parses
 //!   numbers and timestamps differently, and loses the null marker when a plan is serialized. Unlike in Sheaf's own
 //!   reader, a parse error names the column and the value but not the file and the record.
-//!
+//! * When a task starts, `csv_source` replaces DataFusion's CSV decoder with a faster one.
 //!
 //! The scan supports projection and predicate pushdown.
 
+pub(crate) mod csv_source;
 pub mod row_source;
 mod statistics;
 #[cfg(test)]

@@ -18,7 +18,8 @@ use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::mpsc::Receiver;
 
-use super::{BOM, TypeInference, decode, field_decoder, value};
+use super::field_decoder::string_schema;
+use super::{BOM, CsvBatchDecoder, TypeInference, batch_rows, decode, value};
 use crate::schema_tasks::read_partial_record;
 
 /// The minimum size of a block in bytes, except for the last one.
@@ -62,12 +63,11 @@ impl CsvRecordSummary {
         }
     }
 
-    fn add_batch(&mut self, batch: Option<RecordBatch>, options: &CsvOptions) {
-        let Some(batch) = batch else { return };
+    fn add_batch(&mut self, batch: &RecordBatch, options: &CsvOptions) {
         self.rows += batch.num_rows() as u64;
-        self.empty_rows += count_empty_rows(&batch);
+        self.empty_rows += count_empty_rows(batch);
         for ((inference, nulls), column) in self.inferences.iter_mut().zip(&mut self.nulls).zip(batch.columns()) {
-            self.multiline |= column.as_string::<i32>().values().contains(&b'\n');
+            self.multiline |= memchr::memchr(b'\n', column.as_string::<i32>().values()).is_some();
             let column = value::apply_null_markers(column, &options.null);
             inference.observe_batch(column.as_string(), options);
             *nulls += column.null_count() as u64;
@@ -354,20 +354,15 @@ fn summarize_block(
     names: &[String],
     is_first: bool,
 ) -> Result<CsvRecordSummary, ArrowError> {
-    let mut decoder = field_decoder(names, options, is_first && options.header);
+    let block_options = CsvOptions { header: is_first && options.header, ..options.clone() };
+    let projection = (0..names.len()).collect();
+    let mut decoder = CsvBatchDecoder::try_new(string_schema(names), projection, block_options, batch_rows(names.len()))?;
+    block.iter().for_each(|chunk| decoder.push(chunk.clone()));
+    decoder.finish();
     let mut summary = CsvRecordSummary::with_columns(names.len());
-    for chunk in block {
-        let mut text = &chunk[..];
-        while !text.is_empty() {
-            text = &text[decoder.decode(text)?..];
-            if decoder.capacity() == 0 {
-                summary.add_batch(decoder.flush()?, options);
-            }
-        }
+    while let Some(batch) = decoder.next_batch()? {
+        summary.add_batch(&batch, options);
     }
-    // An empty buffer ends the last record, which may have no line break.
-    decoder.decode(&[])?;
-    summary.add_batch(decoder.flush()?, options);
     Ok(summary)
 }
 

@@ -3,14 +3,14 @@
 //! arrow-csv 59 validates only the concatenation of a batch's fields (not reported upstream). The Latin-1 bytes of
 //! `Ã,©` pass that check as `é`, and become two invalid strings. arrow-csv only copies the bytes of string columns, so
 //! this decoder rejects them before anything reads them. DataFusion's CSV scan has the same bug, but it reads only file
-//! versions that have already passed through this decoder.
+//! versions that have already passed type inference, which validates every field.
 
 use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch, StringArray};
 use arrow::csv::ReaderBuilder;
 use arrow::csv::reader::Decoder;
-use arrow::datatypes::{DataType, Field, Schema};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use sheaf_job::CsvOptions;
 
@@ -25,23 +25,34 @@ pub(super) struct FieldDecoder {
 
 /// Returns a decoder for these columns. `header` is true if the text begins with their names.
 pub(super) fn field_decoder(names: &[String], options: &CsvOptions, header: bool) -> FieldDecoder {
-    let field = |name: &String| Field::new(name, DataType::Utf8, true);
-    let schema = Arc::new(Schema::new(names.iter().map(field).collect::<Vec<_>>()));
+    FieldDecoder::new(reader_builder(string_schema(names), options).with_batch_size(batch_rows(names.len())), header)
+}
+
+/// Returns a schema of nullable strings.
+pub(super) fn string_schema(names: &[String]) -> SchemaRef {
+    Arc::new(Schema::new(names.iter().map(|name| Field::new(name, DataType::Utf8, true)).collect::<Vec<_>>()))
+}
+
+/// Configures arrow-csv for the dialect in `options`.
+pub(super) fn reader_builder(schema: SchemaRef, options: &CsvOptions) -> ReaderBuilder {
     let mut builder = ReaderBuilder::new(schema)
         .with_delimiter(options.delimiter.map_or(b',', |delimiter| delimiter as u8))
-        .with_quote(options.quote.map_or(b'"', |quote| quote as u8))
-        .with_header(header)
-        .with_batch_size(batch_rows(names.len()));
+        .with_quote(options.quote.map_or(b'"', |quote| quote as u8));
     if let Some(escape) = options.escape {
         builder = builder.with_escape(escape as u8);
     }
     if let Some(comment) = options.comment {
         builder = builder.with_comment(comment as u8);
     }
-    FieldDecoder { inner: builder.build_decoder(), records_read: usize::from(header) }
+    builder
 }
 
 impl FieldDecoder {
+    /// Creates a decoder of string columns. `header` is true if the text begins with their names.
+    pub(super) fn new(builder: ReaderBuilder, header: bool) -> Self {
+        Self { inner: builder.with_header(header).build_decoder(), records_read: usize::from(header) }
+    }
+
     /// Consumes text until the batch is full, and returns the number of bytes consumed. Empty text marks the end of the file.
     pub(super) fn decode(&mut self, text: &[u8]) -> Result<usize, ArrowError> {
         self.inner.decode(text)

@@ -4,6 +4,7 @@
 //! separators, and non-ISO dates. It also produces warnings for columns that fall back to strings.
 
 mod accounting;
+mod fast_paths;
 mod hints;
 mod literals;
 mod locale;
@@ -15,13 +16,11 @@ use chrono::Utc;
 use serde::{Deserialize, Serialize};
 use sheaf_job::{CsvOptions, DateOrder};
 
-use super::value::{match_separators, normalize_value, parse_date, strip_zero_fraction};
+use super::value::{match_separators, parse_date, strip_zero_fraction};
 use crate::types;
 use accounting::FormattedAmounts;
 use hints::{conversion_hint, is_totals_label};
-use literals::{
-    exceeds_nanosecond_range, is_code, is_iso_date, is_iso_timestamp, is_plain_decimal, is_plain_float, is_plain_int,
-};
+use literals::{exceeds_nanosecond_range, is_code, is_iso_date, is_iso_timestamp, is_plain_float, is_plain_int};
 pub(super) use locale::{infer_locale, thousands_point_warnings};
 
 /// The fraction of numbers (or timestamps) in a string column at which the other values are probably errors, and cause
@@ -168,29 +167,10 @@ impl TypeInference {
         if let Some(last) = values.iter().flatten().next_back() {
             self.totals_label = Some(is_totals_label(last).then(|| last.to_owned()));
         }
-        let mut is_float_only = options.lenient && self.is_float_only();
-        for value in values.iter().flatten() {
-            // Fast path: once only the float type remains, a plain decimal number just needs to be counted.
-            if is_float_only && is_plain_decimal(value) {
-                self.number_count += 1;
-                continue;
-            }
-            match options.lenient {
-                false => self.observe_value(value, /* is_code */ false),
-                true => match normalize_value(value) {
-                    Some(value) => self.observe_lenient(&value),
-                    None => self.missing_count += 1,
-                },
-            }
-            is_float_only = options.lenient && self.is_float_only();
+        match options.lenient {
+            true => self.observe_lenient_values(values),
+            false => values.iter().flatten().for_each(|value| self.observe_value(value, /* is_code */ false)),
         }
-    }
-
-    /// Returns whether a plain decimal number can no longer change anything but the count of numbers.
-    fn is_float_only(&self) -> bool {
-        let other_type_possible =
-            self.bool || self.int || self.integral || self.date || self.timestamp || self.dates.dmy || self.dates.mdy;
-        self.float && self.has_fraction && !other_type_possible && !self.decimal_commas.all_valid
     }
 
     /// Merges the state of the values that follow. The result is the same as if they had been observed here.

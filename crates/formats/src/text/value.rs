@@ -11,6 +11,7 @@ use arrow::datatypes::{DataType, Float32Type, Float64Type};
 use arrow::error::ArrowError;
 use sheaf_job::{CsvOptions, DateOrder};
 
+use super::float_parser::parse_floats;
 use crate::vectors;
 
 /// Common missing-value markers, in lower case.
@@ -332,6 +333,7 @@ fn cast_or_null(strings: &ArrayRef, target_type: &DataType) -> Result<ArrayRef, 
             let naive = cast_with_options(strings, &DataType::Timestamp(*unit, None), &options)?;
             cast_with_options(&naive, target_type, &options)
         }
+        DataType::Float64 if *strings.data_type() == DataType::Utf8 => Ok(Arc::new(parse_floats(strings.as_string()))),
         DataType::List(_) => cast_with_options(&vectors::parse_vectors(strings.as_string::<i32>()), target_type, &options),
         _ => cast_with_options(strings, target_type, &options),
     }

@@ -14,6 +14,7 @@ use datafusion::physical_plan::joins::CrossJoinExec;
 use super::sliding::{restrict_window_to_marked_rows, substitute_sliding_window};
 use super::string_view_filter::substitute_string_view_filter;
 use super::timestamp_arithmetic::substitute_timestamp_arithmetic;
+use crate::scan::csv_source::substitute_csv_scan;
 
 /// The minimum number of rows per batch after a cross join.
 const BATCH_ROWS: usize = 8192;
@@ -29,7 +30,9 @@ pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
     })?;
     // This is a second pass, because the first matches filters to windows through the original `ProjectionExec` nodes.
     let substituted = substituted.data.transform_up(|node| {
-        let substituted = substitute_string_view_filter(&node)?.or_else(|| substitute_timestamp_arithmetic(&node));
+        let substituted = substitute_string_view_filter(&node)?
+            .or_else(|| substitute_timestamp_arithmetic(&node))
+            .or_else(|| substitute_csv_scan(node.as_ref()));
         Ok(substituted.map_or_else(|| Transformed::no(node), Transformed::yes))
     })?;
     Ok(substituted.data)

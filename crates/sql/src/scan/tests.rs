@@ -224,6 +224,26 @@ async fn csv_with_quoted_newlines_is_not_split() {
 }
 
 #[tokio::test]
+async fn substituted_csv_scan_returns_the_same_rows_for_any_byte_ranges() {
+    let world = ScanFixture::new();
+    let lines = |note: &str| (0..300).map(|i| format!("\r\n{i},{note}")).collect::<String>();
+    // In the second file, one line spans several ranges.
+    for (file, middle) in [("short.csv", String::new()), ("long.csv", "x".repeat(40_000))] {
+        let text = format!("id,note{}\n-1,{middle}{}", lines("\"a, b\""), lines("c"));
+        fs::write(world.dir.path().join(file), text).unwrap();
+        for partitions in 1..12 {
+            let session = world.session_with_table(&world.table(file), partitions).await;
+            let sql = "SELECT id, length(note) AS n FROM t WHERE id >= -1 ORDER BY id, n";
+            let plan = session.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
+            let plan = crate::physical::substitute_operators(plan).unwrap();
+            assert!(displayable(plan.as_ref()).indent(false).to_string().contains("simd_csv"));
+            let found = datafusion::physical_plan::collect(plan, session.task_ctx()).await.unwrap();
+            assert_eq!(pretty_format_batches(&found).unwrap().to_string(), run_sql(&session, sql).await.unwrap());
+        }
+    }
+}
+
+#[tokio::test]
 async fn declared_types_that_do_not_fit_are_errors() {
     let world = ScanFixture::new();
     fs::write(world.dir.path().join("a.txt"), "id,n\n1,1\n2,300\n").unwrap();

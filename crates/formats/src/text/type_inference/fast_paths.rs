@@ -1,0 +1,126 @@
+//! Fast paths of lenient type inference: once a column's type has settled, most values only need to be counted.
+
+use arrow::array::{Array, StringArray};
+
+use super::super::byte_masks::digit_mask;
+use super::super::value::normalize_value;
+use super::TypeInference;
+use super::literals::{is_plain_decimal, is_plain_float};
+
+/// The number of digits up to which every integer fits in an `i64`.
+const MAX_INTEGER_DIGITS: usize = 18;
+
+impl TypeInference {
+    /// Updates the state with the values of a batch under the lenient rules.
+    pub(super) fn observe_lenient_values(&mut self, values: &StringArray) {
+        let mut row = self.count_plain_numbers(values, 0);
+        while row < values.len() {
+            let value = values.value(row);
+            match values.is_valid(row) {
+                false => {}
+                true if self.is_float_only() && is_plain_decimal(value) => self.number_count += 1,
+                true => match normalize_value(value) {
+                    None => self.missing_count += 1,
+                    Some(value) if self.is_string_only() && is_word(&value) => self.non_number_count += 1,
+                    Some(value) => self.observe_lenient(&value),
+                },
+            }
+            row = self.count_plain_numbers(values, row + 1);
+        }
+    }
+
+    /// Counts the run of numbers from `first_row` that change nothing else in the state. Returns the row after it.
+    fn count_plain_numbers(&mut self, values: &StringArray, first_row: usize) -> usize {
+        if !self.float || self.may_be_bool_or_time() {
+            return first_row;
+        }
+        let (bytes, allows_fraction, mut row) = (values.value_data(), self.is_float_only(), first_row);
+        for ends in values.value_offsets()[first_row..].windows(2) {
+            if values.is_null(row) || !is_short_number(bytes, ends[0] as usize, ends[1] as usize, allows_fraction) {
+                break;
+            }
+            row += 1;
+        }
+        self.number_count += (row - first_row) as u64;
+        row
+    }
+
+    fn may_be_bool_or_time(&self) -> bool {
+        self.bool || self.date || self.timestamp || self.dates.dmy || self.dates.mdy
+    }
+
+    /// Returns whether a plain decimal number can no longer change anything but the count of numbers.
+    fn is_float_only(&self) -> bool {
+        let other_type_possible = self.int || self.integral || self.may_be_bool_or_time();
+        self.float && self.has_fraction && !other_type_possible && !self.decimal_commas.all_valid
+    }
+
+    /// Returns whether a word can no longer change anything but the count of values that are not numbers.
+    fn is_string_only(&self) -> bool {
+        let may_be_number =
+            self.int || self.integral || self.float || self.thousands_commas.all_valid || self.decimal_commas.all_valid;
+        !may_be_number && !self.may_be_bool_or_time() && self.non_number_example.is_some() && self.unparsed_example.is_some()
+    }
+}
+
+/// Returns whether a value begins with a letter, and is not a number such as `inf`.
+fn is_word(value: &str) -> bool {
+    value.as_bytes().first().is_some_and(u8::is_ascii_alphabetic) && !is_plain_float(value)
+}
+
+/// Returns whether `bytes[start..end]` is a number such as `-12`, or `-12.5` if fractions are allowed, without leading zeros.
+/// Returns false for a long value, and near the end of `bytes`.
+#[inline(always)]
+fn is_short_number(bytes: &[u8], start: usize, end: usize, allows_fraction: bool) -> bool {
+    let start = start + usize::from(bytes.get(start) == Some(&b'-'));
+    let length = end.wrapping_sub(start);
+    let (Some(window), 1..=32) = (bytes.get(start..).and_then(<[u8]>::first_chunk::<32>), length) else { return false };
+    let digits = digit_mask(window);
+    let non_digits = !digits & ((1 << length) - 1);
+    // The operators do not short-circuit, because a branch on the first digit would be unpredictable.
+    let is_padded = (window[0] == b'0') & (length > 1) & (digits & 2 != 0);
+    if non_digits == 0 {
+        return !is_padded & (length <= MAX_INTEGER_DIGITS);
+    }
+    let point = non_digits.trailing_zeros() as usize % 32;
+    let is_only_point = (non_digits & (non_digits - 1) == 0) & (window[point] == b'.');
+    allows_fraction & is_only_point & !is_padded & (point > 0) & (point + 1 < length)
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use sheaf_learn::philox::RandomStream;
+
+    use super::*;
+
+    #[test]
+    fn fast_paths_give_the_same_state_as_the_general_rules() {
+        let values: Vec<&str> =
+            "0|-7|123456789012345678|3.0|1.250|-0.5|12.25|word|true|Nil|inf|Infinity |e5|a 1.5|x-|é||-|-0|007|-01.5|\
+             00|+1|1.|.5|-.5|1.2.3|1e5|3e123456|1,5|1,200|(1.5)|1-| 1|NA|9223372036854775808|2026-01-31|1500-01-01|1/5/2026|\
+             0.123456789012345678901234567890|0.123456789012345678901234567890x"
+                .split('|')
+                .collect();
+        for seed in 0..5000 {
+            let (stream, mut counter) = (RandomStream::new(seed, "inference", 0, 0), 0..);
+            let mut below = |limit: usize| stream.bits(counter.next().unwrap()) as usize % limit;
+            // Most values of a column are of a few common kinds, so that its type settles.
+            let common_kinds = 1 + below(9);
+            let sample = |_| {
+                let kinds = if below(20) == 0 { values.len() } else { common_kinds };
+                (below(20) > 0).then(|| values[below(kinds)])
+            };
+            let column = (0..60).map(sample).collect::<StringArray>().slice(1, 58);
+            let (mut found, mut expected) = (TypeInference::default(), TypeInference::default());
+            found.observe_lenient_values(&column);
+            for value in column.iter().flatten() {
+                match normalize_value(value) {
+                    Some(value) => expected.observe_lenient(&value),
+                    None => expected.missing_count += 1,
+                }
+            }
+            assert_eq!(format!("{found:?}"), format!("{expected:?}"), "seed {seed}");
+        }
+    }
+}

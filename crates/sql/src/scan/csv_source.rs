@@ -1,0 +1,146 @@
+//! A DataFusion `FileSource` that decodes CSV with Sheaf's SIMD decoder.
+//!
+//! Plans are optimized and serialized with DataFusion's `CsvSource`. This source replaces it when a task starts, and returns the
+//! same batches for the same byte ranges.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::{CsvSource, FileOpenFuture, FileOpener, FileScanConfig, FileSource};
+use datafusion::datasource::projection::{ProjectionOpener, SplitProjection};
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::datasource::table_schema::TableSchema;
+use datafusion::physical_expr::projection::ProjectionExprs;
+use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
+use datafusion::physical_plan::{ExecutionPlan, PhysicalExpr};
+use futures::{StreamExt, TryStreamExt, stream};
+use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt};
+use sheaf_formats::batches::BATCH_ROWS;
+use sheaf_formats::pinned;
+use sheaf_formats::text::CsvBatchDecoder;
+use sheaf_job::CsvOptions;
+
+use super::row_source::file_scan_config;
+
+/// The number of bytes that are read at a time to find the end of a line.
+const LINE_SEARCH_BYTES: u64 = 16 << 10;
+
+/// Returns the faster equivalent of a scan of a pinned CSV table, or `None` for any other node.
+pub(crate) fn substitute_csv_scan(node: &dyn ExecutionPlan) -> Option<Arc<dyn ExecutionPlan>> {
+    let config = file_scan_config(node).filter(|config| pinned::is_pinned_scheme(config.object_store_url.as_str()))?;
+    let original = config.file_source().downcast_ref::<CsvSource>()?.clone();
+    let projection = SplitProjection::new(original.table_schema().file_schema(), original.projection()?);
+    let mut config = config.clone();
+    config.file_source = Arc::new(SimdCsvSource { original, projection, batch_rows: BATCH_ROWS });
+    Some(DataSourceExec::from_data_source(config))
+}
+
+/// A source of string columns, with the dialect and the projection of the source that it replaces.
+#[derive(Clone)]
+struct SimdCsvSource {
+    original: CsvSource,
+    projection: SplitProjection,
+    batch_rows: usize,
+}
+
+impl FileSource for SimdCsvSource {
+    fn create_file_opener(&self, store: Arc<dyn ObjectStore>, _: &FileScanConfig, _: usize) -> Result<Arc<dyn FileOpener>> {
+        let opener = CsvFileOpener { source: self.clone(), store };
+        ProjectionOpener::try_new(self.projection.clone(), Arc::new(opener), self.table_schema().file_schema())
+    }
+
+    fn table_schema(&self) -> &TableSchema {
+        self.original.table_schema()
+    }
+
+    fn with_batch_size(&self, batch_rows: usize) -> Arc<dyn FileSource> {
+        Arc::new(Self { batch_rows, ..self.clone() })
+    }
+
+    fn projection(&self) -> Option<&ProjectionExprs> {
+        self.original.projection()
+    }
+
+    fn metrics(&self) -> &ExecutionPlanMetricsSet {
+        self.original.metrics()
+    }
+
+    fn file_type(&self) -> &str {
+        "simd_csv"
+    }
+
+    fn supports_repartitioning(&self) -> bool {
+        self.original.supports_repartitioning()
+    }
+
+    fn apply_expressions(
+        &self,
+        visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        self.original.apply_expressions(visit)
+    }
+}
+
+/// Opens a file, or the lines that start within a byte range of it, as a stream of batches.
+struct CsvFileOpener {
+    source: SimdCsvSource,
+    store: Arc<dyn ObjectStore>,
+}
+
+impl FileOpener for CsvFileOpener {
+    fn open(&self, file: PartitionedFile) -> Result<FileOpenFuture> {
+        let SimdCsvSource { original, projection, batch_rows } = &self.source;
+        let options = CsvOptions {
+            header: original.has_header() && file.range.as_ref().is_none_or(|range| range.start == 0),
+            delimiter: Some(original.delimiter().into()),
+            quote: Some(original.quote().into()),
+            escape: original.escape().map(char::from),
+            comment: original.comment().map(char::from),
+            ..CsvOptions::default()
+        };
+        let schema = Arc::clone(original.table_schema().file_schema());
+        let decoder = CsvBatchDecoder::try_new(schema, projection.file_indices.clone(), options, *batch_rows)?;
+        let store = Arc::clone(&self.store);
+        Ok(Box::pin(async move {
+            let mut request = GetOptions::default();
+            if let Some(range) = &file.range {
+                let align = |offset: i64| next_line_start(store.as_ref(), &file.object_meta, offset as u64);
+                let (start, end) = futures::future::try_join(align(range.start), align(range.end)).await?;
+                if start >= end {
+                    return Ok(stream::empty().boxed());
+                }
+                request.range = Some((start..end).into());
+            }
+            let chunks = store.get_opts(&file.object_meta.location, request).await?.into_stream().fuse();
+            let batches = stream::try_unfold((decoder, chunks), |(mut decoder, mut chunks)| async move {
+                loop {
+                    let batch = decoder.next_batch()?;
+                    if batch.is_some() || chunks.is_done() {
+                        return Ok(batch.map(|batch| (batch, (decoder, chunks))));
+                    }
+                    match chunks.try_next().await? {
+                        Some(chunk) => decoder.push(chunk),
+                        None => decoder.finish(),
+                    }
+                }
+            });
+            Ok(batches.boxed())
+        }))
+    }
+}
+
+/// Returns the first position at or after `offset` at which a line starts, or the size of the file if there is none.
+async fn next_line_start(store: &dyn ObjectStore, file: &ObjectMeta, offset: u64) -> Result<u64> {
+    if offset == 0 || offset >= file.size {
+        return Ok(offset.min(file.size));
+    }
+    for start in (offset - 1..file.size).step_by(LINE_SEARCH_BYTES as usize) {
+        let text = store.get_range(&file.location, start..file.size.min(start + LINE_SEARCH_BYTES)).await?;
+        if let Some(position) = text.iter().position(|byte| *byte == b'\n') {
+            return Ok(start + position as u64 + 1);
+        }
+    }
+    Ok(file.size)
+}
