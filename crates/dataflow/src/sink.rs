@@ -30,7 +30,6 @@ use sheaf_formats::source::{DatasetSource, LoadUnit};
 use sheaf_formats::table;
 use sheaf_formats::text::CsvTypedReader;
 use sheaf_job::CsvOptions;
-use sheaf_learn::hash::ValueHasher;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
@@ -356,8 +355,7 @@ pub fn canonicalize_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<Rec
 /// Returns the hash of all values of each row.
 fn content_hashes(batch: &RecordBatch) -> Result<Vec<u128>, DataError> {
     let values = RowValues::new(batch.columns())?;
-    let mut hasher = ValueHasher::new();
-    Ok((0..batch.num_rows()).map(|row| values.hash(&mut hasher, row)).collect())
+    Ok(values.hash_rows(batch.num_rows()))
 }
 
 /// Returns the hash that orders each row: the hash of its key, or of its content if there is no key.

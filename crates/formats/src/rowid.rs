@@ -15,12 +15,16 @@ use sheaf_storage::error::DataError;
 /// Name of the row ID column in materialized files. Each value is 16 bytes, little-endian.
 pub const ROW_ID: &str = "__row_id";
 
+/// The number of rows that are encoded together, one column at a time.
+const TILE_ROWS: usize = 32;
+
 /// Appends the values of some columns of a row to a hasher.
 pub struct RowValues<'a> {
     columns: Vec<ColumnAppender<'a>>,
 }
 
-type ColumnAppender<'a> = Box<dyn Fn(&mut ValueHasher, usize) + Send + 'a>;
+/// Appends a column's values of consecutive rows, from the given one, to one hasher each.
+type ColumnAppender<'a> = Box<dyn Fn(&mut [ValueHasher], usize) + Send + 'a>;
 
 impl<'a> RowValues<'a> {
     /// Creates a hasher input over `columns`, in order. They must have types that the result of a `prepare` query can
@@ -32,7 +36,7 @@ impl<'a> RowValues<'a> {
     /// Appends row `row`.
     pub fn append(&self, hasher: &mut ValueHasher, row: usize) {
         for column in &self.columns {
-            column(hasher, row);
+            column(std::slice::from_mut(hasher), row);
         }
     }
 
@@ -42,15 +46,38 @@ impl<'a> RowValues<'a> {
         self.append(hasher, row);
         hasher.finish()
     }
+
+    /// Returns the hashes of the first `rows` rows. It is faster than [`Self::hash`] for each of them.
+    pub fn hash_rows(&self, rows: usize) -> Vec<u128> {
+        let (mut hashers, mut hashes) = (vec![ValueHasher::new(); TILE_ROWS.min(rows)], Vec::with_capacity(rows));
+        for first_row in (0..rows).step_by(TILE_ROWS) {
+            let hashers = &mut hashers[..TILE_ROWS.min(rows - first_row)];
+            for column in &self.columns {
+                column(hashers, first_row);
+            }
+            hashes.extend(hashers.iter_mut().map(ValueHasher::finish));
+        }
+        hashes
+    }
+}
+
+/// Builds an appender from a function that appends the value of one row.
+fn for_each_row<'a>(append: impl Fn(&mut ValueHasher, usize) + Send + 'a) -> ColumnAppender<'a> {
+    Box::new(move |hashers, first_row| hashers.iter_mut().zip(first_row..).for_each(|(hasher, row)| append(hasher, row)))
 }
 
 // Builds the appender of a primitive array, which widens each value to `$wide` and passes it to the hasher's `$method`.
 macro_rules! primitive {
     ($array:expr, $arrow:ty, $method:ident, $wide:ty) => {{
         let array = $array.as_primitive::<$arrow>();
-        Box::new(move |hasher: &mut ValueHasher, row: usize| match array.is_null(row) {
-            true => hasher.null(),
-            false => hasher.$method(<$wide>::from(array.value(row))),
+        Box::new(move |hashers: &mut [ValueHasher], first_row: usize| {
+            let nulls = array.nulls();
+            for (index, (hasher, value)) in hashers.iter_mut().zip(&array.values()[first_row..]).enumerate() {
+                match nulls.is_some_and(|nulls| nulls.is_null(first_row + index)) {
+                    true => hasher.null(),
+                    false => hasher.$method(<$wide>::from(*value)),
+                }
+            }
         })
     }};
 }
@@ -74,7 +101,7 @@ fn column_appender(array: &ArrayRef) -> Result<ColumnAppender<'_>, DataError> {
         }
         T::Timestamp(arrow::datatypes::TimeUnit::Microsecond, _) => {
             let array = array.as_primitive::<TimestampMicrosecondType>();
-            Box::new(move |hasher, row| match array.is_null(row) {
+            for_each_row(move |hasher, row| match array.is_null(row) {
                 true => hasher.null(),
                 // Hash as the same instant in nanoseconds. Outside the nanosecond range the value wraps.
                 false => hasher.timestamp_ns(array.value(row).wrapping_mul(1000)),
@@ -82,7 +109,7 @@ fn column_appender(array: &ArrayRef) -> Result<ColumnAppender<'_>, DataError> {
         }
         T::Boolean => {
             let array = array.as_boolean();
-            Box::new(move |hasher, row| match array.is_null(row) {
+            for_each_row(move |hasher, row| match array.is_null(row) {
                 true => hasher.null(),
                 false => hasher.bool(array.value(row)),
             })
@@ -90,25 +117,25 @@ fn column_appender(array: &ArrayRef) -> Result<ColumnAppender<'_>, DataError> {
         T::List(_) => {
             let list = array.as_list::<i32>();
             let append_element = column_appender(list.values())?;
-            Box::new(move |hasher, row| match list.is_null(row) {
+            for_each_row(move |hasher, row| match list.is_null(row) {
                 true => hasher.null(),
                 false => {
                     let rows = list.value_offsets()[row]..list.value_offsets()[row + 1];
                     hasher.i64(i64::from(rows.end - rows.start));
-                    rows.for_each(|row| append_element(hasher, row as usize));
+                    rows.for_each(|row| append_element(std::slice::from_mut(hasher), row as usize));
                 }
             })
         }
         T::Utf8 => {
             let array = array.as_string::<i32>();
-            Box::new(move |hasher, row| match array.is_null(row) {
+            for_each_row(move |hasher, row| match array.is_null(row) {
                 true => hasher.null(),
                 false => hasher.bytes(array.value(row).as_bytes()),
             })
         }
         T::Decimal128(_, scale) => {
             let (array, scale) = (array.as_primitive::<Decimal128Type>(), *scale);
-            Box::new(move |hasher, row| match array.is_null(row) {
+            for_each_row(move |hasher, row| match array.is_null(row) {
                 true => hasher.null(),
                 false => hasher.decimal(array.value(row), scale),
             })
@@ -120,8 +147,7 @@ fn column_appender(array: &ArrayRef) -> Result<ColumnAppender<'_>, DataError> {
 /// Computes row IDs by hashing the key columns.
 pub fn from_key(batch: &RecordBatch, key: &[usize]) -> Result<Vec<u128>, DataError> {
     let values = RowValues::new(key.iter().map(|i| batch.column(*i)))?;
-    let mut hasher = ValueHasher::new();
-    Ok((0..batch.num_rows()).map(|row| values.hash(&mut hasher, row)).collect())
+    Ok(values.hash_rows(batch.num_rows()))
 }
 
 /// Decodes the row ID column of a materialized file.
@@ -147,6 +173,15 @@ mod tests {
 
     fn hash(columns: &[ArrayRef], row: usize) -> u128 {
         RowValues::new(columns).unwrap().hash(&mut ValueHasher::new(), row)
+    }
+
+    #[test]
+    fn tiles_give_the_same_hashes_as_single_rows() {
+        let numbers = || (0..100).map(|n| (n % 7 > 0).then_some(n));
+        let strings: StringArray = numbers().map(|n| n.map(|n| n.to_string())).collect();
+        let columns: [ArrayRef; 2] = [Arc::new(Int64Array::from_iter(numbers()).slice(3, 90)), Arc::new(strings.slice(5, 90))];
+        let expected: Vec<u128> = (0..90).map(|row| hash(&columns, row)).collect();
+        assert_eq!(RowValues::new(&columns).unwrap().hash_rows(90), expected);
     }
 
     #[test]

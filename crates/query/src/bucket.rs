@@ -10,8 +10,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use arrow::array::{ArrayRef, BooleanArray, RecordBatch, UInt32Array};
-use arrow::compute::filter_record_batch;
+use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow::compute::take_record_batch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::{RecordBatchStream, SendableRecordBatchStream, TaskContext};
@@ -44,6 +44,8 @@ pub(super) struct BucketSpec {
 
 impl BucketSpec {
     /// Converts a batch to canonical form, appends the bucket column, and drops the rows of committed buckets.
+    ///
+    /// The rows are grouped by bucket while the batch is in the cache, so that the shuffle and the writer copy runs of rows.
     fn assign_buckets(&self, batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         let rows = sink::canonicalize_batch(batch, &Arc::new(schema.project(&(0..batch.num_columns()).collect::<Vec<_>>())?));
         let rows = rows.map_err(external_error)?;
@@ -53,14 +55,29 @@ impl BucketSpec {
         let bucket = |hash: u128| hash.checked_shr(128 - self.bits).unwrap_or(0) as u32;
         let buckets: UInt32Array = hashes.into_iter().map(bucket).collect::<Vec<u32>>().into();
         let mut columns: Vec<ArrayRef> = rows.columns().to_vec();
-        let mask: Option<BooleanArray> = (!self.committed.is_empty())
-            .then(|| buckets.values().iter().map(|b| Some(self.committed.binary_search(b).is_err())).collect());
-        columns.push(Arc::new(buckets));
+        columns.push(Arc::new(buckets.clone()));
         let bucketed = RecordBatch::try_new(Arc::clone(schema), columns)?;
-        Ok(match mask {
-            Some(mask) => filter_record_batch(&bucketed, &mask)?,
-            None => bucketed,
-        })
+        if self.bits == 0 && self.committed.is_empty() {
+            return Ok(bucketed);
+        }
+        Ok(take_record_batch(&bucketed, &self.rows_by_bucket(buckets.values()))?)
+    }
+
+    /// Returns the rows whose buckets are not committed, ordered by bucket with a counting sort.
+    fn rows_by_bucket(&self, buckets: &[u32]) -> UInt32Array {
+        let pending = || buckets.iter().zip(0..).filter(|(bucket, _)| self.committed.binary_search(bucket).is_err());
+        let (mut positions, mut total) = (vec![0; 1 << self.bits], 0);
+        pending().for_each(|(bucket, _)| positions[*bucket as usize] += 1);
+        // Turn each bucket's count into the position of its first row.
+        for position in &mut positions {
+            total += std::mem::replace(position, total);
+        }
+        let mut rows = vec![0_u32; total];
+        for (bucket, row) in pending() {
+            rows[positions[*bucket as usize]] = row;
+            positions[*bucket as usize] += 1;
+        }
+        rows.into()
     }
 }
 
@@ -69,7 +86,7 @@ pub(super) fn external_error(error: impl std::error::Error + Send + Sync + 'stat
     DataFusionError::External(Box::new(error))
 }
 
-/// An operator that appends each row's bucket number as the last column.
+/// An operator that appends each row's bucket number as the last column, and groups the rows of each batch by it.
 #[derive(Debug)]
 pub(super) struct BucketExec {
     input: Arc<dyn ExecutionPlan>,
@@ -122,10 +139,6 @@ impl ExecutionPlan for BucketExec {
 
     fn properties(&self) -> &Arc<PlanProperties> {
         &self.properties
-    }
-
-    fn maintains_input_order(&self) -> Vec<bool> {
-        vec![true]
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

@@ -17,6 +17,9 @@ use datafusion::execution::spill_file::SpillFile;
 use super::external_sort::{MAX_SORT_BYTES, sort_bytes, spill_batch_rows};
 use super::spill_file::{SegmentWriter, SpillSegment};
 
+/// The average length at which runs of consecutive rows are cheaper to copy as slices than row by row.
+const MIN_RUN_ROWS: usize = 64;
+
 /// The position of a row in memory: the index of its batch, and its row number.
 type RowPosition = (usize, usize);
 
@@ -95,12 +98,14 @@ impl BucketBuffer {
         let columns: Vec<usize> = (0..self.schema.fields().len()).collect();
         let mut batches = match self.positions.get(&bucket) {
             None => Vec::new(),
-            // If all buffered rows belong to this bucket, they need no gathering.
-            Some(_) if self.positions.len() == 1 => {
-                self.batches.iter().map(|rows| rows.project(&columns)).collect::<Result<_, _>>()?
-            }
             Some(positions) => {
-                vec![interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), positions)?.project(&columns)?]
+                let runs = || positions.chunk_by(|a, b| (a.0, a.1 + 1) == *b);
+                if self.positions.len() == 1 || runs().count() * MIN_RUN_ROWS <= positions.len() {
+                    let slice = |run: &[RowPosition]| self.batches[run[0].0].slice(run[0].1, run.len()).project(&columns);
+                    runs().map(slice).collect::<Result<_, _>>()?
+                } else {
+                    vec![interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), positions)?.project(&columns)?]
+                }
             }
         };
         for segment in self.spilled.get(&bucket).into_iter().flatten() {
