@@ -8,6 +8,7 @@ mod auxiliary;
 mod cache_keys;
 mod compiled;
 pub(crate) mod metric_term;
+mod numeric_column;
 mod predictor;
 
 use crate::fitted_pipeline::FeaturePipeline;

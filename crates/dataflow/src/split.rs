@@ -4,6 +4,10 @@
 //! or by the value of a column. Within a shard, rows are then grouped by split and fold, and retain their original
 //! order within each group.
 
+mod row_runs;
+
+use std::cell::OnceCell;
+
 use arrow::array::{Array, ArrayRef, AsArray, TimestampNanosecondArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, TimeUnit};
@@ -14,9 +18,10 @@ use sheaf_learn::hash::{RandomFolds, RandomSplit, time_id};
 use sheaf_learn::shard::{DataSplit, ShardRowLayout};
 use sheaf_learn::statistics::strata::StratificationBuckets;
 
-use crate::features::distinct::distinct_strings;
+use crate::features::distinct::{distinct_strings, map_strings};
 use crate::features::{FeatureType, FitError};
 use crate::ranking_groups;
+use row_runs::RowRuns;
 
 /// The rule that assigns rows to data splits, with its seed resolved.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -327,10 +332,15 @@ fn assign_stratified(
 
 /// Assigns rows to splits by name. `values` holds the names of the train, validation and test splits.
 fn assign_by_value(column: &str, values: &[String; 3], text: &ArrayRef) -> Result<Vec<DataSplit>, FitError> {
-    let text = text.as_string::<i32>();
     let split_of = |v: &str| DataSplit::ALL.into_iter().zip(values).find(|(_, name)| *name == v).map(|(s, _)| s);
-    let splits: Option<Vec<DataSplit>> = text.iter().map(|v| split_of(v?)).collect();
-    splits.ok_or_else(|| {
+    let mut is_valid = text.null_count() == 0;
+    let splits = map_strings(text, FeatureType::Text, DataSplit::Train, |value| {
+        let split = split_of(value);
+        is_valid &= split.is_some();
+        split.unwrap_or(DataSplit::Train)
+    });
+    is_valid.then_some(splits).ok_or_else(|| {
+        let text = text.as_string::<i32>();
         let invalid = text.iter().find(|v| v.is_none_or(|v| split_of(v).is_none())).flatten();
         let rows = text.iter().filter(|v| *v == invalid).count() as u64;
         let displayed_value = invalid.map_or("null".to_string(), |v| format!("`{v}`"));
@@ -352,6 +362,8 @@ pub(crate) struct SplitPermutation {
     pub order: Option<Vec<u32>>,
     /// The sizes of the splits and folds in the new order.
     pub layout: ShardRowLayout,
+    /// The runs of `order`, which are found when the first column needs them.
+    runs: OnceCell<Option<RowRuns>>,
 }
 
 /// Groups rows by split and fold with a stable sort, in the layout that [`ShardRowLayout`] describes.
@@ -360,21 +372,23 @@ pub(crate) fn group_by_split(assignment: &SplitAssignment) -> SplitPermutation {
     if assignment.fold_count > 0 {
         return group_by_fold(assignment);
     }
-    let is_included = |row: usize| !assignment.excluded.get(row).copied().unwrap_or(false);
-    let count = |split| splits.iter().enumerate().filter(|(row, s)| **s == split && is_included(*row)).count();
-    let layout = ShardRowLayout { split_rows: DataSplit::ALL.map(count), folds: Vec::new() };
     if splits.is_sorted() && assignment.excluded.is_empty() {
-        return SplitPermutation { order: None, layout };
+        let count = |split| splits.partition_point(|s| *s <= split) - splits.partition_point(|s| *s < split);
+        return SplitPermutation::new(None, ShardRowLayout { split_rows: DataSplit::ALL.map(count), folds: Vec::new() });
     }
-    let [train, validation, _] = layout.split_rows;
-    // Counting sort: `next_position` holds the next output position of each split.
-    let mut next_position = [0, train, train + validation];
-    let mut order = vec![0; layout.stored_rows()];
-    for (row, split) in splits.iter().enumerate().filter(|(row, _)| is_included(*row)) {
-        order[next_position[*split as usize]] = row as u32;
-        next_position[*split as usize] += 1;
+    let is_included = |row: usize| !assignment.excluded.get(row).copied().unwrap_or(false);
+    let (mut order, mut end, mut split_rows) = (vec![0; splits.len() + 1], 0, [0; 3]);
+    for split in DataSplit::ALL {
+        let start = end;
+        // Write every row and keep only those of the split, because a branch would be unpredictable.
+        for (row, row_split) in splits.iter().enumerate() {
+            order[end] = row as u32;
+            end += usize::from((*row_split == split) & is_included(row));
+        }
+        split_rows[split as usize] = end - start;
     }
-    SplitPermutation { order: Some(order), layout }
+    order.truncate(end);
+    SplitPermutation::new(Some(order), ShardRowLayout { split_rows, folds: Vec::new() })
 }
 
 /// Groups rows by split, and the training rows by fold.
@@ -396,13 +410,18 @@ fn group_by_fold(assignment: &SplitAssignment) -> SplitPermutation {
     };
     // Store all folds but the last a second time, so that the training rows for any held-out fold are contiguous.
     folds.pop();
-    SplitPermutation { order: Some([training_rows, folds.concat(), evaluation_rows.concat()].concat()), layout }
+    SplitPermutation::new(Some([training_rows, folds.concat(), evaluation_rows.concat()].concat()), layout)
 }
 
 impl SplitPermutation {
+    /// Creates a permutation from its [`Self::order`] and [`Self::layout`].
+    pub(crate) fn new(order: Option<Vec<u32>>, layout: ShardRowLayout) -> Self {
+        Self { order, layout, runs: OnceCell::new() }
+    }
+
     /// Returns the identity permutation, which ignores the splits.
     pub(crate) fn identity(assignment: &SplitAssignment) -> Self {
-        Self { order: None, layout: ShardRowLayout { split_rows: [assignment.splits.len(), 0, 0], folds: Vec::new() } }
+        Self::new(None, ShardRowLayout { split_rows: [assignment.splits.len(), 0, 0], folds: Vec::new() })
     }
 
     /// Returns `value(row)` for every row, in the new order.
@@ -414,6 +433,15 @@ impl SplitPermutation {
         out.extend_from_within(..self.layout.folds.last().map_or(0, |last| training_rows - last));
         out.extend(order[out.len()..].iter().map(|row| value(*row as usize)));
         out
+    }
+
+    /// Returns a copy of `values` in the new order.
+    pub(crate) fn gather_slice<T: Copy + Default>(&self, values: &[T]) -> Vec<T> {
+        let Some(order) = &self.order else { return values.to_vec() };
+        match self.runs.get_or_init(|| RowRuns::find(order)) {
+            Some(runs) => runs.gather(values),
+            None => self.gather(values.len(), |row| values[row]),
+        }
     }
 
     /// Reorders `values`.

@@ -14,8 +14,9 @@ use sheaf_learn::model::PredictionTask;
 use sheaf_learn::registry::{self, ALGORITHMS};
 use sheaf_learn::target_transform::TargetTransform;
 
-use crate::features::canonical_string::{canonical_float, for_each_string};
+use crate::features::canonical_string::canonical_float;
 use crate::features::column_types::to_f64;
+use crate::features::distinct::map_strings;
 use crate::features::{FeatureType, FitError};
 
 /// Maximum number of classes in a target.
@@ -97,14 +98,13 @@ impl TargetSpec {
         class_of: impl Fn(&str) -> Option<f64>,
         describe_expected: impl FnOnce() -> String,
     ) -> Result<Vec<f64>, FitError> {
-        let mut indices = Vec::with_capacity(array.len());
         let mut first_unknown = None;
-        for_each_string(array, self.data_type, |_, text| {
-            let class = text.as_deref().map_or(Some(f64::NAN), &class_of);
+        let indices = map_strings(array, self.data_type, f64::NAN, |text| {
+            let class = class_of(text);
             if class.is_none() && first_unknown.is_none() {
-                first_unknown = text;
+                first_unknown = Some(text.to_owned());
             }
-            indices.push(class.unwrap_or(0.0));
+            class.unwrap_or(0.0)
         });
         match first_unknown {
             None => Ok(indices),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use arrow::compute::filter_record_batch;
-use arrow::datatypes::{Decimal128Type, Float32Type, Float64Type, SchemaRef};
+use arrow::datatypes::{Decimal128Type, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use sheaf_job::features::schema::suggest_name;
@@ -17,6 +17,7 @@ use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, 
 use sheaf_learn::statistics::profile::{abbreviate, needs_abbreviation};
 
 use crate::encoding::auxiliary::CompiledAuxiliaryColumn;
+use crate::encoding::numeric_column::encode_numeric;
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds, RowPredicate};
 use crate::features::canonical_string::for_each_string;
 use crate::features::column_types::{cast_to, missing_mask, to_f64, type_name};
@@ -271,9 +272,7 @@ impl CompiledEncoding {
             OutputSource::Number(name) => encode_number(name),
             OutputSource::Auxiliary(_) => Err(FitError::Data(format!("`{}` was not compiled", output.name))),
             OutputSource::Feature => match columns.get(&output.name) {
-                Some(ColumnValues::OneHot(codes)) => {
-                    Ok(EncodedColumn::Code(permutation.gather(codes.len(), |row| codes[row]).into()))
-                }
+                Some(ColumnValues::OneHot(codes)) => Ok(EncodedColumn::Code(permutation.gather_slice(codes).into())),
                 Some(ColumnValues::Sparse(offsets, entries)) => {
                     let (offsets, entries) = permutation.apply_sparse(offsets, entries);
                     Ok(EncodedColumn::sparse(offsets, entries))
@@ -415,37 +414,6 @@ fn compile_predicates(
         predicates.insert(sql.to_owned(), CompiledPredicate { inputs, compiled });
     }
     Ok(predicates)
-}
-
-/// Encodes a numeric column in split order. Float arrays are read directly, without an intermediate copy.
-fn encode_numeric(array: &ArrayRef, ty: FeatureType, permutation: &SplitPermutation) -> EncodedColumn {
-    match ty {
-        FeatureType::Float32 => {
-            let values = array.as_primitive::<Float32Type>();
-            let canonical_nan = |v: f32| if v.is_nan() { f32::NAN } else { v };
-            let raw = values.values();
-            let permuted = match values.nulls().filter(|nulls| nulls.null_count() > 0) {
-                None => permutation.gather(raw.len(), |row| canonical_nan(raw[row])),
-                Some(nulls) => {
-                    permutation.gather(raw.len(), |row| if nulls.is_null(row) { f32::NAN } else { canonical_nan(raw[row]) })
-                }
-            };
-            EncodedColumn::F32(permuted.into())
-        }
-        FeatureType::Float64 if array.null_count() == 0 => {
-            let raw = array.as_primitive::<Float64Type>().values();
-            narrowest_float_column(permutation.gather(raw.len(), |row| raw[row]))
-        }
-        _ => narrowest_float_column(permutation.apply(to_f64(array, ty))),
-    }
-}
-
-/// Stores the values as `f32` if that is lossless, and otherwise as `f64`. Missing values become the canonical NaN.
-fn narrowest_float_column(values: Vec<f64>) -> EncodedColumn {
-    if values.iter().all(|v| v.is_nan() || f64::from(*v as f32).to_bits() == v.to_bits()) {
-        return EncodedColumn::F32(values.into_iter().map(|v| if v.is_nan() { f32::NAN } else { v as f32 }).collect());
-    }
-    EncodedColumn::F64(values.into_iter().map(|v| if v.is_nan() { f64::NAN } else { v }).collect())
 }
 
 /// Returns 1 for each row that satisfies `test`, and 0 for the others.

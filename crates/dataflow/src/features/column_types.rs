@@ -37,7 +37,7 @@ pub(crate) fn check_timestamp_range(column: &str, array: &ArrayRef, ty: FeatureT
 pub(crate) fn to_f64(array: &ArrayRef, ty: FeatureType) -> Vec<f64> {
     macro_rules! primitive {
         ($t:ty) => {
-            array.as_primitive::<$t>().iter().map(|v| v.map_or(f64::NAN, |v| v as f64)).collect()
+            fill_nulls(array, array.as_primitive::<$t>().values().iter().map(|v| *v as f64).collect())
         };
     }
     match ty {
@@ -57,6 +57,14 @@ pub(crate) fn to_f64(array: &ArrayRef, ty: FeatureType) -> Vec<f64> {
         FeatureType::Timestamp => primitive!(TimestampNanosecondType),
         FeatureType::Text | FeatureType::Vector => vec![f64::NAN; array.len()],
     }
+}
+
+/// Overwrites the values of the null rows of `array` with NaN. A separate pass lets the conversion be vectorized.
+fn fill_nulls(array: &ArrayRef, mut values: Vec<f64>) -> Vec<f64> {
+    if let Some(nulls) = array.nulls() {
+        (!nulls.inner()).set_indices().for_each(|row| values[row] = f64::NAN);
+    }
+    values
 }
 
 /// Converts decimals to `f64`. The result is correctly rounded for up to 15 digits, since powers of ten are exact up to

@@ -2,15 +2,14 @@
 //!
 //! One-hot columns are stored as indices and never expanded.
 
-use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use arrow::array::{Array, ArrayRef};
+use arrow::array::ArrayRef;
 use sheaf_job::features::op::{CROSS_FITTING_PURPOSE, CategoryLookupOp, FoldEncoding, OneHotOp, UnknownCategoryPolicy};
 use sheaf_learn::hash::FoldAssignment;
 
-use crate::features::canonical_string::for_each_string;
+use crate::features::distinct::map_strings;
 use crate::features::run::{BatchRows, TrainingRows};
 use crate::features::{FeatureType, FitError};
 
@@ -141,18 +140,34 @@ fn look_up<T: Copy>(
     unseen: T,
     missing: T,
 ) -> (Vec<T>, Option<(String, u64)>) {
-    let mut results = Vec::with_capacity(array.len());
-    let mut unknown: Option<(String, u64)> = None;
-    for_each_string(array, ty, |_, text| {
-        let Some(text) = text else { return results.push(missing) };
-        results.push(index.get(text.as_ref()).copied().unwrap_or_else(|| {
-            unknown.get_or_insert_with(|| (Cow::into_owned(text), 0)).1 += 1;
-            unseen
-        }));
+    let mut first_unknown = None;
+    let results = map_strings(array, ty, Some(missing), |text| {
+        let result = index.get(text).copied();
+        if result.is_none() && first_unknown.is_none() {
+            first_unknown = Some(text.to_owned());
+        }
+        result
     });
-    (results, unknown)
+    let unknown = first_unknown.map(|text| (text, results.iter().filter(|result| result.is_none()).count() as u64));
+    (results.iter().map(|result| result.unwrap_or(unseen)).collect(), unknown)
 }
 
 fn unknown_category_error(column: &str, value: &str, remedy: &str) -> FitError {
     FitError::Data(format!("column `{column}` contains the category `{value}`, which was not seen in training; {remedy}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_categories_are_counted_per_row() {
+        let index = HashMap::from([("10".to_owned(), 'a')]);
+        for repeats in [1, 100] {
+            let values = [Some(10), None, Some(12), Some(11), Some(12)].repeat(repeats);
+            let array: ArrayRef = std::sync::Arc::new(arrow::array::Int32Array::from(values));
+            let expected = (['a', '-', '?', '?', '?'].repeat(repeats), Some(("12".to_owned(), 3 * repeats as u64)));
+            assert_eq!(look_up(&index, &array, FeatureType::Int(32), '?', '-'), expected);
+        }
+    }
 }
