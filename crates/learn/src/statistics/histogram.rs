@@ -74,7 +74,12 @@ impl CellCounts {
         if !value.is_finite() {
             return;
         }
-        let gap = edges.partition_point(|edge| *edge < value);
+        self.add_at_gap(edges, edges.partition_point(|edge| *edge < value), value, rows);
+    }
+
+    /// Counts `rows` occurrences of a finite number that has `gap` edges below it.
+    #[inline]
+    fn add_at_gap(&mut self, edges: &[f64], gap: usize, value: f64, rows: u64) {
         let is_edge = edges.get(gap) == Some(&value);
         self.rows[2 * gap + usize::from(is_edge)] += rows;
         if !is_edge {
@@ -115,15 +120,15 @@ impl ColumnDistribution {
     /// `max_edges` quantiles.
     pub fn from_numbers(value_counts: &[(f64, u64)], max_edges: u64) -> Self {
         let (total, mut cumulative_rows) = (value_counts.iter().map(|(_, rows)| rows).sum::<u64>(), 0);
-        let mut edges = Vec::new();
+        // `next_boundary` is the cumulative row count of the next quantile, times `max_edges`.
+        let (mut edges, mut next_boundary) = (Vec::new(), total);
         for (value, rows) in value_counts {
             // A value becomes an edge if all values fit, if it is the minimum, or if its rows cross a quantile
             // boundary.
-            if value_counts.len() as u64 <= max_edges
-                || cumulative_rows == 0
-                || (cumulative_rows + rows) * max_edges / total > cumulative_rows * max_edges / total
-            {
+            let position = (cumulative_rows + rows) * max_edges;
+            if value_counts.len() as u64 <= max_edges || cumulative_rows == 0 || position >= next_boundary {
                 edges.push(*value);
+                next_boundary = (position / total.max(1) + 1) * total;
             }
             cumulative_rows += rows;
         }
@@ -145,7 +150,14 @@ impl ColumnDistribution {
 
     fn from_edges(edges: Vec<f64>, value_counts: &[(f64, u64)]) -> Self {
         let mut cells = HistogramGrid::Edges(edges.clone()).empty_counts();
-        value_counts.iter().for_each(|(value, rows)| cells.add_number(&edges, *value, *rows));
+        let mut gap = 0;
+        for (value, rows) in value_counts.iter().filter(|(value, _)| value.is_finite()) {
+            // In ascending order, most values are in the same gap as the previous one.
+            if edges.get(gap).is_some_and(|edge| edge < value) || edges[..gap].last().is_some_and(|edge| edge >= value) {
+                gap = edges.partition_point(|edge| edge < value);
+            }
+            cells.add_at_gap(&edges, gap, *value, *rows);
+        }
         Self { grid: HistogramGrid::Edges(edges), counts: cells }
     }
 
@@ -185,5 +197,26 @@ impl ColumnDistribution {
         // Any rows that are still unassigned go above the last edge.
         edges.last().into_iter().for_each(|last| distribution.counts.add_number(&edges, last.next_up(), remaining));
         distribution
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn edges_and_cells_match_their_definition() {
+        let counts: Vec<(f64, u64)> = (0..500).map(|i| (i as f64 / 7.0 - 9.0, if i == 77 { 900 } else { 1 + i % 3 })).collect();
+        let rows_before = |end: usize| counts[..end].iter().map(|(_, rows)| rows).sum::<u64>();
+        for max_edges in [0, 1, 10, 100, 499] {
+            let quantile = |end: usize| rows_before(end) * max_edges / rows_before(500);
+            let edges: Vec<f64> = (0..500).filter(|i| *i == 0 || quantile(i + 1) > quantile(*i)).map(|i| counts[i].0).collect();
+            let grid = ColumnDistribution::from_numbers(&counts, max_edges).grid;
+            assert_eq!(grid, HistogramGrid::Edges(edges.clone()));
+            let unordered: Vec<_> = counts.iter().chain(&[(f64::NAN, 1)]).chain(counts.iter().rev()).copied().collect();
+            let mut expected = grid.empty_counts();
+            unordered.iter().for_each(|(value, rows)| expected.add_number(&edges, *value, *rows));
+            assert_eq!(ColumnDistribution::from_edges(edges, &unordered).counts, expected);
+        }
     }
 }

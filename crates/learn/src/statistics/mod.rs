@@ -66,8 +66,9 @@ impl SplitChoice {
 
 /// Deserializes the parameters of a program. An invalid or unknown parameter gives an error that names the program.
 pub(crate) fn parse_params<T: DeserializeOwned>(spec: &ProgramSpec) -> Result<T, LearnError> {
-    let object = if spec.params.is_null() { Value::Object(serde_json::Map::new()) } else { spec.params.clone() };
-    serde_json::from_value(object).map_err(|e| LearnError::param(&spec.name, e.to_string()))
+    let empty = Value::Object(serde_json::Map::new());
+    T::deserialize(if spec.params.is_null() { &empty } else { &spec.params })
+        .map_err(|e| LearnError::param(&spec.name, e.to_string()))
 }
 
 /// Returns the names of the schema's columns, in order.

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::sort_key::{from_sort_key, to_sort_key};
-use super::{PerColumn, SortedRuns, SplitChoice, column_names, merge_runs, non_finite_f64, numeric_values, parse_params};
+use super::sorted_runs::merge_integer_runs;
+use super::{PerColumn, SortedRuns, SplitChoice, column_names, non_finite_f64, numeric_values, parse_params};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::shard::{EncodedColumn, EncodedShard};
@@ -117,7 +118,7 @@ struct KeyHistogram {
 impl MergeablePartial for KeyHistogram {
     fn merge(&mut self, right: Self) {
         self.missing += right.missing;
-        merge_runs(&mut self.buckets, right.buckets);
+        self.buckets = merge_integer_runs(&self.buckets, &right.buckets);
     }
 }
 

@@ -4,6 +4,7 @@
 //! equal keys, with the left value first.
 
 use std::cmp::Ordering;
+use std::hint::select_unpredictable;
 use std::ops::AddAssign;
 
 /// (key, value) pairs with ascending, distinct keys.
@@ -35,6 +36,23 @@ pub(crate) fn merge_runs<K: Ord, V: AddAssign>(left: &mut SortedRuns<K, V>, righ
     *left = out;
 }
 
+/// Merges counts by integer key like [`merge_runs`], without branching on the keys. Those of two random samples
+/// interleave unpredictably.
+pub(crate) fn merge_integer_runs(left: &[(u64, u64)], right: &[(u64, u64)]) -> SortedRuns<u64, u64> {
+    let mut out = Vec::with_capacity(left.len() + right.len());
+    let (mut l, mut r) = (0, 0);
+    while let (Some(&(left_key, left_count)), Some(&(right_key, right_count))) = (left.get(l), right.get(r)) {
+        let (takes_left, takes_right) = (left_key <= right_key, right_key <= left_key);
+        let count = select_unpredictable(takes_left, left_count, 0) + select_unpredictable(takes_right, right_count, 0);
+        out.push((select_unpredictable(takes_left, left_key, right_key), count));
+        l += usize::from(takes_left);
+        r += usize::from(takes_right);
+    }
+    out.extend_from_slice(&left[l..]);
+    out.extend_from_slice(&right[r..]);
+    out
+}
+
 /// Builds runs from pairs that are sorted by key. The values of equal keys are added in order.
 pub(crate) fn runs_from_sorted<K: Eq, V: AddAssign>(sorted: impl IntoIterator<Item = (K, V)>) -> SortedRuns<K, V> {
     let mut out: SortedRuns<K, V> = Vec::new();
@@ -53,7 +71,7 @@ mod tests {
 
     #[test]
     fn merging_is_sorting_and_adding() {
-        let runs = |keys: &[u8]| runs_from_sorted(keys.iter().map(|k| (*k, 1u64)));
+        let runs = |keys: &[u8]| runs_from_sorted(keys.iter().map(|k| (u64::from(*k), 1u64)));
         let cases: [(&[u8], &[u8]); 5] =
             [(&[], &[]), (&[1], &[]), (&[1, 2, 2], &[3]), (&[1, 5, 9], &[1, 2, 9]), (&[7, 8], &[1, 2])];
         for (left, right) in cases {
@@ -62,6 +80,7 @@ mod tests {
             let mut all_keys = [left, right].concat();
             all_keys.sort_unstable();
             assert_eq!(merged, runs(&all_keys));
+            assert_eq!(merge_integer_runs(&runs(left), &runs(right)), merged);
         }
     }
 }

@@ -15,9 +15,9 @@ use crate::kernels::simd::{SimdKernel, SimdLevel, SimdVector};
 use crate::shard::EncodedColumn;
 use crate::statistics::histogram::ColumnDistribution;
 use crate::statistics::moments::{ColumnMoments, NumericMoments};
+use crate::statistics::runs_from_sorted;
 use crate::statistics::sort_key::from_sort_key;
 use crate::statistics::vocabulary::VocabularyValue;
-use crate::statistics::{merge_runs, runs_from_sorted};
 
 /// The maximum length in bytes of a string that is stored in full.
 const MAX_STRING_BYTES: usize = 64;
@@ -45,7 +45,7 @@ pub(super) struct ColumnValues<V> {
 impl<V: DistinctKey> MergeablePartial for ColumnValues<V> {
     fn merge(&mut self, right: Self) {
         self.distinct.merge(right.distinct);
-        merge_runs(&mut self.sample_counts, right.sample_counts);
+        V::merge_counts(&mut self.sample_counts, right.sample_counts);
     }
 }
 

@@ -8,9 +8,11 @@ use super::SortedRuns;
 use crate::algorithm::MergeablePartial;
 use crate::kernels::ColumnFloat;
 use crate::kernels::simd::{SimdKernel, SimdLevel, SimdVector};
+use crate::kernels::statistics::count_where;
 use crate::math::ln;
 use crate::statistics::merge_runs;
 use crate::statistics::sort_key::to_sort_key;
+use crate::statistics::sorted_runs::merge_integer_runs;
 
 /// The number of HyperLogLog registers, a power of two.
 const REGISTERS: usize = 1 << 10;
@@ -18,11 +20,20 @@ const REGISTERS: usize = 1 << 10;
 const RANK_BITS: u32 = u64::BITS - REGISTERS.trailing_zeros();
 /// The size of the hash table for a shard's distinct values. It is a power of two, and most slots stay empty.
 const TABLE_SLOTS: usize = 4 * MAX_EXACT_DISTINCT;
+/// Up to this many distinct numbers are counted by comparison instead of hashing.
+const MAX_COMPARED_NUMBERS: usize = 12;
+/// The number of rows that are compared with one number after another, few enough to stay in the L1 cache.
+const COMPARED_ROWS: usize = 512;
 
 /// A value that can be counted: the sort key of a number, or the bytes of a string.
-pub(super) trait DistinctKey: Ord {
+pub(super) trait DistinctKey: Ord + Sized {
     /// Returns a uniformly distributed 64-bit hash.
     fn hash_bits(&self) -> u64;
+
+    /// Merges the value counts `right` into `left`.
+    fn merge_counts(left: &mut SortedRuns<Self, u64>, right: SortedRuns<Self, u64>) {
+        merge_runs(left, right);
+    }
 }
 
 impl DistinctKey for u64 {
@@ -33,6 +44,10 @@ impl DistinctKey for u64 {
         hash = (hash ^ hash >> 33).wrapping_mul(0xff51_afd7_ed55_8ccd);
         hash = (hash ^ hash >> 33).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
         hash ^ hash >> 33
+    }
+
+    fn merge_counts(left: &mut SortedRuns<u64, u64>, right: SortedRuns<u64, u64>) {
+        *left = merge_integer_runs(left, &right);
     }
 }
 
@@ -177,6 +192,50 @@ impl SmallCountTable {
 
 /// Returns the distinct finite numbers of a shard.
 pub(super) fn distinct_numbers<T: ColumnFloat>(values: &[T]) -> DistinctValues<u64> {
+    SimdLevel::detect().run(FewNumbersKernel(values)).map_or_else(|| hash_numbers(values), DistinctValues::Exact)
+}
+
+/// A SIMD kernel that counts the finite numbers of a column such as an indicator, with one comparison per row and
+/// distinct number. Returns `None` if there are more than [`MAX_COMPARED_NUMBERS`].
+struct FewNumbersKernel<'a, T>(&'a [T]);
+
+impl<T: ColumnFloat> SimdKernel for FewNumbersKernel<'_, T> {
+    type Output = Option<SortedRuns<u64, u64>>;
+
+    #[inline(always)]
+    fn run<V: SimdVector>(self) -> Self::Output {
+        let mut counts: Vec<(f64, u64)> = Vec::with_capacity(MAX_COMPARED_NUMBERS);
+        for chunk in self.0.chunks(COMPARED_ROWS) {
+            let mut uncounted = chunk.len() as u64;
+            for (number, count) in &mut counts {
+                let number = *number;
+                let rows = count_where(chunk, |value| value == number);
+                *count += rows;
+                uncounted -= rows;
+            }
+            if uncounted > 0 {
+                uncounted -= count_where(chunk, |value| !value.is_finite());
+            }
+            // The remaining rows have numbers that occur for the first time.
+            let mut values = chunk.iter().map(|value| value.as_f64());
+            while uncounted > 0 {
+                if counts.len() == MAX_COMPARED_NUMBERS {
+                    return None;
+                }
+                let number = values.find(|value| value.is_finite() && counts.iter().all(|(known, _)| known != value))?;
+                let rows = count_where(chunk, |value| value == number);
+                counts.push((number, rows));
+                uncounted -= rows;
+            }
+        }
+        let mut runs: SortedRuns<u64, u64> = counts.into_iter().map(|(number, rows)| (to_sort_key(number), rows)).collect();
+        runs.sort_unstable();
+        Some(runs)
+    }
+}
+
+/// Finds the distinct finite numbers by hashing, which works for any number of them.
+fn hash_numbers<T: ColumnFloat>(values: &[T]) -> DistinctValues<u64> {
     let mut table = SmallCountTable { keys: [0; TABLE_SLOTS], counts: [0; TABLE_SLOTS], len: 0 };
     let finite_key = |value: &T| Some(value.as_f64()).filter(|number| number.is_finite()).map(to_sort_key);
     // Count exactly until the table is full, and sketch the values from there on.
@@ -257,5 +316,19 @@ mod tests {
         let expected = Some(distinct_numbers(&values));
         assert_eq!(merged(&mut parts.iter()), expected);
         assert_eq!(merged(&mut parts.iter().rev()), expected);
+    }
+
+    #[test]
+    fn counting_by_comparison_matches_hashing() {
+        let special = [f32::NAN, -0.0, f32::INFINITY, 0.0, f32::NEG_INFINITY];
+        for distinct_count in 0..MAX_COMPARED_NUMBERS + 2 {
+            // New numbers keep appearing in later chunks.
+            let number = |row: usize| if row.is_multiple_of(7) { special[row % 5] } else { -((row / 300) as f32) };
+            let values: Vec<f32> = (0..300 * distinct_count).map(number).collect();
+            let expected = (distinct_count <= MAX_COMPARED_NUMBERS).then(|| hash_numbers(&values));
+            for simd in SimdLevel::available() {
+                assert_eq!(simd.run(FewNumbersKernel(&values)).map(DistinctValues::Exact), expected);
+            }
+        }
     }
 }

@@ -56,15 +56,18 @@ impl NumberCounts {
     /// Returns the mean and the second, third and fourth central moments, or NaN if there are no values.
     fn moments(&self) -> [f64; 4] {
         let rows = total_count(&self.0) as f64;
-        let mean_of = |term: &dyn Fn(f64) -> f64| {
-            CompensatedSum::from_terms(self.0.iter().map(|(value, rows)| term(*value) * *rows as f64)).value() / rows
-        };
         let mean = match &self.0[..] {
             [(constant, _)] => *constant,
-            _ => mean_of(&|value| value),
+            _ => self.sum(|value| value) / rows,
         };
-        let central_moment = |exponent: i32| mean_of(&|value| (0..exponent).fold(1.0, |product, _| product * (value - mean)));
-        [mean, central_moment(2), central_moment(3), central_moment(4)]
+        let square = |value: f64| (value - mean) * (value - mean);
+        let cube = |value: f64| square(value) * (value - mean);
+        [mean, self.sum(square) / rows, self.sum(cube) / rows, self.sum(|value| cube(value) * (value - mean)) / rows]
+    }
+
+    /// Returns the sum of `term` over all rows.
+    fn sum(&self, term: impl Fn(f64) -> f64) -> f64 {
+        CompensatedSum::from_terms(self.0.iter().map(|(value, rows)| term(*value) * *rows as f64)).value()
     }
 
     /// Returns the quantiles at [`PROBABILITIES`], or an empty list if there are no values.
