@@ -205,15 +205,15 @@ pub fn plan_algorithm_stage(dataset: &Dataset, request: FitRequest) -> (StagePla
     (plan, spec, request.label)
 }
 
-/// Extracts the result of a stage that ran a distributed algorithm, and adds `label` as context to errors.
+/// Moves the result out of a stage that ran a distributed algorithm, and adds `label` as context to errors.
 pub fn extract_algorithm_result(
     stage: Result<FinishedStage, ExecutionError>,
     label: &str,
 ) -> Result<(serde_json::Value, FinishedStage), ExecutionError> {
     // Errors that already point into the job file need no label.
-    let stage = stage.map_err(|error| if error.errors.is_empty() { error.context(label) } else { error })?;
-    let StageOutput::Value(value) = &stage.output else {
+    let mut stage = stage.map_err(|error| if error.errors.is_empty() { error.context(label) } else { error })?;
+    let StageOutput::Value(value) = &mut stage.output else {
         return Err(ExecutionError::internal("a stage of iterative steps returned no result"));
     };
-    Ok((value.clone(), stage))
+    Ok((value.take(), stage))
 }

@@ -10,7 +10,9 @@ use sha2::{Digest, Sha256};
 
 /// Returns the hex-encoded SHA-256 of a value's canonical JSON.
 pub fn hash<T: Serialize>(value: &T) -> Result<String, serde_json::Error> {
-    Ok(hash_bytes(to_canonical_json(&serde_json::to_value(value)?).as_bytes()))
+    let mut bytes = Vec::new();
+    write_canonical(&serde_json::to_value(value)?, &mut bytes)?;
+    Ok(hash_bytes(&bytes))
 }
 
 /// Returns the hex-encoded SHA-256 of `bytes`.
@@ -21,57 +23,69 @@ pub fn hash_bytes(bytes: &[u8]) -> String {
     })
 }
 
-/// Returns the canonical JSON of `value`.
-pub fn to_canonical_json(value: &Value) -> String {
-    let mut out = String::new();
-    write_canonical(value, &mut out);
-    out
-}
-
 /// Appends the canonical JSON of `value` to `out`.
-fn write_canonical(value: &Value, out: &mut String) {
+fn write_canonical(value: &Value, out: &mut Vec<u8>) -> Result<(), serde_json::Error> {
     match value {
-        Value::Null => out.push_str("null"),
-        Value::Bool(b) => out.push_str(if *b { "true" } else { "false" }),
         // A float is written as `f` and its bit pattern, and an integer in decimal.
         Value::Number(n) => match n.as_f64().filter(|_| n.is_f64()) {
             Some(float) => {
-                let _ = write!(out, "f{:016x}", float.to_bits());
+                // A large model has millions of floats, for which `write!` is too slow.
+                let (mut text, mut bits) = ([b'f'; 17], float.to_bits());
+                for digit in &mut text[1..] {
+                    bits = bits.rotate_left(4);
+                    *digit = b"0123456789abcdef"[bits as usize & 15];
+                }
+                out.extend_from_slice(&text);
             }
-            None => out.push_str(&n.to_string()),
+            None => serde_json::to_writer(out, n)?,
         },
-        Value::String(s) => out.push_str(&Value::String(s.clone()).to_string()),
+        Value::Null | Value::Bool(_) | Value::String(_) => serde_json::to_writer(out, value)?,
         Value::Array(items) => {
-            out.push('[');
+            out.push(b'[');
             for (i, item) in items.iter().enumerate() {
                 if i > 0 {
-                    out.push(',');
+                    out.push(b',');
                 }
-                write_canonical(item, out);
+                write_canonical(item, out)?;
             }
-            out.push(']');
+            out.push(b']');
         }
         Value::Object(map) => {
-            out.push('{');
-            let mut keys: Vec<_> = map.keys().collect();
-            keys.sort_unstable();
-            for (i, key) in keys.into_iter().enumerate() {
+            out.push(b'{');
+            let mut entries: Vec<_> = map.iter().collect();
+            entries.sort_unstable_by_key(|(key, _)| *key);
+            for (i, (key, item)) in entries.into_iter().enumerate() {
                 if i > 0 {
-                    out.push(',');
+                    out.push(b',');
                 }
-                out.push_str(&Value::String(key.clone()).to_string());
-                out.push(':');
-                write_canonical(&map[key], out);
+                serde_json::to_writer(&mut *out, key)?;
+                out.push(b':');
+                write_canonical(item, out)?;
             }
-            out.push('}');
+            out.push(b'}');
         }
     }
+    Ok(())
 }
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
+
+    fn to_canonical_json(value: &Value) -> String {
+        let mut bytes = Vec::new();
+        write_canonical(value, &mut bytes).unwrap();
+        String::from_utf8(bytes).unwrap()
+    }
+
+    #[test]
+    fn numbers_match_the_standard_formatter() {
+        for float in [0.0, 5e-324, -0.1, f64::MAX, f64::from_bits(0x0123_4567_89ab_cdef)] {
+            assert_eq!(to_canonical_json(&float.into()), format!("f{:016x}", float.to_bits()));
+        }
+        assert_eq!(to_canonical_json(&serde_json::json!([i64::MIN, u64::MAX])), format!("[{},{}]", i64::MIN, u64::MAX));
+    }
 
     #[test]
     fn floats_are_bits_and_keys_are_sorted() {

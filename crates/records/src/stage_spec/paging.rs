@@ -46,9 +46,10 @@ struct PagedDataset {
 impl StageSpecWriter {
     /// Stores the document that workers fetch for a stage, and returns its hash.
     pub async fn put(&self, documents: &DocumentStore, spec: &StageSpecification) -> Result<String, ExecutionError> {
+        // A specification can contain a large model, so it is copied only if it must be changed.
+        let Some(index) = spec.dataset().and_then(PageIndex::plan) else { return documents.put(spec).await };
         let mut spec = spec.clone();
         let Some(dataset) = spec.dataset_mut() else { return documents.put(&spec).await };
-        let Some(index) = PageIndex::plan(dataset) else { return documents.put(&spec).await };
         let mut written_pages = self.0.lock().await;
         let paged = match written_pages.latest.take().filter(|latest| latest.dataset == *dataset) {
             Some(latest) => latest,
@@ -103,6 +104,17 @@ fn encode<T: Serialize + ?Sized>(value: &T) -> Result<(String, Bytes), Execution
 }
 
 impl StageSpecification {
+    fn dataset(&self) -> Option<&Dataset> {
+        match self {
+            StageSpecification::Count { dataset }
+            | StageSpecification::Materialize { dataset, .. }
+            | StageSpecification::Algorithm { dataset, .. }
+            | StageSpecification::CheckTimestamps { dataset, .. }
+            | StageSpecification::Write { dataset, .. } => Some(dataset),
+            _ => None,
+        }
+    }
+
     fn dataset_mut(&mut self) -> Option<&mut Dataset> {
         match self {
             StageSpecification::Count { dataset }
