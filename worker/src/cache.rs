@@ -7,13 +7,15 @@
 //! The shards that are inserted first stay in memory. Training scans all shards repeatedly, so LRU eviction would
 //! always evict the shard that is needed next. Everything in the cache can be recomputed from the source data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{Hash, Hasher};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sheaf_learn::shard::EncodedColumn;
+use sheaf_records::canonical_json;
 use sheaf_records::error::ExecutionError;
 use sheaf_runtime::memory::{MemoryBudget, MemoryGrant};
 
@@ -22,8 +24,25 @@ use crate::shard_parts::PartValues;
 use crate::spill::{self, SpilledPart};
 use crate::state_file::StateDirectory;
 
-/// The cache key of one part, such as an encoded column. It covers everything that the part's values depend on.
-pub type PartKey = Arc<str>;
+/// The cache key of one part, such as an encoded column: the SHA-256 of everything that the part's values depend on.
+/// It is stored inline, because every step looks up the key of every column.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PartKey([u128; 2]);
+
+impl PartKey {
+    /// Returns the key of the part `name` of the dataset with this fingerprint.
+    pub fn new(fingerprint: &str, name: &str) -> Result<Self, ExecutionError> {
+        let hash = canonical_json::hash(&(fingerprint, name)).map_err(ExecutionError::internal)?;
+        let parse = |digits: &str| u128::from_str_radix(digits, 16).expect("half of a SHA-256 has 32 hex digits");
+        Ok(Self([parse(&hash[..32]), parse(&hash[32..])]))
+    }
+}
+
+impl Hash for PartKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u32(self.0[0] as u32);
+    }
+}
 
 /// The cache of encoded shards. Clones share the state.
 #[derive(Clone)]
@@ -37,7 +56,7 @@ struct ShardCacheState {
     spill_dir: PathBuf,
     next_file_number: AtomicU64,
     state_directory: Arc<StateDirectory>,
-    parts: Mutex<BTreeMap<PartKey, CachedPart>>,
+    parts: Mutex<HashMap<PartKey, CachedPart>>,
 }
 
 /// The cached values of one part for all shards.
@@ -88,7 +107,7 @@ impl PartUsageGuard {
         let ranges: Arc<[Range<u32>]> = ranges.into();
         let mut parts = self.cache.parts();
         for key in &self.keys {
-            parts.entry(Arc::clone(key)).or_default().pinned.push(Arc::clone(&ranges));
+            parts.entry(*key).or_default().pinned.push(Arc::clone(&ranges));
         }
         drop(parts);
         PinnedShards { cache: self.cache.clone(), keys: self.keys.clone(), ranges }
@@ -178,7 +197,7 @@ impl ShardCache {
     pub fn mark_in_use(&self, keys: &[PartKey]) -> PartUsageGuard {
         let mut parts = self.parts();
         for key in keys {
-            parts.entry(Arc::clone(key)).or_default().user_count += 1;
+            parts.entry(*key).or_default().user_count += 1;
         }
         PartUsageGuard { cache: self.clone(), keys: keys.to_vec() }
     }
@@ -203,7 +222,7 @@ impl ShardCache {
             missing.into_iter().flat_map(|(_, parts)| parts).map(|position| &keys[position]).collect();
         let mut guards = Vec::new();
         for key in missing_keys {
-            let lock = Arc::clone(&self.parts().entry(Arc::clone(key)).or_default().encoding_lock);
+            let lock = Arc::clone(&self.parts().entry(*key).or_default().encoding_lock);
             guards.push(lock.lock_owned().await);
         }
         guards
@@ -268,7 +287,7 @@ impl ShardCache {
         let in_memory: Vec<(PartKey, PartValues)> = {
             let parts = self.parts();
             let values = |key: &PartKey| match parts.get(key)?.shards.get(&shard)? {
-                CacheEntry::Memory { values, .. } => Some((Arc::clone(key), values.clone())),
+                CacheEntry::Memory { values, .. } => Some((*key, values.clone())),
                 CacheEntry::Spilled(_) => None,
             };
             keys.iter().filter_map(values).collect()
@@ -313,11 +332,11 @@ impl ShardCache {
                 return grants;
             }
             let mut parts = self.parts();
-            let unused_key = parts.iter().find(|(_, part)| part.user_count == 0).map(|(key, _)| Arc::clone(key))?;
+            let unused_key = parts.iter().filter(|(_, part)| part.user_count == 0).map(|(key, _)| *key).min()?;
             // The strings of different columns share memory pages, so evict all unused string columns together to free
             // any page.
             let evicted: Vec<(PartKey, CachedPart)> =
-                parts.extract_if(.., |key, part| *key == unused_key || (part.user_count == 0 && part.holds_strings())).collect();
+                parts.extract_if(|key, part| *key == unused_key || (part.user_count == 0 && part.holds_strings())).collect();
             drop(parts);
             drop(evicted);
             release_free_pages();
@@ -346,7 +365,7 @@ impl ShardCache {
         spill::write(&self.inner.spill_dir.join(format!("{file_number}.parts")), shard, values)
     }
 
-    fn parts(&self) -> MutexGuard<'_, BTreeMap<PartKey, CachedPart>> {
+    fn parts(&self) -> MutexGuard<'_, HashMap<PartKey, CachedPart>> {
         // The map is consistent after every operation, so a poisoned lock is safe to use.
         self.inner.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -364,11 +383,13 @@ mod tests {
     }
 
     fn keys(names: &[&str]) -> Vec<PartKey> {
-        names.iter().map(|name| PartKey::from(*name)).collect()
+        // The keys sort like their names, which determines the order of eviction.
+        let prefix = |name: &str| u128::from_be_bytes(std::array::from_fn(|i| name.as_bytes().get(i).copied().unwrap_or(0)));
+        names.iter().map(|name| PartKey([prefix(name), 0])).collect()
     }
 
     fn insert(cache: &ShardCache, keys: &[PartKey], index: u32) {
-        cache.insert(index, keys.iter().map(|key| (Arc::clone(key), column(index))).collect()).unwrap();
+        cache.insert(index, keys.iter().map(|key| (*key, column(index))).collect()).unwrap();
     }
 
     #[test]

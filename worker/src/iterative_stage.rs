@@ -124,15 +124,14 @@ impl IterativeStage {
     ) -> Result<Self, ExecutionError> {
         let fingerprint = dataset.without_paged_files().fingerprint();
         let (parts, names): (Vec<ShardPart>, Vec<String>) = encoding.parts().into_iter().unzip();
-        let key = |name: String| canonical_json::hash(&(&fingerprint, name)).map(PartKey::from).map_err(ExecutionError::internal);
-        let keys = names.into_iter().map(key).collect::<Result<Vec<_>, _>>()?;
+        let keys = names.iter().map(|name| PartKey::new(&fingerprint, name)).collect::<Result<Vec<_>, _>>()?;
         let keyed_parts = || parts.iter().zip(&keys);
         let non_columns = keyed_parts().filter(|(part, _)| !matches!(part, ShardPart::Column(_)));
         let columns = keyed_parts().filter(|(part, _)| matches!(part, ShardPart::Column(_)));
         let cached = CachedBroadcasts { variables: program.new_broadcast_variables(), grants: Vec::new() };
         Ok(Self {
-            non_column_parts: non_columns.map(|(part, key)| (*part, Arc::clone(key))).unzip(),
-            column_keys: columns.map(|(_, key)| Arc::clone(key)).collect(),
+            non_column_parts: non_columns.map(|(part, key)| (*part, *key)).unzip(),
+            column_keys: columns.map(|(_, key)| *key).collect(),
             usage_guard: resources.cache.mark_in_use(&keys),
             unit_boundaries: dataset.without_paged_files().boundaries(),
             dataset,
@@ -167,7 +166,7 @@ impl IterativeStage {
                 reader,
                 view: encoding,
                 parts,
-                keys: missing.iter().map(|position| Arc::clone(&self.keys[*position])).collect(),
+                keys: missing.iter().map(|position| self.keys[*position]).collect(),
             })
         };
         cell.get_or_try_init(compile).await?;
