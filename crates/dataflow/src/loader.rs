@@ -3,15 +3,16 @@
 //!
 //! Decoding and evaluation run on a blocking thread, which sends batches to the reader through a bounded channel.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use sheaf_formats::batches::BATCH_ROWS;
-use sheaf_formats::parquet_file::{ParquetFile, RowGroupReader};
+use sheaf_formats::parquet_file::{ParquetFile, RowGroupReader, SegmentedFile};
 use sheaf_formats::source::{DatasetSource, LoadUnit};
 use sheaf_formats::{rowid, table, types};
 use sheaf_job::features::schema::suggest_name;
@@ -237,15 +238,15 @@ async fn compile_query(dataset: &Dataset, stores: &StoreRegistry, names: &[Strin
     RowwiseQuery::compile(&session, &query.plan, Some(names), &path)
 }
 
-/// Fetches the load units of a dataset. The footer of each file is read once.
+/// Fetches the load units of a dataset. The footer of each file is read at most once.
 #[derive(Debug)]
 pub(crate) struct UnitLoader {
     /// The dataset. Its file list is empty if it is loaded lazily in pages, so files are looked up in `files` instead.
     pub(crate) dataset: Arc<Dataset>,
     files: StageDataset,
     stores: StoreRegistry,
-    /// The opened files by index. Each has its own `OnceCell`, so that different files can be opened concurrently.
-    open_files: Mutex<BTreeMap<u32, Arc<OnceCell<ParquetFile>>>>,
+    /// The opened files by index.
+    open_files: Mutex<BTreeMap<u32, Arc<SegmentedFile>>>,
     /// The query without output columns, which reads only the inputs of the filter. It is compiled when rows are first
     /// counted.
     count_query: OnceCell<Arc<CompiledPrepare>>,
@@ -281,8 +282,8 @@ impl UnitLoader {
             }
         };
         let skip = if query.has_filter() { requested_rows.start } else { requested_rows.start - rows.start };
-        let file = self.open_file(unit.file).await?;
-        let group = file.fetch(unit.group as usize, rows.clone(), query.source_columns()).await?;
+        let (file, group) = self.open_unit(&unit).await?;
+        let group = file.fetch(group, rows.clone(), query.source_columns()).await?;
         Ok(DecodeJob {
             query: Arc::clone(query),
             group,
@@ -295,8 +296,8 @@ impl UnitLoader {
 
     /// Starts to read all rows of a unit that pass the filter.
     pub(crate) async fn load_all(&self, query: &Arc<CompiledPrepare>, unit: LoadUnit) -> Result<DecodedBatches, DataError> {
-        let file = self.open_file(unit.file).await?;
-        let group = file.fetch(unit.group as usize, 0..unit.source_rows, query.source_columns()).await?;
+        let (file, group) = self.open_unit(&unit).await?;
+        let group = file.fetch(group, 0..unit.source_rows, query.source_columns()).await?;
         let origin = self.load_origin(unit.file).await?;
         Ok(DecodedBatches::spawn(DecodeJob {
             query: Arc::clone(query),
@@ -328,22 +329,28 @@ impl UnitLoader {
 
     /// Returns the compressed and the uncompressed size of the columns that a query reads from a unit.
     pub(crate) async fn column_sizes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Result<(u64, u64), DataError> {
-        Ok(self.open_file(unit.file).await?.column_sizes(unit.group as usize, query.source_columns()))
+        let (file, group) = self.open_unit(unit).await?;
+        Ok(file.column_sizes(group, query.source_columns()))
     }
 
     /// Returns an upper bound on the memory that fetching a unit takes, without any I/O. Returns `None` for a local
     /// file, and for a file whose page of the file list has not been fetched.
     pub(crate) fn estimate_remote_bytes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Option<u64> {
         let pinned = self.files.find_loaded_file(unit.file).filter(|file| is_remote(&file.location))?;
-        let cell = self.file_cell(unit.file);
-        Some(cell.get().map_or(pinned.size, |file| file.estimate_fetch_bytes(unit.group as usize, query.source_columns())))
+        let known = self.open_files().get(&unit.file).and_then(|file| file.find_row_group(unit.group as usize));
+        Some(known.map_or(pinned.size, |(file, group)| file.estimate_fetch_bytes(group, query.source_columns())))
     }
 
-    /// Returns the file at `index`, opening it on first use.
-    async fn open_file(&self, index: u32) -> Result<ParquetFile, DataError> {
-        let (cell, pinned) = (self.file_cell(index), self.files.load_file(index).await?);
-        let file = cell.get_or_try_init(|| ParquetFile::open(&self.stores, pinned)).await?;
-        Ok(file.clone())
+    /// Returns a view of a unit's file and the index of the unit's row group in it. The file is opened on first use.
+    async fn open_unit(&self, unit: &LoadUnit) -> Result<(ParquetFile, usize), DataError> {
+        let pinned = self.files.load_file(unit.file).await?;
+        let file = match self.open_files().entry(unit.file) {
+            Entry::Occupied(entry) => Arc::clone(entry.get()),
+            Entry::Vacant(entry) => {
+                Arc::clone(entry.insert(Arc::new(SegmentedFile::open(&self.stores, pinned, self.dataset.table_columns.len())?)))
+            }
+        };
+        file.load_row_group(unit.group as usize).await
     }
 
     async fn load_origin(&self, index: u32) -> Result<FileOrigin, DataError> {
@@ -351,8 +358,8 @@ impl UnitLoader {
         Ok(FileOrigin { table: self.dataset.table.clone(), path: pinned.path.clone(), location: pinned.location.clone() })
     }
 
-    fn file_cell(&self, index: u32) -> Arc<OnceCell<ParquetFile>> {
-        Arc::clone(self.open_files.lock().unwrap_or_else(PoisonError::into_inner).entry(index).or_default())
+    fn open_files(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<SegmentedFile>>> {
+        self.open_files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,6 +6,7 @@
 mod footer;
 mod footer_task;
 mod large_footer;
+mod segments;
 mod summary;
 
 use std::collections::HashSet;
@@ -33,6 +34,7 @@ use crate::batches::{BATCH_ROWS, cast_strict};
 use crate::types;
 pub(crate) use footer_task::FooterTask;
 pub(crate) use large_footer::LargeFooterTask;
+pub use segments::SegmentedFile;
 pub use summary::FooterSummary;
 
 /// The maximum number of rows in a file. It is far above any real file, and guards sums of row counts against overflow.
@@ -71,10 +73,8 @@ impl ParquetFile {
     fn from_footer(object: PinnedObject, footer: ArrowReaderMetadata) -> Result<Self, DataError> {
         let file = &object.file().clone();
         let fields = footer.schema().fields();
-        let is_duplicate =
-            |(index, field): (usize, &Arc<Field>)| fields[..index].iter().any(|other| other.name() == field.name());
-        let is_retyped =
-            fields.iter().any(|field| is_boolean_dictionary(field.data_type())) || fields.iter().enumerate().any(is_duplicate);
+        let mut names = HashSet::new();
+        let is_retyped = fields.iter().any(|field| is_boolean_dictionary(field.data_type()) || !names.insert(field.name()));
         let footer = override_decoded_types(footer).map_err(|e| read_error(file, e))?;
         let parquet_file = Self { object, footer, is_retyped };
         parquet_file.validate_footer(file)?;

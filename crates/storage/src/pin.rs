@@ -325,9 +325,19 @@ impl ContentKey {
     /// Returns a metadata cache key that identifies these versions of the files. Returns `None` if a file is local or
     /// has no ETag, because the metadata of such files is not cached.
     pub fn from_files(files: &[PinnedFile]) -> Option<Self> {
-        let mut digest = Sha256::new();
+        files.iter().all(|file| is_remote(&file.location)).then(|| Self::from_versions(Sha256::new(), files))?
+    }
+
+    /// Returns a key for the decoded metadata of some row groups of a local or remote file, or `None` if the file has no
+    /// ETag that identifies its version.
+    pub fn for_row_groups(file: &PinnedFile, groups: &Range<usize>) -> Option<Self> {
+        let prefix = Sha256::new_with_prefix(format!("row groups {groups:?};"));
+        Self::from_versions(prefix, std::slice::from_ref(file)).filter(|_| !file.has_checksums())
+    }
+
+    fn from_versions(mut digest: Sha256, files: &[PinnedFile]) -> Option<Self> {
         for file in files {
-            let etag = file.etag.as_ref().filter(|_| is_remote(&file.location))?;
+            let etag = file.etag.as_ref()?;
             // Prefix each string with its length, so that different inputs cannot produce the same bytes.
             for text in [&file.location, etag] {
                 digest.update(text.len().to_le_bytes());

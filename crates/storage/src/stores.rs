@@ -62,7 +62,7 @@ const MAX_CONFLICT_BACKOFF: Duration = Duration::from_secs(3);
 
 /// The size of the cache of encoded Parquet footers: about 5,000 files of 30 columns and one row group.
 const FOOTER_CACHE_BYTES: usize = 32 << 20;
-/// The size of the cache of table summaries, which only processes that plan queries fill.
+/// The size of the cache of decoded metadata: table summaries in planners, and footer segments in workers.
 const SUMMARY_CACHE_BYTES: usize = 64 << 20;
 
 /// The result of listing a directory.
@@ -247,7 +247,7 @@ impl StoreRegistry {
         Arc::clone(&self.inner.footer_cache)
     }
 
-    /// Returns the cache of the footer summaries of remote Parquet tables.
+    /// Returns the cache of the footer summaries of remote Parquet tables, and of the segments of large footers.
     ///
     /// `sheaf-formats` defines the type of the values, and downcasts them.
     pub fn summary_cache(&self) -> &MetadataCache<dyn Any + Send + Sync> {
