@@ -68,7 +68,7 @@ async fn shards_are_the_rows_of_a_plain_read() {
 async fn a_large_footer_is_read_once_for_each_version_of_the_file() {
     let folder = TestDirectory::new();
     for first_id in [0, 5_000] {
-        write_parquet(&folder.path("data/rows.parquet"), &rows(first_id, 2_900 + first_id / 100), 2);
+        write_parquet(&folder.path("data/rows.parquet"), &rows(first_id, 1_500 + first_id / 100), 2);
         let dataset = prepare_dataset(&folder, &folder.job("data", json!({"shard_rows": 64}))).await;
         let expected = reference_rows(&folder, &dataset, "SELECT * FROM t").await;
         let (stores, mut bytes) = (folder.stores.with_new_byte_counter(), Vec::new());

@@ -80,7 +80,10 @@ pub fn write_parquet(path: &Path, batch: &RecordBatch, group_rows: usize) {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     let properties = WriterProperties::builder().set_max_row_group_row_count(Some(group_rows)).build();
     let mut writer = ArrowWriter::try_new(File::create(path).unwrap(), batch.schema(), Some(properties)).unwrap();
-    writer.write(batch).unwrap();
+    // The writer recurses once per row group of a batch, so pass one row group at a time.
+    for start in (0..batch.num_rows()).step_by(group_rows) {
+        writer.write(&batch.slice(start, group_rows.min(batch.num_rows() - start))).unwrap();
+    }
     writer.close().unwrap();
 }
 
