@@ -22,8 +22,9 @@ use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedSh
 use sheaf_learn::trees::CELLS_PER_FEATURE;
 use sheaf_learn::trees::binned_tree::SplitRule;
 use sheaf_learn::trees::bins::{BinMappers, FeatureBins};
+use sheaf_learn::trees::cell_layout::CellLayout;
 use sheaf_learn::trees::gradients::{GradientInputs, compute_gradients, quantize_gradients};
-use sheaf_learn::trees::histogram::{Histogram, HistogramFeatures, pack};
+use sheaf_learn::trees::histogram::{Histogram, pack};
 use sheaf_learn::trees::layout::BinnedShard;
 use sheaf_learn::trees::objective::{BinaryObjective, TreeObjective};
 use sheaf_learn::trees::partition::{PartitionSplit, RowPartition};
@@ -181,9 +182,9 @@ fn time_kernels(shard: &EncodedShard, columns: usize) -> Result<(), LearnError> 
     let pairs: Vec<u64> = (0..rows).map(|i| pack((i % 1_000) as i32 - 500, 200)).collect();
     let all: Vec<u16> = (0..rows).map(|i| i as u16).collect();
     let some: Vec<u16> = all.iter().copied().filter(|&i| pseudorandom(usize::from(i), 5) > 0.4).collect();
-    let mut histogram = Histogram::new(columns);
-    let all_rows_time = fastest_ns(|| histogram.add(&binned, &pairs, &all, &HistogramFeatures::All));
-    let subset_time = fastest_ns(|| histogram.add(&binned, &pairs, &some, &HistogramFeatures::All));
+    let mut histogram = Histogram::new(0, CellLayout::uniform(columns));
+    let all_rows_time = fastest_ns(|| histogram.add(&binned, &pairs, &all));
+    let subset_time = fastest_ns(|| histogram.add(&binned, &pairs, &some));
     let at = |node, j| PartitionSplit {
         node,
         column: binned.column(j),
@@ -234,8 +235,8 @@ fn time_split_search(level: SimdLevel, bins: &BinMappers, binned: &BinnedShard, 
     let features: Vec<u32> = (0..columns as u32).collect();
     [(1, 3), (20, 1)].map(|(step, times)| {
         let rows: Vec<u16> = (0..binned.rows()).step_by(step).map(|i| i as u16).collect();
-        let mut histogram = Histogram::new(columns);
-        (0..times).for_each(|_| histogram.add(binned, pairs, &rows, &HistogramFeatures::All));
+        let mut histogram = Histogram::new(0, CellLayout::uniform(columns));
+        (0..times).for_each(|_| histogram.add(binned, pairs, &rows));
         let (rows, sums) = (histogram.rows(), histogram.into_sums());
         let whole = NodeTotals {
             rows,

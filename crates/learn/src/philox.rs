@@ -64,6 +64,20 @@ impl RandomStream {
         u64::from(block[0]) | u64::from(block[1]) << 32
     }
 
+    /// Like [`RandomStream::bits`], but keeps each word in 64 bits, so that a loop over indices is vectorized without
+    /// shuffles.
+    #[inline(always)]
+    pub(crate) fn bits_in_wide_lanes(self, index: u64) -> u64 {
+        const LOW: u64 = u32::MAX as u64;
+        let (mut counter, mut key) = ([index, index >> 32, 0, 0], self.key);
+        for _ in 0..ROUNDS {
+            let (a, b) = (u64::from(MULTIPLIERS[0]) * (counter[0] & LOW), u64::from(MULTIPLIERS[1]) * (counter[2] & LOW));
+            counter = [b >> 32 ^ counter[1] ^ u64::from(key[0]), b, a >> 32 ^ counter[3] ^ u64::from(key[1]), a];
+            key = [key[0].wrapping_add(WEYL[0]), key[1].wrapping_add(WEYL[1])];
+        }
+        counter[0] & LOW | counter[1] << 32
+    }
+
     /// Returns a uniform number in [0, 1) for a row id or index; see [`uniform`].
     pub fn uniform(self, index: u128) -> f64 {
         uniform(self.bits(index))

@@ -215,6 +215,20 @@ fn reduce_scatter_grows_the_same_trees_as_one_process() {
     }
 }
 
+/// An interaction group of all features constrains nothing, but makes the workers build histograms of all features. The
+/// class weights make the estimated row counts differ from the real ones.
+#[test]
+fn histograms_of_a_nodes_own_features_give_the_same_trees() {
+    let params = json!({"objective": "binary", "trees": 2, "growth": "depth_wise", "max_depth": 7, "colsample_bynode": 0.2,
+        "colsample_bytree": 0.9, "class_weight": {"class 1": 30}});
+    let mut boosting = from_params(&serde_json::from_value(params).unwrap(), &create_schema(2), SimdLevel::detect()).unwrap();
+    let shards = generate_shards(12_000, 2);
+    let per_node = ErasedAlgorithm(boosting.clone());
+    assert_same_trees(&per_node, &shards, "features per node");
+    boosting.settings.interactions = vec![(0..FEATURES as u32).collect()];
+    assert!(run(&per_node, &shards).unwrap() == run(&ErasedAlgorithm(boosting), &shards).unwrap());
+}
+
 #[test]
 fn owners_handle_wide_sums_several_ranges_and_small_limits() {
     let params = serde_json::from_value(json!({"objective": "binary", "trees": 1, "max_leaves": 24})).unwrap();

@@ -46,7 +46,7 @@ pub fn now_ns() -> i64 {
 ///
 /// It is incremented, with a changelog entry, whenever the same job may no longer produce a bit-for-bit identical
 /// result.
-pub const NUMERIC_VERSION: u32 = 9;
+pub const NUMERIC_VERSION: u32 = 10;
 
 /// Describes what changed in each numeric version, starting with version 1.
 pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
@@ -65,6 +65,7 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
     "text is normalized to NFC; `target_encode` and `woe` keep groups in one fold; folds of few groups are balanced; `power` \
      keeps its precision far from zero; `history`, some queries and some imported models gave wrong results before; \
      networks with `local_steps` train a fixed number of replicas with an outer optimizer",
+    "the loss of k-means differs in its last bits, and small tree nodes ignore bins whose rows all have weight zero",
 ];
 
 /// The version of the model format. Models of version 1 can still be read.

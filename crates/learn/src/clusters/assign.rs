@@ -10,17 +10,20 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::distances::{DenseRowBlock, FeatureSpace, PackedCenters, PointBlock, clamp_non_negative, squared_distance};
+use super::distances::{FeatureSpace, PackedCenters, PointBlock, clamp_non_negative, squared_distance};
+use super::screening::CenterScreen;
 use crate::algorithm::MergeablePartial;
 use crate::kernels::simd::SimdKernel;
 use crate::kernels::{DesignMatrix, LANES, SimdLevel, SimdVector};
 
 /// The number of rows farthest from their centers that a step keeps, to reinitialize empty clusters.
 const FARTHEST_ROWS: usize = 8;
-/// The number of rows whose distances to their assigned centers are computed together.
-const INTERLEAVED_ROWS: usize = 4;
+/// The number of a row's coordinates that are added to the sums together.
+const SUM_LANES: usize = 4;
+/// The number of unresolved rows from which screening their whole block is cheaper than gathering them.
+const MIN_SCREENED_ROWS: usize = 3;
 /// The target number of coordinates in one chunk of rows.
-const CHUNK_VALUES: usize = 1 << 14;
+const CHUNK_VALUES: usize = 1 << 13;
 
 /// The per-cluster sums for one set of centers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -70,14 +73,26 @@ impl ClusterAssignment {
 pub(super) struct AssignmentCache {
     /// The centers of the previous iteration, relative to the origin and concatenated.
     centers: Vec<f64>,
-    /// For each row, its center and a lower bound on the distance to every other center. A negative bound means
-    /// unknown.
-    rows: Vec<(u32, f32)>,
+    blocks: Vec<BlockBounds>,
+}
+
+/// The centers and distance bounds of one block of rows.
+#[derive(Debug, Clone)]
+struct BlockBounds {
+    clusters: [u32; LANES],
+    /// An upper bound on the distance to the row's center.
+    upper: [f32; LANES],
+    /// A lower bound on the distance to every other center. A negative bound means unknown.
+    lower: [f32; LANES],
+}
+
+impl BlockBounds {
+    const UNKNOWN: Self = Self { clusters: [0; LANES], upper: [f32::INFINITY; LANES], lower: [-1.0; LANES] };
 }
 
 impl AssignmentCache {
     pub(super) fn bytes(&self) -> usize {
-        size_of_val(self.rows.as_slice())
+        size_of_val(self.blocks.as_slice())
     }
 }
 
@@ -100,9 +115,10 @@ pub(super) fn assign_rows(
     let shifted_centers: Vec<f64> =
         centers.chunks_exact(width).flat_map(|center| center.iter().zip(origin).map(|(c, o)| c - o)).collect();
     let center_count = shifted_centers.len() / width;
-    // Reset the cache if it does not match these centers and rows. A bound of -1 means unknown.
-    if cache.centers.len() != shifted_centers.len() || cache.rows.len() != design.rows {
-        *cache = AssignmentCache { centers: Vec::new(), rows: vec![(0, -1.0); design.rows] };
+    // Reset the cache if it does not match these centers and rows.
+    let block_count = design.rows.div_ceil(LANES);
+    if cache.centers.len() != shifted_centers.len() || cache.blocks.len() != block_count {
+        *cache = AssignmentCache { centers: Vec::new(), blocks: vec![BlockBounds::UNKNOWN; block_count] };
     }
     let assignment = ClusterAssignment {
         sse: 0.0,
@@ -119,8 +135,9 @@ pub(super) fn assign_rows(
         origin,
         centers: &shifted_centers,
         packed,
+        screen: CenterScreen::new(&shifted_centers, width, bounds.max_squared_norm),
         bounds,
-        row_bounds: &mut cache.rows,
+        row_bounds: &mut cache.blocks,
         assignment,
     });
     cache.centers = shifted_centers;
@@ -135,6 +152,8 @@ pub(super) fn assign_rows(
 struct CenterBounds {
     /// For each center, a lower bound on the distance to the nearest other center.
     separation: Vec<f64>,
+    /// For each center, an upper bound on how far it has moved.
+    displacements: Vec<f64>,
     /// For each center, an upper bound on how far any other center has moved.
     max_other_displacement: Vec<f64>,
     /// The computed squared distances differ from ‖x − c‖² by less than this fraction of ‖x‖² + ‖c‖².
@@ -149,9 +168,10 @@ impl CenterBounds {
         let relative_error = 4.0 * (width + 8) as f64 * f64::EPSILON;
         let count = centers.len() / width;
         let center_iter = || centers.chunks_exact(width);
-        let mut max_other_displacement = vec![0.0; count];
+        let (mut displacements, mut max_other_displacement) = (vec![0.0; count], vec![0.0; count]);
         for (index, (current, previous)) in center_iter().zip(previous_centers.chunks_exact(width)).enumerate() {
             let displacement = squared_distance(current, previous).sqrt() * (1.0 + relative_error);
+            displacements[index] = displacement;
             let others = max_other_displacement
                 .iter_mut()
                 .enumerate()
@@ -168,7 +188,7 @@ impl CenterBounds {
             }
         }
         let max_squared_norm = center_iter().map(|center| center.iter().map(|c| c * c).sum()).fold(0.0, f64::max);
-        Self { separation, max_other_displacement, relative_error, max_squared_norm }
+        Self { separation, displacements, max_other_displacement, relative_error, max_squared_norm }
     }
 }
 
@@ -183,8 +203,8 @@ struct AssignKernel<'a> {
     /// The same centers, in the layout of the distance kernel.
     packed: PackedCenters,
     bounds: CenterBounds,
-    /// The cached center and lower bound of each row; see `AssignmentCache::rows`.
-    row_bounds: &'a mut [(u32, f32)],
+    screen: CenterScreen,
+    row_bounds: &'a mut [BlockBounds],
     assignment: ClusterAssignment,
 }
 
@@ -194,10 +214,6 @@ struct ChunkBuffers {
     points: Vec<[f64; LANES]>,
     /// ‖x‖² of each row.
     norms: Vec<f64>,
-    /// The cluster of each row.
-    clusters: Vec<u32>,
-    /// The squared distance of each row to its cluster's center.
-    squared_distances: Vec<f64>,
     /// The rows that must be compared with all centers.
     unresolved: Vec<u32>,
     /// The coordinates of one block of unresolved rows.
@@ -217,8 +233,6 @@ impl SimdKernel for AssignKernel<'_> {
         let mut chunk = ChunkBuffers {
             points: vec![[0.0; LANES]; width * blocks_per_chunk],
             norms: vec![0.0; chunk_rows],
-            clusters: vec![0; chunk_rows],
-            squared_distances: vec![0.0; chunk_rows],
             unresolved: Vec::with_capacity(chunk_rows),
             gathered: vec![[0.0; LANES]; width],
             products: vec![[[0.0; LANES]; PackedCenters::GROUP_SIZE]; self.packed.half_norms.len()],
@@ -227,7 +241,7 @@ impl SimdKernel for AssignKernel<'_> {
             let end = total_rows.min(chunk_start + chunk_rows);
             chunk.unresolved.clear();
             for (block, block_start) in (chunk_start..end).step_by(LANES).enumerate() {
-                self.check_bounds(&mut chunk, block, block_start, LANES.min(end - block_start));
+                self.check_bounds::<V>(&mut chunk, block, block_start, LANES.min(end - block_start));
             }
             for unresolved_start in (0..chunk.unresolved.len()).step_by(LANES) {
                 self.search_all_centers::<V>(&mut chunk, unresolved_start, chunk_start);
@@ -241,10 +255,10 @@ impl SimdKernel for AssignKernel<'_> {
 }
 
 impl AssignKernel<'_> {
-    /// Reads a block of rows and computes the distances to their previous centers. Rows whose bounds cannot prove that
-    /// this center is still the nearest are marked as unresolved.
+    /// Reads a block of rows. Those whose nearest center follows neither from their bounds nor from screening are marked
+    /// as unresolved.
     #[inline(always)]
-    fn check_bounds(&mut self, chunk: &mut ChunkBuffers, block: usize, first_row: usize, rows: usize) {
+    fn check_bounds<V: SimdVector>(&mut self, chunk: &mut ChunkBuffers, block: usize, first_row: usize, rows: usize) {
         let width = self.design.width;
         let points = &mut chunk.points[block * width..][..width];
         self.space.fill_block(self.design, self.origin, first_row, rows, points);
@@ -255,30 +269,33 @@ impl AssignKernel<'_> {
             }
         }
         chunk.norms[block * LANES..][..LANES].copy_from_slice(&norms);
-        let cached = &mut self.row_bounds[first_row..first_row + rows];
-        let (mut clusters, mut lower_bounds) = ([0; LANES], [-1.0; LANES]);
-        for (lane, (cluster, cached_bound)) in cached.iter().enumerate() {
-            (clusters[lane], lower_bounds[lane]) = (*cluster, f64::from(*cached_bound));
-        }
-        let mut squared_distances = assigned_center_products(points, self.centers, &self.packed, &clusters);
-        let mut is_unresolved = [true; LANES];
+        let cached = &mut self.row_bounds[first_row / LANES];
+        let (mut upper, mut lower) = ([0.0; LANES], [0.0; LANES]);
         for lane in 0..LANES {
-            let (cluster, error_margin) =
-                (clusters[lane] as usize, self.bounds.relative_error * (norms[lane] + self.bounds.max_squared_norm));
-            squared_distances[lane] = clamp_non_negative(norms[lane] + 2.0 * squared_distances[lane]);
+            let cluster = cached.clusters[lane] as usize;
+            upper[lane] = f64::from(cached.upper[lane]) + self.bounds.displacements[cluster];
             // Two lower bounds on the distance to any other center follow from the triangle inequality. Use the larger.
-            let previous_bound = lower_bounds[lane] - self.bounds.max_other_displacement[cluster];
-            let separation_bound = self.bounds.separation[cluster] - (squared_distances[lane] + error_margin).sqrt();
-            let bound = if previous_bound > separation_bound { previous_bound } else { separation_bound };
-            lower_bounds[lane] = bound;
-            // The negated form also marks the row as unresolved if any value is NaN.
-            is_unresolved[lane] = !(lower_bounds[lane] > 0.0 && bound * bound > squared_distances[lane] + 2.0 * error_margin);
+            let previous_bound = f64::from(cached.lower[lane]) - self.bounds.max_other_displacement[cluster];
+            let separation_bound = self.bounds.separation[cluster] - upper[lane];
+            lower[lane] = if previous_bound > separation_bound { previous_bound } else { separation_bound };
         }
-        chunk.clusters[block * LANES..][..LANES].copy_from_slice(&clusters);
-        chunk.squared_distances[block * LANES..][..LANES].copy_from_slice(&squared_distances);
-        for (lane, cached) in cached.iter_mut().enumerate() {
-            cached.1 = rounded_down(lower_bounds[lane]);
-            if is_unresolved[lane] {
+        // From here on, a row is resolved if its lower bound is positive. A row with a NaN is never resolved.
+        let mut resolved_count = 0;
+        for lane in 0..LANES {
+            let error_margin = self.bounds.relative_error * (norms[lane] + self.bounds.max_squared_norm);
+            let is_resolved = (lower[lane] > 0.0) & (lower[lane] * lower[lane] > upper[lane] * upper[lane] + 3.0 * error_margin);
+            lower[lane] = if is_resolved { lower[lane] } else { 0.0 };
+            resolved_count += usize::from(is_resolved);
+        }
+        // SSE2 has no fused multiply-add.
+        if (V::WIDTH > 2 || cfg!(target_arch = "aarch64")) && resolved_count + MIN_SCREENED_ROWS <= LANES {
+            (cached.clusters, lower) = self.screen.find_nearest::<V::F32>(points, &norms);
+        }
+        for (cached, bound) in cached.lower.iter_mut().zip(&lower) {
+            *cached = rounded_down(*bound);
+        }
+        for (lane, bound) in cached.lower[..rows].iter().enumerate() {
+            if *bound < 0.0 {
                 chunk.unresolved.push((block * LANES + lane) as u32);
             }
         }
@@ -312,9 +329,9 @@ impl AssignKernel<'_> {
         }
         for (lane, row) in unresolved_rows.iter().enumerate() {
             let row = *row as usize;
-            (chunk.clusters[row], chunk.squared_distances[row]) = (nearest_center[lane], nearest_square[lane]);
+            let cached = &mut self.row_bounds[(chunk_start + row) / LANES];
             let error_margin = self.bounds.relative_error * (norms[lane] + self.bounds.max_squared_norm);
-            self.row_bounds[chunk_start + row] =
+            (cached.clusters[row % LANES], cached.lower[row % LANES]) =
                 (nearest_center[lane], rounded_down((second_square[lane] - error_margin).sqrt()));
         }
     }
@@ -324,63 +341,58 @@ impl AssignKernel<'_> {
     fn accumulate_block(&mut self, chunk: &ChunkBuffers, block: usize, first_row: usize, rows: usize) {
         let width = self.design.width;
         let points = &chunk.points[block * width..][..width];
-        for lane in 0..rows {
-            let (cluster, squared_distance) =
-                (chunk.clusters[block * LANES + lane] as usize, chunk.squared_distances[block * LANES + lane]);
-            let weight = self.weight.map_or(1.0, |weight| weight[first_row + lane]);
-            self.assignment.sse += weight * squared_distance;
-            self.assignment.weights[cluster] += weight;
-            let sums = &mut self.assignment.sums[cluster * width..][..width];
-            // Without row weights, skip the multiplication.
-            if self.weight.is_none() {
-                for (sum, feature_values) in sums.iter_mut().zip(points) {
-                    *sum += feature_values[lane];
-                }
-            } else {
-                for (sum, feature_values) in sums.iter_mut().zip(points) {
-                    *sum += weight * feature_values[lane];
-                }
-            }
-            if weight > 0.0 && self.assignment.is_among_farthest(squared_distance) {
+        let (cached, mut squared_distances) = (&mut self.row_bounds[first_row / LANES], [0.0; LANES]);
+        let (mut squares, weight) =
+            ([[0.0; SUM_LANES]; LANES], |lane: usize| self.weight.map_or(1.0, |weight| weight[first_row + lane]));
+        for (lane, squares) in squares.iter_mut().enumerate().take(rows) {
+            let first = cached.clusters[lane] as usize * width;
+            add_point(
+                points,
+                lane,
+                weight(lane),
+                &self.centers[first..][..width],
+                &mut self.assignment.sums[first..][..width],
+                squares,
+            );
+        }
+        for (distance, [a, b, c, d]) in squared_distances.iter_mut().zip(&squares) {
+            // A row with a missing value is infinitely far away.
+            *distance = ((a + c) + (b + d)).min(f64::INFINITY);
+        }
+        let mut sse = self.assignment.sse;
+        for (lane, &squared_distance) in squared_distances.iter().enumerate().take(rows) {
+            sse += weight(lane) * squared_distance;
+            self.assignment.weights[cached.clusters[lane] as usize] += weight(lane);
+            if weight(lane) > 0.0 && self.assignment.is_among_farthest(squared_distance) {
                 self.assignment.insert_farthest(squared_distance, PointBlock::Dense(points).point(self.origin, lane));
             }
+        }
+        self.assignment.sse = sse;
+        for (upper, squared_distance) in cached.upper.iter_mut().zip(&squared_distances) {
+            // The sum covers underflow, and the factor covers the rounding errors.
+            *upper = (*squared_distance as f32 + f32::MIN_POSITIVE).sqrt() * (1.0 + 1e-6);
         }
     }
 }
 
-/// Returns ‖c‖²/2 − x·c for each row of a block and its assigned center, in the same order of operations as the full
-/// distance kernel.
+/// Adds the weighted point of one row of a block to `sums`, and writes partial sums of its squared distance to `center`.
 #[inline(always)]
-fn assigned_center_products(
-    points: &DenseRowBlock,
-    centers: &[f64],
-    packed: &PackedCenters,
-    clusters: &[u32; LANES],
-) -> [f64; LANES] {
-    let (width, mut products) = (points.len(), [0.0; LANES]);
-    for (group, clusters) in clusters.as_chunks::<INTERLEAVED_ROWS>().0.iter().enumerate() {
-        let mut sums = [0.0; INTERLEAVED_ROWS];
-        for row in 0..INTERLEAVED_ROWS {
-            sums[row] = packed.half_norms.as_flattened()[clusters[row] as usize];
+fn add_point(points: &[[f64; LANES]], lane: usize, weight: f64, center: &[f64], sums: &mut [f64], out: &mut [f64; SUM_LANES]) {
+    let (points, center, sums) =
+        (points.as_chunks::<SUM_LANES>(), center.as_chunks::<SUM_LANES>(), sums.as_chunks_mut::<SUM_LANES>());
+    let mut squares = [0.0; SUM_LANES];
+    for ((points, center), sums) in points.0.iter().zip(center.0).zip(sums.0) {
+        let (values, center) = ([points[0][lane], points[1][lane], points[2][lane], points[3][lane]], *center);
+        for i in 0..SUM_LANES {
+            sums[i] += weight * values[i];
+            squares[i] += (values[i] - center[i]) * (values[i] - center[i]);
         }
-        // Process the centers of four rows together, so that their sums are computed independently in one loop.
-        let [a, b, c, d] = *clusters;
-        let [a, b, c, d] = [
-            &centers[a as usize * width..],
-            &centers[b as usize * width..],
-            &centers[c as usize * width..],
-            &centers[d as usize * width..],
-        ];
-        let pairs = a[..width].iter().zip(&b[..width]).zip(c[..width].iter().zip(&d[..width]));
-        for (feature_values, ((a, b), (c, d))) in points.iter().zip(pairs) {
-            let center_values = [*a, *b, *c, *d];
-            for row in 0..INTERLEAVED_ROWS {
-                sums[row] -= feature_values[group * INTERLEAVED_ROWS + row] * center_values[row];
-            }
-        }
-        products[group * INTERLEAVED_ROWS..][..INTERLEAVED_ROWS].copy_from_slice(&sums);
     }
-    products
+    *out = squares;
+    for (((values, center), sum), square) in points.1.iter().zip(center.1).zip(sums.1).zip(out) {
+        *sum += weight * values[lane];
+        *square += (values[lane] - center) * (values[lane] - center);
+    }
 }
 
 /// Rounds a lower bound down to f32. Returns −1 (unknown) if it is NaN or too small.
@@ -427,7 +439,7 @@ mod tests {
             for step in 0..12 {
                 let mut bounded_rows = 0;
                 for simd_level in SimdLevel::available() {
-                    let assignment_bits = |cache: &mut AssignmentCache| {
+                    let assignment_bits = |simd_level, cache: &mut AssignmentCache| {
                         let assignment =
                             assign_rows(simd_level, (&space, &design, Some(&weight)), (&centers, &[3.0, -1.0, 0.0]), cache);
                         let farthest: Vec<_> = assignment
@@ -439,12 +451,13 @@ mod tests {
                         values.map(|x| x.to_bits()).collect::<Vec<_>>()
                     };
                     assert_eq!(
-                        assignment_bits(&mut cache),
-                        assignment_bits(&mut AssignmentCache::default()),
+                        assignment_bits(simd_level, &mut cache),
+                        // On x86-64, the narrowest instruction set does not screen in single precision.
+                        assignment_bits(SimdLevel::available()[0], &mut AssignmentCache::default()),
                         "{count} centers, step {step}, {}",
                         simd_level.name()
                     );
-                    bounded_rows += cache.rows.iter().filter(|(_, lower_bound)| *lower_bound > 0.0).count();
+                    bounded_rows += cache.blocks.iter().flat_map(|block| block.lower).filter(|bound| *bound > 0.0).count();
                 }
                 assert!(bounded_rows > rows / 2, "bounds of {bounded_rows} rows");
                 let displacement = [0.0, 0.01, 3.0, 1e-9][step % 4];

@@ -14,7 +14,7 @@ use crate::shard::EncodedSchema;
 use crate::sparse_entry::SparseEntry;
 
 /// The prefetch distance in rows. There are more columns than the hardware prefetcher can track.
-const PREFETCH_ROWS: usize = 16 * LANES;
+const PREFETCH_ROWS: usize = 4 * LANES;
 
 /// A block of rows in column-major layout: for each feature index, one value per row.
 pub(crate) type DenseRowBlock = [[f64; LANES]];
@@ -103,6 +103,17 @@ impl FeatureSpace {
         simd_level.run(DistanceKernel { space: self, design, origin, centers, visit });
     }
 
+    /// Returns the point of one row.
+    pub(super) fn read_point(&self, design: &DesignMatrix<'_>, row: usize) -> Vec<f64> {
+        let origin = vec![0.0; self.width()];
+        if design.is_all_sparse() {
+            return PointBlock::Sparse { design, first: row }.point(&origin, 0);
+        }
+        let mut block = vec![[0.0; LANES]; self.width()];
+        self.fill_block(design, &origin, row, 1, &mut block);
+        PointBlock::Dense(&block).point(&origin, 0)
+    }
+
     /// Fills `block` with the points of `rows` rows starting at `first_row`, relative to `origin`. The origin must be 0
     /// for non-numeric features.
     #[inline(always)]
@@ -115,18 +126,10 @@ impl FeatureSpace {
         block: &mut DenseRowBlock,
     ) {
         for &(feature_index, column) in &design.columns {
-            let transform = |x: f64| (x - self.shift[feature_index]) * self.scale[feature_index] - origin[feature_index];
+            let affine = || [self.shift[feature_index], self.scale[feature_index], origin[feature_index]];
             match column {
-                DesignColumn::F32(x) => {
-                    prefetch(x.as_ptr().wrapping_add(first_row + PREFETCH_ROWS));
-                    block[feature_index]
-                        .iter_mut()
-                        .zip(&x[first_row..first_row + rows])
-                        .for_each(|(t, x)| *t = transform(f64::from(*x)));
-                }
-                DesignColumn::F64(x) => {
-                    block[feature_index].iter_mut().zip(&x[first_row..first_row + rows]).for_each(|(t, x)| *t = transform(*x))
-                }
+                DesignColumn::F32(x) => fill_numeric(&x[first_row..first_row + rows], affine(), &mut block[feature_index]),
+                DesignColumn::F64(x) => fill_numeric(&x[first_row..first_row + rows], affine(), &mut block[feature_index]),
                 DesignColumn::Code { codes, width: column_width } => {
                     block[feature_index..feature_index + column_width].fill([0.0; LANES]);
                     for (row, code) in
@@ -151,6 +154,21 @@ impl FeatureSpace {
                 }
             }
         }
+    }
+}
+
+/// Writes the coordinates of up to `LANES` values of a numeric column.
+#[inline(always)]
+fn fill_numeric<T: Copy + Into<f64>>(values: &[T], [shift, scale, origin]: [f64; 3], out: &mut [f64; LANES]) {
+    prefetch(values.as_ptr().wrapping_add(PREFETCH_ROWS));
+    let transform = |value: T| (value.into() - shift) * scale - origin;
+    // A full block has a constant length, so its loop is unrolled.
+    if let Some(&values) = values.first_chunk::<LANES>() {
+        for lane in 0..LANES {
+            out[lane] = transform(values[lane]);
+        }
+    } else {
+        out.iter_mut().zip(values).for_each(|(out, value)| *out = transform(*value));
     }
 }
 

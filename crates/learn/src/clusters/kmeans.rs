@@ -12,8 +12,9 @@ use super::initialization::{WeightedReservoir, choose_initial_centers, move_to_m
 use super::model::ClusterModel;
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, ProgressMetric};
 use crate::fit_result::{FitResult, TaggedModel};
+use crate::kernels::random::generate_bits;
 use crate::kernels::{DesignMatrix, SimdLevel};
-use crate::philox::RandomStream;
+use crate::philox::{RandomStream, uniform};
 use crate::scaling::numeric_feature_mask;
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 
@@ -228,24 +229,29 @@ impl KMeans {
             invalid_values: vec![0; width],
             invalid_weights: 0,
         };
-        let origin = vec![0.0; width];
+        let weight = |row: usize| weight.map_or(1.0, |weight| weight[row]);
+        for (row, bits) in generate_bits(stream, design.rows as u32).into_iter().enumerate() {
+            let squared_distance = if round == 0 { 1.0 } else { shard_state.nearest[row].1 };
+            sample.reservoir.add_row(weight(row) * squared_distance, uniform(bits), || space.read_point(&design, row));
+        }
+        if round > 0 {
+            return Ok(KMeansPartial::Candidates(Box::new(sample)));
+        }
         // Passing no centers visits only the points, without computing distances.
-        space.for_each_block(self.simd_level, &design, (&[], &origin), |first_row, rows, block, _| {
+        space.for_each_block(self.simd_level, &design, (&[], &vec![0.0; width]), |first_row, rows, block, _| {
+            let (sums, invalid_values) = (&mut sample.sums[..width], &mut sample.invalid_values[..width]);
             for lane in 0..rows {
-                let row = first_row + lane;
-                let weight = weight.map_or(1.0, |weight| weight[row]);
-                let squared_distance = if round == 0 { 1.0 } else { shard_state.nearest[row].1 };
-                sample.reservoir.add_row(weight * squared_distance, stream.uniform(row as u128), || block.point(&origin, lane));
-                if round > 0 {
-                    continue;
-                }
+                let (weight, mut sum_of_squares) = (weight(first_row + lane), sample.sum_of_squares);
                 sample.weight += weight;
                 sample.invalid_weights += u64::from(!(weight.is_finite() && weight >= 0.0));
                 block.for_each_coordinate(lane, |feature_index, value| {
-                    sample.sums[feature_index] += weight * value;
-                    sample.sum_of_squares += weight * value * value;
-                    sample.invalid_values[feature_index] += u64::from(!value.is_finite());
+                    sums[feature_index] += weight * value;
+                    sum_of_squares += weight * value * value;
+                    if !value.is_finite() {
+                        invalid_values[feature_index] += 1;
+                    }
                 });
+                sample.sum_of_squares = sum_of_squares;
             }
         });
         Ok(KMeansPartial::Candidates(Box::new(sample)))

@@ -5,4 +5,5 @@ pub(crate) mod distances;
 mod initialization;
 pub mod kmeans;
 pub mod model;
+mod screening;
 mod sparse;

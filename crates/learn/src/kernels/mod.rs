@@ -7,7 +7,7 @@
 //! * Sums over rows use [`LANES`] logical lanes. Row `i` of a shard's data split goes to lane `i % LANES`.
 //! * Lanes are added in the fixed order of [`lane_sum`].
 //! * Rows are processed in chunks of [`CHUNK`].
-//! * Only [`gemm`] uses fused multiply-add.
+//! * Only the results of [`gemm`] depend on fused multiply-add.
 //! * Sums over categorical and sparse columns are computed in row order.
 
 use std::ops::{Deref, DerefMut};
@@ -21,6 +21,7 @@ pub mod gram;
 pub mod logistic_f32;
 pub mod loss;
 pub mod margins;
+pub(crate) mod random;
 pub mod self_test;
 pub mod simd;
 pub mod softmax;

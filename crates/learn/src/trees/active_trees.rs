@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
-use crate::philox::RandomStream;
+use crate::kernels::random::generate_bits;
+use crate::philox::{RandomStream, uniform};
 use crate::shard::EncodedShard;
 use crate::spill::{SectionReader, StateSection};
 
@@ -262,24 +263,46 @@ impl ActiveTrees {
 fn sample_round_rows(context: TreeStepContext<'_>, shard: &EncodedShard, round: usize, rows: usize) -> Vec<u16> {
     let settings = context.settings;
     let stream = RandomStream::new(settings.seed, "rows of a tree", settings.round_seed_index(round), u64::from(shard.index));
-    let all_rows = (0..rows).map(|row| row as u16);
     if settings.bootstrap {
-        all_rows.flat_map(|row| std::iter::repeat_n(row, poisson(stream.uniform(u128::from(row))))).collect()
-    } else if settings.subsample < 1.0 {
-        all_rows.filter(|&row| stream.uniform(u128::from(row)) < settings.subsample).collect()
-    } else {
-        all_rows.collect()
+        return repeat_rows::<MAX_BOOTSTRAP_COUNT>(generate_bits(stream, rows as u32), poisson);
     }
+    if settings.subsample < 1.0 {
+        return repeat_rows::<1>(generate_bits(stream, rows as u32), |uniform| usize::from(uniform < settings.subsample));
+    }
+    (0..rows).map(|row| row as u16).collect()
 }
 
-/// Converts a uniform random number to a Poisson(1) sample by inverting the cumulative distribution.
-fn poisson(uniform: f64) -> usize {
-    // Start with P(0) = 1/e. The cap on the count ends the loop even if the rounded sum never exceeds `uniform`.
-    let (mut term, mut sum, mut count) = (0.367_879_441_171_442_3, 0.367_879_441_171_442_3, 0);
-    while uniform >= sum && count < 16 {
-        count += 1;
-        term /= count as f64;
-        sum += term;
+/// Lists each row as often as `count` says for its uniform random number, at most `MAX` times.
+fn repeat_rows<const MAX: usize>(random_bits: Vec<u64>, count: impl Fn(f64) -> usize) -> Vec<u16> {
+    let counts: Vec<u8> = random_bits.iter().map(|bits| count(uniform(*bits)) as u8).collect();
+    let (mut rows, mut end) = (vec![0; counts.iter().map(|count| usize::from(*count)).sum::<usize>() + MAX], 0);
+    for (row, count) in counts.into_iter().enumerate() {
+        // A fixed-size write avoids an unpredictable branch. Later rows overwrite the excess.
+        rows[end..end + MAX].fill(row as u16);
+        end += usize::from(count);
     }
-    count
+    rows.truncate(end);
+    rows
+}
+
+/// The maximum number of times that a bootstrap sample contains a row.
+const MAX_BOOTSTRAP_COUNT: usize = 16;
+
+/// Converts a uniform random number to a Poisson(1) sample by inverting the cumulative distribution.
+#[inline(always)]
+fn poisson(uniform: f64) -> usize {
+    const CUMULATIVE: [f64; MAX_BOOTSTRAP_COUNT] = {
+        // Start with P(0) = 1/e.
+        let (mut sums, mut count) = ([0.367_879_441_171_442_3; MAX_BOOTSTRAP_COUNT], 1);
+        let mut term = sums[0];
+        while count < MAX_BOOTSTRAP_COUNT {
+            term /= count as f64;
+            sums[count] = sums[count - 1] + term;
+            count += 1;
+        }
+        sums
+    };
+    let count_below = |sums: &[f64]| sums.iter().map(|sum| usize::from(uniform >= *sum)).sum();
+    // Counts above four are rare.
+    if uniform < CUMULATIVE[4] { count_below(&CUMULATIVE[..4]) } else { count_below(&CUMULATIVE) }
 }

@@ -20,6 +20,7 @@ use super::boosting::{BoostingStepInput, PartialTree};
 use super::feature_partitions::{FeatureRangeOwner, NodeQuery, SplitContext, feature_ranges};
 use super::growth::TreeGrower;
 use super::histogram::Histogram;
+use super::histogram_plan::has_node_layouts;
 use super::owner_routing::RemoteOwners;
 use super::params::TreeSettings;
 use super::partial::LeafSum;
@@ -129,7 +130,7 @@ impl TreeBatch {
     /// histograms.
     pub(super) fn assign_owners(
         &mut self,
-        limits: &TreeBatchLimits,
+        settings: &TreeSettings,
         features: usize,
         available_workers: Option<ExchangeResources>,
         has_small_roots: bool,
@@ -145,8 +146,9 @@ impl TreeBatch {
         {
             self.remote = Some(RemoteOwners::new(
                 available_workers.workers,
-                feature_ranges(features, limits.features_per_range).len() == 1,
+                feature_ranges(features, settings.limits.features_per_range).len() == 1,
                 has_small_roots,
+                has_node_layouts(settings),
             ));
         }
     }
@@ -163,14 +165,26 @@ impl TreeBatch {
     }
 
     /// Returns the input of the next step: a histogram request, or a request for leaf sums once all trees are grown.
-    pub fn step_input(&self, limits: &TreeBatchLimits, features: usize) -> BoostingStepInput {
-        let to_partial_tree =
-            |tree: &TreeGrower, nodes| PartialTree { tree: tree.tree, scale: tree.scale, splits: tree.splits.clone(), nodes };
+    pub fn step_input(&self, settings: &TreeSettings, features: usize) -> BoostingStepInput {
+        let to_partial_tree = |tree: &TreeGrower, nodes, subtree_roots| PartialTree {
+            tree: tree.tree,
+            scale: tree.scale,
+            splits: tree.splits.clone(),
+            nodes,
+            subtree_roots,
+        };
         if self.is_grown() {
-            return BoostingStepInput::Leaves(self.trees.iter().map(|tree| to_partial_tree(tree, tree.leaves())).collect());
+            return BoostingStepInput::Leaves(
+                self.trees.iter().map(|tree| to_partial_tree(tree, tree.leaves(), Vec::new())).collect(),
+            );
         }
-        let range = self.current_range(limits, features);
-        let partial_trees = self.requested_nodes(limits, features).into_iter().map(|(tree, nodes)| to_partial_tree(tree, nodes));
+        let range = self.current_range(&settings.limits, features);
+        let partial_trees = self.requested_nodes(&settings.limits, features).into_iter().map(|(tree, nodes)| {
+            let is_subtree_root = |node: &u32| has_node_layouts(settings) && tree.is_small_subtree(settings, *node);
+            let mut subtree_roots: Vec<u32> = nodes.iter().copied().filter(is_subtree_root).collect();
+            subtree_roots.sort_unstable();
+            to_partial_tree(tree, nodes, subtree_roots)
+        });
         BoostingStepInput::Histograms { range: [range.start as u32, range.end as u32], partial_trees: partial_trees.collect() }
     }
 

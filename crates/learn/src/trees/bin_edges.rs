@@ -3,7 +3,6 @@
 //! A column with few distinct values gets one bin per value. Otherwise the bins have about equal counts, and very
 //! frequent values get their own bins. This follows LightGBM's `GreedyFindBin` and its `min_data_in_bin`.
 
-use super::bin_sample::value_of;
 use super::bins::{FeatureBins, is_exact_f32, round_up};
 
 /// The minimum number of sampled rows per bin, used if leaves need at least that many rows. Thresholds between single
@@ -21,23 +20,20 @@ struct ValueRun {
     rows: usize,
 }
 
-/// Computes at most `max_bins` bins from the non-missing sample values, given as sorted order-preserving integer keys
-/// (see [`value_of`]).
+/// Computes at most `max_bins` bins from the sorted nonzero values of a sample and its number of zeros.
 ///
 /// If there are more distinct values than bins, the bins are sized to hold at least `min_data_in_bin` rows.
 ///
 /// # Panics
 /// Panics if `max_bins` or `min_data_in_bin` is 0.
-pub fn find_bins(sorted: &[u64], max_bins: usize, min_data_in_bin: usize) -> FeatureBins {
-    bins_from_runs(distinct_runs(sorted.iter().map(|&key| value_of(key))), sorted.len(), max_bins, min_data_in_bin)
-}
-
-/// Returns the same bins as [`find_bins`], given the sorted nonzero values and the number of zeros.
-pub(super) fn bins_with_zeros(sorted: &[f64], zeros: usize, max_bins: usize, min_data_in_bin: usize) -> FeatureBins {
-    let mut runs = distinct_runs(sorted.iter().copied());
+pub(super) fn find_bins(sorted: &[f64], zeros: usize, max_bins: usize, min_data_in_bin: usize) -> FeatureBins {
+    let (negative, positive) = sorted.split_at(sorted.partition_point(|value| *value < 0.0));
+    let mut runs = Vec::with_capacity(sorted.len() + 1);
+    negative.iter().for_each(|value| append_to_runs(&mut runs, *value, 1));
     if zeros > 0 {
-        runs.insert(runs.partition_point(|run| run.high < 0.0), ValueRun { low: 0.0, high: 0.0, rows: zeros });
+        append_to_runs(&mut runs, 0.0, zeros);
     }
+    positive.iter().for_each(|value| append_to_runs(&mut runs, *value, 1));
     bins_from_runs(runs, sorted.len() + zeros, max_bins, min_data_in_bin)
 }
 
@@ -45,11 +41,13 @@ pub(super) fn bins_with_zeros(sorted: &[f64], zeros: usize, max_bins: usize, min
 fn bins_from_runs(mut runs: Vec<ValueRun>, rows: usize, max_bins: usize, min_data_in_bin: usize) -> FeatureBins {
     assert!(max_bins > 0 && min_data_in_bin > 0, "the bin count and the rows per bin must be positive");
     // A boundary is the index of the first run of a bin. Start with one bin per run.
-    let mut boundaries: Vec<usize> = (1..runs.len()).collect();
+    let mut boundaries: Vec<usize> = (1..runs.len().min(max_bins)).collect();
     // The fraction of a gap by which an edge may move to become representable as `f32`.
     let mut tolerance = EDGE_TOLERANCE;
     if runs.len() > max_bins {
-        if let Some(rounded_runs) = round_runs_to_f32(&runs, rows / max_bins) {
+        if runs.iter().all(|run| run.low == run.high && is_exact_f32(run.high)) {
+            tolerance = 1.0;
+        } else if let Some(rounded_runs) = round_runs_to_f32(&runs, rows / max_bins) {
             (runs, tolerance) = (rounded_runs, 1.0);
         }
         boundaries = greedy_boundaries(&runs, rows, max_bins.min(rows / min_data_in_bin).max(1));
@@ -65,20 +63,14 @@ fn bins_from_runs(mut runs: Vec<ValueRun>, rows: usize, max_bins: usize, min_dat
     FeatureBins::Numeric { edges, centers: run_ranges.map(center).collect() }
 }
 
-/// Groups sorted values into distinct values with counts. Adjacent `f64` values count as equal, because they usually
-/// differ only by rounding.
-fn distinct_runs(sorted: impl Iterator<Item = f64>) -> Vec<ValueRun> {
-    let mut runs: Vec<ValueRun> = Vec::new();
-    for value in sorted {
-        match runs.last_mut() {
-            Some(last) if value <= last.high.next_up() => {
-                last.high = value;
-                last.rows += 1;
-            }
-            _ => runs.push(ValueRun { low: value, high: value, rows: 1 }),
-        }
+/// Appends the next larger value, which occurs in `rows` rows. Adjacent `f64` values count as equal, because they
+/// usually differ only by rounding.
+#[inline(always)]
+fn append_to_runs(runs: &mut Vec<ValueRun>, value: f64, rows: usize) {
+    match runs.last_mut() {
+        Some(last) if value <= last.high.next_up() => (last.high, last.rows) = (value, last.rows + rows),
+        _ => runs.push(ValueRun { low: value, high: value, rows }),
     }
-    runs
 }
 
 /// Rounds the runs up to `f32`, which is faster to compare. Returns `None` if that would merge distinct values into a
@@ -102,9 +94,9 @@ fn round_runs_to_f32(runs: &[ValueRun], rows_per_bin: usize) -> Option<Vec<Value
 
 /// Groups the runs into bins of about equal counts. Returns the index of the first run of every bin except the first.
 fn greedy_boundaries(runs: &[ValueRun], total: usize, max_bins: usize) -> Vec<usize> {
-    let rows_per_bin = total as f64 / max_bins as f64;
+    let rows_per_bin = total.div_ceil(max_bins);
     // A value that fills a bin by itself gets its own bin, and the other rows share the remaining bins.
-    let is_heavy = |i: usize| runs[i].rows as f64 >= rows_per_bin;
+    let is_heavy = |i: usize| runs[i].rows >= rows_per_bin;
     let mut bins_left = max_bins;
     let mut rows_left = total;
     for (i, run) in runs.iter().enumerate() {
@@ -157,6 +149,7 @@ fn edge_between(low: f64, high: f64, tolerance: f64) -> f64 {
 mod tests {
     use super::*;
     use crate::trees::bin_sample::key_of;
+    use crate::trees::bin_sample::value_of;
 
     fn keys(values: impl IntoIterator<Item = f64>) -> Vec<u64> {
         let mut out: Vec<u64> = values.into_iter().map(key_of).collect();
@@ -166,7 +159,8 @@ mod tests {
 
     /// Returns the edges and the centers of the bins.
     fn bins(sorted: &[u64], max_bins: usize, min_data_in_bin: usize) -> (Vec<f64>, Vec<f64>) {
-        match find_bins(sorted, max_bins, min_data_in_bin) {
+        let values: Vec<f64> = sorted.iter().copied().map(value_of).filter(|x| *x != 0.0).collect();
+        match find_bins(&values, sorted.len() - values.len(), max_bins, min_data_in_bin) {
             FeatureBins::Numeric { edges, centers } => (edges, centers),
             FeatureBins::Categories { .. } => (Vec::new(), Vec::new()),
         }

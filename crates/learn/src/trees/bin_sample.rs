@@ -6,6 +6,7 @@
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::kernels::random::generate_bits;
 use crate::philox::RandomStream;
 
 use super::bins::clamp_to_f32_range;
@@ -28,7 +29,7 @@ pub fn threshold(rows: u64) -> Option<u64> {
 pub fn sample_rows(seed: u64, shard: u32, rows: usize, threshold: Option<u64>) -> Vec<u32> {
     let Some(threshold) = threshold else { return (0..rows as u32).collect() };
     let stream = RandomStream::new(seed, "bins", 0, u64::from(shard));
-    (0..rows as u32).filter(|&row| stream.bits(u128::from(row)) < threshold).collect()
+    (0..).zip(generate_bits(stream, rows as u32)).filter(|(_, bits)| *bits < threshold).map(|(row, _)| row).collect()
 }
 
 /// The key of 0.
@@ -50,16 +51,21 @@ pub fn value_of(key: u64) -> f64 {
 /// The sampled values of one column.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ColumnSample {
-    /// The keys of the non-missing values, in any order.
+    /// The keys of the values that are neither missing nor zero, in any order.
     pub keys: Vec<u64>,
+    /// The number of zeros, which are most values of a sparse column.
+    pub zeros: u64,
     /// The number of missing values.
     pub missing: u64,
 }
 
 impl ColumnSample {
     /// Adds a value.
+    #[inline(always)]
     pub fn add(&mut self, x: f64) {
-        if x.is_nan() {
+        if x == 0.0 {
+            self.zeros += 1;
+        } else if x.is_nan() {
             self.missing += 1;
         } else {
             self.keys.push(key_of(clamp_to_f32_range(x)));
@@ -73,6 +79,7 @@ impl ColumnSample {
         } else {
             self.keys.extend(other.keys);
         }
+        self.zeros += other.zeros;
         self.missing += other.missing;
     }
 
@@ -82,6 +89,32 @@ impl ColumnSample {
         self.keys.sort();
         self.keys
     }
+}
+
+/// Sorts keys that all have at least `trailing_zeros` trailing zero bits. Those of `f32` values are radix sorted.
+fn sort_keys(mut keys: Vec<u64>, trailing_zeros: u32) -> Vec<u64> {
+    const DIGIT_BITS: u32 = 12;
+    const SHIFTS: [u32; 3] = [64 - 3 * DIGIT_BITS, 64 - 2 * DIGIT_BITS, 64 - DIGIT_BITS];
+    // Keys with very few significant bits have many duplicates, which the comparison sort handles well.
+    if keys.len() < 1 << DIGIT_BITS || !(SHIFTS[0]..SHIFTS[1]).contains(&trailing_zeros) {
+        keys.sort_unstable();
+        return keys;
+    }
+    let digit = |key: u64, shift: u32| (key >> shift) as usize & ((1 << DIGIT_BITS) - 1);
+    let (mut counts, mut sorted) = ([[0u32; 1 << DIGIT_BITS]; 3], vec![0; keys.len()]);
+    for &key in &keys {
+        counts.iter_mut().zip(SHIFTS).for_each(|(counts, shift)| counts[digit(key, shift)] += 1);
+    }
+    for (positions, shift) in counts.iter_mut().zip(SHIFTS) {
+        positions.iter_mut().fold(0, |start, count| start + std::mem::replace(count, start));
+        for &key in &keys {
+            let position = &mut positions[digit(key, shift)];
+            sorted[*position as usize] = key;
+            *position += 1;
+        }
+        std::mem::swap(&mut keys, &mut sorted);
+    }
+    keys
 }
 
 /// Sorted keys, delta-encoded and without their common trailing zeros, so that postcard's varints are short.
@@ -106,23 +139,22 @@ impl Serialize for DeltaEncodedKeys<'_> {
 impl Serialize for ColumnSample {
     /// Serializes the keys in sorted order, so that equal samples have equal bytes.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut sorted = self.keys.clone();
-        sorted.sort_unstable();
         // Starting from `ZERO_KEY` limits the shift to 63 bits, even if there are no keys.
-        let shift = sorted.iter().fold(ZERO_KEY, |combined_bits, key| combined_bits | key).trailing_zeros();
-        (shift, DeltaEncodedKeys { keys: &sorted, zeros: shift }, self.missing).serialize(serializer)
+        let shift = self.keys.iter().fold(ZERO_KEY, |combined_bits, key| combined_bits | key).trailing_zeros();
+        let sorted = sort_keys(self.keys.clone(), shift);
+        (shift, DeltaEncodedKeys { keys: &sorted, zeros: shift }, self.zeros, self.missing).serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for ColumnSample {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let (shift, mut keys, missing) = <(u32, Vec<u64>, u64)>::deserialize(deserializer)?;
+        let (shift, mut keys, zeros, missing) = <(u32, Vec<u64>, u64, u64)>::deserialize(deserializer)?;
         let mut previous_key = 0u64;
         for key in &mut keys {
             previous_key = previous_key.wrapping_add(key.checked_shl(shift).unwrap_or(0));
             *key = previous_key;
         }
-        Ok(Self { keys, missing })
+        Ok(Self { keys, zeros, missing })
     }
 }
 
@@ -162,6 +194,16 @@ mod tests {
             bytes.len()
         };
         assert!(encoded_size(0.25) < 4_000 && encoded_size(0.1) > 6_000, "{} {}", encoded_size(0.25), encoded_size(0.1));
+    }
+
+    #[test]
+    fn radix_sort_equals_comparison_sort() {
+        let values =
+            generate_bits(RandomStream::new(1, "values", 0, 0), 9_000).into_iter().map(|bits| f32::from_bits(bits as u32));
+        let mut keys: Vec<u64> = values.filter(|x| x.is_finite()).map(|x| key_of(x.into())).collect();
+        let sorted = sort_keys(keys.clone(), 29);
+        keys.sort_unstable();
+        assert_eq!(sorted, keys);
     }
 
     #[test]

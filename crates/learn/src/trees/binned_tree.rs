@@ -6,8 +6,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::CELLS_PER_FEATURE;
-use super::bins::BinMappers;
-use super::layout::BinnedShard;
 
 /// The split of a node on a bin column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -122,22 +120,4 @@ pub fn node_splits(splits: &[BinnedSplit]) -> Vec<Option<u32>> {
         split_indices[split.node as usize] = Some(i as u32);
     }
     split_indices
-}
-
-/// Returns the leaf that a binned row falls into.
-pub fn find_leaf(
-    splits: &[BinnedSplit],
-    split_indices: &[Option<u32>],
-    bins: &BinMappers,
-    binned: &BinnedShard,
-    row: usize,
-) -> usize {
-    let mut node = 0;
-    while let Some(i) = split_indices[node] {
-        let split = &splits[i as usize];
-        let feature = split.feature as usize;
-        let is_left = split.rule.goes_left(binned.bin(row, feature), bins.features[feature].missing_bin());
-        node = 2 * i as usize + if is_left { 1 } else { 2 };
-    }
-    node
 }

@@ -6,15 +6,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::LearnError;
-use crate::kernels::simd::SimdKernel;
-use crate::kernels::{SimdLevel, SimdVector};
+use crate::kernels::SimdLevel;
 use crate::shard::EncodedColumn;
 
-use super::CELLS_PER_FEATURE;
+use super::bin_search::BinningKernel;
 use super::sparse::columns::SparseColumns;
-
-/// The number of values binned at a time.
-const LANES: usize = 16;
 
 /// The bin mappers of all features, like LightGBM's `BinMapper`s.
 ///
@@ -47,12 +43,13 @@ impl BinMappers {
     }
 
     /// Returns the columns of the given sorted features, including their extra columns, in ascending order.
-    pub fn columns_of(&self, features: Vec<u32>) -> Vec<u32> {
+    pub fn columns_of(&self, mut features: Vec<u32>) -> Vec<u32> {
         let first_extra_column = self.source_feature_count() as u32;
         let extra_columns =
             self.extra_sources.iter().zip(first_extra_column..).filter(|(source, _)| features.binary_search(source).is_ok());
         let extra_columns: Vec<u32> = extra_columns.map(|(_, column)| column).collect();
-        [features, extra_columns].concat()
+        features.extend(extra_columns);
+        features
     }
 }
 
@@ -172,10 +169,10 @@ pub(super) fn bin_rows(
     let end = first + out.len();
     match (feature, column) {
         (FeatureBins::Numeric { edges, .. }, EncodedColumn::F32(x)) if x.len() >= end => {
-            bin_numeric(simd_level, edges, &x[first..end], f64::from, out);
+            bin_numeric(simd_level, edges, &x[first..end], |x| x.clamp(f32::MIN, f32::MAX), out);
         }
         (FeatureBins::Numeric { edges, .. }, EncodedColumn::F64(x)) if x.len() >= end => {
-            bin_numeric(simd_level, edges, &x[first..end], |x| x, out);
+            bin_numeric(simd_level, edges, &x[first..end], round_up, out);
         }
         (FeatureBins::Categories { bins, .. }, EncodedColumn::Code(codes)) if codes.len() >= end => {
             let missing_bin = feature.missing_bin();
@@ -188,97 +185,20 @@ pub(super) fn bin_rows(
     Ok(())
 }
 
-/// Bins numeric values. It compares in `f32` if all edges are exactly representable, and in `f64` otherwise.
-fn bin_numeric<T: Copy + Default>(simd_level: SimdLevel, edges: &[f64], values: &[T], widen: impl Fn(T) -> f64, out: &mut [u8]) {
+/// Bins numeric values. It compares in `f32` if all edges are exactly representable, and in `f64` otherwise. `narrow`
+/// must be equivalent to [`round_up`].
+fn bin_numeric<T: Copy + Into<f64>>(
+    simd_level: SimdLevel,
+    edges: &[f64],
+    values: &[T],
+    narrow: impl Fn(T) -> f32,
+    out: &mut [u8],
+) {
     if edges.iter().all(|&edge| is_exact_f32(edge)) {
         let edges: Vec<f32> = edges.iter().map(|&edge| edge as f32).collect();
-        simd_level.run(BinningKernel { edges: &edges, values, convert: |x| round_up(widen(x)), out });
+        simd_level.run(BinningKernel { edges: &edges, values, convert: narrow, out });
     } else {
-        simd_level.run(BinningKernel { edges, values, convert: |x| clamp_to_f32_range(widen(x)), out });
-    }
-}
-
-/// The type in which values are compared with bin edges.
-trait EdgeFloat: Copy + Default + PartialOrd {
-    /// Positive infinity, which pads the edge table.
-    const PADDING: Self;
-    fn is_missing(self) -> bool;
-}
-
-impl EdgeFloat for f32 {
-    const PADDING: Self = f32::INFINITY;
-
-    #[inline(always)]
-    fn is_missing(self) -> bool {
-        self.is_nan()
-    }
-}
-
-impl EdgeFloat for f64 {
-    const PADDING: Self = f64::INFINITY;
-
-    #[inline(always)]
-    fn is_missing(self) -> bool {
-        self.is_nan()
-    }
-}
-
-/// The arguments of [`bin_numeric`], as a kernel that is compiled for each SIMD instruction set.
-struct BinningKernel<'a, E, T, F> {
-    edges: &'a [E],
-    values: &'a [T],
-    /// Converts a value to the type of the edges.
-    convert: F,
-    out: &'a mut [u8],
-}
-
-impl<E: EdgeFloat, T: Copy + Default, F: Fn(T) -> E> SimdKernel for BinningKernel<'_, E, T, F> {
-    type Output = ();
-
-    #[inline(always)]
-    fn run<V: SimdVector>(self) {
-        let mut edges = [E::PADDING; CELLS_PER_FEATURE];
-        edges[..self.edges.len()].copy_from_slice(self.edges);
-        let missing_bin = self.edges.len() as u8 + 1;
-        let (values, tail) = self.values.as_chunks::<LANES>();
-        let (out, out_tail) = self.out.as_chunks_mut::<LANES>();
-        for (values, out) in values.iter().zip(out) {
-            bin_block(&edges, missing_bin, values, &self.convert, out);
-        }
-        if !tail.is_empty() {
-            let (mut values, mut out) = ([T::default(); LANES], [0; LANES]);
-            values[..tail.len()].copy_from_slice(tail);
-            bin_block(&edges, missing_bin, &values, &self.convert, &mut out);
-            out_tail.copy_from_slice(&out[..tail.len()]);
-        }
-    }
-}
-
-/// Bins 16 values at once, with a branchless binary search of eight steps.
-#[inline(always)]
-fn bin_block<E: EdgeFloat, T: Copy>(
-    edges: &[E; CELLS_PER_FEATURE],
-    missing_bin: u8,
-    values: &[T; LANES],
-    convert: impl Fn(T) -> E,
-    out: &mut [u8; LANES],
-) {
-    let mut x = [E::default(); LANES];
-    for l in 0..LANES {
-        x[l] = convert(values[l]);
-    }
-    let mut positions = [0u32; LANES];
-    let mut half = CELLS_PER_FEATURE as u32 / 2;
-    while half > 0 {
-        for l in 0..LANES {
-            // The mask never changes the index, but lets the compiler omit the bounds check.
-            let is_above = x[l] > edges[(positions[l] + half - 1) as usize & (CELLS_PER_FEATURE - 1)];
-            positions[l] += if is_above { half } else { 0 };
-        }
-        half /= 2;
-    }
-    for l in 0..LANES {
-        out[l] = if x[l].is_missing() { missing_bin } else { positions[l] as u8 };
+        simd_level.run(BinningKernel { edges, values, convert: |x: T| clamp_to_f32_range(x.into()), out });
     }
 }
 

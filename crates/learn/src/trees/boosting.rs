@@ -23,8 +23,8 @@ use super::bin_sample::threshold;
 use super::binned_tree::{BinnedSplit, BinnedTree};
 use super::bins::{BinMappers, FeatureBins};
 use super::dataset_statistics::TreeDatasetStatistics;
-use super::feature_partitions::histogram_features;
 use super::histogram::Histogram;
+use super::histogram_plan::plan_layouts;
 use super::model::TreeModel;
 use super::objective::TreeObjective;
 use super::params::{SplitRegularization, TreeSettings};
@@ -171,6 +171,8 @@ pub struct PartialTree {
     pub splits: Vec<BinnedSplit>,
     /// The requested nodes.
     pub nodes: Vec<u32>,
+    /// The requested nodes, in ascending order, whose rows are wanted even if their histograms would be smaller.
+    pub subtree_roots: Vec<u32>,
 }
 
 /// The result of a fit.
@@ -224,7 +226,7 @@ impl DistributedAlgorithm for TreeBoosting {
         let columns = state.init.as_ref().map_or(0, |init| init.bins.features.len());
         match &state.active_batch {
             None => BoostingStepInput::Gradients { trees: state.trees.len() as u32 },
-            Some(batch) => match (batch.step_input(&self.settings.limits, columns), &state.leaf_renewal) {
+            Some(batch) => match (batch.step_input(&self.settings, columns), &state.leaf_renewal) {
                 // Quantile objectives take their leaf values from the residuals instead of the gradient sums.
                 (BoostingStepInput::Leaves(partial_trees), Some(renewal)) => {
                     BoostingStepInput::Residuals(partial_trees, renewal.next_pass().clone())
@@ -428,17 +430,16 @@ impl TreeBoosting {
             BoostingStepInput::Gradients { .. } => Ok(shard_state.gradient_statistics().map(TreePartial::Gradients)),
             BoostingStepInput::Histograms { range, partial_trees } => {
                 let range = range[0] as usize..range[1] as usize;
-                let histogram_count = partial_trees.iter().map(|partial_tree| partial_tree.nodes.len()).sum::<usize>()
-                    * self.settings.classes_per_tree;
-                let empty =
-                    || TreePartial::Histograms((0..histogram_count).map(|_| Histogram::for_range(range.clone())).collect());
-                if let TreePartial::Histograms(histograms) = total.get_or_insert_with(empty) {
-                    let context = self.context(broadcasts);
-                    let bins = &context.init()?.bins;
-                    let features = |tree| histogram_features(&self.settings, bins, tree);
-                    match self.settings.classes_per_tree {
-                        1 => shard_state.add_histograms(partial_trees, features, histograms),
-                        classes => shard_state.add_class_histograms(classes, shard, partial_trees, features, histograms),
+                let (bins, classes) = (&self.context(broadcasts).init()?.bins, self.settings.classes_per_tree);
+                let layouts = partial_trees
+                    .iter()
+                    .flat_map(|tree| plan_layouts(&self.settings, bins, &range, (tree.tree, &tree.nodes), &tree.subtree_roots));
+                let empty = layouts.flat_map(|layout| std::iter::repeat_n(Histogram::new(range.start, layout), classes));
+                if let TreePartial::Histograms(histograms) = total.get_or_insert_with(|| TreePartial::Histograms(empty.collect()))
+                {
+                    match classes {
+                        1 => shard_state.add_histograms(partial_trees, histograms),
+                        _ => shard_state.add_class_histograms(classes, shard, partial_trees, histograms),
                     }
                 }
                 Ok(None)

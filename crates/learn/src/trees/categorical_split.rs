@@ -16,6 +16,8 @@ use super::split::{FeatureSplit, SplitEvaluator};
 
 /// Features with at most this many bins use one-vs-rest splits, like LightGBM's `max_cat_to_onehot`.
 const MAX_CAT_TO_ONEHOT: usize = 4;
+/// With more occupied bins than this, a binary search is cheaper than estimating the rows of each.
+const MIN_BINS_FOR_SEARCH: usize = 64;
 /// The maximum estimated L2 penalty, as a multiple of `cat_l2`.
 const MAX_CAT_L2_FACTOR: f64 = 30.0;
 
@@ -40,10 +42,18 @@ pub fn find_best_split(
         (g / (h + regularization.cat_smooth), index as u8)
     };
     // Only bins with a positive Hessian and at least `cat_smooth` rows can go left.
-    let is_frequent = |(_, (_, sums)): &(usize, &(u8, GradientPair))| {
-        sums[1] > 0 && evaluator.estimate_rows(*sums) >= regularization.cat_smooth
-    };
-    let mut sorted_bins: Vec<SortedBin> = occupied.iter().enumerate().filter(is_frequent).map(sort_key).collect();
+    // The estimate of the rows grows with the Hessian, so a binary search finds the smallest one that is enough.
+    let (mut min_hessian, mut end) = (1, evaluator.total[1] + 1);
+    let has_enough_rows = |sums: GradientPair| evaluator.estimate_rows(sums) >= regularization.cat_smooth;
+    // It stops when the remaining range is too narrow to hold many bins.
+    while occupied.len() > MIN_BINS_FOR_SEARCH && end - min_hessian > end / 8 {
+        let middle = min_hessian.midpoint(end);
+        (min_hessian, end) = if has_enough_rows([0, middle]) { (min_hessian, middle) } else { (middle + 1, end) };
+    }
+    let is_frequent =
+        |(_, (_, sums)): &(usize, &(u8, GradientPair))| sums[1] >= end || (sums[1] >= min_hessian && has_enough_rows(*sums));
+    let mut sorted_bins: Vec<SortedBin> = Vec::with_capacity(occupied.len());
+    sorted_bins.extend(occupied.iter().enumerate().filter(is_frequent).map(sort_key));
     let len = sorted_bins.len();
     let extra_l2 = estimate_extra_l2(evaluator, occupied, &sorted_bins, regularization.cat_l2);
     let max_left = (regularization.max_cat_threshold as usize).min(len.div_ceil(2));

@@ -21,17 +21,16 @@ use crate::philox::RandomStream;
 
 use super::binned_tree::SplitRule;
 use super::bins::BinMappers;
+use super::column_sampling::{sample_node_features, sample_tree_features};
 use super::compact;
 use super::gini_split;
-use super::histogram::{GradientPair, Histogram, HistogramFeatures};
+use super::histogram::{GradientPair, Histogram};
+use super::histogram_plan::has_node_layouts;
 use super::layout::BINS_PER_WORD;
 use super::node_sums::NodeSums;
 use super::params::{SplitRegularization, TreeSettings};
 use super::small_node_rows::SmallNodeRows;
 use super::split::{self, GradientScale, SplitCandidate};
-
-/// If a tree samples at least this fraction of the columns, its histograms are built for all columns.
-const FULL_HISTOGRAM_RATIO: f64 = 0.7;
 
 /// The inputs of split search that are the same for all nodes.
 #[derive(Debug, Clone, Copy)]
@@ -105,6 +104,8 @@ pub struct NodeSplitResult {
     /// For a root without a split, whether `min_data_per_group` is the reason.
     #[serde(rename = "is_held_back")]
     pub is_blocked_by_group_size: bool,
+    /// Whether the owner has the rows of the node, from which it can grow the subtree.
+    pub has_rows: bool,
 }
 
 /// Partitions the features into ranges of `width`, rounded up to a multiple of eight. Returns one empty range if there
@@ -139,8 +140,8 @@ impl FeatureRangeOwner {
         let count = match (cached, query.nodes.as_slice()) {
             (Some((parent, NodeSums::Rows(_))), _) if self.range.contains(&(parent.feature as usize)) => 0,
             // The parent's histogram is cached, and the larger child is too large to be stored as rows.
-            (Some((_, NodeSums::Packed(_) | NodeSums::Wide(_))), [_, large])
-                if large.rows > SmallNodeRows::max_rows(self.range.len()) as u64 =>
+            (Some((_, NodeSums::Packed(layout, _) | NodeSums::Wide(layout, _))), [_, large])
+                if large.rows > layout.max_small_rows() as u64 =>
             {
                 1
             }
@@ -179,12 +180,13 @@ impl FeatureRangeOwner {
             }
             _ => {}
         }
-        query
-            .nodes
-            .iter()
-            .zip(row_counts)
-            .map(|(open_node, row_counts)| self.search(context, query, open_node, row_counts))
-            .collect()
+        let nodes = query.nodes.iter().zip(row_counts);
+        let results: Vec<_> = nodes.map(|(open_node, rows)| self.search(context, query, open_node, rows)).collect();
+        // The children sample other features, so only the rows of their parent are of use to them.
+        if has_node_layouts(context.settings) {
+            results.iter().filter(|result| !result.has_rows).for_each(|result| self.evict(tree, result.node));
+        }
+        results
     }
 
     /// Evaluates the queries of one step in parallel, each with its histograms. They must all have different parents.
@@ -252,6 +254,7 @@ impl FeatureRangeOwner {
                 rows,
                 total: Some(search.total()),
                 best: best.flatten(),
+                has_rows: matches!(node, gini_split::ClassHistograms::Rows(_)),
                 is_blocked_by_group_size: false,
             };
             // Only nodes that are stored as rows are cached, and only if they can be split.
@@ -287,6 +290,7 @@ impl FeatureRangeOwner {
                 rows,
                 total: open_node.total,
                 best: None,
+                has_rows: false,
                 is_blocked_by_group_size: false,
             };
         };
@@ -296,7 +300,9 @@ impl FeatureRangeOwner {
             columns.into_iter().map(|j| j as usize).find(|j| self.range.contains(j))
         };
         let total = open_node.total.or_else(|| first_used_column().map(|j| sums.reader().feature(j - self.range.start).total()));
-        let mut result = NodeSplitResult { node: open_node.node, rows, total, best: None, is_blocked_by_group_size: false };
+        let has_rows = matches!(sums, NodeSums::Rows(_));
+        let mut result =
+            NodeSplitResult { node: open_node.node, rows, total, best: None, has_rows, is_blocked_by_group_size: false };
         if let (Some(total), true) = (total, may_split(settings, open_node.depth, rows)) {
             let totals = split::NodeTotals { rows, total, scale: query.scale, bounds: open_node.bounds };
             let histogram = split::NodeHistogram { sums, first_feature: self.range.start, totals };
@@ -346,17 +352,17 @@ impl FeatureRangeOwner {
         find_split: impl Fn(&[u32]) -> Option<SplitCandidate>,
         allows_fallback: impl Fn() -> bool,
     ) -> Option<SplitCandidate> {
-        let (sampled_features, other_features) = sample_node_features(context, tree, open_node);
+        let mut sample = sample_node_features(context.settings, context.bins, (tree, open_node.node), &open_node.path_features);
         let columns_in_range = |features: Vec<u32>| {
             let mut columns = context.bins.columns_of(features);
             columns.retain(|&j| self.range.contains(&(j as usize)));
             columns
         };
-        let best_split = find_split(&columns_in_range(sampled_features));
-        if best_split.is_some() || !context.settings.forest || other_features.is_empty() || !allows_fallback() {
+        let best_split = find_split(&columns_in_range(std::mem::take(&mut sample.sampled)));
+        if best_split.is_some() || !context.settings.forest || !allows_fallback() {
             return best_split;
         }
-        let mut fallbacks = other_features.into_iter().zip(1..);
+        let mut fallbacks = sample.into_others().zip(1..);
         fallbacks.find_map(|(feature, fallback_rank)| {
             Some(SplitCandidate { fallback_rank, ..find_split(&columns_in_range(vec![feature]))? })
         })
@@ -375,7 +381,7 @@ impl FeatureRangeOwner {
     /// Returns the heap size of the cached histograms.
     pub(super) fn count_bytes(&self) -> usize {
         let width =
-            |sums: &NodeSums| if matches!(sums, NodeSums::Wide(_)) { size_of::<GradientPair>() } else { size_of::<u64>() };
+            |sums: &NodeSums| if matches!(sums, NodeSums::Wide(..)) { size_of::<GradientPair>() } else { size_of::<u64>() };
         self.sums.values().map(|sums| sums.len() * width(sums)).sum()
     }
 
@@ -404,25 +410,6 @@ pub fn may_split(settings: &TreeSettings, depth: u32, rows: u64) -> bool {
         && rows >= 2 * u64::from(settings.regularization.min_samples_leaf)
 }
 
-/// Returns the features sampled for a tree, in ascending order.
-fn sample_tree_features(settings: &TreeSettings, bins: &BinMappers, tree: u32) -> Vec<u32> {
-    sample_features(
-        (0..bins.source_feature_count() as u32).collect(),
-        settings.colsample_bytree,
-        RandomStream::new(settings.seed, "columns of a tree", settings.tree_seed_index(tree), 0),
-    )
-}
-
-/// Returns the columns for which a tree's histograms are built.
-pub fn histogram_features(settings: &TreeSettings, bins: &BinMappers, tree: u32) -> HistogramFeatures {
-    let (columns, count) = (bins.columns_of(sample_tree_features(settings, bins, tree)), bins.features.len());
-    if columns.len() as f64 >= FULL_HISTOGRAM_RATIO * count as f64 {
-        HistogramFeatures::All
-    } else {
-        HistogramFeatures::Selected(columns)
-    }
-}
-
 /// The random streams of a node, other than column sampling.
 pub(super) struct NodeRandomness<'a> {
     settings: &'a TreeSettings,
@@ -449,38 +436,6 @@ impl<'a> NodeRandomness<'a> {
     }
 }
 
-/// Returns the features sampled for a node in ascending order, and the other permitted features in sampling order.
-fn sample_node_features(context: SplitContext<'_>, tree: u32, open_node: &OpenNode) -> (Vec<u32>, Vec<u32>) {
-    let settings = context.settings;
-    let mut features = sample_tree_features(settings, context.bins, tree);
-    if !settings.interactions.is_empty() {
-        // Only the interaction groups that contain all features on the node's path still apply.
-        let groups =
-            settings.interactions.iter().filter(|group| open_node.path_features.iter().all(|feature| group.contains(feature)));
-        let allowed_features: Vec<u32> = groups.flatten().copied().collect();
-        features.retain(|j| allowed_features.contains(j));
-    }
-    let stream = RandomStream::new(settings.seed, "columns of a node", settings.tree_seed_index(tree), u64::from(open_node.node));
-    sample_features_with_rest(features, settings.colsample_bynode, stream)
-}
-
-/// Samples a fraction of `features`, at least one, in ascending order.
-fn sample_features(features: Vec<u32>, fraction: f64, stream: RandomStream) -> Vec<u32> {
-    sample_features_with_rest(features, fraction, stream).0
-}
-
-/// Like `sample_features`, but also returns the remaining features in sampling order.
-fn sample_features_with_rest(mut features: Vec<u32>, fraction: f64, stream: RandomStream) -> (Vec<u32>, Vec<u32>) {
-    if fraction >= 1.0 || features.is_empty() {
-        return (features, Vec::new());
-    }
-    let count = ((features.len() as f64 * fraction + 0.5) as usize).max(1);
-    features.sort_by_cached_key(|&j| (stream.bits(u128::from(j)), j));
-    let other_features = features.split_off(count);
-    features.sort_unstable();
-    (features, other_features)
-}
-
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
@@ -494,6 +449,7 @@ mod tests {
     use crate::shard::EncodedSchema;
     use crate::trees::CELLS_PER_FEATURE;
     use crate::trees::bins::FeatureBins;
+    use crate::trees::cell_layout::CellLayout;
     use crate::trees::split::GradientScale;
 
     const FEATURES: usize = 56;
@@ -517,7 +473,7 @@ mod tests {
                 *cell = [cell[0] + gradient, cell[1] + 300];
             }
         }
-        Histogram::from_sums(range.len(), count, NodeSums::from_pairs(sums, count))
+        Histogram::from_pairs(CellLayout::uniform(range.len()), count, sums)
     }
 
     /// Evaluates a query on every owner. Each histogram is merged from two parts of its rows.
@@ -605,7 +561,7 @@ mod tests {
     fn histogram_cache_respects_its_budget() {
         let mut owner = FeatureRangeOwner::new(0..8);
         for node in 0..5 {
-            owner.sums.insert((1, node), NodeSums::Packed(vec![0; 8 * CELLS_PER_FEATURE]));
+            owner.sums.insert((1, node), NodeSums::Packed(CellLayout::uniform(8), vec![0; 8 * CELLS_PER_FEATURE]));
         }
         assert_eq!((owner.shrink(3 * 8 * CELLS_PER_FEATURE + 100), owner.sums.len()), (100, 3));
         assert!(

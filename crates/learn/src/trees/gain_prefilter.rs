@@ -46,9 +46,13 @@ impl GainPrefilter {
 
     /// Returns whether any threshold of a feature may reach the target score. `bin_sums` holds the packed sums of each
     /// bin, and `missing_bin` is the feature's missing-value bin, the last one in use.
-    pub fn passes(self, simd_level: SimdLevel, bin_sums: &[u64; CELLS_PER_FEATURE], missing_bin: usize) -> bool {
+    pub fn passes(self, simd_level: SimdLevel, bin_sums: &[u64], missing_bin: usize) -> bool {
         let test = |extra_left| {
-            simd_level.run(PrefilterKernel { filter: self, bin_sums: &bin_sums[..missing_bin.next_multiple_of(32)], extra_left })
+            simd_level.run(PrefilterKernel {
+                filter: self,
+                bin_sums: &bin_sums[..missing_bin.next_multiple_of(32).min(bin_sums.len())],
+                extra_left,
+            })
         };
         // Try missing values on the right and then, if there are any, on the left.
         test(0) || (bin_sums[missing_bin] != 0 && test(bin_sums[missing_bin]))

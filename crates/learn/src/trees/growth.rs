@@ -15,6 +15,7 @@ use crate::algorithm::LearnError;
 
 use super::best_first_lookahead::{self, ScheduledSplit};
 use super::binned_tree::{BinnedSplit, BinnedTree, SplitRule, node_splits};
+use super::cell_layout::MAX_SMALL_NODE_ROWS;
 use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, OpenNode, ParentNode, SplitContext, may_split};
 use super::gini_split;
 use super::histogram::GradientPair;
@@ -129,6 +130,12 @@ impl TreeGrower {
             Some(ParentNode { node: node_index, rows: node.rows, feature: split.feature, rule: split.rule })
         });
         NodeQuery { tree: self.tree, scale: self.scale, parent, nodes }
+    }
+
+    /// Returns whether a node is expected to be small, and its children may be split too.
+    pub(super) fn is_small_subtree(&self, settings: &TreeSettings, node: u32) -> bool {
+        let node = &self.nodes[node as usize];
+        node.rows <= MAX_SMALL_NODE_ROWS as u64 && may_split(settings, node.depth + 1, node.rows)
     }
 
     /// Returns the nodes whose children are being evaluated, or may be later.

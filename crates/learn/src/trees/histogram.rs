@@ -10,7 +10,9 @@
 
 use std::ops::Range;
 
-use super::layout::{BINS_PER_WORD, BinnedShard, HALF_LINE_WORDS, bin_swizzle};
+use super::cell_layout::CellLayout;
+use super::histogram_kernels::{CELLS_PER_LINE, RowMajorBins, SEQUENTIAL_ROWS, add_all, add_to_layout};
+use super::layout::{BINS_PER_WORD, BinnedShard, bin_swizzle};
 use super::node_sums::NodeSums;
 use super::small_node_rows::SmallNodeRows;
 use super::{CELLS_PER_FEATURE, MAX_SHARD_ROWS};
@@ -20,13 +22,6 @@ use crate::kernels::simd::prefetch;
 pub const MAX_QUANTIZED: i32 = 32_766;
 /// The number of rows that a packed cell can hold without overflow: 65,536 · 32,766 < 2³¹.
 pub const MAX_PACKED_ROWS: usize = MAX_SHARD_ROWS;
-/// The prefetch distance, in rows.
-const PREFETCH_DISTANCE: usize = 24;
-/// The number of bin words per block of features. Their 32 KiB of cells fit in the L1 cache. With twice as many, each
-/// cell update took twice as long on Zen 2.
-const BLOCK_WORDS: usize = 2;
-/// The number of rows that pass through consecutive feature blocks together, so that they stay in the L2 cache.
-const CHUNK_ROWS: usize = 2_048;
 /// A node with at least this many rows in a shard is added directly. Fewer rows are queued until it is worth loading
 /// the node's cells into cache.
 const MIN_DIRECT_ROWS: usize = 1_024;
@@ -34,17 +29,6 @@ const MIN_DIRECT_ROWS: usize = 1_024;
 const QUEUE_CAPACITY: usize = 1_536;
 /// The maximum row width, in words, for which rows are queued.
 const MAX_QUEUED_WORDS: usize = 8;
-/// The row indices 0, 1, 2, ..., for adding contiguous rows.
-static SEQUENTIAL_ROWS: [u16; QUEUE_CAPACITY] = {
-    let mut out = [0; QUEUE_CAPACITY];
-    let mut i = 0;
-    while i < QUEUE_CAPACITY {
-        out[i] = i as u16;
-        i += 1;
-    }
-    out
-};
-
 /// Packs a quantized gradient and Hessian into one word.
 #[inline(always)]
 pub fn pack(gradient: i32, hessian: i32) -> u64 {
@@ -66,21 +50,12 @@ pub fn unpack(cell: u64) -> [i64; 2] {
 /// The sums of quantized gradients and Hessians, in that order.
 pub type GradientPair = [i64; 2];
 
-/// The features for which a histogram is built.
-#[derive(Debug, Clone, PartialEq)]
-pub enum HistogramFeatures {
-    /// All features.
-    All,
-    /// The listed features, in ascending order. The cells of all others stay 0.
-    Selected(Vec<u32>),
-}
-
 /// An accumulator for the gradient histogram of one node over a range of features.
 #[derive(Debug, Clone, Default)]
 pub struct Histogram {
     /// The index of the first feature. It is a multiple of eight.
     first_feature: usize,
-    features: usize,
+    layout: CellLayout,
     rows: u64,
     /// The packed sums of the rows that were added since the last flush.
     packed: Vec<u64>,
@@ -94,10 +69,6 @@ pub struct Histogram {
     queue: RowQueue,
     /// All rows, while the node is small. The other buffers are empty in that case.
     small_rows: SmallNodeRows,
-    /// The features of [`HistogramFeatures::Selected`]. Rows from `small_rows` are added to the cells of all features,
-    /// so the others are cleared at the end. Otherwise the encoded histogram would depend on the order in which shards
-    /// were added.
-    selected_features: Option<Vec<u32>>,
 }
 
 /// The bins and gradient pairs of rows that are waiting to be added.
@@ -121,28 +92,41 @@ impl RowQueue {
 }
 
 impl Histogram {
-    /// Creates an empty histogram.
-    pub fn new(features: usize) -> Self {
-        Self { features, small_rows: SmallNodeRows::new(features), ..Self::default() }
-    }
-
-    /// Creates an empty histogram for a range of features.
+    /// Creates an empty histogram for the features from `first_feature` onward.
     ///
     /// # Panics
-    /// Panics unless the range starts at a multiple of eight.
-    pub fn for_range(range: Range<usize>) -> Self {
-        assert!(range.start.is_multiple_of(BINS_PER_WORD), "the feature range must start at a word boundary");
-        Self { first_feature: range.start, ..Self::new(range.len()) }
+    /// Panics unless `first_feature` is a multiple of eight.
+    pub fn new(first_feature: usize, layout: CellLayout) -> Self {
+        assert!(first_feature.is_multiple_of(BINS_PER_WORD), "the feature range must start at a word boundary");
+        Self { first_feature, small_rows: SmallNodeRows::new(layout.features()), layout, ..Self::default() }
     }
 
-    /// Creates a histogram from existing sums.
-    pub fn from_sums(features: usize, rows: u64, sums: NodeSums) -> Self {
-        let empty = Self { rows, ..Self::new(features) };
-        match sums {
-            NodeSums::Packed(packed) => Self { packed, packed_rows: rows as usize, ..empty },
-            NodeSums::Wide(wide) => Self { wide_cells: wide, ..empty },
-            NodeSums::Rows(small_rows) => Self { small_rows, ..empty },
+    /// Creates a histogram from the packed cells of at most [`MAX_PACKED_ROWS`] rows.
+    pub(super) fn from_packed(layout: CellLayout, rows: u64, mut packed: Vec<u64>) -> Self {
+        packed.resize(layout.cell_count(), 0);
+        Self { rows, packed, packed_rows: rows as usize, ..Self::new(0, layout) }
+    }
+
+    /// Creates a histogram from unpacked cells.
+    pub(super) fn from_pairs(layout: CellLayout, rows: u64, mut pairs: Vec<GradientPair>) -> Self {
+        if rows <= MAX_PACKED_ROWS as u64 {
+            return Self::from_packed(layout, rows, pairs.into_iter().map(pack_sums).collect());
         }
+        pairs.resize(layout.cell_count(), [0; 2]);
+        Self { rows, wide_cells: pairs, ..Self::new(0, layout) }
+    }
+
+    /// Creates a histogram from rows. It keeps them if the layout allows that many.
+    pub(super) fn from_rows(layout: CellLayout, small_rows: SmallNodeRows) -> Self {
+        let mut histogram = Self { rows: small_rows.rows() as u64, small_rows, ..Self::new(0, layout) };
+        if !histogram.is_small(0) {
+            histogram.expand_small_rows();
+        }
+        histogram
+    }
+
+    pub(super) fn layout(&self) -> &CellLayout {
+        &self.layout
     }
 
     /// Returns the maximum size in bytes of a histogram of `features` features, excluding queued rows.
@@ -152,7 +136,7 @@ impl Histogram {
 
     /// Number of features.
     pub fn features(&self) -> usize {
-        self.features
+        self.layout.features()
     }
 
     /// Returns the number of rows added.
@@ -164,63 +148,57 @@ impl Histogram {
     ///
     /// # Panics
     /// Panics if a row is out of bounds for `binned` or `pairs`.
-    pub fn add(&mut self, binned: &BinnedShard, pairs: &[u64], rows: &[u16], features: &HistogramFeatures) {
-        assert!(self.first_feature + self.features <= binned.features(), "the shard has fewer features than the histogram");
-        self.rows += rows.len() as u64;
-        if let (HistogramFeatures::Selected(feature_list), None) = (features, &self.selected_features) {
-            self.selected_features = Some(feature_list.clone());
+    pub fn add(&mut self, binned: &BinnedShard, pairs: &[u64], rows: &[u16]) {
+        assert!(
+            self.first_feature + self.layout.features() <= binned.features(),
+            "the shard has fewer features than the histogram"
+        );
+        if rows.is_empty() {
+            return;
         }
+        self.rows += rows.len() as u64;
         if self.is_small(rows.len()) {
             return self.small_rows.add(binned, self.first_feature, pairs, rows);
         }
         self.expand_small_rows();
-        let has_all_features = self.features == binned.features();
+        let bundle = binned.bundle().filter(|bundle| bundle.is_faster(&self.layout, rows.len()));
+        let is_dense = bundle.is_none() && self.layout.is_uniform();
         // Queue a small number of rows. The queue copies entire rows, so it requires narrow rows and a histogram of all
         // features.
-        if rows.len() < MIN_DIRECT_ROWS
+        if is_dense
+            && rows.len() < MIN_DIRECT_ROWS
             && binned.stride() <= MAX_QUEUED_WORDS
-            && has_all_features
-            && *features == HistogramFeatures::All
+            && self.layout.features() == binned.features()
         {
             return self.enqueue(binned, pairs, rows);
         }
+        let first_word = self.first_feature / BINS_PER_WORD;
+        let bins = RowMajorBins { words: binned.words(), stride: binned.stride(), first_word, is_swizzled: true };
         for rows in rows.chunks(MAX_PACKED_ROWS) {
-            // The bins of a shard's rows are swizzled.
-            self.reserve_packed(rows.len(), /* is_swizzled */ true);
-            match features {
-                HistogramFeatures::All => {
-                    let bins = RowMajorBins {
-                        words: binned.words(),
-                        stride: binned.stride(),
-                        first_word: self.first_feature / BINS_PER_WORD,
-                    };
-                    add_all(self.features, bins, pairs, rows, &mut self.packed);
-                }
-                HistogramFeatures::Selected(feature_list) => {
-                    let range = self.first_feature..self.first_feature + self.features;
-                    add_selected(binned, pairs, rows, feature_list, range, &mut self.packed);
-                }
+            // Only the dense kernel leaves the bins swizzled.
+            self.reserve_packed(rows.len(), /* is_swizzled */ is_dense);
+            match bundle {
+                Some(bundle) => bundle.add(self.first_feature, &self.layout, pairs, rows, &mut self.packed),
+                None if is_dense => add_all(self.layout.features(), bins, pairs, rows, &mut self.packed),
+                None => add_to_layout(&self.layout, bins, pairs, rows, &mut self.packed),
             }
         }
     }
 
     /// Returns whether all rows can stay in row form, `new_rows` of which are not in `small_rows` yet.
     fn is_small(&self, new_rows: usize) -> bool {
-        self.rows <= SmallNodeRows::max_rows(self.features) as u64 && (self.small_rows.rows() + new_rows) as u64 == self.rows
+        self.rows <= self.layout.max_small_rows() as u64 && (self.small_rows.rows() + new_rows) as u64 == self.rows
     }
 
     /// Moves the rows of `small_rows` into the histogram cells.
     fn expand_small_rows(&mut self) {
-        let small_rows = std::mem::replace(&mut self.small_rows, SmallNodeRows::new(self.features));
+        let small_rows = std::mem::replace(&mut self.small_rows, SmallNodeRows::new(self.layout.features()));
         if small_rows.is_empty() {
             return;
         }
         // The bins of small nodes are in natural order, not swizzled.
         self.reserve_packed(small_rows.rows(), /* is_swizzled */ false);
-        let pairs: Vec<u64> = small_rows.words().iter().step_by(small_rows.stride()).copied().collect();
-        // The first word of each row is its gradient pair, and the bins follow.
-        let bins = RowMajorBins { words: small_rows.words(), stride: small_rows.stride(), first_word: 1 };
-        add_all(self.features, bins, &pairs, &SEQUENTIAL_ROWS[..pairs.len()], &mut self.packed);
+        small_rows.add_to_cells(&self.layout, |pair| pair, &mut self.packed);
     }
 
     /// Appends rows to the queue, draining it first if they do not fit.
@@ -250,8 +228,8 @@ impl Histogram {
         }
         self.reserve_packed(queue.pairs.len(), /* is_swizzled */ true);
         let rows = &SEQUENTIAL_ROWS[..queue.pairs.len()];
-        let bins = RowMajorBins { words: &queue.bin_words, stride: queue.stride, first_word: 0 };
-        add_all(self.features, bins, &queue.pairs, rows, &mut self.packed);
+        let bins = RowMajorBins { words: &queue.bin_words, stride: queue.stride, first_word: 0, is_swizzled: true };
+        add_all(self.layout.features(), bins, &queue.pairs, rows, &mut self.packed);
         queue.bin_words.clear();
         queue.pairs.clear();
         self.queue = queue;
@@ -259,7 +237,9 @@ impl Histogram {
 
     /// Prepares the packed cells for `rows` more rows in the given bin order, flushing them if they could overflow.
     fn reserve_packed(&mut self, rows: usize, is_swizzled: bool) {
-        let cells = self.features.div_ceil(BINS_PER_WORD) * BINS_PER_WORD * CELLS_PER_FEATURE;
+        // The dense kernel needs the cells of whole bin words.
+        let alignment = if self.layout.is_uniform() { BINS_PER_WORD * CELLS_PER_FEATURE } else { 1 };
+        let cells = self.layout.cell_count().next_multiple_of(alignment);
         if self.packed.len() < cells {
             self.packed.resize(cells, 0);
         }
@@ -287,40 +267,26 @@ impl Histogram {
         }
     }
 
-    /// Normalizes the histogram: drains the queue, restores the natural bin order, and clears unselected features.
+    /// Normalizes the histogram: drains the queue, and restores the natural bin order.
     pub(super) fn normalize(&mut self) {
         self.drain();
         self.set_swizzled(false);
-        let Some(selected) = self.selected_features.as_ref().filter(|_| !self.is_small(0)) else { return };
-        for feature in (0..self.features).filter(|j| selected.binary_search(&((self.first_feature + j) as u32)).is_err()) {
-            let cells = feature * CELLS_PER_FEATURE..(feature + 1) * CELLS_PER_FEATURE;
-            self.packed.get_mut(cells.clone()).unwrap_or_default().fill(0);
-            self.wide_cells.get_mut(cells).unwrap_or_default().fill([0; 2]);
-        }
-        self.selected_features = None;
     }
 
     /// Returns a subrange of the features of a normalized histogram, relative to its first feature.
     pub(super) fn slice(&self, features: Range<usize>) -> Self {
-        let count = features.len();
-        let sums = match (self.as_small_rows(), self.packed_cells()) {
-            (Some(small_rows), _) => NodeSums::Rows(small_rows.slice(features)),
-            (None, Some(words)) => {
-                NodeSums::Packed(words[features.start * CELLS_PER_FEATURE..features.end * CELLS_PER_FEATURE].to_vec())
-            }
-            (None, None) => NodeSums::from_pairs(features.flat_map(|j| self.feature(j)).collect(), self.rows),
-        };
-        let mut histogram = Self::from_sums(count, self.rows, sums);
-        // With fewer features, the histogram may now be smaller than the rows.
-        if !histogram.is_small(0) {
-            histogram.expand_small_rows();
+        let cells = self.layout.offset(features.start)..self.layout.offset(features.end);
+        let layout = self.layout.slice(features.clone());
+        match (self.as_small_rows(), self.packed_cells()) {
+            (Some(small_rows), _) => Self::from_rows(layout, small_rows.slice(features)),
+            (None, Some(words)) => Self::from_packed(layout, self.rows, words[cells].to_vec()),
+            (None, None) => Self::from_pairs(layout, self.rows, self.unpack_cells(cells)),
         }
-        histogram
     }
 
     /// Returns this histogram after [`Histogram::normalize`], cloning it only if necessary.
     pub(super) fn normalized(&self) -> std::borrow::Cow<'_, Self> {
-        if self.queue.pairs.is_empty() && !self.is_swizzled && self.selected_features.is_none() {
+        if self.queue.pairs.is_empty() && !self.is_swizzled {
             return std::borrow::Cow::Borrowed(self);
         }
         let mut histogram = self.clone();
@@ -331,13 +297,10 @@ impl Histogram {
     /// Adds another histogram of the same features.
     ///
     /// # Panics
-    /// Panics if the numbers of features differ.
+    /// Panics if the layouts differ.
     pub fn merge(&mut self, mut other: Self) {
-        assert_eq!(self.features, other.features, "cannot merge histograms of different features");
+        assert_eq!(self.layout, other.layout, "cannot merge histograms with different layouts");
         self.rows += other.rows;
-        if self.selected_features.is_none() && other.selected_features.is_some() {
-            (self.selected_features, self.first_feature) = (other.selected_features.take(), other.first_feature);
-        }
         if self.is_small(other.small_rows.rows()) {
             return self.small_rows.append(other.small_rows);
         }
@@ -389,23 +352,22 @@ impl Histogram {
         }
         self.normalize();
         if self.rows <= MAX_PACKED_ROWS as u64 {
-            self.packed.resize(self.features * CELLS_PER_FEATURE, 0);
-            return NodeSums::Packed(self.packed);
+            self.packed.resize(self.layout.cell_count(), 0);
+            return NodeSums::Packed(self.layout, self.packed);
         }
         self.flush();
-        NodeSums::Wide(self.wide_cells)
+        NodeSums::Wide(self.layout, self.wide_cells)
     }
 
     /// Returns the packed cells of a normalized histogram, or `None` if its sums are not entirely in packed form.
     pub(super) fn packed_cells(&self) -> Option<&[u64]> {
-        let count = self.features * CELLS_PER_FEATURE;
+        let count = self.layout.cell_count();
         (self.wide_cells.is_empty() && self.packed.len() >= count).then(|| &self.packed[..count])
     }
 
-    /// Returns the sums of one feature of a normalized histogram.
-    pub(super) fn feature(&self, feature: usize) -> [GradientPair; CELLS_PER_FEATURE] {
-        let mut cells = [[0; 2]; CELLS_PER_FEATURE];
-        let range = feature * CELLS_PER_FEATURE..(feature + 1) * CELLS_PER_FEATURE;
+    /// Returns the sums of some cells of a normalized histogram.
+    pub(super) fn unpack_cells(&self, range: Range<usize>) -> Vec<GradientPair> {
+        let mut cells = vec![[0; 2]; range.len()];
         if let Some(wide) = self.wide_cells.get(range.clone()) {
             cells.copy_from_slice(wide);
         }
@@ -426,7 +388,7 @@ impl Histogram {
         }
         self.set_swizzled(false);
         if self.wide_cells.is_empty() {
-            self.wide_cells = vec![[0; 2]; self.features * CELLS_PER_FEATURE];
+            self.wide_cells = vec![[0; 2]; self.layout.cell_count()];
         }
         for (wide, cell) in self.wide_cells.iter_mut().zip(&mut self.packed) {
             let [g, h] = unpack(*cell);
@@ -435,106 +397,6 @@ impl Histogram {
             *cell = 0;
         }
         self.packed_rows = 0;
-    }
-}
-
-/// A view of row-major packed bins.
-#[derive(Clone, Copy)]
-struct RowMajorBins<'a> {
-    words: &'a [u64],
-    /// The number of words per row.
-    stride: usize,
-    /// The offset within a row of the histogram's first word.
-    first_word: usize,
-}
-
-/// Adds rows to the cells of all features, in blocks of features whose cells fit in cache.
-fn add_all(features: usize, bins: RowMajorBins<'_>, pairs: &[u64], rows: &[u16], cells: &mut [u64]) {
-    let words = features.div_ceil(BINS_PER_WORD);
-    // The outer loop takes as many features as have their bins in half a cache line of a row.
-    for half_line_start in (0..words).step_by(HALF_LINE_WORDS) {
-        for rows in rows.chunks(CHUNK_ROWS) {
-            for first_word in (half_line_start..words.min(half_line_start + HALF_LINE_WORDS)).step_by(BLOCK_WORDS) {
-                let word_count = BLOCK_WORDS.min(words - first_word);
-                let last_word_features = (features - (first_word + word_count - 1) * BINS_PER_WORD).min(BINS_PER_WORD);
-                let cells = &mut cells[first_word * WORD_CELLS..(first_word + word_count) * WORD_CELLS];
-                FeatureBlock { bins: bins.words, stride: bins.stride, first_word: bins.first_word + first_word, pairs, rows }
-                    .dispatch(word_count, last_word_features, cells);
-            }
-        }
-    }
-}
-
-/// A block of one or two bin words (up to 16 features) over a chunk of rows.
-#[derive(Clone, Copy)]
-struct FeatureBlock<'a> {
-    bins: &'a [u64],
-    stride: usize,
-    first_word: usize,
-    pairs: &'a [u64],
-    rows: &'a [u16],
-}
-
-/// The number of packed cells per cache line.
-const CELLS_PER_LINE: usize = 8;
-/// The number of cells for the eight features of one bin word.
-const WORD_CELLS: usize = BINS_PER_WORD * CELLS_PER_FEATURE;
-
-impl FeatureBlock<'_> {
-    /// Calls the version of `add` whose loop bounds are these constants, so that its loops are unrolled.
-    fn dispatch(self, word_count: usize, last_word_features: usize, cells: &mut [u64]) {
-        macro_rules! add_with_word_count {
-            ($words:literal) => {
-                match last_word_features {
-                    1 => self.add::<$words, 1>(cells),
-                    2 => self.add::<$words, 2>(cells),
-                    3 => self.add::<$words, 3>(cells),
-                    4 => self.add::<$words, 4>(cells),
-                    5 => self.add::<$words, 5>(cells),
-                    6 => self.add::<$words, 6>(cells),
-                    7 => self.add::<$words, 7>(cells),
-                    _ => self.add::<$words, 8>(cells),
-                }
-            };
-        }
-        match word_count {
-            1 => add_with_word_count!(1),
-            _ => add_with_word_count!(2),
-        }
-    }
-
-    /// Adds the rows for `WORDS` bin words, the last of which has `LAST` features.
-    #[inline(never)]
-    fn add<const WORDS: usize, const LAST: usize>(self, cells: &mut [u64]) {
-        let (cells, _) = cells.as_chunks_mut::<WORD_CELLS>();
-        let cells: &mut [[u64; WORD_CELLS]; WORDS] = cells.try_into().expect("the cells match the block's word count");
-        for (i, &row) in self.rows.iter().enumerate() {
-            let prefetch_row = usize::from(self.rows[(i + PREFETCH_DISTANCE).min(self.rows.len() - 1)]);
-            prefetch(self.bins.as_ptr().wrapping_add(prefetch_row * self.stride + self.first_word));
-            prefetch(self.pairs.as_ptr().wrapping_add(prefetch_row));
-            let pair = self.pairs[usize::from(row)];
-            let offset = usize::from(row) * self.stride + self.first_word;
-            let words: [u64; WORDS] = self.bins[offset..offset + WORDS].try_into().expect("the slice has `WORDS` elements");
-            for w in 0..WORDS {
-                for k in 0..if w + 1 == WORDS { LAST } else { BINS_PER_WORD } {
-                    let bin = (words[w] >> (8 * k)) as usize & (CELLS_PER_FEATURE - 1);
-                    let cell = &mut cells[w][k * CELLS_PER_FEATURE + bin];
-                    *cell = cell.wrapping_add(pair);
-                }
-            }
-        }
-    }
-}
-
-/// Adds rows to the cells of those `features` that are in `range`, one column at a time.
-fn add_selected(binned: &BinnedShard, pairs: &[u64], rows: &[u16], features: &[u32], range: Range<usize>, cells: &mut [u64]) {
-    for feature in features.iter().map(|&j| j as usize).filter(|j| range.contains(j)) {
-        let (column, swizzle_mask) = (binned.column(feature), bin_swizzle(feature));
-        let cells = &mut cells[(feature - range.start) * CELLS_PER_FEATURE..][..CELLS_PER_FEATURE];
-        for &row in rows {
-            let cell = &mut cells[usize::from(column[usize::from(row)] ^ swizzle_mask)];
-            *cell = cell.wrapping_add(pairs[usize::from(row)]);
-        }
     }
 }
 
@@ -605,32 +467,58 @@ mod tests {
             let packed: Vec<u64> = pairs.iter().map(|p| pack(p[0], p[1])).collect();
             let node_rows: Vec<u16> = (0..rows as u16).filter(|&i| !pseudorandom(usize::from(i), 92).is_multiple_of(3)).collect();
             let all_features: Vec<usize> = (0..features).collect();
-            let mut combined = Histogram::new(features);
-            combined.add(&binned, &packed, &node_rows, &HistogramFeatures::All);
+            let mut combined = Histogram::new(0, CellLayout::uniform(features));
+            combined.add(&binned, &packed, &node_rows);
             let expected = naive_histogram(&binned, &pairs, &node_rows, &all_features);
-            assert_eq!(combined.normalized().feature(features - 1), expected[(features - 1) * CELLS_PER_FEATURE..]);
+            assert_eq!(combined.normalized().unpack_cells(0..expected.len()), expected);
             let (left, right) = node_rows.split_at(777);
-            let mut merged = Histogram::new(features);
-            merged.add(&binned, &packed, right, &HistogramFeatures::All);
-            let mut other = Histogram::new(features);
-            other.add(&binned, &packed, left, &HistogramFeatures::All);
+            let mut merged = Histogram::new(0, CellLayout::uniform(features));
+            merged.add(&binned, &packed, right);
+            let mut other = Histogram::new(0, CellLayout::uniform(features));
+            other.add(&binned, &packed, left);
             merged.merge(other);
             assert_eq!((merged.rows(), combined.rows()), (node_rows.len() as u64, node_rows.len() as u64));
             assert_eq!(into_pairs(merged), expected);
-            let mut chunked = Histogram::new(features);
-            node_rows.chunks(300).for_each(|rows| chunked.add(&binned, &packed, rows, &HistogramFeatures::All));
+            let mut chunked = Histogram::new(0, CellLayout::uniform(features));
+            node_rows.chunks(300).for_each(|rows| chunked.add(&binned, &packed, rows));
             assert_eq!(chunked, combined);
             assert_eq!(into_pairs(chunked), expected);
             assert_eq!(into_pairs(combined), expected);
-            let feature_subset: Vec<usize> = (0..features).step_by(3).collect();
-            let mut selected = Histogram::new(features);
-            selected.add(
-                &binned,
-                &packed,
-                &node_rows,
-                &HistogramFeatures::Selected(feature_subset.iter().map(|&j| j as u32).collect()),
-            );
-            assert_eq!(into_pairs(selected), naive_histogram(&binned, &pairs, &node_rows, &feature_subset));
+        }
+    }
+
+    /// Covers every kernel: dense and mostly constant columns, all layouts and feature ranges, and few or many rows.
+    #[test]
+    fn layouts_and_bundling_do_not_change_the_sums() {
+        let (rows, features) = (2_999, 70);
+        let bin_count = |j: usize| [2, 255, 1, 17, 3][j % 5];
+        let pairs: Vec<[i32; 2]> = (0..rows).map(|i| [(pseudorandom(i, 90) % 999) as i32 - 500, i as i32 % 7]).collect();
+        let packed: Vec<u64> = pairs.iter().map(|p| pack(p[0], p[1])).collect();
+        let node_rows: Vec<u16> = (0..2_500).map(|i| (pseudorandom(i, 92) % rows as u64) as u16).collect();
+        for rarity in [1, 20] {
+            let value = |i, j| if pseudorandom(i, j + 100).is_multiple_of(rarity) { pseudorandom(i, j) } else { j as u64 };
+            let columns = (0..features).flat_map(|j| (0..rows).map(move |i| (value(i, j) % (bin_count(j) + 1)) as u8));
+            let binned = BinnedShard::from_columns(rows, features, columns.collect());
+            assert_eq!(binned.bundle().is_some(), rarity > 1);
+            // `kept` of every ten features have cells. The layout is uniform if it is `None`.
+            for (first, kept) in [0, 16].into_iter().flat_map(|first| [None, Some(10), Some(8), Some(2)].map(|k| (first, k))) {
+                let present: Vec<usize> = (first..features).filter(|j| j % 10 < kept.unwrap_or(10)).collect();
+                let counts = (first..features).map(|j| if present.contains(&j) { bin_count(j) as u8 } else { 0 });
+                let layout = kept.map_or(CellLayout::uniform(features - first), |_| CellLayout::compact(counts));
+                let expected = &naive_histogram(&binned, &pairs, &node_rows, &present)[first * CELLS_PER_FEATURE..];
+                for chunk in [7, 300, 2_000] {
+                    let [mut histogram, mut other] = [&node_rows[..1_700], &node_rows[1_700..]].map(|rows| {
+                        let mut histogram = Histogram::new(first, layout.clone());
+                        rows.chunks(chunk).for_each(|rows| histogram.add(&binned, &packed, rows));
+                        crate::program::decode::<Histogram>("partial", &crate::program::encode(&histogram)).unwrap()
+                    });
+                    let (before, subset) = (histogram.clone().into_sums(), other.clone().into_sums());
+                    histogram.merge(std::mem::take(&mut other));
+                    assert!(histogram.clone().into_sums().subtract(&subset, 1_700) == before);
+                    assert!(into_pairs(histogram.slice(3..14)) == expected[3 * CELLS_PER_FEATURE..14 * CELLS_PER_FEATURE]);
+                    assert!(into_pairs(histogram) == expected, "{rarity} {first} {kept:?} {chunk}");
+                }
+            }
         }
     }
 
@@ -638,9 +526,9 @@ mod tests {
     fn flushing_prevents_overflow() {
         let binned = binned(2, 3);
         let rows = vec![1u16; 3 * MAX_PACKED_ROWS + 17];
-        let mut histogram = Histogram::new(3);
+        let mut histogram = Histogram::new(0, CellLayout::uniform(3));
         for part in rows.chunks(50_000) {
-            histogram.add(&binned, &[0, pack(-MAX_QUANTIZED, MAX_QUANTIZED)], part, &HistogramFeatures::All);
+            histogram.add(&binned, &[0, pack(-MAX_QUANTIZED, MAX_QUANTIZED)], part);
         }
         let sum = i64::from(MAX_QUANTIZED) * rows.len() as i64;
         let cell = usize::from(binned.column(2)[1]);

@@ -2,11 +2,12 @@
 //! sample.
 
 use crate::algorithm::{AlgorithmProgress, LearnError};
+use crate::parallel::map_in_pool;
 use crate::scaling::ClassWeight;
 use crate::shard::{DataSplit, EncodedColumn, EncodedShard, FeatureKind};
 
 use super::bin_edges::{MIN_DATA_IN_BIN, find_bins};
-use super::bin_sample::{COLUMNS_PER_STEP, ColumnSample, sample_rows};
+use super::bin_sample::{COLUMNS_PER_STEP, ColumnSample, sample_rows, value_of};
 use super::bins::{BinMappers, FeatureBins};
 use super::boosting::{BoostingInit, BoostingState, TreeBoosting};
 use super::dataset_statistics::TreeDatasetStatistics;
@@ -93,7 +94,11 @@ impl TreeBoosting {
     pub(super) fn compute_bins(&self, columns: Vec<ColumnSample>) -> Vec<FeatureBins> {
         let min_data_in_bin =
             if self.settings.regularization.min_samples_leaf as usize >= MIN_DATA_IN_BIN { MIN_DATA_IN_BIN } else { 1 };
-        columns.into_iter().map(|sample| find_bins(&sample.sorted(), self.settings.max_bins, min_data_in_bin)).collect()
+        map_in_pool(columns, /* is_large */ true, |sample| {
+            let zeros = sample.zeros as usize;
+            let values: Vec<f64> = sample.sorted().into_iter().map(value_of).collect();
+            find_bins(&values, zeros, self.settings.max_bins, min_data_in_bin)
+        })
     }
 
     /// Stores the bins of the columns that the step sampled.

@@ -10,6 +10,7 @@ use crate::kernels::{DesignMatrix, SimdLevel};
 use crate::shard::{EncodedSchema, EncodedShard};
 
 use super::bins::{BinMappers, bin_column};
+use super::bundled_bins::BundledBins;
 use super::sparse::layout::SparseBins;
 
 /// The number of one-byte bins in a 64-bit word.
@@ -47,6 +48,8 @@ pub struct BinnedShard {
     lines: Vec<CacheLine>,
     /// The column-major bins.
     columns: Vec<u8>,
+    /// The bins other than the most frequent ones, if they are few.
+    bundle: Option<BundledBins>,
     /// The bins of sparse features. If present, there are no dense features.
     sparse: Option<SparseBins>,
 }
@@ -91,12 +94,16 @@ impl BinnedShard {
                 transpose(group, rows, first_row..rows.min(first_row + TILE_ROWS), word_index, stride, &mut lines);
             }
         }
-        Self { rows, features, stride, lines, columns, sparse: None }
+        Self { rows, features, stride, lines, bundle: BundledBins::new(rows, &columns), columns, sparse: None }
     }
 
     /// Wraps the bins of sparse features.
     pub(super) fn from_sparse(rows: usize, sparse: SparseBins) -> Self {
-        Self { rows, features: 0, stride: 0, lines: Vec::new(), columns: Vec::new(), sparse: Some(sparse) }
+        Self { rows, features: 0, stride: 0, lines: Vec::new(), columns: Vec::new(), bundle: None, sparse: Some(sparse) }
+    }
+
+    pub(super) fn bundle(&self) -> Option<&BundledBins> {
+        self.bundle.as_ref()
     }
 
     /// Returns the bins of sparse features.
@@ -135,15 +142,12 @@ impl BinnedShard {
         &self.columns
     }
 
-    /// Returns the bin of a feature in one row.
-    #[inline(always)]
-    pub fn bin(&self, row: usize, feature: usize) -> u8 {
-        (self.words()[row * self.stride + feature / BINS_PER_WORD] >> (feature % BINS_PER_WORD * 8)) as u8 ^ bin_swizzle(feature)
-    }
-
     /// Returns the heap size in bytes.
     pub fn bytes(&self) -> usize {
-        self.lines.len() * 64 + self.columns.len() + self.sparse.as_ref().map_or(0, SparseBins::bytes)
+        self.lines.len() * 64
+            + self.columns.len()
+            + self.bundle.as_ref().map_or(0, BundledBins::bytes)
+            + self.sparse.as_ref().map_or(0, SparseBins::bytes)
     }
 }
 
@@ -209,7 +213,12 @@ mod tests {
             let columns = (0..features).flat_map(|feature| (0..rows).map(move |row| bin(row, feature))).collect();
             let binned = BinnedShard::from_columns(rows, features, columns);
             for (row, feature) in (0..rows).flat_map(|row| (0..features).map(move |feature| (row, feature))) {
-                assert_eq!(binned.bin(row, feature), bin(row, feature), "row {row}, feature {feature}");
+                let word = binned.words()[row * binned.stride() + feature / BINS_PER_WORD];
+                assert_eq!(
+                    word.to_le_bytes()[feature % BINS_PER_WORD] ^ bin_swizzle(feature),
+                    bin(row, feature),
+                    "row {row}, feature {feature}"
+                );
             }
         }
     }

@@ -9,6 +9,8 @@
 //!   stores the result.
 //! * Per shard: [`partition`] tracks the rows of each node, [`histogram`] sums their gradients, and [`wire`] serializes
 //!   the sums.
+//! * Histogram size: [`histogram_plan`] chooses a [`cell_layout`] from the bins and the [`column_sampling`]. Mostly
+//!   constant columns are skipped by [`bundled_bins`].
 //! * Merged histograms: [`node_sums`], or [`small_node_rows`] for nodes that are cheaper to store as rows.
 //! * Split search: [`split`] and [`categorical_split`], run per range of features ([`feature_partitions`]).
 //! * Tree growth: [`growth`] chooses the splits to apply, for several trees at a time ([`batch`]).
@@ -30,10 +32,15 @@ pub mod batch;
 mod best_first_lookahead;
 pub mod bin_edges;
 pub mod bin_sample;
+mod bin_search;
+mod binned_traversal;
 pub mod binned_tree;
 pub mod bins;
 pub mod boosting;
+mod bundled_bins;
 pub mod categorical_split;
+pub mod cell_layout;
+mod column_sampling;
 mod compact;
 pub mod dataset_statistics;
 pub mod dropout;
@@ -44,6 +51,8 @@ pub mod gini_split;
 pub mod gradients;
 pub mod growth;
 pub mod histogram;
+mod histogram_kernels;
+mod histogram_plan;
 pub mod importance;
 mod initialization;
 pub mod layout;

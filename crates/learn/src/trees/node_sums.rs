@@ -4,41 +4,36 @@
 //! (gradient << 32) + Hessian, if neither half can overflow, and a pair of `i64` otherwise. Packed words are added and
 //! subtracted without unpacking. The representation depends only on the number of rows.
 
-use super::CELLS_PER_FEATURE;
+use super::cell_layout::CellLayout;
 use super::histogram::{GradientPair, MAX_PACKED_ROWS, pack_sums, unpack};
 use super::small_node_rows::{self, SmallNodeRows};
 
-/// The histogram of a range of features, with `CELLS_PER_FEATURE` cells per feature.
+/// The histogram of a range of features.
 #[derive(Debug, Clone, PartialEq)]
 pub enum NodeSums {
     /// Packed cells, for at most [`MAX_PACKED_ROWS`] rows.
-    Packed(Vec<u64>),
+    Packed(CellLayout, Vec<u64>),
     /// Cells of two `i64` values, for any number of rows.
-    Wide(Vec<GradientPair>),
+    Wide(CellLayout, Vec<GradientPair>),
     /// The rows themselves, for a small node.
     Rows(SmallNodeRows),
 }
 
-/// The histogram of one feature.
+/// The histogram of one feature. It has a cell for every bin, or none if the feature was not sampled.
 #[derive(Debug, Clone, Copy)]
 pub enum FeatureHistogram<'a> {
     /// One packed word per bin.
-    Packed(&'a [u64; CELLS_PER_FEATURE]),
+    Packed(&'a [u64]),
     /// Two `i64` values per bin.
-    Wide(&'a [GradientPair; CELLS_PER_FEATURE]),
+    Wide(&'a [GradientPair]),
 }
 
 impl NodeSums {
-    /// Creates a histogram from unpacked cells, in the representation for `rows` rows.
-    pub fn from_pairs(pairs: Vec<GradientPair>, rows: u64) -> Self {
-        NodeSums::Wide(pairs).pack_if_possible(rows)
-    }
-
     /// Packs the cells if `rows` is small enough.
     fn pack_if_possible(self, rows: u64) -> Self {
         match self {
-            NodeSums::Wide(pairs) if rows <= MAX_PACKED_ROWS as u64 => {
-                NodeSums::Packed(pairs.into_iter().map(pack_sums).collect())
+            NodeSums::Wide(layout, pairs) if rows <= MAX_PACKED_ROWS as u64 => {
+                NodeSums::Packed(layout, pairs.into_iter().map(pack_sums).collect())
             }
             sums => sums,
         }
@@ -48,8 +43,8 @@ impl NodeSums {
     pub fn len(&self) -> usize {
         match self {
             NodeSums::Rows(small_rows) => small_rows.words().len(),
-            NodeSums::Packed(words) => words.len(),
-            NodeSums::Wide(pairs) => pairs.len(),
+            NodeSums::Packed(_, words) => words.len(),
+            NodeSums::Wide(_, pairs) => pairs.len(),
         }
     }
 
@@ -60,10 +55,15 @@ impl NodeSums {
 
     /// Returns a reader for the cells of individual features.
     pub fn reader(&self) -> NodeSumsReader<'_> {
+        self.reader_for(1)
+    }
+
+    /// Returns a reader that is efficient for reading `feature_count` features in ascending order.
+    pub(super) fn reader_for(&self, feature_count: usize) -> NodeSumsReader<'_> {
         match self {
-            NodeSums::Packed(words) => NodeSumsReader::Packed(words),
-            NodeSums::Wide(pairs) => NodeSumsReader::Wide(pairs),
-            NodeSums::Rows(small_rows) => NodeSumsReader::Rows(small_node_rows::SmallNodeReader::new(small_rows)),
+            NodeSums::Packed(layout, words) => NodeSumsReader::Packed(layout, words),
+            NodeSums::Wide(layout, pairs) => NodeSumsReader::Wide(layout, pairs),
+            NodeSums::Rows(small_rows) => NodeSumsReader::Rows(small_node_rows::SmallNodeReader::new(small_rows, feature_count)),
         }
     }
 
@@ -80,22 +80,22 @@ impl NodeSums {
     #[must_use]
     pub fn subtract(mut self, subset: &Self, rows: u64) -> Self {
         match (&mut self, subset) {
-            (NodeSums::Packed(parent), NodeSums::Packed(subset)) => {
+            (NodeSums::Packed(_, parent), NodeSums::Packed(_, subset)) => {
                 parent.iter_mut().zip(subset).for_each(|(parent, subset)| *parent = parent.wrapping_sub(*subset));
             }
-            (NodeSums::Wide(parent), NodeSums::Packed(subset)) => {
+            (NodeSums::Wide(_, parent), NodeSums::Packed(_, subset)) => {
                 parent.iter_mut().zip(subset).for_each(|(parent, &subset)| subtract(parent, unpack(subset)));
             }
-            (NodeSums::Wide(parent), NodeSums::Wide(subset)) => {
+            (NodeSums::Wide(_, parent), NodeSums::Wide(_, subset)) => {
                 parent.iter_mut().zip(subset).for_each(|(parent, subset)| subtract(parent, *subset))
             }
-            (NodeSums::Packed(parent), NodeSums::Rows(subset)) => {
-                subset.for_each_cell(|cell, pair| parent[cell] = parent[cell].wrapping_sub(pair))
+            (NodeSums::Packed(layout, parent), NodeSums::Rows(subset)) => subset.add_to_cells(layout, u64::wrapping_neg, parent),
+            (NodeSums::Wide(layout, parent), NodeSums::Rows(subset)) => {
+                let mut cells = vec![0; parent.len()];
+                subset.add_to_cells(layout, |pair| pair, &mut cells);
+                parent.iter_mut().zip(cells).for_each(|(parent, subset)| subtract(parent, unpack(subset)));
             }
-            (NodeSums::Wide(parent), NodeSums::Rows(subset)) => {
-                subset.for_each_cell(|cell, pair| subtract(&mut parent[cell], unpack(pair)))
-            }
-            (NodeSums::Packed(_), NodeSums::Wide(_)) | (NodeSums::Rows(_), _) => {
+            (NodeSums::Packed(..), NodeSums::Wide(..)) | (NodeSums::Rows(_), _) => {
                 panic!("cannot subtract a histogram with more rows than its parent")
             }
         }
@@ -106,9 +106,9 @@ impl NodeSums {
 /// Reads the cells of individual features, indexed from the start of the histogram's range.
 pub enum NodeSumsReader<'a> {
     /// Reads [`NodeSums::Packed`].
-    Packed(&'a [u64]),
+    Packed(&'a CellLayout, &'a [u64]),
     /// Reads [`NodeSums::Wide`].
-    Wide(&'a [GradientPair]),
+    Wide(&'a CellLayout, &'a [GradientPair]),
     /// Reads [`NodeSums::Rows`].
     Rows(small_node_rows::SmallNodeReader<'a>),
 }
@@ -120,26 +120,34 @@ impl NodeSumsReader<'_> {
     /// Panics if the feature is out of bounds.
     #[inline]
     pub fn feature(&mut self, feature: usize) -> FeatureHistogram<'_> {
-        let range = feature * CELLS_PER_FEATURE..(feature + 1) * CELLS_PER_FEATURE;
         match self {
-            NodeSumsReader::Packed(words) => {
-                FeatureHistogram::Packed(words[range].try_into().expect("the range has one cell per bin"))
-            }
-            NodeSumsReader::Wide(pairs) => {
-                FeatureHistogram::Wide(pairs[range].try_into().expect("the range has one cell per bin"))
-            }
+            NodeSumsReader::Packed(layout, words) => FeatureHistogram::Packed(&words[layout.cells(feature)]),
+            NodeSumsReader::Wide(layout, pairs) => FeatureHistogram::Wide(&pairs[layout.cells(feature)]),
             NodeSumsReader::Rows(rows) => rows.feature(feature),
         }
     }
 
-    /// Replaces `out` with the occupied bins of a feature and their sums, in ascending order.
+    /// Replaces `out` with the bins of a feature whose sums are not zero, and those sums, in ascending order.
     pub fn occupied_bins(&mut self, feature: usize, out: &mut Vec<(u8, GradientPair)>) {
-        if let NodeSumsReader::Rows(rows) = self {
+        if let NodeSumsReader::Rows(rows) = self
+            && rows.is_sparse()
+        {
             return rows.occupied_bins(feature, out);
         }
         let cells = self.feature(feature);
         out.clear();
-        out.extend((0..=u8::MAX).map(|bin| (bin, cells.bin_sums(usize::from(bin)))).filter(|(_, sums)| *sums != [0; 2]));
+        out.reserve(cells.cell_count());
+        // A bitset of the occupied cells avoids an unpredictable branch per cell.
+        for first in (0..cells.cell_count()).step_by(64) {
+            let bins = (first..cells.cell_count().min(first + 64)).rev();
+            let mut occupied =
+                bins.fold(0, |bits, bin| bits << 1 | u64::from(cells.bin_sums(bin)[0] | cells.bin_sums(bin)[1] != 0));
+            while occupied != 0 {
+                let bin = first + occupied.trailing_zeros() as usize;
+                out.push((bin as u8, cells.bin_sums(bin)));
+                occupied &= occupied - 1;
+            }
+        }
     }
 }
 
@@ -149,6 +157,7 @@ fn subtract(total: &mut GradientPair, subset: GradientPair) {
 
 impl FeatureHistogram<'_> {
     /// Returns the sums of one bin.
+    #[inline(always)]
     pub fn bin_sums(&self, bin: usize) -> GradientPair {
         match self {
             FeatureHistogram::Packed(words) => unpack(words[bin]),
@@ -156,17 +165,16 @@ impl FeatureHistogram<'_> {
         }
     }
 
-    /// Returns all cells, unpacked.
-    pub fn pairs(&self) -> [GradientPair; CELLS_PER_FEATURE] {
+    fn cell_count(&self) -> usize {
         match self {
-            FeatureHistogram::Packed(words) => words.map(unpack),
-            FeatureHistogram::Wide(pairs) => **pairs,
+            FeatureHistogram::Packed(words) => words.len(),
+            FeatureHistogram::Wide(pairs) => pairs.len(),
         }
     }
 
     /// The sum of all cells.
     pub fn total(&self) -> GradientPair {
-        self.sum_before(CELLS_PER_FEATURE)
+        self.sum_before(self.cell_count())
     }
 
     /// Returns the sum of the cells before `bin`.
@@ -184,6 +192,18 @@ impl FeatureHistogram<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::trees::CELLS_PER_FEATURE;
+
+    impl FeatureHistogram<'_> {
+        /// Returns all cells, unpacked and padded with zeros.
+        pub(crate) fn pairs(&self) -> [GradientPair; CELLS_PER_FEATURE] {
+            std::array::from_fn(|bin| if bin < self.cell_count() { self.bin_sums(bin) } else { [0; 2] })
+        }
+    }
+
+    fn from_pairs(pairs: Vec<GradientPair>, rows: u64) -> NodeSums {
+        NodeSums::Wide(CellLayout::uniform(2), pairs).pack_if_possible(rows)
+    }
 
     #[test]
     fn subtraction_works_for_packed_and_wide_cells() {
@@ -200,10 +220,10 @@ mod tests {
             (100, 40, 60),
             (3 * limit, 2 * limit, limit),
         ] {
-            let sums = NodeSums::from_pairs(pairs(900), parent_rows);
-            assert_eq!(matches!(sums, NodeSums::Packed(_)), parent_rows <= limit);
-            let remaining_sums = sums.subtract(&NodeSums::from_pairs(pairs(400), subset_rows), remaining_rows);
-            assert_eq!(matches!(remaining_sums, NodeSums::Packed(_)), remaining_rows <= limit);
+            let sums = from_pairs(pairs(900), parent_rows);
+            assert_eq!(matches!(sums, NodeSums::Packed(..)), parent_rows <= limit);
+            let remaining_sums = sums.subtract(&from_pairs(pairs(400), subset_rows), remaining_rows);
+            assert_eq!(matches!(remaining_sums, NodeSums::Packed(..)), remaining_rows <= limit);
             assert_eq!([0, 1].map(|j| remaining_sums.reader().feature(j).pairs()).concat(), difference(900, 400));
             let total = difference(900, 400)[CELLS_PER_FEATURE..].iter().fold([0; 2], |t, c| [t[0] + c[0], t[1] + c[1]]);
             assert_eq!(

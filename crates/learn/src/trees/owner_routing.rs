@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::CELLS_PER_FEATURE;
+use super::cell_layout::{CellLayout, MAX_SMALL_NODE_ROWS};
 use super::feature_partitions::{NodeQuery, NodeSplitResult};
 use super::layout::BINS_PER_WORD;
-use super::small_node_rows::{self, SmallNodeRows};
 use crate::program::reduce_scatter::slice_evenly;
 
 /// The minimum number of features per owner. Narrower slices cost more in requests than they save in bytes.
@@ -54,6 +54,8 @@ pub(super) struct RemoteOwners {
     is_single_range: bool,
     /// Whether the roots may be small enough to be serialized as rows.
     has_small_roots: bool,
+    /// Whether histograms cover only the features sampled for their node.
+    has_node_layouts: bool,
     /// The key is the tree, the node and the first feature of the step's range.
     cached: BTreeMap<(u32, u32, usize), CachedNode>,
 }
@@ -71,8 +73,8 @@ fn count_row_words(rows: u64, features: usize) -> usize {
 
 impl RemoteOwners {
     /// Creates owners with empty caches.
-    pub fn new(partitions: u32, is_single_range: bool, has_small_roots: bool) -> Self {
-        Self { partitions, is_single_range, has_small_roots, cached: BTreeMap::new() }
+    pub fn new(partitions: u32, is_single_range: bool, has_small_roots: bool, has_node_layouts: bool) -> Self {
+        Self { partitions, is_single_range, has_small_roots, has_node_layouts, cached: BTreeMap::new() }
     }
 
     /// Returns the number of partitions, each with one owner.
@@ -102,13 +104,17 @@ impl RemoteOwners {
             // The owner has the parent's rows, so it needs no histograms.
             (Some(placement @ NodePlacement::SingleOwner(_)), _) => NodeQueryRoute { placement, nodes: 0, words: 0 },
             // The parent is small, so send the rows of both children to a single owner.
-            (_, [small, ..]) if self.is_single_range && parent.rows <= SmallNodeRows::max_rows(range.len()) as u64 => {
+            (_, [small, ..])
+                if self.is_single_range && parent.rows <= CellLayout::uniform(range.len()).max_small_rows() as u64 =>
+            {
                 single_owner(small.node + 1, count_row_words(parent.rows, range.len()))
             }
-            // The larger sibling is the parent minus the smaller one.
-            (Some(NodePlacement::ByFeature), [_, large]) if large.rows > small_node_rows::MAX_SMALL_NODE_ROWS as u64 => {
-                by_feature(1)
+            // The nodes have too few features to slice, and need no cached parent.
+            (_, [small, ..]) if self.is_single_range && self.has_node_layouts => {
+                single_owner(small.node + 1, node_count * histogram_words)
             }
+            // The larger sibling is the parent minus the smaller one.
+            (Some(NodePlacement::ByFeature), [_, large]) if large.rows > MAX_SMALL_NODE_ROWS as u64 => by_feature(1),
             _ => by_feature(node_count),
         }
     }
@@ -123,10 +129,8 @@ impl RemoteOwners {
         can_subtract: bool,
     ) {
         let words = match placement {
-            NodePlacement::SingleOwner(_) if result.rows <= SmallNodeRows::max_rows(range.len()) as u64 => {
-                count_row_words(result.rows, range.len())
-            }
-            NodePlacement::ByFeature if can_subtract && result.rows > small_node_rows::MAX_SMALL_NODE_ROWS as u64 => {
+            NodePlacement::SingleOwner(_) if result.has_rows => count_row_words(result.rows, range.len()),
+            NodePlacement::ByFeature if can_subtract && !self.has_node_layouts && result.rows > MAX_SMALL_NODE_ROWS as u64 => {
                 range.len().div_ceil(slice_features(range.len(), self.partitions).count()) * CELLS_PER_FEATURE
             }
             _ => return,

@@ -135,7 +135,9 @@ impl MergeablePartial for TreePartial {
                 a.iter_mut().zip(b).for_each(|(a, b)| a.merge(b));
             }
             (TreePartial::Gradients(a), TreePartial::Gradients(b)) if a.has_same_shape(&b) => a.merge(b),
-            (TreePartial::Histograms(a), TreePartial::Histograms(b)) if feature_counts(a) == feature_counts(&b) => {
+            (TreePartial::Histograms(a), TreePartial::Histograms(b))
+                if a.iter().map(Histogram::layout).eq(b.iter().map(Histogram::layout)) =>
+            {
                 let is_large = is_worth_threads(&b);
                 map_in_pool(a.iter_mut().zip(b).collect(), is_large, |(a, b)| a.merge(b));
             }
@@ -161,10 +163,6 @@ pub(super) fn is_worth_threads(histograms: &[Histogram]) -> bool {
     let max_occupied_bins =
         |histogram: &Histogram| histogram.features() as u64 * histogram.rows().min(super::CELLS_PER_FEATURE as u64);
     histograms.iter().map(max_occupied_bins).sum::<u64>() >= MIN_OCCUPIED_BINS
-}
-
-fn feature_counts(histograms: &[Histogram]) -> Vec<usize> {
-    histograms.iter().map(Histogram::features).collect()
 }
 
 #[cfg(test)]

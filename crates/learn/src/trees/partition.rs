@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 
+use super::CELLS_PER_FEATURE;
 use super::binned_tree::{BinRange, SplitRule};
 use crate::kernels::SimdLevel;
 
@@ -113,7 +114,13 @@ impl PartitionSplit<'_> {
         remaining_rows.iter().zip(out_rest).for_each(|(row, out)| *out = column[usize::from(*row)]);
         // A categorical split has no range of bins, so replace each bin with 1 (left) or 0 (right).
         self.rule.right_bins(self.missing_bin).unwrap_or_else(|| {
-            bins.iter_mut().for_each(|bin| *bin = u8::from(self.rule.goes_left(*bin, self.missing_bin)));
+            let goes_left = |bin: u8| u8::from(self.rule.goes_left(bin, self.missing_bin));
+            if bins.len() > 2 * CELLS_PER_FEATURE {
+                let table: [u8; CELLS_PER_FEATURE] = std::array::from_fn(|bin| goes_left(bin as u8));
+                bins.iter_mut().for_each(|bin| *bin = table[usize::from(*bin)]);
+            } else {
+                bins.iter_mut().for_each(|bin| *bin = goes_left(*bin));
+            }
             BinRange::new(0, 1)
         })
     }

@@ -19,11 +19,11 @@ use crate::program::reduce_scatter::{ExchangePlan, ExchangeResources, OwnerTask,
 use super::batch::TreeBatch;
 use super::bins::FeatureBins;
 use super::boosting::{BoostingBroadcast, BoostingState, TreeBoosting};
+use super::cell_layout::MAX_SMALL_NODE_ROWS;
 use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, OpenNode, ParentNode, SplitContext};
 use super::histogram::Histogram;
 use super::owner_routing::{NodePlacement, slice_features};
 use super::partial::{LeafSum, TreePartial, is_worth_threads};
-use super::small_node_rows;
 use super::split::GradientScale;
 
 /// The approximate encoded size of the sums of one leaf.
@@ -138,8 +138,8 @@ impl ReduceScatter for TreeBoosting {
             return available_workers.is_worthwhile(bytes).then(|| plan_even_partitions(leaves, TreeRequest::Leaves));
         }
         // Estimate from the expected sample size whether the roots are small, with a margin of a factor of 4.
-        let has_small_roots = rows as f64 * self.settings.subsample <= 4.0 * small_node_rows::MAX_SMALL_NODE_ROWS as f64;
-        batch.assign_owners(&self.settings.limits, features, is_large.then_some(available_workers), has_small_roots);
+        let has_small_roots = rows as f64 * self.settings.subsample <= 4.0 * MAX_SMALL_NODE_ROWS as f64;
+        batch.assign_owners(&self.settings, features, is_large.then_some(available_workers), has_small_roots);
         self.plan_splits(batch, features, rows)
     }
 

@@ -15,7 +15,8 @@ use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 use crate::spill::{SectionReader, StateSection};
 
 use super::active_trees::{ActiveTrees, ActiveTreesHeader};
-use super::binned_tree::{BinnedTree, find_leaf};
+use super::binned_traversal;
+use super::binned_tree::BinnedTree;
 use super::bins::BinMappers;
 use super::boosting::{BoostingInit, PartialTree};
 use super::dataset_statistics::is_valid_row;
@@ -403,7 +404,11 @@ impl<'a> ScoreUpdater<'a> {
     fn add(&self, binned: &BinnedShard, first_row: usize, scores: &mut [f64]) {
         match self.simd_tree.as_ref().zip(binned.columns().get(first_row..)) {
             Some((simd_tree, bins)) => simd_tree.add(self.simd_level, bins, binned.rows(), &mut scores[first_row..]),
-            None => self.add_rows(binned, first_row..scores.len(), scores),
+            None if first_row == scores.len() => {}
+            None => {
+                let next_row = binned_traversal::add_leaf_values((self.tree, self.factor), self.bins, binned, first_row, scores);
+                self.add_rows(binned, next_row..scores.len(), scores);
+            }
         }
     }
 
@@ -422,8 +427,14 @@ impl<'a> ScoreUpdater<'a> {
             return;
         }
         for row in rows {
-            scores[row] +=
-                self.tree.values[find_leaf(&self.tree.splits, &self.node_splits, self.bins, binned, row)] * self.factor;
+            let mut node = 0;
+            while let Some(index) = self.node_splits[node] {
+                let split = &self.tree.splits[index as usize];
+                let feature = split.feature as usize;
+                let is_left = split.rule.goes_left(binned.column(feature)[row], self.bins.features[feature].missing_bin());
+                node = 2 * index as usize + 2 - usize::from(is_left);
+            }
+            scores[row] += self.tree.values[node] * self.factor;
         }
     }
 }

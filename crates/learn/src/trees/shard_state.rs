@@ -13,7 +13,7 @@ use super::binned_tree::BinnedTree;
 use super::boosting::{BoostingBroadcast, BoostingInit, PartialTree};
 use super::dropout::DroppedTrees;
 use super::gradients::ROUNDING_BIAS;
-use super::histogram::{Histogram, HistogramFeatures};
+use super::histogram::Histogram;
 use super::layout::BinnedShard;
 use super::objective::TreeObjective;
 use super::params::TreeSettings;
@@ -132,23 +132,16 @@ impl TreeShardState {
         Some(self.scored.as_ref()?.gradient_stats.as_ref()?.1.clone())
     }
 
-    /// Adds the shard's rows to the histograms of the requested nodes. `features` returns the features that a tree
-    /// uses.
+    /// Adds the shard's rows to the histograms of the requested nodes.
     ///
     /// Call [`TreeShardState::advance_to_splits`] first.
-    pub fn add_histograms(
-        &self,
-        partial_trees: &[PartialTree],
-        features: impl Fn(u32) -> HistogramFeatures,
-        out: &mut [Histogram],
-    ) {
+    pub fn add_histograms(&self, partial_trees: &[PartialTree], out: &mut [Histogram]) {
         let Some(scored_shard) = &self.scored else { return };
         let mut out = out.iter_mut();
         for partial_tree in partial_trees {
             let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
-            let features = features(partial_tree.tree);
             for (&node, out) in partial_tree.nodes.iter().zip(out.by_ref()) {
-                out.add(&scored_shard.binned, &active_tree.gradient_pairs, active_tree.partition.node(node as usize), &features);
+                out.add(&scored_shard.binned, &active_tree.gradient_pairs, active_tree.partition.node(node as usize));
             }
         }
     }
@@ -159,7 +152,6 @@ impl TreeShardState {
         classes: usize,
         shard: &EncodedShard,
         partial_trees: &[PartialTree],
-        features: impl Fn(u32) -> HistogramFeatures,
         out: &mut [Histogram],
     ) {
         let (Some(scored_shard), Some(target)) = (&self.scored, &shard.target) else { return };
@@ -167,7 +159,6 @@ impl TreeShardState {
         let mut rows: Vec<Vec<u16>> = vec![Vec::new(); classes];
         for partial_tree in partial_trees {
             let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
-            let features = features(partial_tree.tree);
             for (&node, out) in partial_tree.nodes.iter().zip(out.by_ref()) {
                 rows.iter_mut().for_each(Vec::clear);
                 active_tree
@@ -176,7 +167,7 @@ impl TreeShardState {
                     .iter()
                     .for_each(|&row| rows[target[usize::from(row)] as usize].push(row));
                 for (rows, out) in rows.iter().zip(out).filter(|(rows, _)| !rows.is_empty()) {
-                    out.add(&scored_shard.binned, &active_tree.gradient_pairs, rows, &features);
+                    out.add(&scored_shard.binned, &active_tree.gradient_pairs, rows);
                 }
             }
         }

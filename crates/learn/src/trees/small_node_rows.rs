@@ -8,15 +8,17 @@
 
 use super::CELLS_PER_FEATURE;
 use super::binned_tree::SplitRule;
+use super::cell_layout::{CellLayout, MAX_SMALL_NODE_ROWS};
 use super::histogram::{GradientPair, pack, unpack};
+use super::histogram_kernels::{RowMajorBins, SEQUENTIAL_ROWS, add_all, add_to_layout};
 use super::layout::{BINS_PER_WORD, BinnedShard, bin_swizzle};
 use super::node_sums::FeatureHistogram;
 use crate::kernels::simd::prefetch;
 
-/// The upper limit on the number of rows in a small node.
-pub(super) const MAX_SMALL_NODE_ROWS: usize = 1_024;
+/// Up to this many rows, finding the occupied bins from the rows is faster than scanning all cells.
+const MAX_SPARSE_ROWS: usize = 96;
 /// The serialized size of a quantized gradient and Hessian.
-const PAIR_BYTES: usize = 4;
+pub(super) const PAIR_BYTES: usize = 4;
 
 /// The rows of a small node: their quantized gradients and their bins for a range of features.
 #[derive(Debug, Clone, Default)]
@@ -30,11 +32,6 @@ impl SmallNodeRows {
     /// Creates an empty set of rows.
     pub fn new(features: usize) -> Self {
         Self { features, words: Vec::new() }
-    }
-
-    /// Returns the maximum number of rows to store in this form, so that they take no more memory than a histogram.
-    pub fn max_rows(features: usize) -> usize {
-        MAX_SMALL_NODE_ROWS.min(features * CELLS_PER_FEATURE / (1 + features.div_ceil(BINS_PER_WORD)))
     }
 
     /// Returns the number of words per row.
@@ -111,9 +108,12 @@ impl SmallNodeRows {
         result.words.resize(self.rows() * stride, 0);
         for (row, sliced) in self.words.chunks_exact(self.stride()).zip(result.words.chunks_exact_mut(stride)) {
             sliced[0] = row[0];
-            for (position, feature) in features.clone().enumerate() {
-                let bin = (row[1 + feature / BINS_PER_WORD] >> (feature % BINS_PER_WORD * 8)) & 0xff;
-                sliced[1 + position / BINS_PER_WORD] |= bin << (position % BINS_PER_WORD * 8);
+            for (word, feature) in sliced[1..].iter_mut().zip(features.clone().step_by(BINS_PER_WORD)) {
+                // The eight bins from `feature` onward span up to two words.
+                let index = 1 + feature / BINS_PER_WORD;
+                let both = u128::from(row[index]) | u128::from(row.get(index + 1).copied().unwrap_or_default()) << 64;
+                let mask = u64::MAX >> (8 * (feature + BINS_PER_WORD).saturating_sub(features.end));
+                *word = (both >> (feature % BINS_PER_WORD * 8)) as u64 & mask;
             }
         }
         result
@@ -131,61 +131,94 @@ impl SmallNodeRows {
 
     /// Partitions the rows into the left and right child of a split.
     pub fn split(&self, feature: usize, rule: SplitRule, missing_bin: u8) -> [Self; 2] {
-        let (word_index, shift) = (1 + feature / BINS_PER_WORD, feature % BINS_PER_WORD * 8);
-        let mut children = [Self::new(self.features), Self::new(self.features)];
-        for row in self.words.chunks_exact(self.stride()) {
-            let is_left = rule.goes_left((row[word_index] >> shift) as u8, missing_bin);
-            children[usize::from(!is_left)].words.extend_from_slice(row);
+        let (mut left, mut right, mut right_count) = (vec![0; self.rows()], vec![0; self.rows()], 0);
+        let right_bins = rule.right_bins(missing_bin);
+        for (row, (bin, _)) in self.column(feature).enumerate() {
+            // Write the row to both sides and advance only one, which avoids a branch.
+            (left[row - right_count], right[right_count]) = (row as u32, row as u32);
+            right_count += usize::from(right_bins.map_or_else(|| !rule.goes_left(bin, missing_bin), |bins| bins.contains(bin)));
         }
-        children
+        [self.take(&left[..left.len() - right_count]), self.take(&right[..right_count])]
     }
 
-    /// Calls `visit` with the histogram cell index and the packed gradient pair of every row and feature.
-    pub(super) fn for_each_cell(&self, mut visit: impl FnMut(usize, u64)) {
-        for row in self.words.chunks_exact(self.stride()) {
-            for feature in 0..self.features {
-                let bin = (row[1 + feature / BINS_PER_WORD] >> (feature % BINS_PER_WORD * 8)) as u8;
-                visit(feature * CELLS_PER_FEATURE + usize::from(bin), row[0]);
-            }
+    /// Copies some rows.
+    fn take(&self, rows: &[u32]) -> Self {
+        fn take_narrow<const STRIDE: usize>(words: &[u64], rows: &[u32]) -> Vec<u64> {
+            let words = words.as_chunks::<STRIDE>().0;
+            rows.iter().map(|&row| words[row as usize]).collect::<Vec<_>>().into_flattened()
         }
+        let words = match self.stride() {
+            2 => take_narrow::<2>(&self.words, rows),
+            3 => take_narrow::<3>(&self.words, rows),
+            4 => take_narrow::<4>(&self.words, rows),
+            5 => take_narrow::<5>(&self.words, rows),
+            6 => take_narrow::<6>(&self.words, rows),
+            stride => rows.iter().map(|&row| &self.words[row as usize * stride..][..stride]).collect::<Vec<_>>().concat(),
+        };
+        Self { features: self.features, words }
+    }
+
+    /// Adds the gradient pair of every row, converted by `convert`, to packed cells in natural bin order.
+    pub(super) fn add_to_cells(&self, layout: &CellLayout, convert: impl Fn(u64) -> u64, cells: &mut Vec<u64>) {
+        // The first word of each row is its gradient pair, and the bins follow.
+        let pairs: Vec<u64> = self.words.iter().step_by(self.stride()).copied().map(convert).collect();
+        let bins = RowMajorBins { words: &self.words, stride: self.stride(), first_word: 1, is_swizzled: false };
+        let (rows, cell_count) = (&SEQUENTIAL_ROWS[..pairs.len()], cells.len());
+        if !layout.is_uniform() {
+            return add_to_layout(layout, bins, &pairs, rows, cells);
+        }
+        let padded_count = cell_count.next_multiple_of(BINS_PER_WORD * CELLS_PER_FEATURE);
+        cells.reserve_exact(padded_count - cell_count);
+        cells.resize(padded_count, 0);
+        add_all(self.features, bins, &pairs, rows, cells);
+        cells.truncate(cell_count);
     }
 
     /// Serializes the rows in a canonical order, independent of the order in which they were added.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let stride = self.stride();
-        // Sort by a key that has the gradient and Hessian above the row index. Full rows only need comparing on the
-        // rare ties.
-        let key = |(pair, row_index): (&u64, u64)| (pair >> 32 << 48) | (pair & 0xffff) << 32 | row_index;
-        let row = |key: &u64| &self.words[*key as u32 as usize * stride..][..stride];
-        let mut keys: Vec<u64> = self.words.iter().step_by(stride).zip(0..).map(key).collect();
+        let (stride, row_bytes) = (self.stride(), PAIR_BYTES + self.features);
+        // Sort by a key that has a hash of the row above its index.
+        let index_mask = self.rows().max(MAX_SMALL_NODE_ROWS).next_power_of_two() as u64 - 1;
+        let hash =
+            |row: &[u64]| row.iter().fold(0u64, |hash, word| (hash.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let row = |key: &u64| &self.words[(key & index_mask) as usize * stride..][..stride];
+        let rows = self.words.chunks_exact(stride).enumerate();
+        let mut keys: Vec<u64> = rows.map(|(index, row)| hash(row) & !index_mask | index as u64).collect();
         keys.sort_unstable();
-        keys.chunk_by_mut(|a, b| a >> 32 == b >> 32).for_each(|ties| ties.sort_unstable_by_key(row));
-        out.reserve(keys.len() * (PAIR_BYTES + self.features) + BINS_PER_WORD);
-        for row in keys.iter().map(row) {
-            let [gradient, hessian] = unpack(row[0]);
-            out.extend_from_slice(&(gradient as i16).to_le_bytes());
-            out.extend_from_slice(&(hessian as u16).to_le_bytes());
-            let end = out.len() + self.features;
-            row[1..].iter().for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
-            out.truncate(end);
+        // Rows with the same hash are almost always duplicates, whose order does not matter.
+        let is_collision = |keys: &[u64]| {
+            (keys[0] ^ keys[1] <= index_mask)
+                & (row(&keys[0]).iter().zip(row(&keys[1])).fold(0, |bits, (a, b)| bits | a ^ b) != 0)
+        };
+        if keys.windows(2).any(is_collision) {
+            keys.sort_unstable_by_key(row);
         }
+        // Bins are written as whole words. The next row overwrites the excess bytes.
+        let (start, end) = (out.len(), out.len() + keys.len() * row_bytes);
+        out.resize(end + BINS_PER_WORD, 0);
+        for (row, offset) in keys.iter().map(row).zip((start..).step_by(row_bytes)) {
+            let (pair, bins) = out[offset..].split_at_mut(PAIR_BYTES);
+            pair.copy_from_slice(&(u32::from((row[0] >> 32) as u16) | (row[0] as u32) << 16).to_le_bytes());
+            bins.as_chunks_mut().0.iter_mut().zip(&row[1..]).for_each(|(bytes, word)| *bytes = word.to_le_bytes());
+        }
+        out.truncate(end);
     }
 
     /// Deserializes the output of [`SmallNodeRows::write`]. Returns `None` if the size is invalid.
-    pub fn read(features: usize, rows: usize, bytes: &[u8]) -> Option<Self> {
-        let mut node = Self::new(features);
-        if rows > Self::max_rows(features) || bytes.len() != rows * (PAIR_BYTES + features) {
+    pub(super) fn read(layout: &CellLayout, rows: usize, bytes: &[u8]) -> Option<Self> {
+        let (mut node, row_bytes) = (Self::new(layout.features()), PAIR_BYTES + layout.features());
+        if rows > layout.max_small_rows() || bytes.len() != rows * row_bytes {
             return None;
         }
-        node.words.reserve(rows * node.stride());
-        for row in bytes.chunks_exact(PAIR_BYTES + features) {
+        let stride = node.stride();
+        node.words = vec![0; rows * stride];
+        for (row, out) in bytes.chunks_exact(row_bytes).zip(node.words.chunks_exact_mut(stride)) {
             let (pair, bins) = row.split_at(PAIR_BYTES);
-            let gradient = i16::from_le_bytes([pair[0], pair[1]]);
-            node.words.push(pack(gradient.into(), u16::from_le_bytes([pair[2], pair[3]]).into()));
+            out[0] = pack(i16::from_le_bytes([pair[0], pair[1]]).into(), u16::from_le_bytes([pair[2], pair[3]]).into());
             let (words, rest) = bins.as_chunks::<BINS_PER_WORD>();
-            words.iter().for_each(|word| node.words.push(u64::from_le_bytes(*word)));
+            out[1..].iter_mut().zip(words).for_each(|(out, word)| *out = u64::from_le_bytes(*word));
             if !rest.is_empty() {
-                node.words.push(rest.iter().rfold(0, |word, bin| word << 8 | u64::from(*bin)));
+                out[stride - 1] = rest.iter().rfold(0, |word, bin| word << 8 | u64::from(*bin));
             }
         }
         Some(node)
@@ -204,94 +237,83 @@ impl PartialEq for SmallNodeRows {
     }
 }
 
-/// Builds the histogram of a small node on demand, eight features at a time.
+/// Builds the histograms of a small node on demand.
 pub struct SmallNodeReader<'a> {
     node: &'a SmallNodeRows,
-    /// The group of eight features that `cells` currently holds.
-    loaded_group: Option<usize>,
-    /// The packed sums of each bin, for each feature of the loaded group.
+    /// Whether so many features are read that the eight of a bin word are best built together.
+    loads_words: bool,
+    /// The first feature that `cells` holds. If there is none, all cells are zero.
+    loaded_feature: Option<usize>,
+    /// The packed sums of each bin, for each loaded feature.
     cells: Vec<[u64; CELLS_PER_FEATURE]>,
-    /// A bitset of the occupied cells.
-    occupied: Vec<[u64; CELLS_PER_FEATURE / 64]>,
 }
 
 impl<'a> SmallNodeReader<'a> {
-    pub(super) fn new(node: &'a SmallNodeRows) -> Self {
-        Self {
-            node,
-            loaded_group: None,
-            cells: vec![[0; CELLS_PER_FEATURE]; BINS_PER_WORD],
-            occupied: vec![[0; CELLS_PER_FEATURE / 64]; BINS_PER_WORD],
-        }
+    /// Creates a reader for about `feature_count` of the node's features.
+    pub(super) fn new(node: &'a SmallNodeRows, feature_count: usize) -> Self {
+        let loads_words = 2 * feature_count > node.features && node.rows() > MAX_SPARSE_ROWS;
+        let cells = vec![[0; CELLS_PER_FEATURE]; if loads_words { BINS_PER_WORD } else { 1 }];
+        Self { node, loads_words, loaded_feature: None, cells }
     }
 
     /// Returns the cells of a feature. Reading features in ascending order is fastest.
     pub(super) fn feature(&mut self, feature: usize) -> FeatureHistogram<'_> {
-        self.load_group(feature / BINS_PER_WORD);
-        FeatureHistogram::Packed(&self.cells[feature % BINS_PER_WORD])
+        let position = if self.loads_words { feature % BINS_PER_WORD } else { 0 };
+        if self.loaded_feature != Some(feature - position) {
+            self.load(feature - position);
+        }
+        FeatureHistogram::Packed(&self.cells[position])
     }
 
-    /// Replaces `out` with the occupied bins of a feature and their sums, in ascending order.
+    /// Returns whether the node has so few rows that [`Self::occupied_bins`] is faster than a scan of all cells.
+    pub(super) fn is_sparse(&self) -> bool {
+        self.node.words.len() <= MAX_SPARSE_ROWS * self.node.stride()
+    }
+
+    /// Replaces `out` with the bins of a feature whose sums are not zero, and those sums, in ascending order.
     pub(super) fn occupied_bins(&mut self, feature: usize, out: &mut Vec<(u8, GradientPair)>) {
-        self.load_group(feature / BINS_PER_WORD);
-        out.clear();
-        // Dense nodes do not track their occupied bins while loading, so find them now.
-        if self.is_dense() {
-            let occupied = &mut self.occupied[feature % BINS_PER_WORD];
-            *occupied = [0; CELLS_PER_FEATURE / 64];
-            self.node.column(feature).for_each(|(bin, _)| occupied[usize::from(bin) / 64] |= 1 << (bin % 64));
+        self.clear();
+        let (cells, mut occupied) = (&mut self.cells[0], [0u64; CELLS_PER_FEATURE / 64]);
+        for (bin, pair) in self.node.column(feature) {
+            cells[usize::from(bin)] = cells[usize::from(bin)].wrapping_add(pair);
+            occupied[usize::from(bin) / 64] |= 1 << (bin % 64);
         }
-        let cells = &self.cells[feature % BINS_PER_WORD];
+        out.clear();
+        out.reserve(self.node.rows());
         // Visit the set bits in ascending order, clearing the lowest one each time.
-        for (w, &word) in self.occupied[feature % BINS_PER_WORD].iter().enumerate() {
-            let mut word = word;
+        for (w, mut word) in occupied.into_iter().enumerate() {
             while word != 0 {
                 let bin = w * 64 + word.trailing_zeros() as usize;
-                out.push((bin as u8, unpack(cells[bin])));
+                // A bin that has only rows of weight zero must count as empty, as it does in a histogram.
+                if cells[bin] != 0 {
+                    out.push((bin as u8, unpack(std::mem::take(&mut cells[bin]))));
+                }
                 word &= word - 1;
             }
         }
     }
 
-    /// Returns whether there are so many rows that clearing all cells is cheaper than tracking the occupied ones.
-    fn is_dense(&self) -> bool {
-        // The cutoff is 24 rows.
-        self.node.words.len() > 24 * self.node.stride()
+    fn clear(&mut self) {
+        if self.loaded_feature.take().is_some() {
+            self.cells.as_flattened_mut().fill(0);
+        }
     }
 
-    /// Builds the histograms of the eight features of `group`, unless they are already loaded.
-    fn load_group(&mut self, group: usize) {
-        if self.loaded_group == Some(group) {
-            return;
+    /// Builds the histogram of a feature, or of the eight that start with it.
+    fn load(&mut self, feature: usize) {
+        self.clear();
+        self.loaded_feature = Some(feature);
+        let add = |cells: &mut [u64; CELLS_PER_FEATURE], bin: u8, pair| {
+            cells[usize::from(bin)] = cells[usize::from(bin)].wrapping_add(pair)
+        };
+        if !self.loads_words {
+            let cells = &mut self.cells[0];
+            return self.node.column(feature).for_each(|(bin, pair)| add(cells, bin, pair));
         }
-        self.loaded_group = Some(group);
-        if self.is_dense() {
-            let cells = &mut self.cells[..BINS_PER_WORD];
-            cells.as_flattened_mut().fill(0);
-            for row in self.node.words.chunks_exact(self.node.stride()) {
-                let (pair, bins) = (row[0], row[1 + group].to_le_bytes());
-                for (cells, bin) in cells.iter_mut().zip(bins) {
-                    cells[usize::from(bin)] = cells[usize::from(bin)].wrapping_add(pair);
-                }
-            }
-            return;
-        }
-        // Clear only the cells that the previous group occupied.
-        for (cells, occupied) in self.cells.iter_mut().zip(&mut self.occupied) {
-            for (w, word) in occupied.iter_mut().enumerate() {
-                while *word != 0 {
-                    cells[w * 64 + word.trailing_zeros() as usize] = 0;
-                    *word &= *word - 1;
-                }
-            }
-        }
+        let cells = &mut self.cells[..BINS_PER_WORD];
         for row in self.node.words.chunks_exact(self.node.stride()) {
-            let bins = row[1 + group].to_le_bytes();
-            for ((cells, occupied), bin) in self.cells.iter_mut().zip(&mut self.occupied).zip(bins) {
-                let cell = &mut cells[usize::from(bin)];
-                *cell = cell.wrapping_add(row[0]);
-                occupied[usize::from(bin) / 64] |= 1 << (bin % 64);
-            }
+            let (pair, bins) = (row[0], row[1 + feature / BINS_PER_WORD].to_le_bytes());
+            cells.iter_mut().zip(bins).for_each(|(cells, bin)| add(cells, bin, pair));
         }
     }
 }
@@ -309,7 +331,7 @@ mod tests {
     use crate::program::{decode, encode};
     use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard};
     use crate::trees::bins::{BinMappers, FeatureBins};
-    use crate::trees::histogram::{Histogram, HistogramFeatures};
+    use crate::trees::histogram::Histogram;
     use crate::trees::node_sums::NodeSums;
     use crate::trees::split::{self, GradientScale, NodeHistogram, NodeTotals};
 
@@ -348,8 +370,8 @@ mod tests {
     }
 
     fn histogram(binned: &BinnedShard, pairs: &[u64], rows: &[u16]) -> Histogram {
-        let mut out = Histogram::new(FEATURES);
-        rows.chunks(70).for_each(|rows| out.add(binned, pairs, rows, &HistogramFeatures::All));
+        let mut out = Histogram::new(0, CellLayout::uniform(FEATURES));
+        rows.chunks(70).for_each(|rows| out.add(binned, pairs, rows));
         out
     }
 
@@ -364,7 +386,7 @@ mod tests {
         assert_eq!(decode::<Histogram>("partial", &encode(&small_node)).unwrap(), small_node);
         let expanded = small_node.to_expanded().into_sums();
         let small_node = small_node.into_sums();
-        assert!(matches!((&small_node, &expanded), (NodeSums::Rows(_), NodeSums::Packed(_))));
+        assert!(matches!((&small_node, &expanded), (NodeSums::Rows(_), NodeSums::Packed(..))));
         assert!((0..FEATURES).all(|j| small_node.reader().feature(j).pairs() == expanded.reader().feature(j).pairs()));
         assert_eq!(small_node.total(), expanded.total());
         let difference = histogram(&binned, &pairs, &all_rows).into_sums().subtract(&small_node, other_rows.len() as u64);
@@ -373,7 +395,9 @@ mod tests {
 
     #[test]
     fn rows_and_histograms_give_the_same_splits() {
-        let (bins, binned, pairs) = rows(1_000);
+        let (bins, binned, mut pairs) = rows(1_000);
+        // The rows in which the first feature is missing have weight zero.
+        pairs.iter_mut().zip(binned.column(0)).filter(|(_, bin)| **bin == u8::MAX).for_each(|(pair, _)| *pair = 0);
         let features: Vec<u32> = (0..FEATURES as u32).collect();
         let params = [json!({}), json!({"l1": 2.0, "min_samples_leaf": 4}), json!({"min_data_per_group": 1, "cat_smooth": 1})];
         for (case, count) in [2, 3, 5, 8, 13, 21, 34, 90, 400].into_iter().enumerate() {

@@ -26,7 +26,7 @@ use super::histogram::{GradientPair, MAX_PACKED_ROWS, MAX_QUANTIZED};
 use super::node_sums::{FeatureHistogram, NodeSums};
 use super::params::SplitRegularization;
 
-/// A small node with at most this many occupied bins is searched with a scalar loop over those bins.
+/// A feature is searched with a scalar loop over its occupied bins if it cannot have more than this many.
 const MAX_SCALAR_BINS: usize = 24;
 /// The gain that quantization noise alone gives the best of a few thousand thresholds, in units of rows · (gradient
 /// unit)² / H.
@@ -129,27 +129,27 @@ pub fn find_best_split(
         return None;
     }
     let evaluator = SplitEvaluator::new(regularization, &node.totals);
-    let (mut reader, mut occupied) = (node.sums.reader(), Vec::new());
-    let is_small_node = matches!(node.sums, NodeSums::Rows(_));
+    let (mut reader, mut occupied) = (node.sums.reader_for(features.len()), Vec::new());
     let (mut best, mut prefilter): (Option<SplitCandidate>, Option<GainPrefilter>) = (None, None);
     for &feature in features {
         let feature_bins = &bins.features[feature as usize];
         let relative_feature = feature as usize - node.first_feature;
+        let is_scalar = !feature_bins.is_numeric() || node.totals.rows.min(feature_bins.count() as u64) <= MAX_SCALAR_BINS as u64;
         // Skip a numeric feature if the prefilter shows that it cannot match the best split so far.
-        if let Some(prefilter) = prefilter.filter(|_| feature_bins.is_numeric())
+        if let Some(prefilter) = prefilter.filter(|_| !is_scalar)
             && let FeatureHistogram::Packed(cells) = reader.feature(relative_feature)
             && !prefilter.passes(simd_level, cells, feature_bins.count())
         {
             continue;
         }
-        if is_small_node || !feature_bins.is_numeric() {
+        if is_scalar {
             reader.occupied_bins(relative_feature, &mut occupied);
         }
         // Find the best split of this feature.
         let candidate = match feature_bins {
             FeatureBins::Numeric { centers, .. } => {
                 let monotone = regularization.monotone.get(feature as usize).copied().unwrap_or(0);
-                match is_small_node && occupied.len() <= MAX_SCALAR_BINS {
+                match is_scalar {
                     true => search_numeric_sparse(&evaluator, &occupied, centers, monotone, random_bits(feature)),
                     false => search_numeric(
                         simd_level,
@@ -393,7 +393,8 @@ fn search_numeric(
     if threshold_count == 0 {
         return None;
     }
-    let prefix = simd_level.run(PrefixSumKernel { histogram, count: threshold_count });
+    let mut prefix = PrefixSums { gradient: [0.0; CELLS_PER_FEATURE], hessian: [0.0; CELLS_PER_FEATURE] };
+    simd_level.run(PrefixSumKernel { histogram, count: threshold_count, out: &mut prefix });
     // With a random threshold, the direction of missing values is random too.
     let mut random_direction = None;
     // Select the thresholds to evaluate: one random threshold between the occupied bins, or all of them.
@@ -503,14 +504,15 @@ struct PrefixSumKernel<'a> {
     histogram: FeatureHistogram<'a>,
     /// The number of bins to sum.
     count: usize,
+    out: &'a mut PrefixSums,
 }
 
 impl SimdKernel for PrefixSumKernel<'_> {
-    type Output = PrefixSums;
+    type Output = ();
 
     #[inline(always)]
-    fn run<V: SimdVector>(self) -> PrefixSums {
-        let mut out = PrefixSums { gradient: [0.0; CELLS_PER_FEATURE], hessian: [0.0; CELLS_PER_FEATURE] };
+    fn run<V: SimdVector>(self) {
+        let out = self.out;
         match self.histogram {
             FeatureHistogram::Packed(packed_cells) => {
                 let (mut sums, mut sum) = ([0u64; CELLS_PER_FEATURE], 0u64);
@@ -519,7 +521,7 @@ impl SimdKernel for PrefixSumKernel<'_> {
                     *out = sum;
                 }
                 // Unpack the sums: the gradient is in the high 32 bits, and the Hessian in the low 32 bits.
-                for (i, sum) in sums.into_iter().enumerate() {
+                for (i, &sum) in sums.iter().enumerate() {
                     out.gradient[i] = f64::from((sum >> 32) as i32);
                     out.hessian[i] = f64::from(sum as u32);
                 }
@@ -533,7 +535,6 @@ impl SimdKernel for PrefixSumKernel<'_> {
                 }
             }
         }
-        out
     }
 }
 

@@ -12,15 +12,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::kernels::simd::SimdKernel;
 use crate::kernels::{SimdLevel, SimdVector};
 
-use super::CELLS_PER_FEATURE;
+use super::cell_layout::{CELL_ALIGNMENT, CellLayout};
 use super::histogram::{GradientPair, Histogram, MAX_PACKED_ROWS, pack_sums, unpack};
-use super::node_sums::NodeSums;
 use super::small_node_rows::SmallNodeRows;
 
 /// The number of cells per 64-bit word of the bitmap.
-const CELLS_PER_WORD: usize = 64;
-/// The size of the header: the row count, the feature count and the two byte widths.
-const HEADER_BYTES: usize = 14;
+const CELLS_PER_WORD: usize = CELL_ALIGNMENT;
 /// The maximum size of an encoded cell.
 const MAX_CELL_BYTES: usize = 16;
 const CORRUPT_HISTOGRAM: &str = "truncated or corrupt histogram";
@@ -31,7 +28,8 @@ impl PartialEq for Histogram {
             return a == b;
         }
         let (a, b) = (self.to_expanded(), other.to_expanded());
-        a.rows() == b.rows() && a.features() == b.features() && (0..a.features()).all(|j| a.feature(j) == b.feature(j))
+        let cells = 0..a.layout().cell_count();
+        a.rows() == b.rows() && a.layout() == b.layout() && a.unpack_cells(cells.clone()) == b.unpack_cells(cells)
     }
 }
 
@@ -51,10 +49,7 @@ fn encode_histogram(histogram: &Histogram) -> Vec<u8> {
     let normalized = histogram.normalized();
     match normalized.packed_cells() {
         Some(packed_cells) => encode_cells(&normalized, packed_cells),
-        None => encode_cells(
-            &normalized,
-            &(0..normalized.features()).flat_map(|j| normalized.feature(j)).collect::<Vec<GradientPair>>(),
-        ),
+        None => encode_cells(&normalized, &normalized.unpack_cells(0..normalized.layout().cell_count())),
     }
 }
 
@@ -175,10 +170,14 @@ fn byte_widths([signed, unsigned]: [u64; 2]) -> [usize; 2] {
     [bits(signed) / 8 + 1, bits(unsigned).div_ceil(8).max(1)]
 }
 
-/// Returns the header. Widths of 0 indicate that rows follow instead of cells.
+/// Returns the header: the row count, the two byte widths and the layout. Widths of 0 indicate that rows follow instead
+/// of cells.
 fn encode_header(histogram: &Histogram, widths: [usize; 2]) -> Vec<u8> {
-    let features = (histogram.features() as u32).to_le_bytes();
-    [&histogram.rows().to_le_bytes()[..], &features, &widths.map(|w| w as u8)].concat()
+    let mut header = Vec::with_capacity(64);
+    header.extend(histogram.rows().to_le_bytes());
+    header.extend(widths.map(|width| width as u8));
+    histogram.layout().write(&mut header);
+    header
 }
 
 /// Serializes the header, the bitmap and the non-empty `cells` of a histogram.
@@ -186,13 +185,14 @@ fn encode_cells<C: Cell>(histogram: &Histogram, cells: &[C]) -> Vec<u8> {
     let mut bitmap = Vec::with_capacity(cells.len() / CELLS_PER_WORD);
     let widths = byte_widths(SimdLevel::detect().run(OccupancyKernel { cells, bitmap: &mut bitmap }));
     let count: usize = bitmap.iter().map(|w| w.count_ones() as usize).sum();
-    let start = HEADER_BYTES + bitmap.len() * 8;
+    let mut out = encode_header(histogram, widths);
+    let header_bytes = out.len();
+    let start = header_bytes + bitmap.len() * 8;
     let end = start + count * (widths[0] + widths[1]);
     // Cells are written with fixed-size stores. The next cell overwrites the excess bytes, and those of the last cell
     // are truncated.
-    let mut out = vec![0; end + MAX_CELL_BYTES];
-    out[..HEADER_BYTES].copy_from_slice(&encode_header(histogram, widths));
-    let (bitmap_bytes, cell_bytes) = out[HEADER_BYTES..].split_at_mut(bitmap.len() * 8);
+    out.resize(end + MAX_CELL_BYTES, 0);
+    let (bitmap_bytes, cell_bytes) = out[header_bytes..].split_at_mut(bitmap.len() * 8);
     for (bitmap_bytes, word) in bitmap_bytes.as_chunks_mut::<8>().0.iter_mut().zip(&bitmap) {
         *bitmap_bytes = word.to_le_bytes();
     }
@@ -244,16 +244,15 @@ fn for_each_set_bit(mut word: u64, mut visit: impl FnMut(usize)) {
 /// Deserializes a histogram. Returns `None` if the bytes are truncated or corrupt.
 fn decode_histogram(bytes: &[u8]) -> Option<Histogram> {
     let (rows, bytes) = bytes.split_first_chunk::<8>()?;
-    let (features, bytes) = bytes.split_first_chunk::<4>()?;
     let (widths, bytes) = bytes.split_first_chunk::<2>()?;
-    let (rows, features) = (u64::from_le_bytes(*rows), u32::from_le_bytes(*features) as usize);
+    let (rows, (layout, bytes)) = (u64::from_le_bytes(*rows), CellLayout::read(bytes)?);
     // Widths of 0 indicate that rows follow instead of cells.
     if widths == &[0; 2] {
-        let small_rows = SmallNodeRows::read(features, usize::try_from(rows).ok()?, bytes)?;
-        return Some(Histogram::from_sums(features, rows, NodeSums::Rows(small_rows)));
+        let small_rows = SmallNodeRows::read(&layout, usize::try_from(rows).ok()?, bytes)?;
+        return Some(Histogram::from_rows(layout, small_rows));
     }
     let widths = widths.map(usize::from);
-    let (bitmap_bytes, cells) = bytes.split_at_checked(features.checked_mul(CELLS_PER_FEATURE / 8)?)?;
+    let (bitmap_bytes, cells) = bytes.split_at_checked(layout.cell_count() / 8)?;
     let bitmap: Vec<u64> = bitmap_bytes.as_chunks::<8>().0.iter().map(|b| u64::from_le_bytes(*b)).collect();
     let count: usize = bitmap.iter().map(|w| w.count_ones() as usize).sum();
     // Packed cells have 32 bits for each sum, and wide cells have 64.
@@ -263,13 +262,13 @@ fn decode_histogram(bytes: &[u8]) -> Option<Histogram> {
     if !is_valid {
         return None;
     }
-    let sums = match widths {
-        _ if rows > MAX_PACKED_ROWS as u64 => NodeSums::Wide(read_cells(&bitmap, widths, cells)),
+    let histogram = match widths {
+        _ if rows > MAX_PACKED_ROWS as u64 => Histogram::from_pairs(layout, rows, read_cells(&bitmap, widths, cells)),
         // Specialize for the most common widths.
-        [3, 3] => NodeSums::Packed(read_cells(&bitmap, [3, 3], cells)),
-        _ => NodeSums::Packed(read_cells(&bitmap, widths, cells)),
+        [3, 3] => Histogram::from_packed(layout, rows, read_cells(&bitmap, [3, 3], cells)),
+        _ => Histogram::from_packed(layout, rows, read_cells(&bitmap, widths, cells)),
     };
-    Some(Histogram::from_sums(features, rows, sums))
+    Some(histogram)
 }
 
 /// Decodes the cells that the bitmap marks as non-empty, and leaves the others zero.
@@ -310,6 +309,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::program::{decode, encode};
+    use crate::trees::CELLS_PER_FEATURE;
 
     #[test]
     fn byte_widths_are_minimal() {
@@ -331,7 +331,7 @@ mod tests {
         for i in (0..pairs.len()).step_by(step) {
             pairs[i] = [size * (i as i64 % 5 - 2), size / 2 * (i as i64 % 3) + 1];
         }
-        Histogram::from_sums(3, rows, NodeSums::from_pairs(pairs, rows))
+        Histogram::from_pairs(CellLayout::uniform(3), rows, pairs)
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::kernels::random::generate_bits;
 use crate::philox::RandomStream;
 use crate::shard::{DataSplit, EncodedShard};
 
@@ -44,6 +45,7 @@ impl ProfileSampler {
         // A uniform 64-bit value is below this threshold with probability `target_size / rows`.
         let threshold = ((u128::from(target_size) << 64) / u128::from(self.rows)) as u64;
         let stream = RandomStream::new(self.seed, "profile", 0, u64::from(shard.index));
-        rows.filter(|row| stream.bits(*row as u128) < threshold).collect()
+        let bits = generate_bits(stream, rows.end as u32);
+        rows.filter(|row| bits[*row] < threshold).collect()
     }
 }

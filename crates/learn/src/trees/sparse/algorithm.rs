@@ -211,7 +211,13 @@ impl DistributedAlgorithm for SparseBoosting {
             let requested_nodes = queries.iter().flat_map(|planned| &planned.query.nodes[..planned.histogram_count]);
             let nodes: Vec<u32> = requested_nodes.map(|open_node| open_node.node).collect();
             if !nodes.is_empty() {
-                partial_trees.push(PartialTree { tree: tree.tree, scale: tree.scale, splits: tree.splits.clone(), nodes });
+                partial_trees.push(PartialTree {
+                    tree: tree.tree,
+                    scale: tree.scale,
+                    splits: tree.splits.clone(),
+                    nodes,
+                    subtree_roots: Vec::new(),
+                });
             }
         }
         let columns = state.boosting.init.as_ref().map_or(0, |init| init.bins.features.len());

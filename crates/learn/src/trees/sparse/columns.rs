@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::algorithm::LearnError;
 use crate::kernels::DesignMatrix;
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
-use crate::trees::bin_edges::{MIN_DATA_IN_BIN, bins_with_zeros};
+use crate::trees::bin_edges::{MIN_DATA_IN_BIN, find_bins};
 use crate::trees::bin_sample::{self, ColumnSample, SAMPLE_ROWS, sample_rows};
 use crate::trees::bins::{self, BinMappers, FeatureBins};
 use crate::trees::dataset_statistics::TreeDatasetStatistics;
@@ -93,7 +93,7 @@ impl EntrySample {
             let values = entries.iter().map(|key| f64::from(bins::value_of(*key as u32)));
             let values: Vec<f64> = values.filter(|value| !value.is_nan()).collect();
             let zeros = (self.rows as usize).saturating_sub(entries.len());
-            let feature_bins = bins_with_zeros(&values, zeros, settings.max_bins, min_data_in_bin);
+            let feature_bins = find_bins(&values, zeros, settings.max_bins, min_data_in_bin);
             let has_missing = values.len() < entries.len();
             // A single value bin can still be split from the missing values.
             if feature_bins.count() > 1 || has_missing {

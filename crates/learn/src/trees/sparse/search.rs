@@ -69,7 +69,14 @@ impl<'a> NodeSearch<'a> {
             };
             (total, (may_split && total[1] > 0).then(search))
         };
-        NodeSplitResult { node: self.node.node, rows, total: Some(total), best: best.flatten(), is_blocked_by_group_size: false }
+        NodeSplitResult {
+            node: self.node.node,
+            rows,
+            total: Some(total),
+            best: best.flatten(),
+            has_rows: false,
+            is_blocked_by_group_size: false,
+        }
     }
 
     /// Returns the index of the sparse feature that a bin column belongs to.
