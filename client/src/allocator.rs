@@ -21,6 +21,11 @@ pub(crate) fn configure_for_memory_limit(memory_bytes: u64) {
     let _ = memory_bytes;
 }
 
+/// Lets a coordinator reuse the buffers of one step's partial results in the next, instead of faulting in new pages.
+pub(crate) fn configure_for_coordinator() {
+    configure_for_memory_limit(u64::MAX);
+}
+
 /// Lower and upper bound of the `mmap` threshold, which is 1/64 of the memory limit. Allocations above the threshold
 /// return to the operating system when they are freed. The upper bound is the largest value that glibc accepts.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

@@ -88,6 +88,7 @@ pub struct EmbeddedCluster {
 impl EmbeddedCluster {
     /// Starts the coordinator and the worker processes; does not wait for them to join.
     pub async fn start(options: EmbeddedOptions) -> anyhow::Result<Self> {
+        crate::allocator::configure_for_coordinator();
         let secret = ClusterSecret::generate().context("generate the cluster secret")?;
         let state = ScratchDir::new(None, "sheaf-run-").context("create the temporary state directory")?;
         let coordinator = CoordinatorOptions {

@@ -55,6 +55,8 @@ struct ShardCacheState {
     trimmer: HeapTrimmer,
     spill_dir: PathBuf,
     next_file_number: AtomicU64,
+    /// Counts the calls of [`PartUsageGuard::evict_shard`], the only way in which a part that is in use loses a shard.
+    eviction_count: AtomicU64,
     state_directory: Arc<StateDirectory>,
     parts: Mutex<HashMap<PartKey, CachedPart>>,
 }
@@ -87,6 +89,8 @@ impl CachedPart {
 pub struct PartUsageGuard {
     cache: ShardCache,
     keys: Vec<PartKey>,
+    /// The ranges that were last found complete, and the eviction count at that time.
+    complete_ranges: Mutex<(Vec<Range<u32>>, u64)>,
 }
 
 impl Drop for PartUsageGuard {
@@ -113,9 +117,22 @@ impl PartUsageGuard {
         PinnedShards { cache: self.cache.clone(), keys: self.keys.clone(), ranges }
     }
 
+    /// Returns whether all parts of these pinned shards are cached. Asking again for the same ranges, as every step does,
+    /// takes constant time.
+    pub fn is_complete(&self, ranges: &[Range<u32>]) -> bool {
+        let current = (ranges.to_vec(), self.cache.inner.eviction_count.load(Ordering::SeqCst));
+        let mut known = self.complete_ranges.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_complete = *known == current || self.cache.missing(&self.keys, ranges.iter().cloned().flatten()).is_empty();
+        if is_complete {
+            *known = current;
+        }
+        is_complete
+    }
+
     /// Evicts the parts of one shard, except those that a step has pinned.
     pub fn evict_shard(&self, shard: u32) {
         let mut parts = self.cache.parts();
+        self.cache.inner.eviction_count.fetch_add(1, Ordering::SeqCst);
         let remove_unpinned = |key: &PartKey| {
             let part = parts.get_mut(key).filter(|part| !part.is_pinned(shard))?;
             part.shards.remove(&shard)
@@ -177,6 +194,7 @@ impl ShardCache {
                 trimmer,
                 spill_dir,
                 next_file_number,
+                eviction_count: AtomicU64::new(0),
                 state_directory,
                 parts: Mutex::default(),
             }),
@@ -199,7 +217,7 @@ impl ShardCache {
         for key in keys {
             parts.entry(*key).or_default().user_count += 1;
         }
-        PartUsageGuard { cache: self.clone(), keys: keys.to_vec() }
+        PartUsageGuard { cache: self.clone(), keys: keys.to_vec(), complete_ranges: Mutex::default() }
     }
 
     /// Returns each of `shards` that is not fully cached, with the positions in `keys` of its missing parts.

@@ -64,7 +64,7 @@ pub(crate) struct IterativeStage {
     non_column_parts: (Vec<ShardPart>, Vec<PartKey>),
     /// The cache keys of the feature columns.
     column_keys: Vec<PartKey>,
-    usage_guard: PartUsageGuard,
+    pub(crate) usage_guard: PartUsageGuard,
     /// The shard indices at which load units (Parquet row groups) start.
     pub(crate) unit_boundaries: Vec<u32>,
     program: Box<dyn DistributedProgram>,

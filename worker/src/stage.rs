@@ -161,7 +161,7 @@ impl StageRunner {
             let leased_shards = active_shards.into_iter().filter(|shard| ranges.iter().any(|range| range.contains(shard)));
             self.resources.cache.missing(&stage.keys, leased_shards).is_empty()
         });
-        if !is_cached {
+        if !is_cached && !stage.usage_guard.is_complete(ranges) {
             self.prepare(ranges).await?;
         }
         output.read_ns = elapsed_nanos(start_time);

@@ -24,6 +24,7 @@ pub(super) const ALLOW_HINT: &str = "start the coordinator and its workers with 
 
 /// Runs until SIGTERM or Ctrl-C.
 pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandError> {
+    crate::allocator::configure_for_coordinator();
     let group = args.group.to_options();
     group.validate().map_err(|error| CommandError::usage(error.to_string()))?;
     let is_replicated = group.join_existing || group.peers.len() > 1;

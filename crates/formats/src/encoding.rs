@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
-use arrow::datatypes::{DataType, Float32Type, Float64Type, Schema};
+use arrow::datatypes::{DataType, Float32Type, Float64Type, Int64Type, Schema};
 use parquet::basic::{Compression, Encoding};
 use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 
@@ -14,8 +14,8 @@ const MIN_REPEATS: usize = 4;
 
 /// Returns writer properties for row groups of about `group_rows` rows, based on `first_batch`.
 ///
-/// Uses Snappy, and dictionary encoding except for float columns that rarely repeat. Dictionaries for those columns
-/// cost about a tenth of a job's time and make the file larger.
+/// Uses Snappy, and dictionary encoding except for floats and 64-bit integers that rarely repeat. Dictionaries for
+/// those columns cost about a tenth of a job's time and make the file larger.
 pub fn writer_properties(first_batch: &RecordBatch, group_rows: usize) -> WriterPropertiesBuilder {
     let columns = first_batch.schema_ref().fields().iter().zip(first_batch.columns());
     let plain_columns =
@@ -35,7 +35,7 @@ pub fn fast_writer_properties(columns: &Schema) -> WriterPropertiesBuilder {
     })
 }
 
-/// Returns whether a float column has too many distinct values for dictionary encoding.
+/// Returns whether a numeric column has too many distinct values for dictionary encoding.
 ///
 /// A sample of `m` values from `d` distinct ones contains about `m² / 2d` repeats (the birthday problem).
 fn is_high_cardinality(column: &ArrayRef, rows: usize) -> bool {
@@ -43,6 +43,9 @@ fn is_high_cardinality(column: &ArrayRef, rows: usize) -> bool {
         DataType::Float64 => column.as_primitive::<Float64Type>().iter().flatten().take(SAMPLE_SIZE).map(f64::to_bits).collect(),
         DataType::Float32 => {
             column.as_primitive::<Float32Type>().iter().flatten().take(SAMPLE_SIZE).map(|x| x.to_bits().into()).collect()
+        }
+        DataType::Int64 => {
+            column.as_primitive::<Int64Type>().iter().flatten().take(SAMPLE_SIZE).map(i64::cast_unsigned).collect()
         }
         _ => return false,
     };
