@@ -190,7 +190,7 @@ impl HeartbeatLoop<'_> {
         let (began, mut requests, mut in_flight) = (Instant::now(), term.requested.subscribe(), FuturesUnordered::new());
         let mut ticks = tokio::time::interval(core.timers.heartbeat);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut is_tick = true;
+        let (mut is_tick, mut changes) = (true, core.raft.server_metrics());
         loop {
             let requested = Some(*requests.borrow_and_update());
             for (&id, node) in self.membership.nodes() {
@@ -202,13 +202,22 @@ impl HeartbeatLoop<'_> {
                 }
             }
             is_tick = false;
+            // The only member has nobody to contact. It sleeps until the membership or the vote changes.
+            let is_alone = self.membership.nodes().count() == 1;
+            if is_alone {
+                ticks.reset_after(core.timers.quorum_timeout);
+            }
             tokio::select! {
                 Some((id, sent, outcome)) = in_flight.next() => {
                     if let Some(end) = self.record_outcome(id, sent, outcome)? {
                         return Ok(end);
                     }
+                    if is_alone && self.membership.nodes().count() > 1 {
+                        ticks.reset_immediately();
+                    }
                 }
                 Ok(()) = requests.changed() => {}
+                Ok(()) = changes.changed(), if is_alone && in_flight.is_empty() => is_tick = true,
                 _ = ticks.tick() => is_tick = true,
             }
             if is_tick && self.membership.nodes().count() > 1 {
