@@ -438,7 +438,10 @@ impl StoreRegistry {
         let upload_result: Result<(), DataError> = async {
             let mut buffer = BytesMut::with_capacity(UPLOAD_PART_BYTES);
             loop {
-                buffer.reserve(UPLOAD_PART_BYTES);
+                // A read returns less than a part. Use up the allocation before making another.
+                if buffer.capacity() == 0 {
+                    buffer.reserve(UPLOAD_PART_BYTES);
+                }
                 let bytes_read =
                     reader.read_buf(&mut buffer).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
                 if bytes_read == 0 {

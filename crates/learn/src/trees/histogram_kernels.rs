@@ -190,6 +190,15 @@ fn add_group<const N: usize>(
     let swizzle = (0..N).fold(0, |word, k| word | u64::from(bins.swizzle(features[k])) << (8 * k));
     assert!(positions.iter().all(|position| *position < row_bytes), "the rows have fewer features than the histogram");
     let mut tile = [[(0, 0); 2]; TILE_ROWS / 2];
+    let prefetch_rows = |rows: &[u16]| {
+        for row in rows.iter().map(|row| usize::from(*row)) {
+            prefetch(bytes.as_ptr().wrapping_add(row * row_bytes + positions[0]));
+            prefetch(pairs.as_ptr().wrapping_add(row));
+        }
+    };
+    let (first_tile, later_rows) = rows.split_at(rows.len().min(TILE_ROWS));
+    prefetch_rows(first_tile);
+    let mut later_rows = later_rows.as_chunks::<2>().0.iter();
     for rows in rows.chunks(TILE_ROWS) {
         // Gather the bins first. These loads are independent, so their cache misses overlap.
         for (&row, out) in rows.iter().zip(tile.as_flattened_mut()) {
@@ -201,6 +210,9 @@ fn add_group<const N: usize>(
             tile[rows.len() / 2][1] = (0, 0);
         }
         for &two_rows in &tile[..rows.len().div_ceil(2)] {
+            if let Some(rows) = later_rows.next() {
+                prefetch_rows(rows);
+            }
             for (pair, word) in two_rows {
                 for (k, offset) in offsets.iter().enumerate() {
                     let cell = &mut cells[offset + usize::from((word >> (8 * k)) as u8)];

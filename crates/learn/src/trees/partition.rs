@@ -7,6 +7,7 @@ use std::ops::Range;
 use super::CELLS_PER_FEATURE;
 use super::binned_tree::{BinRange, SplitRule};
 use crate::kernels::SimdLevel;
+use crate::kernels::simd::prefetch_slice;
 
 /// A split together with the bin column that it reads.
 #[derive(Debug, Clone, Copy)]
@@ -83,7 +84,15 @@ impl RowPartition {
             let max_rows = splits[..count].iter().map(|split| self.spans[split.node].len()).max().unwrap_or(0);
             let (mut bins, mut scratch) = (vec![0; max_rows], vec![0; max_rows]);
             self.spans.resize(node_count + 2 * count, 0..0);
-            for i in split_indices {
+            let by_column = split_indices.chunk_by(|&a, &b| splits[a].column.as_ptr() == splits[b].column.as_ptr());
+            for (i, same_column) in by_column.flat_map(|group| group.iter().map(move |i| (*i, group))) {
+                // Small nodes read a column in an order that the hardware cannot predict.
+                if i == same_column[0] && same_column.len() > 1 {
+                    let rows: usize = same_column.iter().map(|&other| self.spans[splits[other].node].len()).sum();
+                    if rows * BINS_PER_CACHE_LINE > splits[i].column.len() {
+                        prefetch_slice(splits[i].column);
+                    }
+                }
                 let Range { start, end } = self.spans[splits[i].node];
                 let (rows, bins) = (&mut self.rows[start as usize..end as usize], &mut bins[..(end - start) as usize]);
                 let right_bins = splits[i].gather(rows, bins);
@@ -126,6 +135,7 @@ impl PartitionSplit<'_> {
     }
 }
 
+const BINS_PER_CACHE_LINE: usize = 64;
 /// The number of rows per SIMD register.
 const SIMD_ROWS: usize = 8;
 
