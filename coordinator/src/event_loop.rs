@@ -66,9 +66,6 @@ struct StageEntry {
     opened_at: Instant,
     /// The current step, as it is numbered in messages to workers.
     step: Step,
-    /// The number of load units (Parquet row groups that one worker reads as a whole), which limits how many workers
-    /// can have shards.
-    load_unit_count: usize,
     step_input: KeyedPayload,
     broadcast_variables: Vec<KeyedPayload>,
     /// Present during a reduce-scatter step.
@@ -337,8 +334,6 @@ impl EventLoop {
             launch,
             opened_at: Instant::now(),
             step: Step(0),
-            // The scheduler reports an invalid plan itself.
-            load_unit_count: plan.cuts().map_or(0, |cuts| cuts.len() - 1),
             step_input: KeyedPayload::default(),
             broadcast_variables: Vec::new(),
             exchange: None,

@@ -76,9 +76,8 @@ impl EventLoop {
     /// Returns the number of workers and the memory that the next step of a stage may use for a reduce-scatter or a
     /// shuffle.
     pub(super) fn exchange_capacity(&self, stage: &StageId) -> ExchangeResources {
-        let stage_workers = self.scheduler.progress(stage).map_or(0, |progress| progress.workers);
         // A worker without a load unit (a Parquet row group) has no shards, so it is not given a partition.
-        let workers = stage_workers.min(self.stages.get(stage).map_or(0, |entry| entry.load_unit_count));
+        let workers = self.scheduler.progress(stage).map_or(0, |progress| progress.workers.min(progress.load_units));
         let shuffle = self.measure_shuffle_capacity(workers as u32);
         // Offering zero workers disables reduce-scatter for the step.
         let workers = if self.can_exchange() && workers >= self.min_workers() { workers as u32 } else { 0 };

@@ -263,6 +263,7 @@ impl SchedulerStateMachine {
         }
         // The cuts are the boundaries of the load units, the groups of shards that a worker reads together.
         let cuts = match plan.cuts() {
+            Ok(cuts) if plan.can_divide_units => crate::stage::divide_units(cuts, self.all_workers().len()),
             Ok(cuts) => cuts,
             Err(error) => {
                 let message = format!("{}: {error}", plan.name(&stage));

@@ -1,8 +1,8 @@
 //! Stage plans and stage progress, and helpers for lists of shard ranges.
 //!
 //! A stage is one part of a job, which runs over a set of shards (fixed ranges of rows). Its [`StagePlan`] tells the
-//! scheduler how the shards may be divided into *leases*, the assignments to workers. Leases are cut only between *load
-//! units*, the groups of shards that a worker reads together.
+//! scheduler how the shards may be divided into *leases*, the assignments to workers. Leases are cut between *load
+//! units*, the groups of shards that a worker reads together, unless that would leave workers idle.
 
 use std::ops::Range;
 
@@ -21,6 +21,8 @@ pub struct StagePlan {
     /// The cache affinity key, which identifies the encoded data. Workers get the shards that they held in an earlier
     /// stage with the same key, so that they can reuse their caches.
     pub affinity_key: Option<u64>,
+    /// Whether several workers may share a load unit when there are fewer units than workers.
+    pub can_divide_units: bool,
     /// Maximum number of workers, or `None` to use all of them.
     pub max_workers: Option<u32>,
     /// The name of the phase that the stage belongs to. If it is empty, messages refer to the stage by its number.
@@ -54,7 +56,7 @@ pub enum PlanError {
 impl StagePlan {
     /// Creates a plan for the shards of a dataset whose load units start at `boundaries`.
     pub fn shards(shards: u32, boundaries: Vec<u32>, affinity_key: Option<u64>) -> Self {
-        Self { shards, boundaries, affinity_key, max_workers: None, phase: String::new() }
+        Self { shards, boundaries, affinity_key, can_divide_units: false, max_workers: None, phase: String::new() }
     }
 
     /// Creates a plan for `count` one-off tasks, each of which can run on any worker.
@@ -100,6 +102,26 @@ impl StagePlan {
     }
 }
 
+/// The limits on dividing a load unit. Every worker that shares it fetches all of its bytes, and sends partial results
+/// in every step.
+const MAX_PIECES_PER_UNIT: u32 = 8;
+const MIN_SHARDS_PER_PIECE: u32 = 2;
+
+/// Adds cuts within the load units if there are fewer units than workers, as in a file with a single row group.
+pub(crate) fn divide_units(cuts: Vec<u32>, workers: usize) -> Vec<u32> {
+    let (units, shards) = (cuts.len() - 1, cuts[cuts.len() - 1]);
+    if units >= workers {
+        return cuts;
+    }
+    let divide = |unit: &[u32]| {
+        let (start, size) = (unit[0], unit[1] - unit[0]);
+        let sharing_workers = (u64::from(size) * workers as u64).div_ceil(u64::from(shards));
+        let pieces = sharing_workers.min(u64::from((size / MIN_SHARDS_PER_PIECE).clamp(1, MAX_PIECES_PER_UNIT)));
+        (0..pieces).map(move |piece| start + (u64::from(size) * piece / pieces) as u32)
+    };
+    cuts.windows(2).flat_map(divide).chain([shards]).collect()
+}
+
 /// The progress of a stage, as shown in status output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StageProgress {
@@ -109,6 +131,8 @@ pub struct StageProgress {
     pub step: Option<Step>,
     /// Total number of shards in the stage.
     pub shards: u32,
+    /// Number of load units after any division, which limits how many workers can have shards.
+    pub load_units: usize,
     /// Number of shards whose partial results have been accepted in this step.
     pub covered: u32,
     /// Number of shards in this step that are waiting for a worker.
@@ -142,6 +166,16 @@ pub(crate) fn push_merged(ranges: &mut Vec<Range<u32>>, range: Range<u32>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn units_are_divided_only_if_workers_would_be_idle() {
+        assert_eq!(divide_units(vec![0, 16, 32], 2), [0, 16, 32]);
+        assert_eq!(divide_units(vec![0, 16], 2), [0, 8, 16]);
+        assert_eq!(divide_units(vec![0, 15, 20], 4), [0, 5, 10, 15, 20]);
+        assert_eq!(divide_units(vec![0, 3], 4), [0, 3], "a piece has at least two shards");
+        assert_eq!(divide_units(vec![0, 800], 100).len(), 9, "a unit has at most eight pieces");
+        assert_eq!(divide_units(vec![0], 4), [0]);
+    }
 
     #[test]
     fn cuts_always_include_both_ends() {

@@ -169,6 +169,7 @@ impl StageRun {
             stage: self.stage.clone(),
             step: step.map(|step| step.step),
             shards: self.shards(),
+            load_units: self.cuts.len() - 1,
             covered: step.map_or(0, StepRun::covered),
             unassigned_shards: step.map_or(0, StepRun::unassigned_shards),
             busy_workers: step.map_or(0, StepRun::busy_workers),
