@@ -21,6 +21,7 @@ use sheaf_learn::program::reduce_scatter::{ExchangePlan, ExchangeResources, Owne
 use sheaf_learn::program::{DistributedProgram, ProgramState, broadcast_variables_from};
 use sheaf_records::error::ExecutionError;
 use sheaf_records::stage_spec::StageSpecification;
+use sheaf_storage::stores::StoreRegistry;
 use tracing::warn;
 
 use self::fallback::ExchangeFallback;
@@ -45,7 +46,7 @@ pub struct ResumePoint {
 /// `schedule` makes a checkpoint due.
 pub fn start_aggregator(
     stage: StageId,
-    specification: &StageSpecification,
+    (specification, stores): (&StageSpecification, &StoreRegistry),
     shards: u32,
     resume: ResumePoint,
     schedule: Option<Arc<CheckpointSchedule>>,
@@ -54,7 +55,13 @@ pub fn start_aggregator(
 ) -> Result<StageAggregator, ExecutionError> {
     let (aggregator, inbox) = StageAggregator::channel();
     let program: Option<Arc<dyn DistributedProgram>> = match specification {
-        StageSpecification::Algorithm { algorithm: program, .. } => Some(program.build()?.into()),
+        StageSpecification::Algorithm { algorithm, blobs, .. } => {
+            let program = algorithm.build()?;
+            if let Some(blobs) = blobs {
+                program.attach_blob_store(&blobs.open(stores, tokio::runtime::Handle::current()));
+            }
+            Some(program.into())
+        }
         _ => None,
     };
     let mut thread = AggregatorThread {

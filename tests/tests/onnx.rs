@@ -91,7 +91,14 @@ fn shard(target: impl Fn(f64, f64) -> f64) -> EncodedShard {
 
 fn artifact(schema: &EncodedSchema, model: Model, offset: bool) -> ModelArtifact {
     let offset = offset.then(|| "exposure".to_owned());
-    let pipeline = FeaturePipeline { steps: Vec::new(), schema: schema.clone(), target: None, inputs: Vec::new(), offset };
+    let pipeline = FeaturePipeline {
+        identifiers: Vec::new(),
+        steps: Vec::new(),
+        schema: schema.clone(),
+        target: None,
+        inputs: Vec::new(),
+        offset,
+    };
     ModelArtifact::new(pipeline, model)
 }
 
@@ -135,7 +142,7 @@ impl OnnxCases {
         let double = match artifact.model.base_model() {
             Model::Linear(_) | Model::Softmax(_) | Model::Network(_) => true,
             Model::Trees(model) => model.trees.iter().flat_map(|tree| &tree.threshold).any(|&t| !is_exact_f32(t)),
-            Model::Isolation(_) | Model::Clusters(_) | Model::Decided(_) | Model::Transformed(_) => false,
+            _ => false,
         };
         let bytes_of = |x: f64| if double { x.to_le_bytes().to_vec() } else { narrow(x).to_le_bytes().to_vec() };
         let bytes: Vec<u8> = (0..shard.rows).flat_map(|row| features(shard, row)).flat_map(bytes_of).collect();

@@ -21,7 +21,10 @@ use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::paged_file_list::StageDataset;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::sink::materialize;
+use sheaf_learn::blob::SharedBlobStore;
+use sheaf_learn::program::DistributedProgram;
 use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger};
+use sheaf_records::blobs::BlobLocations;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::stage_spec::{StageSpecification, TaskOutput, encode_outputs, merge_outputs};
 use sheaf_score::chunk::{ChunkDestination, ChunkSummary, ROW_GROUP_BYTES, monitor_chunk, write_chunk};
@@ -73,6 +76,7 @@ impl StageRunner {
     ) -> Result<Self, ExecutionError> {
         let resources = WorkerResources { stores: resources.stores.with_new_byte_counter(), ..resources };
         resources.cache.trim_allocator();
+        let open_blobs = |blobs: BlobLocations| blobs.open(&resources.stores, resources.io_runtime.clone());
         let (leaf_count, kind) = match spec {
             StageSpecification::Count { dataset } => {
                 let dataset = pages.attach(dataset)?;
@@ -89,15 +93,22 @@ impl StageRunner {
             StageSpecification::Materialize { dataset, output_dir: area } => {
                 (1, StageKind::Materialize { dataset: pages.attach(dataset)?, area })
             }
-            StageSpecification::Algorithm { dataset, encoding: view, algorithm: program } => {
-                let program = sheaf_learn::registry::build_with_simd(&program, resources.instruction_set)?;
+            StageSpecification::Algorithm { dataset, encoding: view, algorithm: program, blobs } => {
+                let mut program = sheaf_learn::registry::build_with_simd(&program, resources.instruction_set)?;
+                if let Some(store) = blobs.map(open_blobs) {
+                    view.models().for_each(|model| model.kind().attach_blob_store(&store));
+                    program = attach_blob_store(program, store, &resources).await?;
+                }
                 let dataset = pages.attach(dataset)?;
                 (
                     dataset.without_paged_files().shard_count(),
                     StageKind::Iterative(Arc::new(IterativeStage::open(dataset, *view, program, &resources).await?)),
                 )
             }
-            StageSpecification::Write { dataset, rows, chunk_bounds: chunks, output_dir: to } => {
+            StageSpecification::Write { dataset, rows, chunk_bounds: chunks, output_dir: to, blobs } => {
+                if let Some((model, blobs)) = rows.model().zip(blobs) {
+                    model.kind().attach_blob_store(&open_blobs(blobs));
+                }
                 let (leaf_count, now_ns) = (chunks.len().saturating_sub(1) as u32, dataset.now_ns.unwrap_or_default());
                 // The worker applies its own store restrictions, whatever the coordinator requests.
                 let to = to.map(|to| ChunkDestination::open(&resources.stores, &to)).transpose()?;
@@ -305,6 +316,23 @@ impl StageRunner {
             }
         }
     }
+}
+
+/// Gives a program its blob store, and loads the blobs of the models that it scores with.
+async fn attach_blob_store(
+    program: Box<dyn DistributedProgram>,
+    store: SharedBlobStore,
+    resources: &WorkerResources,
+) -> Result<Box<dyn DistributedProgram>, ExecutionError> {
+    program.attach_blob_store(&store);
+    if program.scorers().is_empty() {
+        return Ok(program);
+    }
+    let load = move || {
+        program.scorers().into_iter().try_for_each(|scorer| scorer.load_blobs(Some(&store)))?;
+        Ok(program)
+    };
+    resources.io_runtime.spawn_blocking(load).await.map_err(ExecutionError::internal)?
 }
 
 /// Merges leaves, which must be in ascending order, into the complete reduction tree blocks of each range.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use sheaf_job::{ContributionOutput, MAX_CONTRIBUTIONS, PredictionDetails, TableFormat, WriteMode};
+use sheaf_job::{ContributionOutput, MAX_CONTRIBUTIONS, PredictionDetails, RecommenderQuery, TableFormat, WriteMode};
 
 use super::{LocalArgs, OnOff, TargetArgs, parse_name_value};
 
@@ -40,6 +40,18 @@ pub struct PredictArgs {
     /// for each class
     #[arg(long)]
     pub margins: bool,
+    /// For a recommender, writes the best unseen items for each user, or users for each item, instead of predictions
+    #[arg(long, value_name = "items|users")]
+    pub recommend: Option<String>,
+    /// For a recommender, writes the most similar items for each item, or users for each user
+    #[arg(long, value_name = "items|users")]
+    pub similar: Option<String>,
+    /// For a recommender, writes the factors of each item or user
+    #[arg(long, value_name = "items|users")]
+    pub factors: Option<String>,
+    /// Number of results per row for --recommend and --similar [default: 10]
+    #[arg(long, value_name = "N")]
+    pub top: Option<String>,
     /// Output directory, local or in an object store. `-` writes an Arrow IPC stream to standard output, in input order
     #[arg(long, value_name = "DIR")]
     pub to: String,
@@ -71,8 +83,10 @@ pub struct PredictArgs {
 
 impl PredictArgs {
     /// Returns the extra outputs to write along with the predictions.
-    pub fn prediction_details(&self) -> PredictionDetails {
-        PredictionDetails { explain: self.explain, leaves: self.leaves, staged: self.staged, margins: self.margins }
+    pub fn prediction_details(&self) -> Result<PredictionDetails, String> {
+        let query =
+            RecommenderQuery::parse([&self.recommend, &self.similar, &self.factors].map(Option::as_deref), self.top.as_deref())?;
+        Ok(PredictionDetails { explain: self.explain, leaves: self.leaves, staged: self.staged, margins: self.margins, query })
     }
 }
 
@@ -108,7 +122,7 @@ mod tests {
         let argv = ["sheaf", "predict", "m@1", "--input", "x", "--to", "out"].iter().chain(extra_args);
         let matches = CliArgs::command().try_get_matches_from(argv).map_err(|e| e.to_string())?;
         match CliArgs::from_arg_matches(&matches).unwrap().command {
-            CliCommand::Predict(args) => Ok(args.prediction_details()),
+            CliCommand::Predict(args) => args.prediction_details(),
             other => panic!("{other:?}"),
         }
     }
@@ -119,12 +133,24 @@ mod tests {
         let without_numbers = parse_details(&["--explain", "--leaves", "--staged", "--margins"]).unwrap();
         assert_eq!(
             without_numbers,
-            PredictionDetails { explain: Some(ContributionOutput::All), leaves: true, staged: Some(1), margins: true }
+            PredictionDetails {
+                explain: Some(ContributionOutput::All),
+                leaves: true,
+                staged: Some(1),
+                margins: true,
+                query: None
+            }
         );
         let with_numbers = parse_details(&["--explain=5", "--staged=10"]).unwrap();
         assert_eq!(
             with_numbers,
-            PredictionDetails { explain: Some(ContributionOutput::Largest(5)), leaves: false, staged: Some(10), margins: false }
+            PredictionDetails {
+                explain: Some(ContributionOutput::Largest(5)),
+                leaves: false,
+                staged: Some(10),
+                margins: false,
+                query: None
+            }
         );
         assert!(parse_details(&["--explain=0"]).unwrap_err().contains("from 1 to 2000"));
         assert!(parse_details(&["--staged=0"]).is_err());

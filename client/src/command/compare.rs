@@ -330,6 +330,7 @@ async fn score_model(
     let compiled = encoding.compile(reader.schema(), &create_session(stores, rows.now_ns)).map_err(ExecutionError::from)?;
     let model = &compared.artifact.model;
     let (scorer, outputs) = (model.create_scorer(&pipeline.schema), model.output_count(&pipeline.schema));
+    scorer.load_blobs(None).map_err(ExecutionError::from)?;
     let mut result = ModelScores {
         outputs,
         id_columns: vec![Vec::new(); id_names.len()],
@@ -359,6 +360,8 @@ async fn score_model(
         result.scores.extend(scores);
     }
     let has_labels = encoding.target.is_some() && compared.artifact.model.task() != PredictionTask::Cluster;
+    // Top-k metrics do not follow from the scores of these rows.
+    let has_labels = has_labels && model.task() != PredictionTask::Recommendation;
     // Bootstrap replicates are needed only to compare two or more models.
     let replicates = if args.models.len() > 1 { args.replicates } else { 0 };
     result.metrics = if has_labels { Some(compute_metrics(model, outputs, replicates, &shards)?) } else { None };

@@ -50,6 +50,8 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
     let artifact = target.load_artifact(&record).await?;
     set_scoring_input(&mut job, &record.tables, &pipeline_features(&artifact.pipeline), LabelUse::Optional);
     job.scoring.iter_mut().for_each(|input| input.passthrough_columns.clone_from(&args.keep));
+    details.query.iter().for_each(|query| query.adapt_scoring_job(&mut job));
+    let is_monitored_by_default = record.job.monitor.is_some() && !is_piped && details.query.is_none();
     roots.extend(args.allow_root.iter().cloned());
     let destination = setup::absolute_location(&args.to)?;
     let request = PredictRequest {
@@ -65,10 +67,7 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
         details,
         // Drift is monitored if `--monitor` says so. By default it is monitored if the model's job has a `monitor`
         // section and the rows are not piped.
-        monitored_model: args
-            .monitor
-            .map_or(record.job.monitor.is_some() && !is_piped, OnOff::is_on)
-            .then(|| record.pinned_reference()),
+        monitored_model: args.monitor.map_or(is_monitored_by_default, OnOff::is_on).then(|| record.pinned_reference()),
     };
     if is_piped {
         return predict_streaming(&args, &request, &target, &record, artifact).await;
@@ -137,6 +136,7 @@ async fn predict_streaming(
     artifact: ModelArtifact,
 ) -> Result<ExitReason, CommandError> {
     let (stores, csv_options) = (target.local_registry.json_store().stores.clone(), training_parse_options(&record.tables));
+    target.fetch_documents(record, &record.blobs).await?;
     let mut monitor = None;
     if request.monitored_model.is_some() {
         let registry = target.fetch_documents(record, &record.training_profile).await?;
@@ -174,7 +174,10 @@ fn check_violations(violations: Option<String>) -> Result<ExitReason, CommandErr
 
 /// Returns the requested extra outputs, after checking that the model's algorithm supports them.
 fn validate_extra_outputs(args: &PredictArgs, record: &ModelRecord) -> Result<PredictionDetails, CommandError> {
-    let details = args.prediction_details();
+    let details = args.prediction_details().map_err(CommandError::usage)?;
+    if details.query.is_some() && args.monitor.is_some_and(OnOff::is_on) {
+        return Err(CommandError::usage("--monitor applies to predictions, not to the queries of a recommender"));
+    }
     match record.job.train.as_ref().and_then(|train| details.unsupported_error(&train.algorithm)) {
         None => Ok(details),
         Some(error) => {

@@ -47,6 +47,7 @@ use sheaf_cluster::id::{JobId, StageId};
 use sheaf_cluster::replicated_state::{CheckpointRecord, ClusterLogEntry, CommitDecision, JobRecord};
 use sheaf_cluster::stage::StagePlan;
 use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
+use sheaf_records::blobs::BlobLocations;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::gc_roots::{RUNNING_FILE, RunningMarker};
 use sheaf_records::job_request::{JobRequest, ModelId};
@@ -445,11 +446,15 @@ impl JobDriver {
         let checkpoint_writer = CheckpointWriter::new(self.context.clone(), stage.clone(), schedule.clone(), record.as_ref());
         let (step, reports) = (resume.step, resume.reports.clone());
         let (position, position_receiver) = watch::channel(StagePosition { step, reports, snapshot: None });
+        let store = self.context.store_root.clone();
+        let job_directory = sheaf_records::documents::join(&store, &format!("jobs/{}/prepared", self.job));
+        let blobs = BlobLocations { store, job_directory, stage: number, keeps_model: phase == run::TRAIN_PHASE };
+        let spec = spec.with_blob_locations(blobs);
         let spec_hash = self.spec_writer.put(&self.context.documents, &spec).await?;
         let (reply, stage_result) = oneshot::channel();
         let aggregator = start_aggregator(
             stage.clone(),
-            &spec,
+            (&spec, &self.context.stores),
             plan.shards,
             resume,
             schedule,

@@ -202,6 +202,7 @@ pub fn plan_algorithm_stage(dataset: &Dataset, request: FitRequest) -> (StagePla
         dataset: dataset.clone(),
         encoding: Box::new(request.encoding),
         algorithm: request.program,
+        blobs: None,
     };
     (plan, spec, request.label)
 }

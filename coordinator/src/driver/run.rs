@@ -46,6 +46,9 @@ use crate::crash;
 use crate::validate::output_sections::scoring_job;
 use crate::validate::{EARLY_STOPPING, stops_early, task_of};
 
+/// The name of the phase that trains the final model.
+pub(super) const TRAIN_PHASE: &str = "train";
+
 /// Runs all phases of a job.
 pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, ExecutionError> {
     let submitted_job = job;
@@ -363,7 +366,7 @@ async fn train_model(
     dataset: &Dataset,
     warm_start_model: Option<&ModelArtifact>,
 ) -> Result<TrainingOutcome, ExecutionError> {
-    if let Some(outcome) = driver.enter_phase("train", &train.algorithm).await? {
+    if let Some(outcome) = driver.enter_phase(TRAIN_PHASE, &train.algorithm).await? {
         return Ok(outcome);
     }
     if let Some(warm_start_model) = warm_start_model {
@@ -479,6 +482,7 @@ async fn publish(
         centers: artifact.model.kind().cluster_centers(schema),
         warm_start: driver.warm_start_model.clone(),
         imported: None,
+        blobs: artifact.model.kind().blob_hashes(),
         exports: BTreeMap::new(),
         tables: read_options::table_read_options(job, &dataset_plan.dataset),
         training_profile: Some(training_profile.clone()),

@@ -143,6 +143,7 @@ async fn write_and_commit(
         rows,
         chunk_bounds: chunks,
         output_dir: Some(output.staging_directory()),
+        blobs: None,
     };
     driver.staged_output.replace(Some(output));
     let finished_stage = driver.run_next_stage(plan, spec, /* use_checkpoints */ false).await?;
@@ -177,7 +178,7 @@ pub async fn collect_monitoring_counts(
     let finished_stage = driver
         .run_next_stage(
             plan,
-            StageSpecification::Write { dataset: dataset.clone(), rows, chunk_bounds: chunks, output_dir: None },
+            StageSpecification::Write { dataset: dataset.clone(), rows, chunk_bounds: chunks, output_dir: None, blobs: None },
             /* use_checkpoints */ false,
         )
         .await?;

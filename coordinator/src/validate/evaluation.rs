@@ -34,6 +34,13 @@ pub async fn check(
         );
         errors.push(error.hint(if key == "fairness" { "use `slices` to evaluate any model by group" } else { "remove it" }));
     }
+    if job.columns.user.is_some() && evaluate.explain.is_some() {
+        errors.push(JobError::at("evaluate.explain", "a recommender has no features to explain").hint("remove `explain`"));
+    }
+    if task == PredictionTask::Recommendation && !evaluate.custom_metrics.is_empty() {
+        let error = JobError::at("evaluate.metrics", "custom metrics are computed over rows, not over recommendations");
+        errors.push(error.hint("remove them, or use `task: regression`"));
+    }
     if task == PredictionTask::Cluster && evaluate.explain.is_some() {
         let message = "`explain` is not supported for clustering, because a row with a permuted feature just joins another cluster \
              and scores as well as before";

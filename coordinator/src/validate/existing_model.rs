@@ -124,6 +124,8 @@ fn static_errors(job: &Job, artifact: &ModelArtifact) -> Vec<JobError> {
         ("train", job.train.is_some()),
         ("publish", job.publish.is_some()),
         ("columns.positive", job.columns.positive.is_some()),
+        ("columns.user", job.columns.user.is_some()),
+        ("columns.item", job.columns.item.is_some()),
         ("columns.offset", job.columns.offset.is_some()),
         ("columns.target_transform", job.columns.target_transform.is_some()),
     ];

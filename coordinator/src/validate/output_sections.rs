@@ -54,7 +54,11 @@ pub async fn plan_scoring_after_training(
     let scoring_plan = plan_rows_to_score(stores, job, section, now_ns).await?;
     let features = columns.iter().filter(|c| c.used && is_feature(c));
     let input_columns: Vec<&str> = features.map(|c| c.name.as_str()).collect();
-    check_scoring_columns(&scoring_plan, &input_columns, job, section).map_err(ExecutionError::job)?;
+    let (input_columns, key) = match section.details.query {
+        Some(query) => (Vec::from_iter(job.columns.recommender_column(query.input_side()).map(String::as_str)), &[][..]),
+        None => (input_columns, &job.columns.key[..]),
+    };
+    check_scoring_columns(&scoring_plan, &input_columns, key, section).map_err(ExecutionError::job)?;
     Ok(scoring_plan)
 }
 
@@ -96,7 +100,8 @@ const NON_FEATURE_ROLES: [&str; 4] = ["target", "weight", "split", "key"];
 /// Returns whether a used column is a model input, which scoring needs too.
 pub fn is_feature(column: &ColumnUse) -> bool {
     // A column can have several roles, which `role` lists with commas.
-    column.role.split(", ").all(|role| !NON_FEATURE_ROLES.contains(&role))
+    let roles = || column.role.split(", ");
+    roles().any(|role| matches!(role, "user" | "item")) || roles().all(|role| !NON_FEATURE_ROLES.contains(&role))
 }
 
 /// Plans the dataset of the rows that the `predict` section scores.
@@ -121,15 +126,14 @@ pub async fn plan_rows_to_score(
 fn check_scoring_columns(
     scoring_plan: &DatasetPlan,
     input_columns: &[&str],
-    job: &Job,
+    key: &[String],
     section: &PredictSection,
 ) -> Result<(), Vec<JobError>> {
     let names: Vec<&str> = scoring_plan.dataset.columns.iter().map(|c| c.name.as_str()).collect();
     let source_path = if section.from.is_some() { "predict.from" } else { "predict" };
     // Each required column is `(job-file path, column name, reason why it is required)`.
     let input_columns = input_columns.iter().map(|name| (source_path, *name, format!("the model reads column `{name}`")));
-    let key_columns =
-        job.columns.key.iter().map(|name| (source_path, name.as_str(), format!("the key includes column `{name}`")));
+    let key_columns = key.iter().map(|name| (source_path, name.as_str(), format!("the key includes column `{name}`")));
     let keep = section.keep.iter().map(|name| ("predict.keep", name.as_str(), format!("`keep` lists column `{name}`")));
     let mut errors = Vec::new();
     for (path, name, requirement) in input_columns.chain(key_columns).chain(keep).filter(|(_, name, _)| !names.contains(name)) {

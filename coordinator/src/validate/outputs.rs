@@ -80,9 +80,15 @@ async fn columns_of_existing_model(
 /// Returns the columns that the job's model will write, as far as they are known before training, and whether that list
 /// is complete.
 fn columns_before_training(job: &Job, section: &PredictSection, input_schema: &Schema) -> (SchemaRef, bool) {
+    if let Some(query) = section.details.query {
+        let names = job.columns.recommender_column(query.input_side()).into_iter().chain(&section.keep);
+        return (Arc::new(Schema::new(select_fields(input_schema, names))), false);
+    }
     // The type of a predicted class is not known until the target is fitted, so `Null` is a placeholder.
     let (outputs, is_complete) = match job.train.as_ref().map(task_of) {
-        Some(PredictionTask::Regression | PredictionTask::Ranking) => (vec![("prediction", DataType::Float64)], true),
+        Some(PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Recommendation) => {
+            (vec![("prediction", DataType::Float64)], true)
+        }
         Some(PredictionTask::Binary) => (vec![("prediction", DataType::Null), ("probability", DataType::Float64)], true),
         Some(PredictionTask::Multiclass) => (vec![("prediction", DataType::Null)], false),
         Some(PredictionTask::Anomaly) => (vec![("prediction", DataType::Float64)], false),

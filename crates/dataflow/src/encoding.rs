@@ -24,6 +24,7 @@ use arrow::datatypes::SchemaRef;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
 use sheaf_job::{Job, JobParam};
+use sheaf_learn::model::Model;
 use sheaf_learn::shard::{EncodedFeature, EncodedSchema, FeatureKind};
 use sheaf_learn::target_transform::TargetTransform;
 
@@ -92,6 +93,8 @@ pub enum OutputSource {
     /// A column as canonical strings, with long values shortened. Used for profiles and examples, but not for fitting.
     #[serde(rename = "glimpse")]
     AbbreviatedText(String),
+    /// A column as strings that keep all distinct values apart, for the keys of a recommender.
+    Key(String),
     /// An auxiliary column, computed from the prepared rows without any steps.
     #[serde(rename = "beside")]
     Auxiliary(AuxiliaryColumn),
@@ -165,7 +168,7 @@ impl EncodingSpec {
         let outputs = pipeline.schema.features.iter();
         EncodingSpec {
             steps: pipeline.steps.clone(),
-            outputs: outputs.map(|f| EncodedOutput { name: f.name.clone(), source: OutputSource::Feature }).collect(),
+            outputs: outputs.map(|f| EncodedOutput::for_feature(&f.name, &pipeline.identifiers)).collect(),
             offset: pipeline.offset.clone(),
             ..EncodingSpec::new(pipeline.typed_inputs())
         }
@@ -216,6 +219,14 @@ impl EncodingSpec {
             .filter_map(|output| if let OutputSource::Auxiliary(column) = &output.source { Some(column) } else { None })
     }
 
+    /// Returns the models whose predictions custom metrics read.
+    pub fn models(&self) -> impl Iterator<Item = &Model> {
+        self.auxiliary_columns().filter_map(|column| match column {
+            AuxiliaryColumn::Term(term) => Some(&term.scorer.as_ref()?.model),
+            _ => None,
+        })
+    }
+
     /// Appends an auxiliary column unless it is already present, and returns its index.
     pub fn add_auxiliary(&mut self, column: AuxiliaryColumn) -> usize {
         let output = EncodedOutput { name: column.name(), source: OutputSource::Auxiliary(column) };
@@ -239,7 +250,10 @@ impl EncodingSpec {
             self.trace_features().0.into_iter().map(|f| (f.name.clone(), f)).collect();
         let feature = |output: &EncodedOutput| match &output.source {
             OutputSource::Feature => traced_features.get(&output.name).cloned().unwrap_or_else(|| numeric_feature(&output.name)),
-            OutputSource::Text(_) | OutputSource::AbbreviatedText(_) | OutputSource::Auxiliary(AuxiliaryColumn::Text(_)) => {
+            OutputSource::Text(_)
+            | OutputSource::Key(_)
+            | OutputSource::AbbreviatedText(_)
+            | OutputSource::Auxiliary(AuxiliaryColumn::Text(_)) => {
                 EncodedFeature { name: output.name.clone(), kind: FeatureKind::Categorical { names: Vec::new() } }
             }
             OutputSource::Number(_) | OutputSource::Flag { .. } | OutputSource::Auxiliary(_) => numeric_feature(&output.name),
@@ -269,11 +283,20 @@ impl EncodingSpec {
 }
 
 impl EncodedOutput {
+    /// Returns the output of a feature, which is a key if it is one of `identifiers`.
+    pub(crate) fn for_feature(name: &String, identifiers: &[String]) -> Self {
+        let source = if identifiers.contains(name) { OutputSource::Key(name.clone()) } else { OutputSource::Feature };
+        Self { name: name.clone(), source }
+    }
+
     /// Returns the transformed column that the output reads.
     fn column(&self) -> Option<&str> {
         match &self.source {
             OutputSource::Feature => Some(&self.name),
-            OutputSource::Number(column) | OutputSource::Text(column) | OutputSource::AbbreviatedText(column) => Some(column),
+            OutputSource::Number(column)
+            | OutputSource::Text(column)
+            | OutputSource::Key(column)
+            | OutputSource::AbbreviatedText(column) => Some(column),
             OutputSource::Flag { test: RowPredicate::Null(column) | RowPredicate::OutOfRange { column, .. }, .. } => Some(column),
             OutputSource::Flag { test: RowPredicate::AllRows | RowPredicate::Sql(_), .. } | OutputSource::Auxiliary(_) => None,
         }

@@ -19,6 +19,9 @@ pub struct FeaturePipeline {
     pub inputs: Vec<(String, String)>,
     /// Prepared column added to the linear predictor, in training and scoring.
     pub offset: Option<String>,
+    /// The features that the model reads as keys: the user and the item of a recommender.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub identifiers: Vec<String>,
 }
 
 impl FeaturePipeline {

@@ -212,6 +212,7 @@ mod tests {
     fn matrix() -> FeatureMatrixSpec {
         let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
         let pipeline = FeaturePipeline {
+            identifiers: Vec::new(),
             steps: Vec::new(),
             schema: EncodedSchema { features: vec![EncodedFeature { name: "x".into(), kind }], classes: Vec::new() },
             target: None,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_formats::delta::DeltaLayout;
 use sheaf_job::JobError;
 use sheaf_learn::drift::DriftCounts;
+use sheaf_learn::model::Model;
 
 use crate::features::FitError;
 use crate::matrix::{CompiledMatrix, FeatureMatrixSpec};
@@ -43,6 +44,15 @@ impl OutputRows {
             OutputRows::Features(matrix) => Some(matrix.inputs()),
             OutputRows::Scores(scorer) => Some(scorer.inputs()),
             OutputRows::InMicroseconds(rows) | OutputRows::Delta { rows, .. } => rows.inputs(),
+        }
+    }
+
+    /// Returns the model that scores the rows, if there is one.
+    pub fn model(&self) -> Option<&Model> {
+        match self {
+            OutputRows::Prepared | OutputRows::Features(_) => None,
+            OutputRows::Scores(scorer) => Some(&scorer.model),
+            OutputRows::InMicroseconds(rows) | OutputRows::Delta { rows, .. } => rows.model(),
         }
     }
 

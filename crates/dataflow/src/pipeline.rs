@@ -21,7 +21,7 @@ use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::shard::{EncodedFeature, EncodedSchema, FeatureKind};
 
 use self::fit_statistics::FitBatch;
-use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource};
+use crate::encoding::{EncodedOutput, EncodingSpec};
 use crate::features::{FeatureType, FitError, run};
 pub use crate::fitted_pipeline::FeaturePipeline;
 use crate::split::SplitRule;
@@ -178,7 +178,8 @@ impl PipelineFitter {
         let names: Vec<String> =
             self.feature_schema.features().filter(|c| is_encodable(&c.kind)).map(|c| c.name.clone()).collect();
         let steps = run::prune_steps(&fit_statistics::to_fitted_steps(&self.steps), &self.inputs, names.iter().cloned());
-        let outputs = names.into_iter().map(|name| EncodedOutput { name, source: OutputSource::Feature }).collect();
+        let identifiers: Vec<String> = self.roles.user.into_iter().chain(self.roles.item).collect();
+        let outputs = identifiers.iter().chain(&names).map(|name| EncodedOutput::for_feature(name, &identifiers)).collect();
         let encoding = EncodingSpec { steps, outputs, target: self.target, ..EncodingSpec::new(self.inputs) };
         let required_columns = encoding.required_ops().1;
         let inputs = encoding.columns.iter().filter(|(name, _)| required_columns.contains(name));
@@ -186,6 +187,7 @@ impl PipelineFitter {
             schema: encoding.schema(),
             inputs: inputs.map(|(name, ty)| (name.clone(), ty.name())).collect(),
             offset: self.roles.offset,
+            identifiers,
             steps: encoding.steps,
             target: encoding.target,
         }

@@ -1,6 +1,8 @@
 //! Column roles (target, weight, key, ...): assigns them to the prepared columns and validates them against each other
 //! and the column types.
 
+mod recommender;
+
 use std::collections::HashSet;
 
 use arrow::datatypes::{FieldRef, Schema};
@@ -28,6 +30,7 @@ pub(crate) fn assign_roles(job: &Job, prepared: &Schema, errors: &mut Vec<JobErr
     for col in feature_schema.cols.iter_mut().filter(|col| col.role.is_none() && is_pandas_index(&col.name)) {
         (col.role, col.feature) = (Some(PANDAS_INDEX_ROLE.to_owned()), false);
     }
+    recommender::apply(job, &mut feature_schema, errors);
     mark_categorical(job, &mut feature_schema, errors);
     validate_role_types(job, &feature_schema, errors);
     validate_split_fractions(job, errors);
@@ -65,6 +68,8 @@ fn declared_roles(job: &Job) -> Vec<(String, &'static str, String)> {
         ("target", &roles.target),
         ("weight", &roles.weight),
         ("offset", &roles.offset),
+        ("user", &roles.user),
+        ("item", &roles.item),
         ("time", &roles.time),
         ("group", &roles.group),
         ("query", &roles.query),

@@ -7,6 +7,7 @@ mod drift_counts;
 mod imported_names;
 mod input;
 mod optional_outputs;
+mod recommendations;
 mod streaming;
 
 use std::collections::HashMap;
@@ -25,6 +26,7 @@ pub use streaming::{StreamingScorer, WholeTable, flatten_structs};
 
 use crate::encoding::{EncodingSpec, ModelPredictor};
 use crate::features::{FeatureType, FitError};
+use crate::score::recommendations::RecommenderColumns;
 pub use crate::scorer_spec::ScorerSpec;
 
 impl ScorerSpec {
@@ -41,9 +43,19 @@ impl ScorerSpec {
         Self { drift, ..self }
     }
 
+    /// Returns the column that a query of a recommender reads.
+    fn query_column(&self) -> Option<&String> {
+        self.pipeline.identifiers.get(self.details.query?.input_side() as usize)
+    }
+
+    /// Returns the prepared columns that the model reads.
+    fn model_inputs(&self) -> Vec<String> {
+        self.query_column().map_or_else(|| EncodingSpec::scoring(&self.pipeline).inputs(), |column| vec![column.clone()])
+    }
+
     /// Returns the prepared columns that scoring reads, sorted by name.
     pub fn inputs(&self) -> Vec<String> {
-        let mut columns = EncodingSpec::scoring(&self.pipeline).inputs();
+        let mut columns = self.model_inputs();
         columns.extend(self.key.iter().chain(&self.keep).cloned());
         columns.extend(self.drift.iter().flat_map(|drift| drift.slices.clone()));
         columns.sort();
@@ -53,11 +65,18 @@ impl ScorerSpec {
 
     /// Compiles the scorer for batches with the schema `prepared`. Target, weight and split columns are not required.
     pub fn compile(&self, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledScorer, FitError> {
-        let predictor = ModelPredictor::compile(&self.pipeline, &self.model, Arc::clone(&prepared), session)?;
+        let output = match self.details.query {
+            Some(query) => ScorerOutput::Query(Box::new(RecommenderColumns::new(self, query, &prepared)?)),
+            None => {
+                let predictor = ModelPredictor::compile(&self.pipeline, &self.model, Arc::clone(&prepared), session)?;
+                let details = DetailColumns::new(self, predictor.features())?;
+                ScorerOutput::Predictions(Box::new(predictor), details)
+            }
+        };
         // The output starts with the key and `keep` columns, each written once.
         let mut fields: Vec<Field> = Vec::new();
         let mut passthrough_indices = Vec::new();
-        for name in self.key.iter().chain(&self.keep) {
+        for name in self.query_column().into_iter().chain(&self.key).chain(&self.keep) {
             if fields.iter().any(|f| f.name() == name) {
                 continue;
             }
@@ -66,16 +85,19 @@ impl ScorerSpec {
             fields.push(prepared.field(index).clone());
         }
         // The prediction columns follow, and then the optional outputs.
-        fields.extend_from_slice(predictor.fields());
-        let details = DetailColumns::new(self, predictor.features())?;
-        fields.extend(details.iter().flat_map(DetailColumns::fields));
+        match &output {
+            ScorerOutput::Predictions(predictor, details) => {
+                fields.extend_from_slice(predictor.fields());
+                fields.extend(details.iter().flat_map(DetailColumns::fields));
+            }
+            ScorerOutput::Query(query) => fields.extend(query.fields()),
+        }
         check_unique_names(&fields)?;
         Ok(CompiledScorer {
             inputs: self.inputs(),
             input_types: self.pipeline.typed_inputs().into_iter().collect(),
-            predictor,
+            output,
             passthrough_indices,
-            details,
             drift: self.drift.clone(),
             schema: Arc::new(Schema::new(fields)),
         })
@@ -87,12 +109,17 @@ pub struct CompiledScorer {
     inputs: Vec<String>,
     /// The type that each feature column had in training.
     input_types: HashMap<String, FeatureType>,
-    predictor: ModelPredictor,
+    output: ScorerOutput,
     /// The indices of the key and `keep` columns in the prepared schema.
     passthrough_indices: Vec<usize>,
-    details: Option<DetailColumns>,
     drift: Option<Arc<DriftSpec>>,
     schema: SchemaRef,
+}
+
+/// The columns that a scorer computes.
+enum ScorerOutput {
+    Predictions(Box<ModelPredictor>, Option<DetailColumns>),
+    Query(Box<RecommenderColumns>),
 }
 
 impl CompiledScorer {
@@ -111,28 +138,44 @@ impl CompiledScorer {
 
     /// Returns, for each column, the number of rows so far with a category that was not seen in training.
     pub fn unknown_categories(&self) -> std::collections::BTreeMap<String, u64> {
-        self.predictor.unknown_categories()
+        match &self.output {
+            ScorerOutput::Predictions(predictor, _) => predictor.unknown_categories(),
+            ScorerOutput::Query(_) => Default::default(),
+        }
     }
 
     /// Returns the recommended number of rows per batch, which bounds the memory for optional outputs. Predictions do
     /// not depend on it.
     pub fn batch_rows(&self) -> usize {
-        self.details.as_ref().map_or(usize::MAX, DetailColumns::batch_rows)
+        match &self.output {
+            ScorerOutput::Predictions(_, details) => details.as_ref().map_or(usize::MAX, DetailColumns::batch_rows),
+            ScorerOutput::Query(query) => query.batch_rows(),
+        }
     }
 
     /// Returns the working memory for the optional outputs of a batch of that size.
     pub fn batch_bytes(&self) -> usize {
-        self.details.as_ref().map_or(0, |details| details.working_bytes(details.batch_rows()))
+        match &self.output {
+            ScorerOutput::Predictions(_, details) => {
+                details.as_ref().map_or(0, |details| details.working_bytes(details.batch_rows()))
+            }
+            ScorerOutput::Query(_) => recommendations::BATCH_BYTES,
+        }
     }
 
     /// Scores a batch, preserving its row order. A row with a missing feature that no step imputes gets null
     /// predictions.
     pub fn score(&self, batch: &RecordBatch) -> Result<RecordBatch, FitError> {
-        let (encoded, predictions) = self.predictor.predict(batch)?;
         let mut columns: Vec<ArrayRef> = self.passthrough_indices.iter().map(|index| Arc::clone(batch.column(*index))).collect();
-        columns.extend(predictions);
-        if let Some(details) = &self.details {
-            columns.extend(details.compute(self.predictor.model().base_model(), self.predictor.features(), &encoded)?);
+        match &self.output {
+            ScorerOutput::Predictions(predictor, details) => {
+                let (encoded, predictions) = predictor.predict(batch)?;
+                columns.extend(predictions);
+                if let Some(details) = details {
+                    columns.extend(details.compute(predictor.model().base_model(), predictor.features(), &encoded)?);
+                }
+            }
+            ScorerOutput::Query(query) => columns.extend(query.compute(batch)?),
         }
         let arrow_error = |source| FitError::Arrow { operation: "write predictions".into(), source };
         RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(arrow_error)

@@ -14,6 +14,7 @@ pub mod history;
 mod monitor;
 mod prediction_details;
 pub mod read_rules;
+mod recommender_query;
 pub mod reference;
 mod scoring;
 mod split;
@@ -25,6 +26,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_learn::algorithms::warm_start;
+use sheaf_learn::recommender::MatrixSide;
 use sheaf_learn::target_transform::TargetTransform;
 
 pub use csv::{CsvOptions, DateOrder};
@@ -36,6 +38,7 @@ pub use monitor::{LABEL_FREE_FAIRNESS_METRICS, MonitorSpec, MonitorThreshold};
 pub use prediction_details::{
     ContributionOutput, MAX_CONTRIBUTIONS, MAX_LIST_ENTRIES, PredictionDetailError, PredictionDetails, requires_tree_model,
 };
+pub use recommender_query::{RecommenderOperation, RecommenderQuery};
 pub use scoring::{LabelUse, ScoringInput, TrainingTable};
 pub use split::{GroupFolds, SplitSpec, Stratification};
 pub use time_split::{PeriodStart, TimeSplit, TimeSplitBounds, format_time};
@@ -262,6 +265,12 @@ pub struct ColumnRoles {
     pub group: Option<String>,
     /// Query ID for learning to rank. All rows of a query are in the same shard and the same split.
     pub query: Option<String>,
+    /// The user of a rating, for a recommender.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The item of a rating, for a recommender.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub item: Option<String>,
     /// Non-negative row weight.
     pub weight: Option<String>,
     /// Added to the linear predictor.
@@ -270,6 +279,13 @@ pub struct ColumnRoles {
     pub categorical: Vec<String>,
     /// Columns that are retained but never used as features.
     pub ignore: Vec<String>,
+}
+
+impl ColumnRoles {
+    /// Returns the user or the item column.
+    pub fn recommender_column(&self, side: MatrixSide) -> Option<&String> {
+        [&self.user, &self.item][side as usize].as_ref()
+    }
 }
 
 /// A data quality check, as configured in a job.

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{JobError, TrainSpec};
+use crate::RecommenderQuery;
 
 /// Additional outputs to write with the predictions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +19,9 @@ pub struct PredictionDetails {
     /// Whether to write the raw scores, before the link function.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub margins: bool,
+    /// A query of a recommender, whose results are written instead of predictions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub query: Option<RecommenderQuery>,
 }
 
 /// Selects the feature contributions to write.
@@ -48,6 +52,10 @@ impl PredictionDetails {
     /// Returns an error for the first requested output that this learner does not support.
     pub fn unsupported_error(&self, algorithm: &str) -> Option<JobError> {
         let supported = sheaf_learn::registry::learner(algorithm).map_or(&[][..], |learner| learner.extra_outputs);
+        if let Some(key) = self.query.map(|query| query.operation.name()).filter(|key| !supported.contains(key)) {
+            let message = format!("`{key}` needs a recommender, and `{algorithm}` is not one");
+            return Some(JobError::at(format!("predict.{key}"), message).hint("remove it"));
+        }
         let key = self.requested_keys().into_iter().find(|key| !supported.contains(key))?;
         // Only tree models support `leaves`. For them, the one output that can be unsupported is `staged`.
         if !supported.contains(&"leaves") {
@@ -134,8 +142,12 @@ mod tests {
 
     #[test]
     fn unsupported_outputs_are_rejected() {
-        let all_outputs =
-            PredictionDetails { explain: Some(ContributionOutput::Largest(3)), leaves: true, staged: Some(1), margins: false };
+        let all_outputs = PredictionDetails {
+            explain: Some(ContributionOutput::Largest(3)),
+            leaves: true,
+            staged: Some(1),
+            ..Default::default()
+        };
         assert_eq!(error_text("gradient_boosting", 10_000, &all_outputs), "fine");
         assert_eq!(error_text("linear_regression", 1, &PredictionDetails::default()), "fine");
         let linear = error_text("linear_regression", 1, &all_outputs);

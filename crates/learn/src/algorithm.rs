@@ -6,8 +6,10 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
+use crate::blob::SharedBlobStore;
 pub use crate::error::LearnError;
 use crate::exchange::ErasedReduceScatter;
+use crate::model_kind::ModelScorer;
 pub use crate::partial::MergeablePartial;
 pub use crate::progress::{AlgorithmProgress, ProgressMetric};
 use crate::shard::EncodedShard;
@@ -60,6 +62,14 @@ pub trait DistributedAlgorithm: Send + Sync + 'static {
 
     /// Returns the state before the first step.
     fn start(&self) -> Result<Self::State, LearnError>;
+    /// Provides the store for state that does not pass through the coordinator. It is called before the first step.
+    fn attach_blob_store(&self, _store: &SharedBlobStore) {}
+
+    /// Returns the models that score the shards, so that a worker can load their blobs before the first step.
+    fn scorers(&self) -> Vec<&dyn ModelScorer> {
+        Vec::new()
+    }
+
     /// Returns the strategy for merging partials.
     fn merge_strategy(&self) -> MergeStrategy {
         MergeStrategy::Tree

@@ -1,6 +1,6 @@
 //! The error type of learners, statistics and metrics.
 
-/// An error that stops an algorithm. All variants are caused by the input, so retrying does not help.
+/// An error that stops an algorithm. Apart from storage errors, it is caused by the input, so retrying does not help.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum LearnError {
     /// A parameter is unknown, has the wrong type or is out of range.
@@ -16,6 +16,9 @@ pub enum LearnError {
     /// The data is unsuitable, for example because it has one class, no rows or missing values.
     #[error("{0}")]
     Data(String),
+    /// The blob store failed.
+    #[error("{0}")]
+    Storage(String),
     /// An encoded value could not be decoded.
     #[error("malformed {subject}: {source}")]
     Malformed {

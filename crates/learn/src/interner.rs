@@ -62,6 +62,11 @@ impl Default for StringInterner {
 }
 
 impl StringInterner {
+    /// Returns the number of assigned codes.
+    pub fn count(&self) -> u32 {
+        (self.offsets.len() - 1) as u32
+    }
+
     /// Returns the code of a string, or `None` if it has not been interned.
     #[inline]
     pub fn find(&self, text: &[u8]) -> Option<u32> {
@@ -101,7 +106,7 @@ impl StringInterner {
     pub fn sorted_codes(&self) -> Vec<u32> {
         // Sort by the first eight bytes, and compare full strings only to break ties.
         let prefix = |text: &[u8]| u64::from_be_bytes(std::array::from_fn(|i| text.get(i).copied().unwrap_or(0)));
-        let codes = 0..(self.offsets.len() - 1) as u32;
+        let codes = 0..self.count();
         let mut keyed_codes: Vec<(u64, u32)> = codes.map(|code| (prefix(self.text(code)), code)).collect();
         keyed_codes.sort_unstable_by_key(|(prefix, _)| *prefix);
         for ties in keyed_codes.chunk_by_mut(|a, b| a.0 == b.0) {

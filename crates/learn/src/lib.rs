@@ -9,6 +9,7 @@
 pub mod algorithm;
 pub mod algorithms;
 pub mod association;
+pub mod blob;
 pub mod clusters;
 pub mod decision;
 pub mod distributions;
@@ -40,6 +41,7 @@ pub mod philox;
 pub mod program;
 mod progress;
 pub mod query_group;
+pub mod recommender;
 pub mod reduction_tree;
 pub mod registry;
 mod registry_entry;

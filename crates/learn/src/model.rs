@@ -23,6 +23,7 @@ use crate::isolation::model::IsolationModel;
 use crate::kernels::SimdLevel;
 pub use crate::model_kind::{ModelKind, ModelScorer};
 use crate::networks::NetworkModel;
+use crate::recommender::model::FactorModel;
 pub use crate::scaling::feature_shifts_and_scales;
 use crate::shard::{EncodedSchema, EncodedShard};
 pub use crate::task::PredictionTask;
@@ -79,6 +80,8 @@ kinds! {
     Decided(DecidedModel),
     /// A regression model of a transformed target, whose predictions are converted back.
     Transformed(TransformedModel),
+    /// The user and item factors of a recommender.
+    Factors(FactorModel),
 }
 
 /// The training result of any learner. Every learner's own result can be deserialized as this type.
@@ -107,7 +110,11 @@ impl Model {
     /// Returns the number of predicted values per row: one, a probability per class, or a cluster and a distance.
     pub fn output_count(&self, schema: &EncodedSchema) -> usize {
         match self.task() {
-            PredictionTask::Regression | PredictionTask::Binary | PredictionTask::Ranking | PredictionTask::Anomaly => 1,
+            PredictionTask::Regression
+            | PredictionTask::Binary
+            | PredictionTask::Ranking
+            | PredictionTask::Recommendation
+            | PredictionTask::Anomaly => 1,
             PredictionTask::Multiclass => schema.classes.len(),
             PredictionTask::Cluster => 2,
         }

@@ -7,6 +7,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::LearnError;
+use crate::blob::SharedBlobStore;
 use crate::kernels::SimdLevel;
 use crate::shard::{EncodedSchema, EncodedShard};
 use crate::task::PredictionTask;
@@ -43,6 +44,24 @@ pub trait ModelKind {
         None
     }
 
+    /// Returns the content hashes of the model's parts that are stored as blobs.
+    fn blob_hashes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Provides the store from which the model, its clones and its scorers load their blobs.
+    fn attach_blob_store(&self, _store: &SharedBlobStore) {}
+
+    /// Loads every blob from the attached store, including those that plain predictions do not need.
+    fn load_all_blobs(&self) -> Result<(), LearnError> {
+        Ok(())
+    }
+
+    /// Returns whether metrics leave out the rows that the model cannot score. Otherwise such rows are an error.
+    fn skips_unscored_rows(&self) -> bool {
+        false
+    }
+
     /// Returns the score above which a row is an anomaly, or `None` if the model has no such threshold.
     fn anomaly_threshold(&self) -> Option<f64> {
         None
@@ -51,6 +70,12 @@ pub trait ModelKind {
 
 /// A model that is prepared for scoring. It can be shared between threads.
 pub trait ModelScorer: Send + Sync {
+    /// Loads the model's blobs, if it has any, from the attached store or else from `store`. This must precede scoring.
+    /// It blocks the first time, and costs almost nothing afterward.
+    fn load_blobs(&self, _store: Option<&SharedBlobStore>) -> Result<(), LearnError> {
+        Ok(())
+    }
+
     /// Returns the raw scores of some rows of a shard, including the shard's offsets, with `Model::output_count`
     /// values per row in row-major order. These are the linear predictors of a linear model, or the mean path lengths
     /// of an isolation forest.

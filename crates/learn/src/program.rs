@@ -8,6 +8,7 @@
 //! each shard of rows, and the coordinator updates its state from their merged result (the "total"). Data that never
 //! changes is sent to each worker only once, as a broadcast variable.
 
+pub(crate) mod block_shuffle;
 pub mod elementwise;
 pub mod reduce_scatter;
 pub(crate) mod shared_scan;
@@ -17,9 +18,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeStrategy, MergeablePartial, ProgressMetric};
+use crate::blob::SharedBlobStore;
 use crate::erased::program_mismatch_error;
 pub use crate::erased::{BroadcastVariables, ErasedPartial, ErasedShardState, ProgramState};
 use crate::exchange::ErasedReduceScatter;
+use crate::model_kind::ModelScorer;
 use crate::shard::{EncodedSchema, EncodedShard};
 use crate::spill::{SectionReader, SectionSource, StateSection};
 pub use crate::wire::{decode, encode};
@@ -40,6 +43,12 @@ pub struct ProgramSpec {
 pub trait DistributedProgram: Send + Sync {
     /// Returns the state before the first step.
     fn start(&self) -> Result<ProgramState, LearnError>;
+    /// See [`DistributedAlgorithm::attach_blob_store`].
+    fn attach_blob_store(&self, _store: &SharedBlobStore) {}
+    /// See [`DistributedAlgorithm::scorers`].
+    fn scorers(&self) -> Vec<&dyn ModelScorer> {
+        Vec::new()
+    }
     /// Encodes the state as a checkpoint.
     fn save(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError>;
     /// Restores the state from a checkpoint.
@@ -176,6 +185,14 @@ impl<A: DistributedAlgorithm> ProgramStep for ErasedStep<'_, A> {
 }
 
 impl<A: DistributedAlgorithm> DistributedProgram for ErasedAlgorithm<A> {
+    fn attach_blob_store(&self, store: &SharedBlobStore) {
+        self.0.attach_blob_store(store);
+    }
+
+    fn scorers(&self) -> Vec<&dyn ModelScorer> {
+        self.0.scorers()
+    }
+
     fn start(&self) -> Result<ProgramState, LearnError> {
         Ok(ProgramState(Box::new(self.0.start()?)))
     }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::algorithm::LearnError;
 use crate::algorithms::glm::regularization_path;
 use crate::algorithms::{
-    decision_tree, extra_trees, gradient_boosting, isolation_forest, kmeans, linear_regression, logistic_regression, mlp,
+    als, decision_tree, extra_trees, gradient_boosting, isolation_forest, kmeans, linear_regression, logistic_regression, mlp,
     random_forest,
 };
 use crate::decision::scores;
@@ -31,6 +31,7 @@ use crate::suggest::{closest_name, normalize_name};
 /// modules.
 #[rustfmt::skip]
 pub const ALGORITHMS: &[RegistryEntry] = &[
+    als::ENTRY,
     decision_tree::ENTRY,
     extra_trees::ENTRY,
     gradient_boosting::ENTRY,
@@ -116,7 +117,6 @@ const RESERVED_LEARNERS: &[&str] = &[
     "svd",
     "lda",
     "power_iteration_clustering",
-    "als",
     "fp_growth",
     "prefix_span",
     "naive_bayes",

@@ -54,7 +54,7 @@ pub struct RegistryEntry {
     pub accepts_missing: bool,
     /// Whether it trains on mini-batches, so that tables with several shards should be written in shuffled order.
     pub needs_shuffled_rows: bool,
-    /// The additional outputs that `predict` can request from its models: `explain`, `leaves`, `staged`.
+    /// The additional outputs that `predict` can request from its models, such as `explain` or `recommend`.
     pub extra_outputs: &'static [&'static str],
     /// Builds the program.
     pub build: BuildFn,
@@ -136,6 +136,11 @@ impl RegistryEntry {
     /// Returns the parameter that sets the training budget (`trees` or `epochs`), if there is one.
     pub fn budget_parameter(&self) -> Option<&'static ParameterSpec> {
         self.params.iter().find(|param| ["trees", "epochs"].contains(&param.name))
+    }
+
+    /// Returns whether the learner reads a user and an item column instead of features.
+    pub fn is_recommender(&self) -> bool {
+        self.tasks.contains(&PredictionTask::Recommendation)
     }
 
     /// Returns whether the learner is supervised. An unsupervised learner may still be evaluated against a target.

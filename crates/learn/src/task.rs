@@ -18,6 +18,8 @@ pub enum PredictionTask {
     Anomaly,
     /// The cluster of a row and the distance to its center. Training is unsupervised.
     Cluster,
+    /// The preference of a user for an item. The metrics evaluate each user's top items.
+    Recommendation,
 }
 
 /// The description of a task.
@@ -44,6 +46,7 @@ pub const TASKS: &[TaskInfo] = &[
     TaskInfo { task: PredictionTask::Ranking, name: "ranking", is_supervised: true, target: "relevance grades within each query group", predictions: "`prediction`, a score by which rows are ranked within a query group, highest first" },
     TaskInfo { task: PredictionTask::Anomaly, name: "anomaly", is_supervised: false, target: "none, or a binary label used only for evaluation", predictions: "`prediction`, an anomaly score (higher is more anomalous)" },
     TaskInfo { task: PredictionTask::Cluster, name: "cluster", is_supervised: false, target: "none", predictions: "`cluster` (0 is the largest), and `distance` to the cluster center" },
+    TaskInfo { task: PredictionTask::Recommendation, name: "recommendation", is_supervised: true, target: "a rating, or an amount of implicit feedback", predictions: "`prediction`, the preference of the user for the item" },
 ];
 
 impl PredictionTask {
@@ -70,6 +73,7 @@ mod tests {
             PredictionTask::Binary,
             PredictionTask::Multiclass,
             PredictionTask::Ranking,
+            PredictionTask::Recommendation,
             PredictionTask::Anomaly,
             PredictionTask::Cluster,
         ] {

@@ -101,6 +101,7 @@ impl ModelArtifact {
                 "the model is corrupt: its hash is {actual_hash}, but its record expects {sha256}"
             )));
         }
+        artifact.model.kind().attach_blob_store(&crate::blobs::open_model_parts(documents));
         Ok(artifact)
     }
 }

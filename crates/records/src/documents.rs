@@ -111,8 +111,12 @@ impl DocumentStore {
         serde_json::from_slice(&bytes).map_err(|e| ExecutionError::internal(format!("read document {hash}: {e}")))
     }
 
+    pub(crate) fn stores(&self) -> &StoreRegistry {
+        &self.stores
+    }
+
     /// Returns the store location of a document. Fails unless `hash` is a hex-encoded SHA-256.
-    fn location(&self, hash: &str) -> Result<String, ExecutionError> {
+    pub(crate) fn location(&self, hash: &str) -> Result<String, ExecutionError> {
         match hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit()) {
             true => Ok(join(&self.base, &format!("objects/{hash}.json"))),
             false => Err(ExecutionError::internal(format!("`{hash}` is not a content hash"))),

@@ -78,6 +78,7 @@ impl From<LearnError> for ExecutionError {
         match error {
             param @ LearnError::Param { .. } => JobError::from_learn_error(param).into(),
             LearnError::Data(message) => ExecutionError::new(ExecutionErrorKind::Data, message),
+            LearnError::Storage(message) => ExecutionError { retry: true, ..ExecutionError::internal(message) },
             malformed @ LearnError::Malformed { .. } => ExecutionError::internal(malformed),
         }
     }

@@ -233,6 +233,7 @@ impl GarbageCollector<'_> {
                 .extend(record.warm_start.iter().filter(|parent| parent.name == record.name).filter_map(|parent| parent.version));
             // Reproducing the model, or scoring with some of its tables, reads the uploads that it was trained on.
             self.reachable.extend(record.job.tables.iter().flat_map(|table| extract_hashes(table.path.as_bytes())));
+            self.reachable.extend(record.blobs);
             exports.extend(record.exports.into_values().map(|export| export.file));
             self.reachable.extend(
                 [Some(record.artifact), record.training_profile, record.warm_start.map(|parent| parent.artifact)]

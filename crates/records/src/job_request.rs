@@ -254,6 +254,8 @@ fn merge_roles(overrides: &ColumnRoles, model: &ColumnRoles) -> ColumnRoles {
         time: merge_option(&overrides.time, &model.time),
         group: merge_option(&overrides.group, &model.group),
         query: merge_option(&overrides.query, &model.query),
+        user: model.user.clone(),
+        item: model.item.clone(),
         weight: merge_option(&overrides.weight, &model.weight),
         offset: merge_option(&overrides.offset, &model.offset),
         categorical: merge_list(&overrides.categorical, &model.categorical),
@@ -268,9 +270,11 @@ const PREPARED_VIEW: &str = "prepared";
 ///
 /// The caller must have validated that `where` is a single predicate, because it is inserted into SQL.
 pub fn predict_request_for_section(job: &Job, section: &PredictSection, model: ModelId) -> Result<PredictRequest, JobError> {
+    let mut input_job = prediction_input_job(job, section)?;
+    section.details.query.iter().for_each(|query| query.adapt_scoring_job(&mut input_job));
     Ok(PredictRequest {
-        job: prediction_input_job(job, section)?,
-        monitored_model: job.monitor.as_ref().map(|_| model.pinned_reference()),
+        job: input_job,
+        monitored_model: job.monitor.as_ref().filter(|_| section.details.query.is_none()).map(|_| model.pinned_reference()),
         model: model.sha256,
         artifact: model.artifact,
         reference: model.reference,

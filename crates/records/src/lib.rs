@@ -6,6 +6,7 @@
 
 pub mod alert;
 pub mod artifact;
+pub mod blobs;
 pub mod canonical_json;
 pub mod documents;
 pub mod error;

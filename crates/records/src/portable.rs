@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::artifact::ModelArtifact;
 use crate::documents::DocumentStore;
 use crate::error::{ExecutionError, ExecutionErrorKind};
 use crate::registry::ModelRecord;
@@ -22,7 +24,7 @@ struct PortableModel {
     /// The format version. It must be the first field, because `MAGIC_PREFIX` matches it.
     sheaf_model: u32,
     record: ModelRecord,
-    /// The content of each document, by hash.
+    /// The content of each document, by hash. The record's blobs are encoded as Base64.
     documents: BTreeMap<String, String>,
 }
 
@@ -34,8 +36,9 @@ pub async fn pack(record: &ModelRecord, documents: &DocumentStore) -> Result<Vec
     let mut contents = BTreeMap::new();
     for hash in record.document_hashes() {
         let bytes = documents.get_bytes(hash).await?;
-        let text = String::from_utf8(bytes.to_vec())
-            .map_err(|_| ExecutionError::internal(format!("document {hash} is not valid UTF-8")))?;
+        let text =
+            if record.blobs.contains(hash) { Ok(BASE64_STANDARD.encode(&bytes)) } else { String::from_utf8(bytes.to_vec()) };
+        let text = text.map_err(|_| ExecutionError::internal(format!("document {hash} is not valid UTF-8")))?;
         contents.insert(hash.clone(), text);
     }
     // The name, version and exported files belong to this registry, so they are not copied.
@@ -61,12 +64,20 @@ pub async fn unpack(bytes: &[u8], documents: &DocumentStore) -> Result<ModelReco
     }
     for hash in packed.record.document_hashes() {
         let text = packed.documents.get(hash).ok_or_else(|| corrupt(format!("document {hash} is missing")))?;
-        let bytes = Bytes::from(text.clone().into_bytes());
+        let bytes = Bytes::from(match packed.record.blobs.contains(hash) {
+            true => BASE64_STANDARD.decode(text).map_err(|e| corrupt(format!("document {hash}: {e}")))?,
+            false => text.clone().into_bytes(),
+        });
         let actual_hash = crate::canonical_json::hash_bytes(&bytes);
         if actual_hash != *hash {
             return Err(corrupt(format!("document {hash} does not match its hash")));
         }
         documents.put_bytes(hash, bytes).await?;
+    }
+    // A model must not refer to other documents of the store, or to ones that garbage collection would not protect.
+    let artifact = ModelArtifact::load(documents, &packed.record.artifact, &packed.record.sha256).await?;
+    if artifact.model.base_model().kind().blob_hashes() != packed.record.blobs {
+        return Err(corrupt("its binary parts are not those of the model".into()));
     }
     Ok(packed.record)
 }

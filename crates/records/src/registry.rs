@@ -85,6 +85,9 @@ pub struct ModelRecord {
     /// The hash of the training profile document ([`crate::profile`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub training_profile: Option<String>,
+    /// The hashes of the model's binary parts ([`crate::blobs`]).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blobs: Vec<String>,
 }
 
 impl ModelRecord {
@@ -93,9 +96,9 @@ impl ModelRecord {
         ModelId::from_record(&self.job_id, self).pinned_reference()
     }
 
-    /// Returns the hashes of the documents that make up the model: its artifact and its training profile.
+    /// Returns the hashes of the documents that make up the model: its artifact, its training profile and its blobs.
     pub fn document_hashes(&self) -> impl Iterator<Item = &String> {
-        std::iter::once(&self.artifact).chain(&self.training_profile)
+        std::iter::once(&self.artifact).chain(&self.training_profile).chain(&self.blobs)
     }
 
     /// Returns whether this model can replace `other` in production.

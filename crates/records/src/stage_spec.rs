@@ -18,6 +18,7 @@ use sheaf_learn::drift::DriftCounts;
 use sheaf_learn::program::{ProgramSpec, decode, encode};
 
 pub use self::paging::StageSpecWriter;
+use crate::blobs::BlobLocations;
 use crate::error::ExecutionError;
 
 /// The computation that a stage performs.
@@ -52,6 +53,9 @@ pub enum StageSpecification {
         /// The algorithm.
         #[serde(rename = "program")]
         algorithm: ProgramSpec,
+        /// The locations of blobs. Coordinators of older releases send none.
+        #[serde(default)]
+        blobs: Option<BlobLocations>,
     },
     /// Checks timestamp columns before they are written.
     ///
@@ -79,6 +83,9 @@ pub enum StageSpecification {
         /// The output directory, which gets one file per chunk. If `None`, the rows are only monitored.
         #[serde(rename = "to")]
         output_dir: Option<String>,
+        /// The locations of blobs. Coordinators of older releases send none.
+        #[serde(default)]
+        blobs: Option<BlobLocations>,
     },
     /// Wraps another variant whose table has so many files that the file list is stored in separate pages.
     Paged {
@@ -92,6 +99,15 @@ pub enum StageSpecification {
 }
 
 impl StageSpecification {
+    /// Sets the locations of blobs, if the stage can use any.
+    #[must_use]
+    pub fn with_blob_locations(mut self, locations: BlobLocations) -> Self {
+        if let Self::Algorithm { blobs, .. } | Self::Write { blobs, .. } = &mut self {
+            *blobs = Some(locations);
+        }
+        self
+    }
+
     /// Describes where the rows of a reduction tree leaf come from, for messages. Returns an empty string if that is
     /// unknown.
     pub fn describe_source(&self, leaf: u32) -> String {

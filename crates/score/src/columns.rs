@@ -222,6 +222,11 @@ pub fn to_json_values(array: &ArrayRef) -> Result<Vec<Value>, ExecutionError> {
     let as_type = |to| cast_with_options(array, &to, &strict).map_err(ExecutionError::internal);
     Ok(match array.data_type() {
         DataType::Boolean => array.as_boolean().iter().map(Value::from).collect(),
+        DataType::List(_) => {
+            let convert = |list: Option<ArrayRef>| list.map(|list| to_json_values(&list)).transpose().map(Value::from);
+            array.as_list::<i32>().iter().map(convert).collect::<Result<_, _>>()?
+        }
+        DataType::UInt64 => array.as_primitive::<arrow::datatypes::UInt64Type>().iter().map(Value::from).collect(),
         data_type if data_type.is_integer() => {
             as_type(DataType::Int64)?.as_primitive::<Int64Type>().iter().map(Value::from).collect()
         }

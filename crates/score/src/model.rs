@@ -4,7 +4,7 @@
 //! (the job's `prepare` query) is applied to them first. *Prepared rows* have the columns that this SQL produces, and
 //! are scored directly. `sheaf serve` is the main user of this module.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{RecordBatch, RecordBatchOptions, new_null_array};
@@ -12,7 +12,7 @@ use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features, set_scoring_input, training_parse_options};
 use sheaf_formats::convert::is_omitted_field;
 use sheaf_formats::types;
-use sheaf_job::{Job, LabelUse, TableFormat};
+use sheaf_job::{Job, LabelUse, RecommenderQuery, TableFormat};
 use sheaf_learn::drift::DriftCounts;
 use sheaf_learn::suggest::closest_name;
 use sheaf_records::artifact::ModelArtifact;
@@ -28,6 +28,9 @@ use crate::drift_monitor::DriftMonitor;
 /// The time for which the plan of a query that uses the current time is reused before it is replanned.
 const REPLAN_INTERVAL_NS: i64 = 1_000_000_000;
 
+/// The maximum number of cached plans of recommender queries.
+const MAX_QUERY_PLANS: usize = 64;
+
 /// A model that is loaded and ready to score.
 pub struct LoadedModel {
     /// The model's registry record.
@@ -40,6 +43,8 @@ pub struct LoadedModel {
     table_plan: Result<Mutex<(i64, Arc<ScoringPlan>)>, String>,
     /// Whether the model's SQL may depend on the current time, in which case `table_plan` is refreshed periodically.
     uses_current_time: bool,
+    /// The plans of the recommender queries that have been requested.
+    query_plans: Mutex<BTreeMap<RecommenderQuery, Arc<ScoringPlan>>>,
     scorer: ScorerSpec,
     stores: StoreRegistry,
 }
@@ -63,6 +68,11 @@ impl LoadedModel {
     pub async fn open(registry: &ModelRegistry, record: ModelRecord, monitored: Option<bool>) -> Result<Self, ExecutionError> {
         let (stores, now_ns) = (registry.json_store().stores.clone(), sheaf_records::now_ns());
         let artifact = ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?;
+        if !record.blobs.is_empty() {
+            // Load the blobs now, so that a damaged model is never swapped in and no request waits for the store.
+            artifact.model.check(&artifact.pipeline.schema)?;
+            artifact.model.kind().load_all_blobs()?;
+        }
         let mut monitoring = None;
         if monitored.unwrap_or(record.job.monitor.is_some()) {
             let monitor = DriftMonitor::open(registry, &record, &artifact, record.job.monitor.as_deref()).await?;
@@ -93,6 +103,7 @@ impl LoadedModel {
             prepared_plan: prepared,
             table_plan: Err(String::new()),
             uses_current_time,
+            query_plans: Mutex::default(),
             scorer,
             stores,
         };
@@ -128,6 +139,23 @@ impl LoadedModel {
         let scoring_plan = self.plan_table_rows(now_ns).await.map_err(ExecutionError::internal)?;
         *table.lock().unwrap_or_else(PoisonError::into_inner) = (now_ns, Arc::clone(&scoring_plan));
         Ok(scoring_plan)
+    }
+
+    /// Returns the plan for a query of a recommender. Its rows have the prepared user or item column.
+    pub fn plan_query(&self, query: RecommenderQuery) -> Result<Arc<ScoringPlan>, ExecutionError> {
+        let mut plans = self.query_plans.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(plan) = plans.get(&query) {
+            return Ok(Arc::clone(plan));
+        }
+        let mut scorer = ScorerSpec::new(self.scorer.pipeline.clone(), self.scorer.model.clone());
+        scorer.details.query = Some(query);
+        let (columns, format) = (prepared_columns(&self.record, &scorer), training_format(&self.record));
+        let session = create_session(&self.stores, sheaf_records::now_ns());
+        let scorer = StreamingScorer::for_prepared_rows(&scorer, &columns, &format.parse_options, &session)?;
+        if plans.len() == MAX_QUERY_PLANS {
+            plans.clear();
+        }
+        Ok(Arc::clone(plans.entry(query).or_insert(ScoringPlan::new(columns, format, scorer, &[]))))
     }
 
     /// Plans the scoring of raw table rows at the time `now_ns`, or returns the reason why the model cannot score them.

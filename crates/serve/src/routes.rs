@@ -15,6 +15,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use serde_json::{Value, json};
+use sheaf_job::{RecommenderOperation, RecommenderQuery};
 use sheaf_records::error::ExecutionError;
 use sheaf_runtime::admin::metrics_response;
 use sheaf_score::model::{LoadedModel, ScoringPlan};
@@ -93,12 +94,23 @@ fn find_model<'a>(state: &'a ServerState, path: &UrlParams) -> Result<(&'a str, 
     })
 }
 
+/// Removes the parameters of a recommender query from those of a request, and parses them.
+fn take_recommender_query(params: &mut UrlParams, path: &str) -> Result<Option<RecommenderQuery>, HttpError> {
+    let sides = RecommenderOperation::ALL.map(|operation| params.remove(operation.name()));
+    let query =
+        RecommenderQuery::parse(sides.each_ref().map(Option::as_deref), params.remove("top").as_deref()).map_err(bad_request)?;
+    if query.is_some() && (path.starts_with("/v2/") || !params.is_empty()) {
+        return Err(bad_request("send a recommender query to /invocations, with no other parameter than `top`"));
+    }
+    Ok(query)
+}
+
 /// Returns the scoring plan that the `?rows=` parameter selects.
 async fn select_plan(model: &LoadedModel, query: &UrlParams) -> Result<Arc<ScoringPlan>, HttpError> {
     match (query.get("rows").map(String::as_str), model.prepared_only_reason()) {
-        _ if query.keys().any(|key| key != "rows") => {
-            Err(bad_request("the only supported query parameter is `rows`; name the model in the path: /models/NAME/invocations"))
-        }
+        _ if query.keys().any(|key| key != "rows") => Err(bad_request(
+            "the only supported query parameter is `rows`, apart from those of recommenders; name the model in the path: /models/NAME/invocations",
+        )),
         (Some("prepared"), _) => Ok(Arc::clone(&model.prepared_plan)),
         (Some("table"), Some(reason)) => Err(bad_request(format!("the model takes prepared rows: {reason}"))),
         (None | Some("table"), _) => Ok(model.default_plan().await?),
@@ -131,7 +143,7 @@ async fn score(
     let model_headers =
         [("sheaf-model", loaded_model.record.pinned_reference()), ("sheaf-model-sha256", loaded_model.record.sha256.clone())];
     let (rows, response) =
-        score_request(&state, loaded_model, &query, request).await.unwrap_or_else(|error| (0, error.into_response()));
+        score_request(&state, loaded_model, query, request).await.unwrap_or_else(|error| (0, error.into_response()));
     state.metrics.requests.with_labels([reference, response.status().as_str()]).inc();
     state.metrics.rows.with_labels([reference]).inc_by(rows as u64);
     state.metrics.request_duration.with_labels([reference]).observe(start.elapsed());
@@ -144,15 +156,20 @@ async fn score(
 async fn score_request(
     state: &ServerState,
     model: Arc<LoadedModel>,
-    query: &UrlParams,
+    mut params: UrlParams,
     request: Request,
 ) -> Result<(usize, Response), HttpError> {
     state.admission.check_rate_limit()?;
     let (head, body) = request.into_parts();
     let (bytes, body_permit) = state.admission.read_body(body).await?;
     // `formats` holds the format of the request and that of the response.
-    let (formats, plan) = (BodyFormat::negotiate(&head.headers)?, select_plan(&model, query).await?);
-    let (is_small, max_bytes) = (bytes.len() <= SMALL_BODY_BYTES, state.options.max_body_bytes);
+    let (formats, query) = (BodyFormat::negotiate(&head.headers)?, take_recommender_query(&mut params, head.uri.path())?);
+    let plan = match query {
+        Some(query) => model.plan_query(query)?,
+        None => select_plan(&model, &params).await?,
+    };
+    // A query scans all candidates, however small its body is.
+    let (is_small, max_bytes) = (bytes.len() <= SMALL_BODY_BYTES && query.is_none(), state.options.max_body_bytes);
     let score_body = move || {
         let is_open_inference = head.uri.path().starts_with("/v2/");
         let (json, tensors) =
@@ -164,7 +181,10 @@ async fn score_request(
             BodyFormat::Json if is_open_inference => inference::parse_rows(&mut payload, tensors, &plan.matrix_columns)?,
             BodyFormat::Json => mlflow::parse_rows(payload.take(), &plan.matrix_columns)?,
         };
-        body::check_request_size(input.num_rows(), plan.required_columns.len())?;
+        body::check_request_size(
+            input.num_rows(),
+            query.map_or(plan.required_columns.len(), |query| query.max_values_per_row()),
+        )?;
         let scored = plan.score(&input).map_err(|error| match model.prepared_only_reason() {
             Some(reason) => error.context(format!("the model takes prepared rows ({reason})")),
             None => error,

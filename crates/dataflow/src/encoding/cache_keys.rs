@@ -133,6 +133,7 @@ impl EncodingSpec {
             // Hash it, because it may contain an entire model.
             OutputSource::Auxiliary(auxiliary) => return format!("beside {:x}", Sha256::digest(to_key(auxiliary))),
             OutputSource::Number(column) => (NUMERIC_KEY_KIND, column.as_str(), None, None),
+            OutputSource::Key(column) => ("key", column.as_str(), None, None),
             OutputSource::Text(column) => ("text", column.as_str(), None, None),
             OutputSource::AbbreviatedText(column) => ("glimpse", column.as_str(), None, None),
             // A tested predicate reads parameters, just as a filter does.

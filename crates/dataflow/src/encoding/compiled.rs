@@ -21,7 +21,7 @@ use crate::encoding::numeric_column::encode_numeric;
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds, RowPredicate};
 use crate::features::canonical_string::for_each_string;
 use crate::features::column_types::{cast_to, missing_mask, to_f64, type_name};
-use crate::features::distinct::distinct_strings;
+use crate::features::distinct::{distinct_keys, distinct_strings};
 use crate::features::expression::{self, CompiledExpression};
 use crate::features::run::{self, BatchRows, ColumnValues, ColumnsByName, CompiledOp, TrainingRows, plain_column};
 use crate::features::{FeatureType, FitError};
@@ -279,6 +279,10 @@ impl CompiledEncoding {
                 }
                 _ => encode_number(&output.name),
             },
+            OutputSource::Key(name) => {
+                let (codes, values) = plain_column(columns, name).and_then(|(array, ty)| distinct_keys(&array, ty))?;
+                Ok(EncodedColumn::Bytes { codes: permutation.apply(codes).into(), values: values.into() })
+            }
             OutputSource::Text(name) | OutputSource::AbbreviatedText(name) => {
                 let (array, ty) = plain_column(columns, name)?;
                 let (codes, mut values) = distinct_strings(&array, ty)?;

@@ -48,7 +48,11 @@ impl ModelPredictor {
         let mut fields = Vec::new();
         let float_field = |name: &str| Field::new(name, DataType::Float64, true);
         let classes = match model.task() {
-            PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Anomaly | PredictionTask::Cluster => None,
+            PredictionTask::Regression
+            | PredictionTask::Ranking
+            | PredictionTask::Recommendation
+            | PredictionTask::Anomaly
+            | PredictionTask::Cluster => None,
             PredictionTask::Binary | PredictionTask::Multiclass => Some(ClassLabels::from_target(pipeline.target.as_ref())?),
         };
         match &classes {
@@ -92,6 +96,7 @@ impl ModelPredictor {
         // The shard index and row IDs are placeholders.
         let shard = PreparedShard { index: 0, batch: batch.clone(), row_ids: vec![0; rows] };
         let encoded: EncodedShard = self.encoding.encode(&shard)?;
+        self.scorer.load_blobs(None).map_err(FitError::from_model_error)?;
         let scores = self.scorer.predict(&encoded, 0..rows);
         let output_count = self.model.output_count(&self.features);
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.fields.len());

@@ -2,8 +2,10 @@
 //! per row.
 
 use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, UInt32Array};
-use arrow::compute::take;
-use arrow::datatypes::{Date32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type};
+use arrow::compute::{cast, take};
+use arrow::datatypes::{
+    DataType, Date32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type,
+};
 use sheaf_learn::interner::StringInterner;
 use sheaf_learn::shard::NULL;
 
@@ -37,13 +39,20 @@ pub(crate) fn distinct_strings(array: &ArrayRef, ty: FeatureType) -> Result<Dict
     let mut is_present = Vec::with_capacity(distinct_values.len());
     for_each_string(&distinct_values, ty, |_, text| {
         is_present.push(text.is_some());
-        values.push(text.map_or_else(Box::default, |t| t.as_bytes().into()));
+        values.push(text.map_or_else(Box::default, |t| t.into_owned().into_bytes().into()));
     });
     if is_present.contains(&false) {
         let missing = |code: &u32| is_present.get(*code as usize) == Some(&false);
         codes.iter_mut().filter(|code| missing(code)).for_each(|code| *code = NULL);
     }
     Ok((codes, values))
+}
+
+/// Like [`distinct_strings`], but keeps all digits of decimals, which databases often use for identifiers.
+pub(crate) fn distinct_keys(array: &ArrayRef, ty: FeatureType) -> Result<DictionaryEncoded, FitError> {
+    let FeatureType::Decimal(..) = ty else { return distinct_strings(array, ty) };
+    let text = cast(array, &DataType::Utf8).map_err(|source| FitError::Arrow { operation: "format keys".into(), source })?;
+    distinct_strings(&text, FeatureType::Text)
 }
 
 /// Returns `convert(canonical string)` for every row, and `missing` for missing values. `convert` sees every string at

@@ -61,6 +61,13 @@ pub enum FitError {
     },
 }
 
+impl FitError {
+    /// Converts an error of loading or checking a model.
+    pub(crate) fn from_model_error(error: sheaf_learn::algorithm::LearnError) -> Self {
+        Self::Data(error.to_string())
+    }
+}
+
 impl From<FeatureFitError> for FitError {
     fn from(error: FeatureFitError) -> FitError {
         match error {

@@ -41,7 +41,8 @@ pub(crate) fn column_uses(job: &Job, prepared_schema: &Schema, plan: &FeaturePla
             .unwrap_or_default();
         let role = col.role.clone().unwrap_or_else(|| "feature".into());
         let feeds_feature = feature_inputs.contains(&col.name);
-        let has_required_role = role.split(", ").any(|r| ["target", "weight", "offset", "split", "key", "query"].contains(&r));
+        let has_required_role =
+            role.split(", ").any(|r| ["target", "weight", "offset", "split", "key", "query", "user", "item"].contains(&r));
         let reason = usage_reason(job, plan, col, feeds_feature);
         ColumnUse { name: col.name.clone(), data_type, role, used: feeds_feature || has_required_role, reason }
     };
@@ -61,6 +62,7 @@ fn usage_reason(job: &Job, plan: &FeaturePlan, col: &FeatureColumn, feeds_featur
         Some("target") if plan.transform_target.is_some() => "feature steps are fitted against it".into(),
         Some("target") => format!("target of {algorithm}"),
         Some("key") => "identifies the row".into(),
+        Some(role @ ("user" | "item")) => format!("{role} of {algorithm}"),
         Some("weight") => "sample weight".into(),
         Some("offset") => "added to the linear predictor".into(),
         Some("query") => "groups the rows that are ranked together".into(),

@@ -27,7 +27,7 @@ impl CompiledScorer {
         scored: &RecordBatch,
         counts: &mut DriftCounts,
     ) -> Result<(), FitError> {
-        let Some(drift) = &self.drift else { return Ok(()) };
+        let (Some(drift), super::ScorerOutput::Predictions(predictor, _)) = (&self.drift, &self.output) else { return Ok(()) };
         counts.rows += prepared.num_rows() as u64;
         // The monitored inputs come first, followed by the monitored prediction columns.
         for (index, (reference, bin_counts)) in drift.columns().zip(&mut counts.columns).enumerate() {
@@ -41,7 +41,7 @@ impl CompiledScorer {
         if drift.slices.is_empty() {
             return Ok(());
         }
-        let model = self.predictor.model();
+        let model = predictor.model();
         // Aggregate the predictions by slice. Multiclass and clustering models have no single score, so they use zeros.
         let scores = match model.task() {
             PredictionTask::Multiclass | PredictionTask::Cluster => vec![0.0; scored.num_rows()],

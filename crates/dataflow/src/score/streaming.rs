@@ -79,7 +79,7 @@ impl StreamingScorer {
             scorer: compiled,
             input,
             prepare: None,
-            required_columns: feature_inputs(&scorer),
+            required_columns: scorer.model_inputs(),
             read_columns: inputs,
             drift_counts: None,
         })
@@ -124,7 +124,7 @@ impl StreamingScorer {
             positions.into_iter().map(|index| table_schema.field(index).name().clone()).collect()
         };
         let (required_columns, read_columns) =
-            (source_columns(&compile(Some(&feature_inputs(&scorer)))?), source_columns(&prepare));
+            (source_columns(&compile(Some(&scorer.model_inputs()))?), source_columns(&prepare));
         let input = InputColumns {
             positions: prepare.source_columns.clone(),
             schema: Arc::new(Schema::new(fields)),
@@ -236,11 +236,6 @@ fn take_rows(scored: &RecordBatch, positions: &dyn Array) -> Result<RecordBatch,
 
 fn with_nullable_fields(schema: &Schema) -> SchemaRef {
     Arc::new(Schema::new(schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect::<Vec<_>>()))
-}
-
-/// Returns the prepared columns that the features are computed from.
-fn feature_inputs(scorer: &ScorerSpec) -> Vec<String> {
-    crate::encoding::EncodingSpec::scoring(&scorer.pipeline).inputs()
 }
 
 /// Restricts the scorer's key and monitoring slice columns to those present in `rows`.

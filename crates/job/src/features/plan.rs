@@ -324,7 +324,7 @@ impl FeaturePlanner<'_> {
             errors.extend(unsupported_feature_error(col, &train.algorithm));
             self.warnings.extend(feature_warning(col));
         }
-        if self.schema.features().next().is_none() && self.errors.is_empty() {
+        if self.schema.features().next().is_none() && self.errors.is_empty() && self.job.columns.user.is_none() {
             let error = JobError::at("features", "no feature column is left");
             errors.push(error.hint(
                 "columns with a role are never features; remove one from `columns.ignore` or `columns.key`, and encode \

@@ -201,9 +201,11 @@ pub(super) fn from_params(
         PredictionTask::Multiclass => {
             TreeObjective::MulticlassBrier(MulticlassBrierObjective { classes: schema.classes.len() as u32 })
         }
-        PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Anomaly | PredictionTask::Cluster => {
-            TreeObjective::SquaredError(SquaredError)
-        }
+        PredictionTask::Regression
+        | PredictionTask::Ranking
+        | PredictionTask::Recommendation
+        | PredictionTask::Anomaly
+        | PredictionTask::Cluster => TreeObjective::SquaredError(SquaredError),
     };
     Ok(TreeBoosting { settings, objective, class_weight, simd_level, schema: schema.clone() })
 }

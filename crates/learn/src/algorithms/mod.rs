@@ -1,6 +1,7 @@
 //! The learners (training algorithms). Each has a module here and an entry in [`crate::registry`]. The linear learners
 //! share the code in [`glm`].
 
+pub mod als;
 pub mod decision_tree;
 pub mod extra_trees;
 mod forests;

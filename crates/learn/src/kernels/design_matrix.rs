@@ -158,6 +158,12 @@ fn view_column<'a>(
             check_sparse(offsets, entries, kind.width())?;
             DesignColumn::Packed { offsets, entries, width: kind.width() }
         }
+        // The keys of a recommender have no feature indices.
+        (EncodedColumn::Bytes { codes, .. }, FeatureKind::Categorical { names })
+            if names.is_empty() && codes.len() == shard_rows =>
+        {
+            DesignColumn::Code { codes, width: 0 }
+        }
         (EncodedColumn::Bytes { .. }, _) => {
             return Err("a string column cannot be used as a feature; encode it (one_hot, hash) or drop it".into());
         }

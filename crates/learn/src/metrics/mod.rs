@@ -6,6 +6,7 @@
 //! * `auc` and `lift` have those that need the rows sorted by score. Workers sort the scores together:
 //!   `score_histogram` cuts the scores into ranges, `reduce_scatter` shuffles them, and `exact_ranking` computes the
 //!   ranks.
+//! * `recommendation` has the top-k metrics of recommenders.
 //! * `model_assessment` repeats the evaluation for several models, slices, bootstrap replicates and permuted features.
 //! * `scoring` produces the scores, and `program` is the distributed algorithm that runs the evaluation over the
 //!   shards.
@@ -26,6 +27,7 @@ pub mod model_assessment;
 mod multiclass;
 mod prediction_profile;
 mod program;
+mod recommendation;
 mod reduce_scatter;
 mod registry;
 mod score_histogram;

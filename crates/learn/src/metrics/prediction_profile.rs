@@ -11,6 +11,7 @@ use super::MetricsOutput;
 use super::program::MetricsEvaluator;
 use super::reduce_scatter::{RankPlan, RankRouting};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
+use crate::model_kind::ModelScorer;
 use crate::program::reduce_scatter::{ErasedReduceScatter, ExchangeResources, ReduceScatter};
 use crate::program::{DistributedProgram, ErasedAlgorithm};
 use crate::shard::EncodedShard;
@@ -69,6 +70,10 @@ impl<A: DistributedAlgorithm<Output = MetricsOutput>> DistributedAlgorithm for W
     type ShardState = A::ShardState;
     type Partial = CombinedPartial<A::Partial>;
     type Output = MetricsOutput;
+
+    fn scorers(&self) -> Vec<&dyn ModelScorer> {
+        [self.evaluator.scorers(), self.profiler.scorers()].concat()
+    }
 
     fn start(&self) -> Result<Self::State, LearnError> {
         Ok(State { evaluation: self.evaluator.start()?, is_profiled: false, predictions: None })

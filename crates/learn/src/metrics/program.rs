@@ -27,6 +27,7 @@ use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, Merg
 use crate::kernels::SimdLevel;
 use crate::model::decided::DEFAULT_THRESHOLD;
 use crate::model::{Model, PredictionTask};
+use crate::model_kind::ModelScorer;
 use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::program::{DistributedProgram, ProgramSpec};
 use crate::shard::{DataSplit, EncodedShard};
@@ -78,6 +79,8 @@ pub(super) struct MetricsEvaluator {
     pub threshold: f64,
     /// True if the result should include curves and the binary confusion matrix.
     pub with_curves: bool,
+    /// True if rows without a score are left out, instead of being an error.
+    pub skips_unscored_rows: bool,
 }
 
 /// The coordinator's state: the results so far and the progress of the ranking.
@@ -151,6 +154,12 @@ impl MetricsEvaluator {
         let split_sums = |split: DataSplit| {
             let is_evaluated = self.scorer.splits[split as usize] && !shard.range(split).is_empty();
             let scored_rows = scored_rows(split as usize).filter(|_| is_evaluated)?;
+            let kept: Option<(Vec<f64>, Vec<f64>, Vec<f64>)> =
+                self.skips_unscored_rows.then(|| scored_rows.rows().filter(|(score, ..)| !score.is_nan()).collect());
+            let scored_rows = match &kept {
+                Some((scores, target, weight)) => ScoredRows { scores, target, weight: Some(weight), ..scored_rows },
+                None => scored_rows,
+            };
             let sum_term = |metric: &&MetricDefinition| {
                 let MetricComputation::Term(term, ..) = metric.computation else { return None };
                 Some(CompensatedSum::from_terms(scored_rows.rows().filter(|(.., w)| *w > 0.0).map(|(f, y, w)| w * term(f, y))))
@@ -268,7 +277,9 @@ impl MetricsEvaluator {
                 confusion_totals.one_vs_rest_auc(weighted, |class| scan(class).auc())
             }
             (MetricComputation::Classes(_) | MetricComputation::OneVsRestAuc { .. }, None)
-            | (MetricComputation::Queries(_) | MetricComputation::Clusters, _) => Err("the metric does not apply to this task"),
+            | (MetricComputation::Queries(_) | MetricComputation::TopK(..) | MetricComputation::Clusters, _) => {
+                Err("the metric does not apply to this task")
+            }
         }?;
         if value.is_finite() { Ok(value) } else { Err(TOO_LARGE) }
     }
@@ -307,7 +318,9 @@ fn check_invalid_rows(task: PredictionTask, split: DataSplit, sums: &MetricSums)
     let name = split.name();
     let target_problem = match task {
         PredictionTask::Binary | PredictionTask::Anomaly => "a target other than 0 and 1: remove them or set `columns.positive`",
-        PredictionTask::Regression | PredictionTask::Ranking => "a missing or infinite target: remove them",
+        PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Recommendation => {
+            "a missing or infinite target: remove them"
+        }
         PredictionTask::Multiclass => "a target that is not one of the model's classes: correct the labels",
         PredictionTask::Cluster => "a target, but clustering does not use one",
     };
@@ -340,6 +353,10 @@ impl DistributedAlgorithm for MetricsEvaluator {
     type ShardState = ScoreCache;
     type Partial = EvaluationPartial;
     type Output = MetricsOutput;
+
+    fn scorers(&self) -> Vec<&dyn ModelScorer> {
+        self.scorer.model().into_iter().collect()
+    }
 
     fn start(&self) -> Result<EvaluationState, LearnError> {
         let split_count = DataSplit::ALL.len();
@@ -481,6 +498,9 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
     let metric_names = if metric_names.is_empty() { default_metric_names(params.task) } else { metric_names };
     let metrics = metric_names.iter().map(|name| MetricDefinition::parse(params.task, name)).collect::<Result<Vec<_>, _>>()?;
     let (task, per_pass) = (params.task, params.per_pass);
+    if task == PredictionTask::Recommendation {
+        return super::recommendation::evaluator::build(model.as_slice(), &metrics, splits, None);
+    }
     if task == PredictionTask::Cluster {
         let Some(Model::Clusters(model)) = model else {
             return Err(invalid_param("model", "clustering metrics require the clustering model".into()));
@@ -493,7 +513,9 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
         return Ok(with_prediction_profile(query_evaluator(scorer, &metrics), profiler));
     }
     let threshold = model.as_ref().map_or(DEFAULT_THRESHOLD, Model::decision_threshold);
-    Ok(with_prediction_profile(MetricsEvaluator { task, scorer, metrics, per_pass, threshold, with_curves: true }, profiler))
+    let skips_unscored_rows = model.is_some_and(|model| model.kind().skips_unscored_rows());
+    let evaluator = MetricsEvaluator { task, scorer, metrics, per_pass, threshold, with_curves: true, skips_unscored_rows };
+    Ok(with_prediction_profile(evaluator, profiler))
 }
 
 /// Creates the evaluator of learning-to-rank metrics for the given scores.

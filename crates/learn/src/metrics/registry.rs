@@ -8,6 +8,7 @@ use super::learning_to_rank::{self, QueryMetric};
 use super::lift::GainsScan;
 use super::losses;
 use super::multiclass::ConfusionTotals;
+use super::recommendation::{TOP_K_METRICS, TopKFormula};
 use super::sums::MetricSums;
 use crate::algorithm::LearnError;
 use crate::task::PredictionTask::{self, Anomaly, Binary, Cluster, Multiclass, Regression};
@@ -58,6 +59,8 @@ pub(super) enum MetricComputation {
     OneVsRestAuc { weighted: bool },
     /// The ranking within each query group.
     Queries(QueryMetric),
+    /// The top k recommendations of each user.
+    TopK(usize, TopKFormula),
     /// The distances between rows and cluster centers.
     Clusters,
 }
@@ -83,7 +86,7 @@ fn mean(_: &MetricSums, mean: f64) -> MetricOutcome {
     Ok(mean)
 }
 
-/// All metrics except the learning-to-rank metrics, which are in `learning_to_rank`.
+/// All metrics except those in `learning_to_rank` and `recommendation`.
 #[rustfmt::skip]
 const METRICS: &[MetricDefinition] = &[
     MetricDefinition { name: "auc", tasks: &[Binary, Anomaly], default_for: &[Binary, Anomaly], doc: "area under the ROC curve; ties count as one half", aliases: &["roc_auc", "roc_auc_score", "area_under_roc", "auroc"], computation: MetricComputation::Ranks(ThresholdScan::auc), ..HIGHER_IS_BETTER },
@@ -179,7 +182,7 @@ pub(super) const fn define_query_metric(
 
 /// Returns all built-in metrics.
 pub fn all_metrics() -> impl Iterator<Item = &'static MetricDefinition> {
-    METRICS.iter().chain(&learning_to_rank::QUERY_METRICS)
+    METRICS.iter().chain(&learning_to_rank::QUERY_METRICS).chain(TOP_K_METRICS.as_flattened())
 }
 
 /// Returns the metrics of a task.

@@ -102,6 +102,11 @@ impl EvaluationScorer {
         Self { source, schema: EncodedSchema::default(), splits: [true; DataSplit::ALL.len()], outputs }
     }
 
+    /// Returns the model, unless the scores are columns.
+    pub fn model(&self) -> Option<&dyn ModelScorer> {
+        if let ScoreSource::Model(model) = &self.source { Some(model.as_ref()) } else { None }
+    }
+
     /// Returns the group of classes that begins at `first_class` and is ranked together.
     pub fn class_group(&self, first_class: usize) -> Range<usize> {
         first_class..self.outputs.min(first_class + CLASSES_PER_GROUP)

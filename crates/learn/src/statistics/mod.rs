@@ -34,6 +34,7 @@ use serde_json::Value;
 pub(crate) use sorted_runs::{SortedRuns, merge_runs, runs_from_sorted};
 
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, WireValue};
+use crate::model_kind::ModelScorer;
 use crate::program::ProgramSpec;
 use crate::shard::{DataSplit, EncodedColumn, EncodedShard};
 
@@ -135,6 +136,10 @@ pub(crate) trait SinglePass: Send + Sync + 'static {
     type Output: Serialize + DeserializeOwned;
     /// Returns the partial result of one shard (a leaf of the reduction tree), or `None` if it has no relevant rows.
     fn compute_partial(&self, shard: &EncodedShard) -> Option<Self::Partial>;
+    /// See [`DistributedAlgorithm::scorers`].
+    fn scorers(&self) -> Vec<&dyn ModelScorer> {
+        Vec::new()
+    }
     /// Computes the final result from the merged partials.
     fn finalize(&self, total: Option<Self::Partial>) -> Result<Self::Output, LearnError>;
 }
@@ -149,6 +154,10 @@ impl<T: SinglePass> DistributedAlgorithm for SinglePassAlgorithm<T> {
     type ShardState = ();
     type Partial = T::Partial;
     type Output = T::Output;
+
+    fn scorers(&self) -> Vec<&dyn ModelScorer> {
+        self.0.scorers()
+    }
 
     fn start(&self) -> Result<Self::State, LearnError> {
         Ok(None)

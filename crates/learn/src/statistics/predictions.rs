@@ -68,7 +68,10 @@ impl PredictionProfiler {
 
     fn predicted_class(&self, scores: &[f64]) -> Option<u32> {
         match (self.task, scores) {
-            (PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Anomaly, _) => None,
+            (
+                PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Recommendation | PredictionTask::Anomaly,
+                _,
+            ) => None,
             _ if scores.iter().any(|score| score.is_nan()) => None,
             (PredictionTask::Binary, scores) => Some(u32::from(scores[0] >= self.threshold)),
             (PredictionTask::Multiclass, scores) => Some(most_probable_class(scores) as u32),
@@ -80,7 +83,9 @@ impl PredictionProfiler {
     /// class or of each class.
     fn output_names(&self) -> Vec<String> {
         match self.task {
-            PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Anomaly => vec!["prediction".to_owned()],
+            PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Recommendation | PredictionTask::Anomaly => {
+                vec!["prediction".to_owned()]
+            }
             PredictionTask::Binary => vec!["probability".to_owned()],
             PredictionTask::Multiclass => self.schema.classes.iter().map(|class| format!("probability_{class}")).collect(),
             // The first output is the cluster index, which is profiled as a class instead.
@@ -92,6 +97,10 @@ impl PredictionProfiler {
 impl SinglePass for PredictionProfiler {
     type Partial = SampledPredictions;
     type Output = Vec<ColumnProfile>;
+
+    fn scorers(&self) -> Vec<&dyn ModelScorer> {
+        vec![self.model.as_ref()]
+    }
 
     fn compute_partial(&self, shard: &EncodedShard) -> Option<SampledPredictions> {
         let rows = self.sampler.sample_rows_with_size(shard, self.sample_size());

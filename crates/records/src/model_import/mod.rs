@@ -230,6 +230,7 @@ impl ImportedModel {
             version: None,
             sha256: self.artifact.sha256()?,
             artifact: artifact_hash,
+            blobs: Vec::new(),
             // The ID is random, because the file alone does not identify the model, which also depends on the options
             // and on the release that read it. The registry still gives an equal model its existing version.
             job_id: format!("import-{}", ulid::Ulid::new()),
@@ -278,6 +279,7 @@ pub fn import(bytes: &[u8], name: &str, options: &ImportOptions) -> Result<Impor
     let numeric_feature = |name| EncodedFeature { name, kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
     let classes = target.as_ref().map(TargetSpec::classes).unwrap_or_default();
     let mut pipeline = FeaturePipeline {
+        identifiers: Vec::new(),
         steps: vec![FittedStep { id: IMPORT_STEP.to_owned(), key_path: IMPORT_STEP.to_owned(), ops }],
         schema: EncodedSchema { features: names.into_iter().map(numeric_feature).collect(), classes },
         target,

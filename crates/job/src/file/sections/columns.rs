@@ -20,13 +20,15 @@ const COLUMNS: MapGrammar = MapGrammar {
         "time",
         "group",
         "query",
+        "user",
+        "item",
         "weight",
         "offset",
         "categorical",
         "ignore",
     ],
     hidden: &[],
-    reserved: &["user", "item"],
+    reserved: &[],
     migration_hints: &[
         ("label", "write `target`"),
         ("labelCol", "write `target`"),
@@ -38,6 +40,9 @@ const COLUMNS: MapGrammar = MapGrammar {
         ("sample_weight", "write `weight`"),
         ("weights_column", "write `weight`"),
         ("offsetCol", "write `offset`"),
+        ("userCol", "write `user`"),
+        ("itemCol", "write `item`"),
+        ("rating", "write `target`"),
         ("id", "write `key`"),
         ("index", "write `key`"),
         ("timestamp", "write `time`"),
@@ -73,6 +78,8 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> ColumnRoles {
         time: read_single_role(reader, &fields, "time"),
         group: read_single_role(reader, &fields, "group"),
         query: read_single_role(reader, &fields, "query"),
+        user: read_single_role(reader, &fields, "user"),
+        item: read_single_role(reader, &fields, "item"),
         weight: read_single_role(reader, &fields, "weight"),
         offset: read_single_role(reader, &fields, "offset"),
         categorical: read_list_role(reader, &fields, "categorical"),
@@ -107,7 +114,8 @@ fn read_positive_class(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Optio
 /// Records an error if the target, weight or offset column also has another role.
 pub fn validate_role_conflicts(reader: &mut JobFileReader<'_>, roles: &ColumnRoles) {
     let exclusive_roles = [("target", &roles.target), ("weight", &roles.weight), ("offset", &roles.offset)];
-    let other_roles = [("time", &roles.time), ("group", &roles.group), ("query", &roles.query)];
+    let other_roles =
+        [("time", &roles.time), ("group", &roles.group), ("query", &roles.query), ("user", &roles.user), ("item", &roles.item)];
     let list_roles = [("key", &roles.key), ("ignore", &roles.ignore), ("categorical", &roles.categorical)];
     for (i, (role, column)) in exclusive_roles.iter().enumerate() {
         let Some(column) = column else { continue };
@@ -140,6 +148,8 @@ pub fn schema() -> Value {
             "time": column_name,
             "group": column_name,
             "query": column_name,
+            "user": column_name,
+            "item": column_name,
             "weight": column_name,
             "offset": column_name,
             "categorical": columns_schema(),

@@ -4,8 +4,13 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
+use sheaf_learn::recommender::MatrixSide;
+use sheaf_learn::recommender::top_k::MAX_TOP;
 
-use crate::{ContributionOutput, Job, MAX_CONTRIBUTIONS, PredictSection, PredictionDetails, TableFormat, WriteMode, WriteSpec};
+use crate::{
+    ContributionOutput, Job, MAX_CONTRIBUTIONS, PredictSection, PredictionDetails, RecommenderOperation, RecommenderQuery,
+    TableFormat, WriteMode, WriteSpec,
+};
 
 use super::tables;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
@@ -14,9 +19,24 @@ use crate::file::yaml::{YamlNode, YamlScalar, shorten};
 
 const PREDICT: MapGrammar = MapGrammar {
     description: "`predict`",
-    keys: &["from", "tables", "where", "keep", "to", "mode", "format", "explain", "leaves", "staged"],
+    keys: &[
+        "from",
+        "tables",
+        "where",
+        "keep",
+        "to",
+        "mode",
+        "format",
+        "explain",
+        "leaves",
+        "staged",
+        "recommend",
+        "similar",
+        "factors",
+        "top",
+    ],
     hidden: &[],
-    reserved: &["partitions", "top"],
+    reserved: &["partitions"],
     migration_hints: &[
         ("output", "write `to`"),
         ("path", "write `to`"),
@@ -107,7 +127,21 @@ fn read_details(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Predi
         leaves: fields.get("leaves").and_then(|n| reader.boolean(n, &fields.path_of("leaves"))).unwrap_or(false),
         staged: staged.map(|interval| interval.unwrap_or(1)),
         margins: false,
+        query: read_recommender_query(reader, fields),
     }
+}
+
+fn read_recommender_query(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<RecommenderQuery> {
+    let (side_names, earlier_errors) = (MatrixSide::ALL.map(MatrixSide::name), reader.diagnostics.len());
+    let keys = RecommenderOperation::ALL.map(RecommenderOperation::name);
+    let sides = keys.map(|key| reader.keyword(fields.get(key)?, &fields.path_of(key), &side_names, &[]));
+    let top = fields.get("top").and_then(|node| reader.integer(node, &fields.path_of("top"), 1, MAX_TOP as i128));
+    RecommenderQuery::parse(sides, top.map(|top| top.to_string()).as_deref()).unwrap_or_else(|message| {
+        if reader.diagnostics.len() == earlier_errors {
+            reader.error_at("predict", message);
+        }
+        None
+    })
 }
 
 /// Maximum number of trees between two staged predictions.
@@ -292,6 +326,10 @@ pub fn schema() -> Value {
                 "anyOf": [{"type": "boolean"}, {"type": "integer", "minimum": 1, "maximum": MAX_CONTRIBUTIONS}],
                 "description": "Feature contributions (SHAP values) for each row: all of them, or the N largest as a list"
             },
+            "recommend": {"enum": ["items", "users"], "description": "The best items for each user, or users for each item"},
+            "similar": {"enum": ["items", "users"], "description": "The most similar items or users"},
+            "factors": {"enum": ["items", "users"], "description": "The factors of each item or user, as a list"},
+            "top": {"type": "integer", "minimum": 1, "maximum": MAX_TOP, "description": "The number of results per row"},
             "leaves": {"type": "boolean", "description": "The leaf index that each row reaches in every tree, as a list"},
             "staged": {
                 "anyOf": [{"type": "boolean"}, {"type": "integer", "minimum": 1, "maximum": MAX_STAGE_INTERVAL}],

@@ -14,6 +14,7 @@ use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, Merg
 use crate::metrics::formula::TermTotal;
 use crate::metrics::program::MetricsEvaluator;
 use crate::metrics::{DEFAULT_PER_PASS, MetricsOutput};
+use crate::model_kind::ModelScorer;
 use crate::program::reduce_scatter::{ErasedReduceScatter, ShuffleCapacity};
 use crate::shard::EncodedShard;
 use crate::statistics::{SortedRuns, merge_runs};
@@ -239,6 +240,10 @@ impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> Di
     type ShardState = CaseBatchShardState<A::ShardState>;
     type Partial = CaseBatchPartial<A::Partial>;
     type Output = AssessmentResult;
+
+    fn scorers(&self) -> Vec<&dyn ModelScorer> {
+        self.cases.models.iter().map(AsRef::as_ref).collect()
+    }
 
     fn start(&self) -> Result<Self::State, LearnError> {
         let spec = &self.cases.spec;

@@ -32,6 +32,12 @@ const POISSON_CDF: [u32; 12] = {
     out
 };
 
+/// Samples the number of copies of a key in a bootstrap replicate from Poisson(1), by inverting its distribution function.
+pub(in crate::metrics) fn sample_poisson(stream: RandomStream, key: u128) -> usize {
+    let bits = stream.block(key)[0];
+    POISSON_CDF.iter().filter(|cumulative| bits >= **cumulative).count()
+}
+
 /// One evaluation within an assessment.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum AssessmentCase {
@@ -64,7 +70,7 @@ pub(super) struct CaseBuilder {
     /// The number of score columns.
     pub outputs: usize,
     /// Empty if the metrics are computed directly from the feature columns (clustering or precomputed scores).
-    models: Vec<Box<dyn ModelScorer>>,
+    pub models: Vec<Box<dyn ModelScorer>>,
     /// The schema of the feature columns alone.
     feature_schema: EncodedSchema,
     /// The sampled rows that supply the values of shuffled features.
@@ -234,11 +240,7 @@ impl CaseBuilder {
     /// result gives each copy its own query id.
     fn resample_rows(&self, rows: &EncodedShard, replicate: u32, score_order: &[usize]) -> (Vec<usize>, Option<Vec<u32>>) {
         let stream = RandomStream::new(self.spec.seed, "bootstrap", u64::from(replicate), 0);
-        // Sample the row's multiplicity from Poisson(1) by inverting the distribution function.
-        let multiplicity = |row: usize| {
-            let bits = stream.block(self.sampling_key(rows, row))[0];
-            POISSON_CDF.iter().filter(|cumulative| bits >= **cumulative).count()
-        };
+        let multiplicity = |row: usize| sample_poisson(stream, self.sampling_key(rows, row));
         let Some(query) = rows.query.as_ref().filter(|_| self.spec.task == PredictionTask::Ranking) else {
             return (score_order.iter().flat_map(|row| std::iter::repeat_n(*row, multiplicity(*row))).collect(), None);
         };

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use cases::MAX_SLICES;
+pub(super) use cases::sample_poisson;
 
 use self::case_batches::CaseBatchEvaluator;
 use self::cases::CaseBuilder;
@@ -167,6 +168,10 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
                 is_single_step: false,
             }))
         }
+        PredictionTask::Recommendation => {
+            let splits = DataSplit::ALL.map(|split| split == assessment.split);
+            super::recommendation::evaluator::build(&assessment.models, &metrics, splits, Some(&assessment))?
+        }
         PredictionTask::Ranking => {
             let evaluators = cases
                 .thresholds
@@ -185,6 +190,7 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
                 per_pass,
                 threshold: *threshold,
                 with_curves: false,
+                skips_unscored_rows: assessment.models.iter().any(|model| model.kind().skips_unscored_rows()),
             };
             // Metrics of a single score that need no ranking follow from the sums of one step.
             let is_single_step = outputs == 1 && !metrics.iter().any(|metric| metric.is_ranked());
