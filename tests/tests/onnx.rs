@@ -396,8 +396,12 @@ fn networks_predict_the_same_in_another_runtime() {
 fn hashed_features_cannot_be_exported() {
     let hashed = EncodedFeature { name: "words".into(), kind: FeatureKind::Sparse { width: 2 } };
     let schema = EncodedSchema { features: vec![hashed], classes: Vec::new() };
-    let model =
-        sheaf_learn::model::LinearModel { task: PredictionTask::Regression, intercept: 0.0, coefficients: vec![1.0, 2.0] };
+    let model = sheaf_learn::model::LinearModel {
+        link: None,
+        task: PredictionTask::Regression,
+        intercept: 0.0,
+        coefficients: vec![1.0, 2.0],
+    };
     let error = onnx::export(&artifact(&schema, Model::Linear(model), false)).unwrap_err().to_string();
     assert!(error.contains("feature `words` is hashed") && error.contains("one_hot"), "{error}");
 }

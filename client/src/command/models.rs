@@ -145,6 +145,10 @@ fn manifest(record: &ModelRecord) -> Result<Value, CommandError> {
     if let Some(confusion) = &result.confusion {
         value["confusion"] = json!(confusion);
     }
+    if let (Some(summary), Some(coefficients)) = (&result.summary, &record.coefficients) {
+        value["standard_errors"] = json!(summary.standard_errors(record.intercept, coefficients));
+        value["summary"] = json!(summary);
+    }
     let algorithm = record.job.train.as_ref().map(|t| t.algorithm.as_str());
     value["algorithm"] = json!(algorithm.or(record.imported.as_ref().map(|origin| origin.library.as_str())));
     value["parameters"] = json!(record.job.train.as_ref().map(|t| &t.params));

@@ -62,7 +62,12 @@ impl TitledTable {
     /// Renders the title and the first rows for a terminal. Numeric columns that do not fit continue in another table
     /// below.
     pub fn render(&self, style: &OutputStyle) -> String {
-        let rows = &self.rows[..self.rows.len().min(MAX_TERMINAL_ROWS)];
+        self.render_first(MAX_TERMINAL_ROWS, style)
+    }
+
+    /// Like [`Self::render`], with another limit on the rows.
+    pub(super) fn render_first(&self, max_rows: usize, style: &OutputStyle) -> String {
+        let rows = &self.rows[..self.rows.len().min(max_rows)];
         // The width of a column is that of its widest cell or header, plus one space of padding on each side.
         let width = |column: usize| {
             rows.iter()

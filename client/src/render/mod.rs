@@ -17,6 +17,7 @@ pub mod plot;
 mod profile;
 pub mod progress;
 pub mod queries;
+pub mod regression_summary;
 pub mod report;
 pub mod rows;
 pub mod tables;

@@ -72,7 +72,7 @@ pub fn model_card(manifest: &Value, result: &JobResult, style: &OutputStyle) -> 
         metrics,
         class_metrics,
         confusion,
-        coefficients_table(manifest, style),
+        super::regression_summary::render_summary(result, style).or_else(|| coefficients_table(manifest, style)),
         cluster_centers(manifest, style),
         importances_table(manifest, style),
         profile::profile_table(manifest, style),

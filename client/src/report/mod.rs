@@ -16,6 +16,7 @@ use sheaf_records::job_result::{
 use sheaf_records::observation::MonitoringObservation;
 
 use crate::render::format;
+use crate::render::regression_summary::summary_tables;
 use charts::{ChartAxes, ChartSeries, bar_chart, escape_html, format_number, line_chart};
 pub use model_card::render_model_card;
 
@@ -38,6 +39,7 @@ pub fn render_report(result: &JobResult, observations: &[MonitoringObservation])
         section("Confidence intervals", analysis::confidence_intervals(result)),
         section("Evaluation plots", evaluation::evaluation_plots(result)),
         section("Confusion matrix", evaluation::confusion_matrix(result)),
+        section("Regression summary", analysis::html_tables(summary_tables(result))),
         section("Metrics by slice", analysis::metrics_by_slice(result)),
         section("Feature importance", feature_importance_chart(result)),
         section("Permutation feature importance and partial dependence", analysis::explanation_charts(result)),

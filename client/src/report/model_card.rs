@@ -10,6 +10,7 @@ use super::{
     warning_list,
 };
 use crate::render::monitoring::alias_history_table;
+use crate::render::regression_summary::summary_tables;
 use crate::render::{format, models};
 
 /// Renders the model card for a manifest as returned by `sheaf models show`, extended with `inputs` and `observations`.
@@ -41,6 +42,7 @@ pub fn render_model_card(model: &str, manifest: &Value, result: &JobResult, obse
         section("Calibration and decision threshold", analysis::decision_threshold(result)),
         section("Confidence intervals", analysis::confidence_intervals(result)),
         section("Evaluation plots", evaluation::evaluation_plots(result)),
+        section("Regression summary", analysis::html_tables(summary_tables(result))),
         section("Metrics by slice", analysis::metrics_by_slice(result)),
         section("Feature importance", feature_importance_chart(result)),
         section("Data quality checks", checks_table(result)),

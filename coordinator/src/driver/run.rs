@@ -16,6 +16,8 @@ use sheaf_dataflow::plan::DatasetPlan;
 use sheaf_dataflow::read_options;
 use sheaf_job::{CheckSeverity, ExportFormat, Job, PublishSpec, TrainSpec};
 use sheaf_learn::algorithm::ProgressMetric;
+use sheaf_learn::algorithms::glm::summary;
+use sheaf_learn::algorithms::glm::summary_table::RegressionSummary;
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::metrics::MetricsOutput;
 use sheaf_learn::model::{FitResult, Model, PredictionTask};
@@ -35,9 +37,10 @@ use sheaf_records::job_result::{
 use sheaf_records::onnx;
 use sheaf_records::registry::{ExportedFile, ModelRecord};
 
-use super::evaluation_requests::{EvaluatedModel, EvaluationData};
+use super::evaluation_requests::{EvaluatedModel, EvaluationData, build_fit_request};
 use super::folds::{self, FoldResults};
 use super::model_analysis::{self, ModelAnalysis};
+use super::stage_runner::StageRunner;
 use super::{
     DriverOutput, JobDriver, calibration, checks, explain, leakage, phases, predict, profile, promote, split, thresholds,
     timing_report, tune, write_section,
@@ -106,6 +109,7 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     let early_stopping = stops_early(train) && params.contains_key(EARLY_STOPPING);
     let trained = train_model(driver, job, (train, params), &pipeline, &dataset, warm_start_model.as_ref()).await?;
     report.training = Some(trained.summary(train, early_stopping));
+    report.regression_summary = trained.regression_summary;
     let model = trained.fitted.model.with_target_transform(job.columns.target_transform);
     let mut artifact = ModelArtifact::new(pipeline.for_scoring(), model);
     artifact.mean_contributions = trained.fitted.mean_contributions;
@@ -166,6 +170,7 @@ pub struct JobReportBuilder {
     pub checks: Vec<CheckOutcome>,
     profile: ProfileOutput,
     training: Option<TrainingSummary>,
+    regression_summary: Option<RegressionSummary>,
     /// The metrics of each data split, if the model was evaluated.
     pub metrics: Option<MetricsOutput>,
     /// The cross-validation results.
@@ -225,6 +230,7 @@ impl JobReportBuilder {
             recipe: self.recipe.clone(),
             checks: Some(self.checks.clone()),
             training: self.training.clone().into(),
+            summary: self.regression_summary.clone(),
             tune: self.tune.clone(),
             decision: self.decision.clone(),
             metrics: Some(metrics.map(|metrics| metrics.splits.clone()).unwrap_or_default()),
@@ -300,6 +306,8 @@ struct TrainingOutcome {
     fitted: FitResult,
     losses: Vec<f64>,
     validation_losses: Vec<f64>,
+    #[serde(default)]
+    regression_summary: Option<RegressionSummary>,
 }
 
 impl TrainingOutcome {
@@ -312,7 +320,7 @@ impl TrainingOutcome {
         };
         let series =
             |name| (0..reports.len()).filter(is_new_round).filter_map(|step| metric_value(&reports[step], name)).collect();
-        Self { fitted, losses: series("loss"), validation_losses: series("validation_loss") }
+        Self { fitted, losses: series("loss"), validation_losses: series("validation_loss"), regression_summary: None }
     }
 
     /// Returns the training summary for the job result.
@@ -377,13 +385,24 @@ async fn train_model(
     let request =
         FitRequest { label: "train".into(), encoding: EncodingSpec::features(job, pipeline).for_training(job), program };
     // Checkpoints let a restarted coordinator or a new leader resume training.
-    let (value, finished_stage) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ true).await?;
+    let (mut value, finished_stage) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ true).await?;
+    let summary_request = value.get_mut(summary::REQUEST_KEY).map(Value::take);
     let fitted: FitResult =
         serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the fitted model: {e}")))?;
     for warning in &fitted.warnings {
         driver.warn(warning.clone());
     }
-    let outcome = TrainingOutcome::new(fitted, &finished_stage.reports);
+    let mut outcome = TrainingOutcome::new(fitted, &finished_stage.reports);
+    if let Some(params) = summary_request {
+        let encoding = EncodingSpec::features(job, pipeline).for_training(job);
+        // A runner reports no steps, which would be mistaken for those of training.
+        let mut runner = StageRunner::single(driver, dataset);
+        let table: RegressionSummary = runner.compute(build_fit_request("summary", summary::NAME, encoding, params)).await?;
+        let timings = runner.timings;
+        driver.timings.push((TRAIN_PHASE.to_owned(), timings));
+        table.warnings.iter().filter(|_| outcome.fitted.converged).for_each(|warning| driver.warn(warning));
+        outcome.regression_summary = Some(table);
+    }
     driver.finish_phase(&outcome).await?;
     Ok(outcome)
 }

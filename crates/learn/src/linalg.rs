@@ -41,6 +41,12 @@ impl SymmetricMatrix {
         self.packed[self.index(i, j)]
     }
 
+    /// Sets element (i, j).
+    pub(crate) fn set(&mut self, i: usize, j: usize, value: f64) {
+        let position = self.index(i, j);
+        self.packed[position] = value;
+    }
+
     /// Returns true if every element is finite.
     pub fn is_finite(&self) -> bool {
         self.packed.iter().all(|a| a.is_finite())
@@ -151,7 +157,7 @@ impl CholeskyFactorization {
     }
 
     /// Solves L L' x = b by forward and back substitution.
-    fn substitute(&self, b: &[f64]) -> Vec<f64> {
+    pub(crate) fn substitute(&self, b: &[f64]) -> Vec<f64> {
         let n = self.matrix.size();
         let mut x = vec![0.0; n];
         for i in (0..n).filter(|&i| !self.dependent[i]) {

@@ -242,7 +242,7 @@ mod tests {
             ..Default::default()
         };
         let coefficients = vec![0.7, -1.1, 0.3, 2.5, 0.01, 0.02, -0.03];
-        (schema, shard, Model::Linear(LinearModel { task: PredictionTask::Binary, intercept: 0.1, coefficients }))
+        (schema, shard, Model::Linear(LinearModel { link: None, task: PredictionTask::Binary, intercept: 0.1, coefficients }))
     }
 
     #[test]

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::algorithm::LearnError;
-use crate::algorithms::glm::regularization_path;
+use crate::algorithms::glm::{regularization_path, summary};
 use crate::algorithms::{
-    als, decision_tree, extra_trees, gradient_boosting, isolation_forest, kmeans, linear_regression, logistic_regression, mlp,
-    random_forest,
+    als, decision_tree, extra_trees, generalized_linear_model, gradient_boosting, isolation_forest, kmeans, linear_regression,
+    logistic_regression, mlp, random_forest,
 };
 use crate::decision::scores;
 use crate::explain::sample;
@@ -34,6 +34,7 @@ pub const ALGORITHMS: &[RegistryEntry] = &[
     als::ENTRY,
     decision_tree::ENTRY,
     extra_trees::ENTRY,
+    generalized_linear_model::ENTRY,
     gradient_boosting::ENTRY,
     isolation_forest::ENTRY,
     kmeans::ENTRY,
@@ -52,6 +53,7 @@ pub const ALGORITHMS: &[RegistryEntry] = &[
     statistic_entry("predictions", "a model's predictions on the training rows", |spec, _| predictions::build(spec)),
     statistic_entry("profile", "per-column profile of the training rows", profile::build),
     statistic_entry("quantiles", "exact quantiles of each column", |spec, _| quantiles::build(spec)),
+    statistic_entry(summary::NAME, "standard errors, deviance and AIC of an unpenalized linear model", summary::build),
     statistic_entry("relations", "association of each column with the target", |spec, _| target_association::build(spec)),
     statistic_entry(sample::NAME, "a deterministic random sample of the rows", |spec, _| sample::build(spec)),
     statistic_entry(scores::NAME, "distribution of a binary classifier's scores per class", |spec, _| scores::build(spec)),
@@ -104,7 +106,6 @@ pub enum LearnerLookup {
 /// Learner names that are reserved but not supported yet.
 const RESERVED_LEARNERS: &[&str] = &[
     "huber",
-    "glm",
     "linear_svm",
     "factorization_machine",
     "one_vs_rest",

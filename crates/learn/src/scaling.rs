@@ -227,6 +227,11 @@ impl FeatureScaling {
         Ok(scaling)
     }
 
+    /// Returns the intercept of a model without features: the log-odds of the positive class, or the mean target.
+    pub(crate) fn null_intercept(&self) -> f64 {
+        if let [negative, positive] = self.class_totals[..] { crate::math::ln(positive / negative) } else { self.target_mean }
+    }
+
     /// Converts the intercept and coefficients from the optimizer's space to the scale of the schema.
     pub fn to_schema_scale(&self, schema: &EncodedSchema, intercept: f64, coefficients: &[f64]) -> (f64, Vec<f64>) {
         let (shift, scale) = feature_shifts_and_scales(schema);

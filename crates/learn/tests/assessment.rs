@@ -30,7 +30,7 @@ fn rows(count: usize, segment: DataSplit) -> TestDataset {
 }
 
 fn model() -> Model {
-    Model::Linear(LinearModel { task: PredictionTask::Binary, intercept: 0.0, coefficients: vec![2.0, -1.0] })
+    Model::Linear(LinearModel { link: None, task: PredictionTask::Binary, intercept: 0.0, coefficients: vec![2.0, -1.0] })
 }
 
 #[test]
@@ -54,7 +54,8 @@ fn penalties_in_one_pass_match_single_fits_with_subsampled_hessians() {
 #[test]
 fn models_evaluated_together_match_individual_evaluation() {
     let shards = rows(5_000, DataSplit::Test).shards(700);
-    let linear = |b| Model::Linear(LinearModel { task: PredictionTask::Binary, intercept: 0.0, coefficients: vec![2.0, b] });
+    let linear =
+        |b| Model::Linear(LinearModel { link: None, task: PredictionTask::Binary, intercept: 0.0, coefficients: vec![2.0, b] });
     let models = [-1.0, -0.5, 0.0].map(linear);
     let evaluate = |models: &[Model], metrics: &[&str]| {
         let assessment = AssessmentSpec::new(

@@ -412,7 +412,7 @@ fn a_multiclass_model_is_scored_during_evaluation() {
 
 #[test]
 fn a_model_is_scored_during_evaluation() {
-    let model = Model::Linear(LinearModel { task: PredictionTask::Binary, intercept: -0.5, coefficients: vec![2.0] });
+    let model = Model::Linear(LinearModel { link: None, task: PredictionTask::Binary, intercept: -0.5, coefficients: vec![2.0] });
     let case = &reference()[1];
     let rows = case.data();
     let shards = rows.shards(64);

@@ -16,6 +16,7 @@ use crate::registry::ModelRecord;
 /// A request that a client submits to the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "both variants hold a job, and few requests exist at a time")]
 pub enum JobRequest {
     /// Runs a job file.
     Run {

@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::checks::CheckOutcome;
 use sheaf_job::JobParam;
+use sheaf_learn::algorithms::glm::summary_table::RegressionSummary;
 use sheaf_learn::metrics::{ClassMetrics, ConfusionMatrix, EvaluationCurve};
 use sheaf_learn::model::PredictionTask;
 
@@ -160,6 +161,9 @@ result_structs! {
         /// The most important features according to the model's own gains or coefficients.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub features: Option<FeatureRanking>,
+        /// The standard errors and fit statistics of an unpenalized linear model.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub summary: Option<RegressionSummary>,
         /// Permutation importance and partial dependence.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub explanation: Option<ModelExplanation>,

@@ -109,7 +109,8 @@ fn take_recommender_query(params: &mut UrlParams, path: &str) -> Result<Option<R
 async fn select_plan(model: &LoadedModel, query: &UrlParams) -> Result<Arc<ScoringPlan>, HttpError> {
     match (query.get("rows").map(String::as_str), model.prepared_only_reason()) {
         _ if query.keys().any(|key| key != "rows") => Err(bad_request(
-            "the only supported query parameter is `rows`, apart from those of recommenders; name the model in the path: /models/NAME/invocations",
+            "the only supported query parameter is `rows`, or for a recommender `recommend`, `similar`, `factors` and `top`; \
+             name the model in the path: /models/NAME/invocations",
         )),
         (Some("prepared"), _) => Ok(Arc::clone(&model.prepared_plan)),
         (Some("table"), Some(reason)) => Err(bad_request(format!("the model takes prepared rows: {reason}"))),

@@ -64,7 +64,10 @@ pub enum FitError {
 impl FitError {
     /// Converts an error of loading or checking a model.
     pub(crate) fn from_model_error(error: sheaf_learn::algorithm::LearnError) -> Self {
-        Self::Data(error.to_string())
+        match error {
+            sheaf_learn::algorithm::LearnError::Storage(message) => Self::Data(format!("cannot load the model: {message}")),
+            other => Self::Data(other.to_string()),
+        }
     }
 }
 

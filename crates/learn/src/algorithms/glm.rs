@@ -1,4 +1,4 @@
-//! Generalized linear models: the training code shared by linear and binary logistic regression.
+//! Generalized linear models: the training code shared by linear regression, logistic regression and other families.
 //!
 //! One statistics pass over the training rows is followed by L-BFGS or Newton steps. The objective is Σ w·loss / Σ w +
 //! l1·‖β‖₁ + l2/2·‖β‖₂². The intercept is never penalized.
@@ -7,7 +7,12 @@
 //! They work on standardized features, while the workers evaluate the unscaled *stored* columns of each shard.
 //! [`FeatureScaling`] converts between the two. The *width* of a schema is its number of coefficients.
 
+pub(super) mod family;
+pub(super) mod family_learner;
+mod negative_binomial;
 pub mod regularization_path;
+pub mod summary;
+pub mod summary_table;
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +21,6 @@ use super::linear_regression::is_too_wide;
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, ProgressMetric};
 use crate::kernels::{self, AffineTransform, DesignMatrix, DesignStatistics, GlmLoss, LinearPredictor, RowTargets, SimdLevel};
 use crate::linalg::SymmetricMatrix;
-use crate::math;
 use crate::model::{LinearModel, Model, PredictionTask};
 use crate::optimizer::{LbfgsOptimizer, NewtonOptimizer, OptimizerStatus, StoppingCriteria};
 use crate::program::elementwise::ElementwisePartial;
@@ -63,6 +67,8 @@ pub struct GlmLearner {
     pub switch_to_newton_after: Option<u32>,
     /// The stopping criteria.
     pub stopping_criteria: StoppingCriteria,
+    /// Whether the result asks for a regression summary.
+    pub with_summary: bool,
     /// The SIMD instruction set.
     pub simd_level: SimdLevel,
     /// The schema of the shards.
@@ -86,6 +92,9 @@ pub struct FittedLinear {
     #[serde(default)]
     #[serde(rename = "expected")]
     pub expected_contributions: Vec<f64>,
+    /// The parameters of the [`summary`] program, if the model gets a summary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary_request: Option<summary::SummaryRequest>,
 }
 
 /// The coordinator's training state.
@@ -234,33 +243,11 @@ impl DistributedAlgorithm for GlmLearner {
     }
 
     fn finish(&self, state: GlmState) -> Result<FittedLinear, LearnError> {
-        let (Some(scaling), Some(optimizer)) = (&state.scaling, &state.optimizer) else {
-            return Err(LearnError::Data("training has not started".into()));
-        };
-        let (intercept, coefficients) = self.split_intercept(optimizer.point());
-        let (intercept, coefficients) = scaling.to_schema_scale(&self.schema, intercept, coefficients);
-        if !intercept.is_finite() || coefficients.iter().any(|c| !c.is_finite()) {
-            return Err(LearnError::Data("the coefficients overflow: scale the features or the target".into()));
-        }
         let task = match self.loss {
             GlmLoss::Squared => PredictionTask::Regression,
             GlmLoss::Logistic => PredictionTask::Binary,
         };
-        let loss = optimizer.objective() - self.penalty(scaling, optimizer.point());
-        if !loss.is_finite() {
-            return Err(overflow_error());
-        }
-        // Subtracting the penalty can leave a tiny negative value due to rounding.
-        let loss = if loss < 0.0 { 0.0 } else { loss };
-        let converged = match state.status {
-            OptimizerStatus::Converged => true,
-            OptimizerStatus::Stalled => optimizer.relative_gradient() <= STALLED_TOLERANCE,
-            OptimizerStatus::Continue | OptimizerStatus::IterationLimit => false,
-        };
-        let warnings = self.warnings(scaling, optimizer, converged, loss);
-        let model = Model::Linear(LinearModel { task, intercept, coefficients });
-        let expected_contributions = crate::explain::linear::expected_contributions(&model, &self.schema, &scaling.mean);
-        Ok(FittedLinear { model, iterations: optimizer.iterations(), converged, loss, warnings, expected_contributions })
+        self.finish_fit(&state, task)
     }
 }
 
@@ -285,6 +272,44 @@ impl ElementwisePartial for GlmLearner {
 }
 
 impl GlmLearner {
+    fn finish_fit(&self, state: &GlmState, task: PredictionTask) -> Result<FittedLinear, LearnError> {
+        let (Some(scaling), Some(optimizer)) = (&state.scaling, &state.optimizer) else {
+            return Err(LearnError::Data("training has not started".into()));
+        };
+        let (intercept, coefficients) = self.split_intercept(optimizer.point());
+        let (intercept, coefficients) = scaling.to_schema_scale(&self.schema, intercept, coefficients);
+        if !intercept.is_finite() || coefficients.iter().any(|c| !c.is_finite()) {
+            return Err(LearnError::Data("the coefficients overflow: scale the features or the target".into()));
+        }
+        let loss = optimizer.objective() - self.penalty(scaling, optimizer.point());
+        if !loss.is_finite() {
+            return Err(overflow_error());
+        }
+        // Subtracting the penalty can leave a tiny negative value due to rounding.
+        let loss = if loss < 0.0 { 0.0 } else { loss };
+        let converged = match state.status {
+            OptimizerStatus::Converged => true,
+            OptimizerStatus::Stalled => optimizer.relative_gradient() <= STALLED_TOLERANCE,
+            OptimizerStatus::Continue | OptimizerStatus::IterationLimit => false,
+        };
+        let is_separated = task == PredictionTask::Binary && self.l1 == 0.0 && scaling.l2 == 0.0 && loss < SEPARATION_LOSS;
+        let warnings = self.warnings(scaling, optimizer, converged, is_separated);
+        // Perfectly separated classes have no maximum likelihood estimate to summarize.
+        let summary_request =
+            (self.with_summary && !is_separated).then(|| summary::SummaryRequest::new(self, scaling, optimizer.point()));
+        let model = Model::Linear(LinearModel { link: None, task, intercept, coefficients });
+        let expected_contributions = crate::explain::linear::expected_contributions(&model, &self.schema, &scaling.mean);
+        Ok(FittedLinear {
+            model,
+            iterations: optimizer.iterations(),
+            converged,
+            loss,
+            warnings,
+            expected_contributions,
+            summary_request,
+        })
+    }
+
     /// Splits an optimizer point into the intercept (0 if there is none) and the coefficients.
     fn split_intercept<'p>(&self, point: &'p [f64]) -> (f64, &'p [f64]) {
         if self.fit_intercept { (point[0], &point[1..]) } else { (0.0, point) }
@@ -334,37 +359,8 @@ impl GlmLearner {
             GlmStepInput::Statistics => None,
             GlmStepInput::Gradient(point) | GlmStepInput::SecondOrder { point, .. } => point.class_weight,
         };
-        let (design_matrix, rows) = self.read_rows(shard, range, class_weight)?;
+        let (design_matrix, rows) = read_rows(&self.schema, shard, range, class_weight)?;
         self.run_kernel(step_input, &design_matrix, rows)
-    }
-
-    /// Returns the design matrix and the targets of a range of rows.
-    fn read_rows<'s>(
-        &self,
-        shard: &'s EncodedShard,
-        range: std::ops::Range<usize>,
-        class_weight: Option<[f64; 2]>,
-    ) -> Result<(DesignMatrix<'s>, RowTargets<'s>), LearnError> {
-        let design_matrix = DesignMatrix::new(&self.schema, shard, range.clone())?;
-        let check_length = |role: &str, values: &'_ Option<SharedSlice<f64>>| match values {
-            Some(v) if v.len() != shard.rows => {
-                Err(LearnError::Data(format!("shard {} has {} {role}s for {} rows", shard.index, v.len(), shard.rows)))
-            }
-            _ => Ok(()),
-        };
-        check_length("target", &shard.target)?;
-        check_length("weight", &shard.weight)?;
-        check_length("offset", &shard.offset)?;
-        let Some(target) = &shard.target else {
-            return Err(LearnError::Data("there is no target: name the column in `columns.target`".into()));
-        };
-        let rows = RowTargets {
-            target: &target[range.clone()],
-            weight: shard.weight.as_ref().map(|w| &w[range.clone()]),
-            offset: shard.offset.as_ref().map(|o| &o[range.clone()]),
-            class_weight,
-        };
-        Ok((design_matrix, rows))
     }
 
     /// Runs the SIMD kernel that computes the partial for a step input.
@@ -421,6 +417,14 @@ impl GlmLearner {
 
     /// Derives the feature scaling from the dataset statistics, and initializes the optimizer.
     fn initialize(&self, state: &mut GlmState, statistics: &DesignStatistics) -> Result<(), LearnError> {
+        let scaling = self.create_scaling(statistics)?;
+        let intercept = scaling.null_intercept();
+        self.start_optimizer(state, scaling, intercept);
+        Ok(())
+    }
+
+    /// Checks the dataset statistics, and derives the feature scaling from them.
+    fn create_scaling(&self, statistics: &DesignStatistics) -> Result<FeatureScaling, LearnError> {
         check_training_data(&self.schema, statistics)?;
         let options = ScalingOptions {
             fit_intercept: self.fit_intercept,
@@ -432,13 +436,14 @@ impl GlmLearner {
         if scaling.factor.iter().chain(&scaling.center).any(|x| !x.is_finite()) || !scaling.weight.is_finite() {
             return Err(LearnError::Data("the sum of the features or weights overflows: scale them down".into()));
         }
+        Ok(scaling)
+    }
+
+    /// Starts the optimizer at the model that has only this intercept.
+    fn start_optimizer(&self, state: &mut GlmState, scaling: FeatureScaling, intercept: f64) {
         let mut start = self.with_zero_intercept(std::iter::repeat_n(0.0, scaling.factor.len()));
-        // Start from the intercept-only model: the mean target, or the log-odds of the positive class.
         if self.fit_intercept {
-            start[0] = match self.loss {
-                GlmLoss::Squared => scaling.target_mean,
-                GlmLoss::Logistic => math::ln(scaling.class_totals[1] / scaling.class_totals[0]),
-            };
+            start[0] = intercept;
         }
         let (l1, l2) = (self.l1_penalties(&scaling), self.l2_penalties(&scaling));
         state.optimizer = Some(match self.solver {
@@ -448,7 +453,6 @@ impl GlmLearner {
             GlmSolver::Lbfgs => GlmOptimizer::Lbfgs(LbfgsOptimizer::new(start, l1, self.stopping_criteria)),
         });
         state.scaling = Some(scaling);
-        Ok(())
     }
 
     /// Returns the gradient of the mean loss in optimizer coordinates, given the sums over the stored columns.
@@ -540,10 +544,13 @@ impl GlmLearner {
     }
 
     /// Returns warnings about constant or collinear features, perfect separation and lack of convergence.
-    fn warnings(&self, scaling: &FeatureScaling, optimizer: &GlmOptimizer, converged: bool, loss: f64) -> Vec<String> {
+    fn warnings(&self, scaling: &FeatureScaling, optimizer: &GlmOptimizer, converged: bool, is_separated: bool) -> Vec<String> {
         let names = self.schema.dense_feature_names();
         let mut warnings = Vec::new();
-        let constant_features = names.iter().filter(|(j, _)| scaling.factor[*j] == 0.0);
+        // A reference category is also fixed at 0, but is not constant.
+        let is_numeric = numeric_feature_mask(&self.schema);
+        let constant_features =
+            names.iter().filter(|(j, _)| scaling.factor[*j] == 0.0 && (is_numeric[*j] || scaling.constant[*j]));
         if let Some(list) = format_name_list(constant_features.map(|(_, name)| name.as_str())) {
             warnings.push(format!("these features are constant in the training rows and get a coefficient of 0: {list}"));
         }
@@ -555,7 +562,7 @@ impl GlmLearner {
             }
         }
         let relative_gradient = optimizer.relative_gradient();
-        if self.loss == GlmLoss::Logistic && self.l1 == 0.0 && scaling.l2 == 0.0 && loss < SEPARATION_LOSS {
+        if is_separated {
             warnings.push("the classes are perfectly separated, so the coefficients grow without bound; set `l2` above 0".into());
         } else if !converged {
             let iterations = optimizer.iterations();
@@ -572,6 +579,35 @@ impl GlmLearner {
         }
         warnings
     }
+}
+
+/// Returns the design matrix and the targets of a range of rows.
+fn read_rows<'s>(
+    schema: &EncodedSchema,
+    shard: &'s EncodedShard,
+    range: std::ops::Range<usize>,
+    class_weight: Option<[f64; 2]>,
+) -> Result<(DesignMatrix<'s>, RowTargets<'s>), LearnError> {
+    let design_matrix = DesignMatrix::new(schema, shard, range.clone())?;
+    let check_length = |role: &str, values: &'_ Option<SharedSlice<f64>>| match values {
+        Some(v) if v.len() != shard.rows => {
+            Err(LearnError::Data(format!("shard {} has {} {role}s for {} rows", shard.index, v.len(), shard.rows)))
+        }
+        _ => Ok(()),
+    };
+    check_length("target", &shard.target)?;
+    check_length("weight", &shard.weight)?;
+    check_length("offset", &shard.offset)?;
+    let Some(target) = &shard.target else {
+        return Err(LearnError::Data("there is no target: name the column in `columns.target`".into()));
+    };
+    let rows = RowTargets {
+        target: &target[range.clone()],
+        weight: shard.weight.as_ref().map(|w| &w[range.clone()]),
+        offset: shard.offset.as_ref().map(|o| &o[range.clone()]),
+        class_weight,
+    };
+    Ok((design_matrix, rows))
 }
 
 /// Returns the size in bytes of `sum_count` floats, or 0 if it is negligible.

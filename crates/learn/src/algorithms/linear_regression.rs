@@ -18,7 +18,7 @@ use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry_entry::{ProgramKind, RegistryEntry};
 use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
-use rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, TOLERANCE};
+use rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, SUMMARY, TOLERANCE};
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
@@ -61,6 +61,7 @@ pub(super) mod rows {
     pub const STANDARDIZATION: ParameterSpec = define_parameter("standardization", Boolean, Depends("true, except for hashed and text features"), "whether to standardize the features before applying the penalties; coefficients are always returned on the \
          original scale").with_aliases(&["standardize"]);
     pub const MAX_ITERATIONS: ParameterSpec = define_parameter("max_iterations", COUNT, Fixed("1000"), "maximum number of solver iterations").with_aliases(&["max_iter", "max_iters", "n_iter", "num_iterations"]);
+    pub const SUMMARY: ParameterSpec = define_parameter("summary", Boolean, Depends("true without a penalty, for up to 256 numeric columns and 1,024 coefficients"), "whether to compute standard errors, p-values, the deviance and the AIC, in one more pass");
     pub const TOLERANCE: ParameterSpec = define_parameter("tolerance", NON_NEGATIVE, Depends("1e-9; 1e-3 with hashed or text features"), "convergence tolerance for the gradient norm, relative to its initial value");
 }
 
@@ -78,6 +79,7 @@ const PARAMS: &[ParameterSpec] = &[
     ),
     MAX_ITERATIONS,
     TOLERANCE,
+    SUMMARY,
 ];
 
 /// The hint for Spark's regularization parameters. Spark's linear regression first scales the target by its standard
@@ -132,6 +134,7 @@ pub fn from_params(
         SolverChoice::Lbfgs => GlmSolver::Lbfgs,
     };
     Ok(GlmLearner {
+        with_summary: super::glm::summary::is_requested(&params, &spec.schema)?,
         switch_to_newton_after: None,
         loss: GlmLoss::Squared,
         l1: params.number("l1")?,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::glm::{GlmLearner, GlmSolver};
-use super::linear_regression::rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, TOLERANCE};
+use super::linear_regression::rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, SUMMARY, TOLERANCE};
 use super::linear_regression::{EXTERNAL_PARAM_HINTS, is_too_wide, parse_stopping_criteria, too_wide_error};
 use super::softmax::SoftmaxLearner;
 use crate::algorithm::LearnError;
@@ -83,6 +83,7 @@ const PARAMS: &[ParameterSpec] = &[
     ),
     MAX_ITERATIONS,
     TOLERANCE,
+    SUMMARY,
 ];
 
 /// The value of the `solver` parameter.
@@ -114,6 +115,7 @@ pub fn from_params(
         SolverChoice::Auto | SolverChoice::Lbfgs => GlmSolver::Lbfgs,
     };
     Ok(GlmLearner {
+        with_summary: super::glm::summary::is_requested(&params, &spec.schema)?,
         switch_to_newton_after: may_switch_to_newton.then_some(LBFGS_ITERATIONS_BEFORE_NEWTON),
         loss: GlmLoss::Logistic,
         l1,
@@ -141,6 +143,9 @@ fn multiclass_from_params(
     let params = ParameterReader::new(params, PARAMS)?;
     if params.get("solver").and_then(Value::as_str) == Some("newton") {
         return Err(LearnError::param("solver", "`newton` supports only binary classification").hint("remove this parameter"));
+    }
+    if params.optional_flag("summary")? == Some(true) {
+        return Err(LearnError::param("summary", "a summary needs binary classification").hint("remove this parameter"));
     }
     let class_weight = parse_class_weight(&params, &schema.classes)?;
     Ok(SoftmaxLearner {

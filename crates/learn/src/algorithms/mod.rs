@@ -5,6 +5,7 @@ pub mod als;
 pub mod decision_tree;
 pub mod extra_trees;
 mod forests;
+pub mod generalized_linear_model;
 pub mod glm;
 pub mod gradient_boosting;
 pub mod isolation_forest;

@@ -27,6 +27,7 @@ pub mod simd;
 pub mod softmax;
 pub mod statistics;
 mod sweep;
+pub(crate) mod weighted_gram;
 
 pub use design_matrix::{DesignColumn, DesignMatrix};
 pub use gradient::{LossGradient, gradient};

@@ -17,12 +17,22 @@ use crate::trees::objective::LinkFunction;
 /// for sparse columns.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LinearModel {
-    /// The task, which selects the identity or the logistic link.
+    /// The task.
     pub task: PredictionTask,
+    /// The link function. By default, the task selects the identity or the logistic link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<LinkFunction>,
     /// The margin of a row whose features are all 0.
     pub intercept: f64,
     /// One coefficient per feature index, in schema order.
     pub coefficients: Vec<f64>,
+}
+
+impl LinearModel {
+    /// Returns the link function.
+    pub fn link_function(&self) -> LinkFunction {
+        self.link.unwrap_or(if self.task == PredictionTask::Binary { LinkFunction::Logistic } else { LinkFunction::Identity })
+    }
 }
 
 /// A multinomial model with one [`LinearModel`] margin per class. The probabilities are the softmax of the margins.
@@ -140,8 +150,7 @@ impl ModelKind for LinearModel {
     }
 
     fn create_scorer(&self, simd: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
-        let link = if self.task == PredictionTask::Binary { LinkFunction::Logistic } else { LinkFunction::Identity };
-        LinearScorer::new(simd, schema, link, std::iter::once((self.intercept, &self.coefficients)))
+        LinearScorer::new(simd, schema, self.link_function(), std::iter::once((self.intercept, &self.coefficients)))
     }
 
     fn raw_coefficients(&self, schema: &EncodedSchema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {

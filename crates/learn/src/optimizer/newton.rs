@@ -118,6 +118,11 @@ impl NewtonOptimizer {
         self
     }
 
+    /// Returns the gradient norm that the tolerance refers to.
+    pub fn initial_gradient_norm(&self) -> f64 {
+        self.initial_gradient_norm
+    }
+
     /// Returns the (sub)gradient norm at the best point, relative to the start.
     pub fn relative_gradient(&self) -> f64 {
         let norm = self.subgradient_norm(&self.point, &self.gradient);

@@ -257,7 +257,7 @@ impl<A: BlockAlgorithm> DistributedAlgorithm for BlockShuffle<A> {
 
     fn update(&self, state: &mut Self::State, total: Option<Self::Partial>) -> Result<AlgorithmProgress, LearnError> {
         match total.unwrap_or_else(|| ShufflePartial::Summary(0, Default::default())) {
-            ShufflePartial::Failed(error) => Err(LearnError::Data(error)),
+            ShufflePartial::Failed(error) if state.inner.is_none() => Err(LearnError::Data(error)),
             ShufflePartial::Summary(shards, summary) => {
                 state.shards = shards;
                 Ok(self.find_progress(state.inner.insert(self.algorithm.start(summary)?)))

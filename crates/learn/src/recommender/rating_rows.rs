@@ -19,7 +19,7 @@ const HEADER_BYTES: usize = 12;
 const PROBLEMS: [&str; 5] = [
     "no user; remove them in `prepare`",
     "no item; remove them in `prepare`",
-    "a user or item of more than 65,535 bytes; replace it with its `sha256` in `prepare`",
+    "a user or item of more than 65,535 bytes; replace it with its `md5` in `prepare`",
     "a target that is missing or beyond ±1e15; remove or rescale them in `prepare`",
     "a weight that is missing, negative or above 1e15; correct them in `prepare`",
 ];
@@ -47,7 +47,7 @@ impl MergeablePartial for RatingCounts {
 impl RatingCounts {
     pub fn check(&self) -> Result<(), LearnError> {
         match self.invalid_rows.iter().zip(PROBLEMS).find(|(rows, _)| **rows > 0) {
-            Some((rows, problem)) => Err(LearnError::Data(format!("{rows} training rows have {problem}"))),
+            Some((rows, problem)) => Err(LearnError::Data(format!("{rows} of the training rows have {problem}"))),
             None if self.rows == 0 => Err(LearnError::Data("there are no training rows with a positive weight".into())),
             None => Ok(()),
         }

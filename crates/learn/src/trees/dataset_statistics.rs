@@ -258,7 +258,7 @@ impl TreeDatasetStatistics {
                 .collect(),
             LinkFunction::Normalize => fractions().collect(),
             // Only imported models use these.
-            LinkFunction::Square | LinkFunction::LogOnePlus | LinkFunction::Step => vec![0.0],
+            _ => vec![0.0],
         }
     }
 }

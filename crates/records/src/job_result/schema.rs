@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 use sheaf_dataflow::checks::CheckOutcome;
 use sheaf_job::{CheckSeverity, JobParam};
+use sheaf_learn::algorithms::glm::summary_table::{RegressionSummary, SummaryTerm};
 use sheaf_learn::decision::calibration::ProbabilityCalibration;
 use sheaf_learn::explain::dependence::PartialDependence;
 use sheaf_learn::metrics::{ClassMetrics, ConfusionMatrix, EvaluationCurve};
@@ -274,6 +275,32 @@ describe_struct!(ConfusionMatrix as "ConfusionMatrix", "A confusion matrix.", op
 describe_struct!(EvaluationCurve as "EvaluationCurve", "The points from which evaluation charts are drawn.", optional ["scores", "rows"], {
     scores: "For a binary classifier: the score, positive weight and negative weight of each bin, highest score first.",
     rows: "For a regression: the predicted and actual values of sampled rows.",
+});
+
+describe_struct!(RegressionSummary as "RegressionSummary", "The summary of an unpenalized linear model.", optional [], {
+    family: "The distribution of the target.",
+    link: "The link function.",
+    statistic: "`t` if the dispersion is estimated, otherwise `z`.",
+    terms: "The intercept and the features, in order.",
+    rows: "The number of training rows with a positive weight.",
+    dispersion: "Pearson's estimate of the dispersion, or 1 if the family fixes it.",
+    theta: "The θ of the negative binomial family.",
+    deviance: "The residual deviance.",
+    residual_df: "The residual degrees of freedom.",
+    null_deviance: "The deviance of the model without features.",
+    null_df: "The degrees of freedom of that model.",
+    aic: "Akaike's information criterion. The Tweedie family has none.",
+    warnings: "The reasons to distrust the table.",
+});
+
+describe_struct!(SummaryTerm as "SummaryTerm", "One coefficient of a regression summary.", optional [], {
+    name: "The feature's name, or `(intercept)`.",
+    estimate: "The coefficient. It is undefined for a reference category and for a constant or collinear feature.",
+    standard_error: "The standard error if the family's variance is right.",
+    robust_standard_error: "The heteroskedasticity-consistent standard error.",
+    statistic: "The estimate divided by its standard error.",
+    p_value: "The two-sided p-value of the statistic.",
+    confidence_interval: "The 95% Wald interval.",
 });
 
 describe_struct!(PartialDependence as "PartialDependence", "The partial dependence of the predictions on one feature.", optional [], {

@@ -204,7 +204,7 @@ fn build_linear(task: PredictionTask, intercepts: Vec<f64>, mut coefficients: Ve
     check_output_count(intercepts.len())?;
     match (task, intercepts.len(), coefficients.len()) {
         (PredictionTask::Regression | PredictionTask::Binary, 1, 1) => {
-            Ok(Model::Linear(LinearModel { task, intercept: intercepts[0], coefficients: coefficients.remove(0) }))
+            Ok(Model::Linear(LinearModel { link: None, task, intercept: intercepts[0], coefficients: coefficients.remove(0) }))
         }
         (PredictionTask::Multiclass, ..) => Ok(Model::Softmax(SoftmaxModel { intercepts, coefficients })),
         _ => Err(ImportError::corrupt(format!("the coefficients do not fit the task {}", task.name()))),

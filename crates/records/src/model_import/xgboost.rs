@@ -436,7 +436,7 @@ fn build_linear(
     match (task, link, coefficients.as_slice()) {
         (PredictionTask::Multiclass, ..) => Ok(Model::Softmax(SoftmaxModel { intercepts, coefficients })),
         (PredictionTask::Binary, LinkFunction::Logistic, [row]) | (PredictionTask::Regression, LinkFunction::Identity, [row]) => {
-            Ok(Model::Linear(LinearModel { task, intercept: intercepts[0], coefficients: row.clone() }))
+            Ok(Model::Linear(LinearModel { link: None, task, intercept: intercepts[0], coefficients: row.clone() }))
         }
         _ => Err(ImportError::new(
             "linear models (`gblinear`) with this objective are not supported",

@@ -2,7 +2,7 @@
 //!
 //! The linear operators of `ai.onnx.ml` support only f32, so the models are written as f64 products and sums.
 
-use sheaf_learn::model::{LinearModel, PredictionTask, SoftmaxModel, feature_shifts_and_scales};
+use sheaf_learn::model::{LinearModel, SoftmaxModel, feature_shifts_and_scales};
 use sheaf_learn::shard::{EncodedSchema, FeatureKind};
 use sheaf_learn::trees::objective::LinkFunction;
 
@@ -25,7 +25,7 @@ impl OnnxExport for LinearModel {
     }
 
     fn score_kind(&self) -> ScoreKind {
-        ScoreKind::Linked(if self.task == PredictionTask::Binary { LinkFunction::Logistic } else { LinkFunction::Identity })
+        ScoreKind::Linked(self.link_function())
     }
 }
 

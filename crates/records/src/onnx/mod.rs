@@ -236,6 +236,26 @@ fn apply_link(
             let magnitude = graph.node("Abs", &[scores], Vec::new(), "absolute_scores");
             graph.node("Mul", &[scores, &magnitude], Vec::new(), name)
         }
+        LinkFunction::Inverse => graph.node("Reciprocal", &[scores], Vec::new(), name),
+        LinkFunction::Sqrt => graph.node("Mul", &[scores, scores], Vec::new(), name),
+        LinkFunction::Cloglog => {
+            let one = graph.float_constant("link_one", element_type, &[1], &[1.0]);
+            let hazard = graph.node("Exp", &[scores], Vec::new(), "hazard");
+            let log_survival = graph.node("Neg", &[&hazard], Vec::new(), "log_survival");
+            let survival = graph.node("Exp", &[&log_survival], Vec::new(), "survival");
+            graph.node("Sub", &[&one, &survival], Vec::new(), name)
+        }
+        // ONNX Runtime has the error function only for `f32`.
+        LinkFunction::Probit => {
+            let root = graph.float_constant("link_root", element_type, &[1], &[std::f64::consts::SQRT_2]);
+            let half = graph.float_constant("link_half", element_type, &[1], &[0.5]);
+            let argument = graph.node("Div", &[scores, &root], Vec::new(), "erf_argument");
+            let argument = graph.node("Cast", &[&argument], vec![int("to", i64::from(proto::element::FLOAT))], "erf_input");
+            let erf = graph.node("Erf", &[&argument], Vec::new(), "erf_output");
+            let erf = graph.node("Cast", &[&erf], vec![int("to", i64::from(element_type))], "erf");
+            let centered = graph.node("Mul", &[&erf, &half], Vec::new(), "centered_probability");
+            graph.node("Add", &[&centered, &half], Vec::new(), name)
+        }
         LinkFunction::Step => {
             let zero = graph.float_constant("link_zero", element_type, &[1], &[0.0]);
             let is_positive = graph.node("Greater", &[scores, &zero], Vec::new(), "above");

@@ -286,7 +286,7 @@ impl RegularizationPath {
         }
         let point = last_point.filter(|point| [point.shift.len(), scale.len()] == [leader.schema.width(); 2]);
         let point = point.ok_or_else(|| LearnError::Data("the step input does not match the training schema".into()))?;
-        let (design, rows) = leader.read_rows(shard, shard.range(DataSplit::Train), point.class_weight)?;
+        let (design, rows) = super::read_rows(&leader.schema, shard, shard.range(DataSplit::Train), point.class_weight)?;
         let sums = logistic_f32::logistic(
             leader.simd_level,
             &design,
@@ -310,7 +310,7 @@ impl RegularizationPath {
     /// statistics are needed.
     fn pooled_statistics(&self, shard: &EncodedShard) -> Option<GlmPartial> {
         let leader = &self.models[self.leader];
-        let (design, rows) = leader.read_rows(shard, shard.range(DataSplit::Train), None).ok()?;
+        let (design, rows) = super::read_rows(&leader.schema, shard, shard.range(DataSplit::Train), None).ok()?;
         let can_pool = leader.loss == GlmLoss::Logistic && leader.class_weight == ClassWeight::None && design.rows > 0;
         can_pool.then(|| statistics::pooled(leader.simd_level, &design, rows)).flatten().map(GlmPartial::Statistics)
     }

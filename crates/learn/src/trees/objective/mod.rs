@@ -134,12 +134,20 @@ pub enum LinkFunction {
     /// `shares`.
     #[serde(rename = "shares")]
     Normalize,
-    /// The signed square of the score. This and the following variants only occur in imported models.
+    /// The signed square of the score. This and the next two variants only occur in imported models.
     Square,
     /// ln(1 + e^score).
     LogOnePlus,
     /// 1 above 0, else 0.
     Step,
+    /// The standard normal distribution function. This and the following variants only occur in linear models.
+    Probit,
+    /// 1 − exp(−e^score).
+    Cloglog,
+    /// 1 / score.
+    Inverse,
+    /// The square of the score.
+    Sqrt,
 }
 
 impl LinkFunction {
@@ -154,6 +162,10 @@ impl LinkFunction {
             LinkFunction::Normalize => scores.chunks_exact_mut(outputs).for_each(normalize_probabilities),
             LinkFunction::Square => scores.iter_mut().for_each(|x| *x *= x.abs()),
             LinkFunction::LogOnePlus => scores.iter_mut().for_each(|x| *x = math::log1pexp(*x)),
+            LinkFunction::Probit => scores.iter_mut().for_each(|x| *x = crate::distributions::normal_cdf(x.clamp(-40.0, 40.0))),
+            LinkFunction::Cloglog => scores.iter_mut().for_each(|x| *x = -math::expm1(-math::exp(*x))),
+            LinkFunction::Inverse => scores.iter_mut().for_each(|x| *x = 1.0 / *x),
+            LinkFunction::Sqrt => scores.iter_mut().for_each(|x| *x *= *x),
             LinkFunction::Step => scores.iter_mut().filter(|x| !x.is_nan()).for_each(|x| *x = f64::from(u8::from(*x > 0.0))),
         }
     }

@@ -302,7 +302,7 @@ impl SymbolicScores {
             ModelParameters::Linear { intercepts, coefficients } => match (task, self.link, &coefficients[..]) {
                 (PredictionTask::Regression, LinkFunction::Identity, [weights])
                 | (PredictionTask::Binary, LinkFunction::Logistic, [weights]) => {
-                    Model::Linear(LinearModel { task, intercept: intercepts[0], coefficients: weights.clone() })
+                    Model::Linear(LinearModel { link: None, task, intercept: intercepts[0], coefficients: weights.clone() })
                 }
                 (PredictionTask::Multiclass, LinkFunction::Softmax, _) => {
                     Model::Softmax(SoftmaxModel { intercepts, coefficients: coefficients.to_vec() })
