@@ -29,11 +29,12 @@ from ._frames import (
     to_table,
 )
 from ._program import CheckFailedError
+from ._recommender import RecommenderQueries
 from ._registry import RegistryHandle, select_registry
 from ._results import AttributeDict, save_page
 
 
-class Model:
+class Model(RecommenderQueries):
     """A model in the registry.
 
     Parameters
