@@ -66,6 +66,12 @@ fn search_ranking_runs_from_queries_to_scores() {
 }
 
 #[test]
+#[ignore = "full tier"]
+fn movie_ratings_runs_from_ratings_to_recommendations() {
+    assert_eq!(same_on_one_and_three("movie-ratings", "500")["rows"]["scored"], 500);
+}
+
+#[test]
 fn click_logs_learn_from_hashed_categories() {
     let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let [one, three] = ClusterShape::contrasting_pair().each_ref().map(|shape| demo(&sheaf, "click-logs", "20000", shape));

@@ -20,6 +20,7 @@ const DEMO_JOBS: &[(&str, &str)] = &[
     ("click-logs", include_str!("../../../examples/click-logs/job.yaml")),
     ("demand", include_str!("../../../examples/demand/job.yaml")),
     ("diabetes-risk", include_str!("../../../examples/diabetes-risk/job.yaml")),
+    ("movie-ratings", include_str!("../../../examples/movie-ratings/job.yaml")),
     ("search-ranking", include_str!("../../../examples/search-ranking/job.yaml")),
     ("vehicle-sensors", include_str!("../../../examples/vehicle-sensors/job.yaml")),
 ];

@@ -10,6 +10,7 @@ mod churn;
 mod click_logs;
 mod demand;
 mod diabetes_risk;
+mod movie_ratings;
 mod output_directory;
 mod sampling;
 mod search_ranking;
@@ -90,6 +91,14 @@ pub const DATASETS: &[DemoDataset] = &[
         default_size: 50_000,
         tables: diabetes_risk::TABLES,
         build: diabetes_risk::tables,
+    },
+    DemoDataset {
+        name: "movie-ratings",
+        description: "recommendation: movie ratings of 1 to 5 stars with long-tailed popularity; find each user's next movies",
+        size_noun: "users",
+        default_size: 10_000,
+        tables: movie_ratings::TABLES,
+        build: movie_ratings::tables,
     },
     DemoDataset {
         name: "search-ranking",

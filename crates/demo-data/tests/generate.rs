@@ -165,7 +165,7 @@ fn invalid_options_are_rejected_with_a_hint() {
     assert_rejected(
         &|o| o.name = "card-frauds".into(),
         "unknown dataset `card-frauds`; available datasets: card-fraud, churn, click-logs, demand, diabetes-risk, \
-         search-ranking, vehicle-sensors",
+         movie-ratings, search-ranking, vehicle-sensors",
     );
     assert_rejected(&|o| o.files = Some(0), "cannot write 20,011 rows into 0 files");
     assert_rejected(&|o| (o.rows, o.files) = (3, Some(4)), "cannot write 3 rows into 4 files");
