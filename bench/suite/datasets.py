@@ -1,6 +1,7 @@
 """Seeded synthetic datasets.
 
-A table has the features `x0`, `x1` and so on, the split column `part`, and `label` unless it is unsupervised.
+A table has the features `x0`, `x1` and so on, the split column `part`, and `label` unless it is unsupervised. The table
+of a recommender has `user` and `item` instead of features.
 """
 
 from collections.abc import Callable
@@ -19,6 +20,10 @@ SEED = 7
 CLASSES = 10
 MIN_ROWS = 2_000
 MAX_ROW_GROUP = 131_072
+# The number of levels in each categorical column of `claims`.
+RATING_FACTORS = {"fuel": 2, "area": 6, "brand": 11, "power": 12, "region": 22, "occupation": 40}
+TASTE_RANK = 8
+TEST_USERS = 3_000
 
 
 @dataclass(frozen=True)
@@ -28,7 +33,7 @@ class Dataset:
     format: str = "parquet"
 
     def count_rows(self, scale: float) -> int:
-        """Returns the number of all rows. Every tenth one is a test row."""
+        """Returns the number of all rows. Every tenth one is a test row, unless the generator writes `part`."""
         return max(MIN_ROWS, round(self.train_rows * scale)) * 10 // 9
 
     def file_name(self, scale: float) -> str:
@@ -40,7 +45,9 @@ class Dataset:
         if path.exists():
             return
         part = pl.when(pl.int_range(rows) % 10 == 9).then(pl.lit("test")).otherwise(pl.lit("train"))
-        table = self.generator(np.random.default_rng(SEED), rows).with_columns(part=part)
+        table = self.generator(np.random.default_rng(SEED), rows)
+        if "part" not in table:
+            table = table.with_columns(part=part)
         partial = path.with_suffix(".partial")
         if self.format == "csv":
             table.write_csv(partial)
@@ -116,3 +123,59 @@ def blobs(random: Generator, rows: int) -> pl.DataFrame:
     """Returns 32 floats around 100 centers. The clusters overlap, so that k-means does not converge early."""
     centers = random.normal(0, 0.7, (32, 100)).astype(np.float32)
     return to_frame(centers[:, random.integers(100, size=rows)] + random.standard_normal((32, rows), dtype=np.float32))
+
+
+def claims(random: Generator, rows: int) -> pl.DataFrame:
+    """Returns insurance policies with ten floats, the codes of `RATING_FACTORS`, `log_exposure` and claim counts."""
+    weights = random.normal(0, 0.12, 10)
+    effects = {name: random.normal(0, 0.2, levels) for name, levels in RATING_FACTORS.items()}
+    x = random.standard_normal((10, rows), dtype=np.float32)
+    x[5:] = 0.6 * x[:5] + 0.8 * x[5:]
+    x[::3] = np.exp(0.5 * x[::3])
+    codes = {}
+    for name, levels in RATING_FACTORS.items():
+        frequency = np.arange(1, levels + 1) ** -0.8
+        codes[name] = random.choice(levels, rows, p=frequency / frequency.sum()).astype(np.int32)
+    log_exposure = np.log(np.minimum(random.uniform(0.02, 1.4, rows), 1)).astype(np.float32)
+    log_rate = weights @ x + sum(effects[name][codes[name]] for name in codes) - 1.8
+    counts = random.poisson(np.exp(log_rate + log_exposure)).astype(np.int32)
+    return to_frame(x).hstack(pl.DataFrame(codes | {"log_exposure": log_exposure, "label": counts}))
+
+
+def sample_interactions(random: Generator, rows: int) -> tuple[pl.DataFrame, Array]:
+    """Returns distinct pairs of `user` and `item` in random order, and how much the user likes the item.
+
+    There is a user for every 80 rows and an item for every 400. User activity is log-normal, item popularity follows a
+    power law, and users tend to choose items that they like. The IDs are not consecutive.
+    """
+    users, items, candidates = max(200, rows // 80), max(1_000, rows // 400), 5 * rows
+    activity, popularity = random.lognormal(0, 0.9, users), 1 / (np.arange(items) + 20)
+    user = np.repeat(np.arange(users, dtype=np.int32), random.multinomial(candidates, activity / activity.sum()))
+    item = random.choice(items, candidates, p=popularity / popularity.sum()).astype(np.int32)
+    affinity = np.zeros(candidates, dtype=np.float32)
+    for _ in range(TASTE_RANK):
+        taste, trait = (random.standard_normal(size, dtype=np.float32) for size in (users, items))
+        affinity += taste[user] * trait[item] / TASTE_RANK**0.5
+    chosen = np.flatnonzero(random.logistic(size=candidates) < 3 * affinity - 1.5)
+    _, distinct = np.unique(user[chosen].astype(np.int64) * items + item[chosen], return_index=True)
+    chosen = random.choice(chosen[distinct], rows, replace=False)
+    # Spark needs IDs that fit in 32 bits.
+    user_ids, item_ids = (random.choice(2**31 - 1, size, replace=False).astype(np.int32) for size in (users, items))
+    return pl.DataFrame({"user": user_ids[user[chosen]], "item": item_ids[item[chosen]]}), affinity[chosen]
+
+
+def ratings(random: Generator, rows: int) -> pl.DataFrame:
+    """Returns ratings from 0.5 to 5 in steps of 0.5."""
+    pairs, affinity = sample_interactions(random, rows)
+    stars = np.round(2 * (2.5 + affinity + random.normal(0, 0.5, rows))) / 2
+    return pairs.with_columns(label=pl.Series(stars.clip(0.5, 5).astype(np.float32)))
+
+
+def plays(random: Generator, rows: int) -> pl.DataFrame:
+    """Returns play counts. Only `TEST_USERS` users keep their test rows, so that training takes most of the time."""
+    pairs, affinity = sample_interactions(random, rows)
+    counts = pl.Series(1 + random.poisson(np.logaddexp(0, affinity)).astype(np.int32))
+    is_train = pl.int_range(pl.len()) % 10 != 9
+    table = pairs.with_columns(label=counts, part=pl.when(is_train).then(pl.lit("train")).otherwise(pl.lit("test")))
+    # The IDs are random, so the smallest ones are a sample.
+    return table.filter(is_train | (pl.col("user").rank("dense") <= TEST_USERS))

@@ -39,7 +39,7 @@ def prepare(name: str, directory: Path, scale: float) -> Job:
     workload.dataset.generate(directory, scale)
     file, table = directory / f"{name}.json", directory / workload.dataset.file_name(scale)
     job = Job(name, file, table, file, table)
-    columns: dict[str, Any] = {} if workload.metric == "sse" else {"target": "label"}
+    columns: dict[str, Any] = {} if workload.metric == "sse" else {"target": "label", **workload.roles}
     if workload.features == "categorical":
         columns["categorical"] = [column for column in pl.read_parquet_schema(table) if column.startswith("x")]
     if workload.predict:
@@ -47,12 +47,14 @@ def prepare(name: str, directory: Path, scale: float) -> Job:
         job = Job(name, file, directory / workload.predict.file_name(scale), directory / f"{name}-model.json", table)
         write_job_file(file, job.input, {"model": f"{name}-model@latest", "predict": {"to": job.output.name}})
         columns["key"] = "id"
-    sections = {
+    sections: dict[str, Any] = {
         "columns": columns,
         "split": {"by": "column", "column": "part"},
         "train": workload.train,
         "evaluate": {"metrics": [workload.metric], "splits": ["test"]},
     }
+    if workload.steps:
+        sections["features"] = workload.steps
     if workload.predict:
         sections["publish"] = {"model": job.training_file.stem}
     write_job_file(job.training_file, table, sections)

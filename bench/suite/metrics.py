@@ -3,6 +3,8 @@
 import numpy as np
 from datasets import Array
 
+TOP_K = 10
+
 
 def auc(labels: Array, scores: Array) -> float:
     """Returns the area under the ROC curve. Ties count as one half."""
@@ -19,4 +21,25 @@ def sse(_labels: Array, squared_distances: Array) -> float:
     return float(squared_distances.sum(dtype=np.float64))
 
 
-METRICS = {"auc": auc, "log_loss": log_loss, "sse": sse}
+def rmse(labels: Array, predictions: Array) -> float:
+    return float(np.sqrt(np.square(labels - predictions).mean(dtype=np.float64)))
+
+
+def poisson_deviance(counts: Array, means: Array) -> float:
+    return float(2 * (counts * np.log(np.maximum(counts, 1) / means) - counts + means).mean(dtype=np.float64))
+
+
+def ndcg(relevant_counts: Array, hits: Array) -> float:
+    """Returns the mean NDCG, given each user's number of relevant items and which recommendations are among them."""
+    gains = 1 / np.log2(np.arange(TOP_K) + 2)
+    return float((hits @ gains / gains.cumsum()[np.minimum(relevant_counts, TOP_K) - 1]).mean())
+
+
+METRICS = {
+    "auc": auc,
+    "log_loss": log_loss,
+    "sse": sse,
+    "rmse": rmse,
+    "poisson_deviance": poisson_deviance,
+    f"ndcg@{TOP_K}": ndcg,
+}

@@ -38,14 +38,15 @@ def main() -> None:
     library = importlib.import_module(f"peers.{PEERS[name].module}")
     task = Task(WORKLOADS[workload], Path(file), int(threads), PEERS[name].options)
     metric = None
-    cpu, start = time.process_time(), time.perf_counter()
+    read_cpu_s = getattr(library, "read_cpu_s", time.process_time)
+    cpu, start = read_cpu_s(), time.perf_counter()
     if not paths:
         metric = evaluate(library, task)
     elif len(paths) == 1:
         library.save_model(task, Path(paths[0]))
     else:
         predict(library, task, *map(Path, paths))
-    print(json.dumps({"cpu_s": time.process_time() - cpu, "wall_s": time.perf_counter() - start, "metric": metric}))
+    print(json.dumps({"cpu_s": read_cpu_s() - cpu, "wall_s": time.perf_counter() - start, "metric": metric}))
 
 
 if __name__ == "__main__":

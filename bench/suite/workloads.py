@@ -1,6 +1,6 @@
 """The workload registry: data, hyperparameters, test metric and peers."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 import datasets
@@ -18,6 +18,9 @@ class Workload:
     features: Literal["dense", "categorical", "sparse"] = "dense"
     # If set, only the batch prediction of these rows is timed.
     predict: Dataset | None = None
+    # Additional keys of the `columns` section of Sheaf's job file, and its `features` section.
+    roles: dict[str, Any] = field(default_factory=dict)
+    steps: tuple[dict[str, Any], ...] = ()
 
     @property
     def multiclass(self) -> bool:
@@ -47,6 +50,17 @@ FOREST = {
     "colsample_bynode": 5 / 28,
 }
 KMEANS = {"algorithm": "kmeans", "k": 20, "starts": 1, "max_iterations": 20, "tolerance": 0}
+# The peers compute no standard errors either.
+POISSON = {
+    "algorithm": "generalized_linear_model",
+    "family": "poisson",
+    "l2": 0,
+    "tolerance": 1e-4,
+    "max_iterations": 100,
+    "summary": False,
+}
+ALS = {"algorithm": "als", "rank": 16, "epochs": 10, "l2": 0.05, "cold_start": "drop"}
+RECOMMENDER_ROLES = {"user": "user", "item": "item"}
 
 LINEAR_PEERS = ("sklearn-newton", "sklearn", "onedal")
 BOOSTING_PEERS = ("lightgbm", "lightgbm-quantized", "xgboost", "catboost")
@@ -123,5 +137,30 @@ WORKLOADS = {
         BOOSTING,
         ("onedal", "xgboost", "lightgbm", "ydf"),
         predict=Dataset(datasets.keyed, 1_800_000),
+    ),
+    "glm": Workload(
+        "Poisson regression with exposure, 2,000,000 × 16, 98 coefficients",
+        Dataset(datasets.claims, 2_000_000),
+        POISSON,
+        ("glum", "glum-float32", "sklearn-newton"),
+        metric="poisson_deviance",
+        roles={"offset": "log_exposure", "categorical": list(datasets.RATING_FACTORS)},
+        steps=({"one_hot": {"columns": list(datasets.RATING_FACTORS), "drop": "first"}},),
+    ),
+    "als": Workload(
+        "ALS, 4,000,000 ratings, rank 16, 10 iterations",
+        Dataset(datasets.ratings, 4_000_000),
+        ALS,
+        ("spark",),
+        metric="rmse",
+        roles=RECOMMENDER_ROLES,
+    ),
+    "als-implicit": Workload(
+        "Implicit ALS, 4,000,000 play counts, rank 16, 10 iterations",
+        Dataset(datasets.plays, 4_000_000),
+        ALS | {"implicit": True, "alpha": 1, "l2": 0.01},
+        ("implicit", "implicit-two-steps"),
+        metric="ndcg@10",
+        roles=RECOMMENDER_ROLES,
     ),
 }

@@ -1,7 +1,8 @@
 """The peer registry. Each library has its own module, so that a peer's process loads no other peer.
 
 A module has one function for each algorithm, named as in Sheaf, which takes a `Task` and returns the predictions for
-the test rows. For batch prediction it also has `save_model` and `predict`.
+the test rows. For batch prediction it also has `save_model` and `predict`. A module that computes in another process
+has `read_cpu_s`.
 """
 
 from dataclasses import dataclass, field
@@ -28,4 +29,10 @@ PEERS = {
     "catboost": Peer("CatBoost", "catboost", "catboost"),
     "ydf": Peer("YDF", "ydf", "ydf"),
     "faiss": Peer("faiss", "faiss", "faiss-cpu"),
+    "glum": Peer("glum", "glum", "glum", {"dtype": "float64"}),
+    "glum-float32": Peer("glum, float32", "glum", "glum", {"dtype": "float32"}),
+    "implicit": Peer("implicit", "implicit", "implicit", {"cg_steps": 3}),
+    # With only one step, the NDCG is much lower.
+    "implicit-two-steps": Peer("implicit, two CG steps", "implicit", "implicit", {"cg_steps": 2}),
+    "spark": Peer("Spark", "spark", "pyspark"),
 }

@@ -3,13 +3,14 @@
 from typing import Any
 
 import numpy as np
+import polars as pl
 import sklearn
-from datasets import SEED, Array
+from datasets import RATING_FACTORS, SEED, Array
 from sklearn.cluster import KMeans, kmeans_plusplus
 from sklearn.ensemble import HistGradientBoostingClassifier
-from sklearn.linear_model import LogisticRegression
+from sklearn.linear_model import LogisticRegression, PoissonRegressor
 
-from peers.task import Task
+from peers.task import FEATURES, Task
 
 KMEANS_INIT_ROWS = 16_384
 
@@ -52,3 +53,27 @@ def gradient_boosting(task: Task) -> Array:
         random_state=SEED,
     )
     return task.select_scores(model.fit(x, y).predict_proba(test))
+
+
+def encode_policies(rows: pl.DataFrame) -> Array:
+    """Returns a dense design matrix, from which the Hessian is computed faster than from a sparse one."""
+    indicators = {
+        f"{name}={code}": pl.col(name) == code for name, levels in RATING_FACTORS.items() for code in range(1, levels)
+    }
+    columns = rows.select(FEATURES, **indicators)
+    matrix = np.empty(columns.shape, dtype=np.float32, order="F")
+    for index, column in enumerate(columns):
+        matrix[:, index] = column.to_numpy()
+    return matrix
+
+
+def generalized_linear_model(task: Task) -> Array:
+    train = task.workload.train
+    rows, test = task.read_frames()
+    model = PoissonRegressor(
+        alpha=train["l2"], tol=train["tolerance"], max_iter=train["max_iterations"], **task.options
+    )
+    # scikit-learn has no offset. Rates that are weighted by the exposure give the same coefficients.
+    exposure = np.exp(rows["log_exposure"].to_numpy())
+    model.fit(encode_policies(rows), rows["label"].to_numpy() / exposure, sample_weight=exposure)
+    return np.asarray(model.predict(encode_policies(test)) * np.exp(test["log_exposure"].to_numpy()))

@@ -38,6 +38,14 @@ class Task:
         train = pl.DataFrame([table.drop_in_place(name).filter(is_train) for name in table.columns])
         return train.to_numpy(order=order), labels[mask], test.to_numpy(order=order)
 
+    def read_frames(self) -> tuple[pl.DataFrame, pl.DataFrame]:
+        """Returns the training rows and the test rows, and sets `test_labels`."""
+        table = read_table(self.path)
+        is_train = table.drop_in_place("part") == "train"
+        test = table.filter(~is_train)
+        self.test_labels = test["label"].to_numpy()
+        return pl.DataFrame([table.drop_in_place(name).filter(is_train) for name in table.columns]), test
+
     def select_scores(self, probabilities: Array) -> Array:
         """Returns the probabilities of all classes, or of the positive class of a binary task."""
         return probabilities if self.workload.multiclass else probabilities[:, 1]
