@@ -37,7 +37,10 @@ ESTIMATOR_TYPES = [
 
 TYPES = {"integer": "int", "number": "float", "boolean": "bool", "string": "str"}
 
-CLASS_NAMES = {"mlp": "MLP", "kmeans": "KMeans"}
+CLASS_NAMES = {"mlp": "MLP", "kmeans": "KMeans", "generalized_linear_model": "GeneralizedLinearRegressor"}
+
+ESTIMATOR_TASKS = {"als": [], "generalized_linear_model": ["regression"]}
+"""Learners that lack an estimator for some tasks. ALS has no feature matrix, and a binomial GLM predicts its mean."""
 
 DEFAULTS = {"k": "8, or the number of distinct rows if that is less"}
 """Defaults that estimators have for parameters that job files require."""
@@ -92,7 +95,8 @@ def render_module() -> str:
     for learner in call_json(["algorithms"]):
         algorithm = learner["name"]
         stem = CLASS_NAMES.get(algorithm) or algorithm.title().replace("_", "")
-        matching = [entry for entry in ESTIMATOR_TYPES if entry[2] & set(learner["tasks"])]
+        tasks = set(ESTIMATOR_TASKS.get(algorithm, learner["tasks"]))
+        matching = [entry for entry in ESTIMATOR_TYPES if entry[2] & tasks]
         for suffix, base, _ in matching:
             name = stem + (suffix if len(matching) > 1 else "")
             classes[name] = render_class(learner, name, base)

@@ -23,7 +23,7 @@ from ._program import InvalidJob
 from ._sklearn import ClusterMixin, NotFittedError
 from ._yaml import literal
 
-_LINEAR = ("linear_regression", "logistic_regression")
+_LINEAR = ("generalized_linear_model", "linear_regression", "logistic_regression")
 _FORESTS = ("decision_tree", "extra_trees", "random_forest")
 
 _DENSE_DEFAULTS = {"l2": 0, "standardization": True, "tolerance": 1e-9}

@@ -14,6 +14,7 @@ __all__ = [
     "DecisionTreeRegressor",
     "ExtraTreesClassifier",
     "ExtraTreesRegressor",
+    "GeneralizedLinearRegressor",
     "GradientBoostingClassifier",
     "GradientBoostingRegressor",
     "IsolationForest",
@@ -362,6 +363,93 @@ class ExtraTreesRegressor(Regressor):
         self.trees = trees
         self.colsample_bynode = colsample_bynode
         self.seed = seed
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
+class GeneralizedLinearRegressor(Regressor):
+    """Regression for counts, rates, amounts and proportions (GLM), with standard errors or an elastic net.
+
+    family: distribution of the target (default: gaussian)
+    link: function of the mean that is linear in the features (default: identity for gaussian, logit for
+        binomial, inverse for gamma, otherwise log)
+    variance_power: for tweedie, the power of the mean that the variance is proportional to: 1 is Poisson, 2 is
+        gamma and 3 is inverse Gaussian (default: 1.5; aliases: power, tweedie_variance_power, var_power)
+    theta: for negative_binomial, the θ of the variance μ + μ²/θ, as in R; statsmodels, glum and H2O use its
+        reciprocal (default: estimated by maximum likelihood)
+    l1: strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
+        l1_regularization, l1_reg)
+    l2: strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text
+        features, their mean squared norm per row divided by the number of rows; aliases: l2_regularization,
+        l2_reg)
+    fit_intercept: whether to fit an intercept; it is never penalized (default: true; aliases: intercept)
+    standardization: whether to standardize the features before applying the penalties; coefficients are always
+        returned on the original scale (default: true, except for hashed and text features; aliases:
+        standardize)
+    solver: optimization algorithm; `auto` uses `newton` (IRLS) for up to 256 columns with up to 2,048
+        coefficients (default: auto)
+    max_iterations: maximum number of solver iterations (default: 1000; aliases: max_iter, max_iters, n_iter,
+        num_iterations)
+    tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
+        with hashed or text features)
+    summary: whether to compute standard errors, p-values, the deviance and the AIC, in one more pass (default:
+        true without a penalty, for up to 256 numeric columns and 1,024 coefficients)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "generalized_linear_model"
+    says_task = True
+    _takes_text = False
+    _takes_missing = False
+    _aliases: ClassVar[dict[str, str]] = {
+        "power": "variance_power",
+        "tweedie_variance_power": "variance_power",
+        "var_power": "variance_power",
+        "l1_regularization": "l1",
+        "l1_reg": "l1",
+        "l2_regularization": "l2",
+        "l2_reg": "l2",
+        "intercept": "fit_intercept",
+        "standardize": "standardization",
+        "max_iter": "max_iterations",
+        "max_iters": "max_iterations",
+        "n_iter": "max_iterations",
+        "num_iterations": "max_iterations",
+    }
+
+    def __init__(
+        self,
+        *,
+        family: str | None = None,
+        link: str | None = None,
+        variance_power: float | None = None,
+        theta: float | None = None,
+        l1: float | None = None,
+        l2: float | None = None,
+        fit_intercept: bool | None = None,
+        standardization: bool | None = None,
+        solver: str | None = None,
+        max_iterations: int | None = None,
+        tolerance: float | None = None,
+        summary: bool | None = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.family = family
+        self.link = link
+        self.variance_power = variance_power
+        self.theta = theta
+        self.l1 = l1
+        self.l2 = l2
+        self.fit_intercept = fit_intercept
+        self.standardization = standardization
+        self.solver = solver
+        self.max_iterations = max_iterations
+        self.tolerance = tolerance
+        self.summary = summary
         self.features = features
         self.random_state = random_state
         self._store(aliases)
@@ -875,6 +963,8 @@ class LinearRegression(Regressor):
         num_iterations)
     tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
         with hashed or text features)
+    summary: whether to compute standard errors, p-values, the deviance and the AIC, in one more pass (default:
+        true without a penalty, for up to 256 numeric columns and 1,024 coefficients)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -906,6 +996,7 @@ class LinearRegression(Regressor):
         solver: str | None = None,
         max_iterations: int | None = None,
         tolerance: float | None = None,
+        summary: bool | None = None,
         features: list[dict[str, Any]] | None = None,
         random_state: Any = None,
         **aliases: Any,
@@ -917,6 +1008,7 @@ class LinearRegression(Regressor):
         self.solver = solver
         self.max_iterations = max_iterations
         self.tolerance = tolerance
+        self.summary = summary
         self.features = features
         self.random_state = random_state
         self._store(aliases)
@@ -943,6 +1035,8 @@ class LogisticRegression(Classifier):
         num_iterations)
     tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
         with hashed or text features)
+    summary: whether to compute standard errors, p-values, the deviance and the AIC, in one more pass (default:
+        true without a penalty, for up to 256 numeric columns and 1,024 coefficients)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -976,6 +1070,7 @@ class LogisticRegression(Classifier):
         solver: str | None = None,
         max_iterations: int | None = None,
         tolerance: float | None = None,
+        summary: bool | None = None,
         features: list[dict[str, Any]] | None = None,
         random_state: Any = None,
         **aliases: Any,
@@ -988,6 +1083,7 @@ class LogisticRegression(Classifier):
         self.solver = solver
         self.max_iterations = max_iterations
         self.tolerance = tolerance
+        self.summary = summary
         self.features = features
         self.random_state = random_state
         self._store(aliases)

@@ -57,6 +57,16 @@ class Estimators(Case):
         self.assertAlmostEqual(ours.score(rows, target), theirs.score(rows, target), places=12)
         self.assertEqual(list(ours.feature_names_in_), list(rows.columns))
 
+    def test_poisson_regression_matches_scikit_learn(self) -> None:
+        rows, target = load_diabetes(return_X_y=True)
+        weights = np.linspace(1, 3, len(target))
+        ours = estimators.GeneralizedLinearRegressor(family="poisson", l2=0.1, standardization=False)
+        theirs = linear_model.PoissonRegressor(alpha=0.1, solver="newton-cholesky", tol=1e-12)
+        for model in (ours, theirs):
+            model.fit(rows, target, sample_weight=weights)
+        np.testing.assert_allclose([ours.intercept_, *ours.coef_], [theirs.intercept_, *theirs.coef_], rtol=1e-6)
+        np.testing.assert_allclose(ours.predict(rows), theirs.predict(rows), rtol=1e-6)
+
     def test_estimators_work_in_pipelines_and_grid_searches(self) -> None:
         rows, target = load_iris(return_X_y=True)
         names = np.array(["setosa", "versicolor", "virginica"])[target]
