@@ -394,7 +394,7 @@ class GeneralizedLinearRegressor(Regressor):
     tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
         with hashed or text features)
     summary: whether to compute standard errors, p-values, the deviance and the AIC, in one more pass (default:
-        true without a penalty, for up to 256 numeric columns and 1,024 coefficients)
+        true without a penalty or class weights, for up to 256 numeric columns and 1,024 coefficients)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -964,7 +964,7 @@ class LinearRegression(Regressor):
     tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
         with hashed or text features)
     summary: whether to compute standard errors, p-values, the deviance and the AIC, in one more pass (default:
-        true without a penalty, for up to 256 numeric columns and 1,024 coefficients)
+        true without a penalty or class weights, for up to 256 numeric columns and 1,024 coefficients)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -1036,7 +1036,7 @@ class LogisticRegression(Classifier):
     tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
         with hashed or text features)
     summary: whether to compute standard errors, p-values, the deviance and the AIC, in one more pass (default:
-        true without a penalty, for up to 256 numeric columns and 1,024 coefficients)
+        true without a penalty or class weights, for up to 256 numeric columns and 1,024 coefficients)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
