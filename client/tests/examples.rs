@@ -41,6 +41,8 @@ fn every_example_is_a_valid_job() {
             "diabetes",
             "diabetes-risk",
             "digits",
+            "insurance-claims",
+            "movie-ratings",
             "search-ranking",
             "vehicle-sensors"
         ]
@@ -64,7 +66,7 @@ fn card_fraud_has_a_job_for_trees() {
 
 #[test]
 fn bundled_data_files_exist() {
-    for name in ["breast-cancer", "diabetes", "digits"] {
+    for name in ["breast-cancer", "diabetes", "digits", "insurance-claims"] {
         let path = job(name).tables[0].path.clone();
         assert!(Path::new(&path).is_file(), "{path}");
     }

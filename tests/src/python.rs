@@ -40,6 +40,7 @@ const NOTEBOOK_ENVIRONMENT: PythonEnvironment = PythonEnvironment {
         "duckdb",
         "onnxruntime",
         "skl2onnx",
+        "statsmodels",
         if cfg!(target_os = "linux") { "xgboost-cpu" } else { "xgboost" },
     ],
     modules: &[
@@ -58,8 +59,16 @@ const NOTEBOOK_ENVIRONMENT: PythonEnvironment = PythonEnvironment {
         "duckdb",
         "onnxruntime",
         "skl2onnx",
+        "statsmodels",
         "xgboost",
     ],
+};
+
+/// Spark and other large reference implementations, which only the full tier needs. Spark also needs Java.
+const SPARK_ENVIRONMENT: PythonEnvironment = PythonEnvironment {
+    name: "spark",
+    packages: &["pyspark", "implicit", "pyarrow", "pandas", "polars", "scikit-learn"],
+    modules: &["pyspark", "implicit", "pyarrow", "pandas", "polars", "sklearn"],
 };
 
 /// Returns a Python interpreter that has ONNX Runtime and DuckDB. It is `SHEAF_PYTHON` if that is set, and otherwise a
@@ -79,6 +88,15 @@ pub fn reference_python() -> &'static Path {
 pub fn notebook_python() -> &'static Path {
     static PYTHON: OnceLock<PathBuf> = OnceLock::new();
     PYTHON.get_or_init(|| NOTEBOOK_ENVIRONMENT.interpreter())
+}
+
+/// Like [`reference_python`], but the interpreter has PySpark.
+///
+/// # Panics
+/// If the packages are missing and cannot be installed.
+pub fn spark_python() -> &'static Path {
+    static PYTHON: OnceLock<PathBuf> = OnceLock::new();
+    PYTHON.get_or_init(|| SPARK_ENVIRONMENT.interpreter())
 }
 
 impl PythonEnvironment {

@@ -9,7 +9,7 @@ use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 const ROWS: usize = 6000;
 
 /// The name, target and learner of each job: a network with synchronous mini-batches, a network with local SGD, k-means
-/// run to convergence, and multiclass logistic regression.
+/// run to convergence, multiclass logistic regression, and a generalized linear model with its summary.
 #[rustfmt::skip]
 const JOBS: &[(&str, &str, &str)] = &[
     ("batches", "label", "algorithm: mlp, task: binary, hidden: [16, 8], epochs: 4, batch_size: 256, learning_rate: 0.02, dropout: 0.1, \
@@ -18,10 +18,25 @@ const JOBS: &[(&str, &str, &str)] = &[
          replicas: 6, optimizer: adamw, schedule: cosine"),
     ("clusters", "label", "algorithm: kmeans, k: 40, tolerance: 0"),
     ("classes", "tier", "algorithm: logistic_regression, task: multiclass, l1: 0.0001, tolerance: 1e-5, max_iterations: 60"),
+    ("probit", "label", "algorithm: glm, family: binomial, link: probit, solver: lbfgs, tolerance: 1e-12, max_iterations: 40"),
 ];
+
+/// A recommender with more blocks than workers.
+const RECOMMENDER_JOB: &str = "version: 1
+name: ratings
+seed: 3
+shard_rows: 64
+tables: {rows: data/}
+prepare: SELECT id % 211 AS customer, concat(city, id % 13) AS shop, price FROM rows WHERE price IS NOT NULL
+columns: {target: price, user: customer, item: shop}
+split: {by: random, test: 0.2}
+train: {algorithm: als, rank: 6, epochs: 16, blocks: 5}
+publish: {model: ratings}
+";
 
 fn write_jobs(folder: &Path) {
     write_parts(&folder.join("data"), 11, ROWS);
+    std::fs::write(folder.join("ratings.yaml"), RECOMMENDER_JOB).unwrap();
     for (name, target, train) in JOBS {
         // Networks accept string and categorical columns directly.
         let features = if train.contains("mlp") { "[]" } else { "[{one_hot: [city, zone]}, {standardize: [amount, age]}]" };
@@ -52,35 +67,47 @@ fn create_sheaf() -> SheafRunner {
     sheaf
 }
 
-fn assert_recovers(file: &str) {
+/// Kills a worker at the first of `steps`, and the coordinator at the second.
+fn assert_recovers(file: &str, steps: [u64; 2]) {
     let undisturbed = create_sheaf().run_job(file, "store", &["--workers", "1"]).sha256();
     let setup = ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&["--checkpoint-every", "200ms"]);
     let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), setup);
     write_jobs(cluster.folder());
-    assert_eq!(cluster.train_through_faults(file, [8, 20]), undisturbed);
+    assert_eq!(cluster.train_through_faults(file, steps), undisturbed);
     cluster.finish();
 }
 
 #[test]
 #[ignore = "full tier"]
 fn mini_batch_training_survives_a_kill_a_join_and_a_restart() {
-    assert_recovers("batches.yaml");
+    assert_recovers("batches.yaml", [8, 20]);
 }
 
 #[test]
 fn kmeans_survives_a_kill_a_join_and_a_restart() {
-    assert_recovers("clusters.yaml");
+    assert_recovers("clusters.yaml", [8, 20]);
 }
 
 #[test]
 #[ignore = "full tier"]
 fn multiclass_regression_survives_a_kill_a_join_and_a_restart() {
-    assert_recovers("classes.yaml");
+    assert_recovers("classes.yaml", [8, 20]);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn a_generalized_linear_model_survives_a_kill_a_join_and_a_restart() {
+    assert_recovers("probit.yaml", [2, 6]);
+}
+
+#[test]
+fn als_survives_a_kill_a_join_and_a_restart() {
+    assert_recovers("ratings.yaml", [6, 16]);
 }
 
 #[test]
 fn local_sgd_survives_a_kill_a_join_and_a_restart() {
-    assert_recovers("averaged.yaml");
+    assert_recovers("averaged.yaml", [8, 20]);
 }
 
 #[test]

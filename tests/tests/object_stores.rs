@@ -143,6 +143,35 @@ fn job_on_a_flaky_s3_store_matches_a_local_job() {
 }
 
 #[test]
+fn a_recommender_on_a_flaky_s3_store_matches_a_local_one() {
+    let (sheaf, buckets) = (sheaf(), MockS3Server::start(S3Behavior::Flaky));
+    write_parts(&sheaf.folder().join("data/rows"), 5, ROWS);
+    sheaf.write(
+        "ratings.yaml",
+        "version: 1
+name: ratings
+shard_rows: 256
+tables: {rows: data/rows/}
+prepare: SELECT id % 211 AS customer, id % 37 AS shop, price FROM rows
+columns: {target: price, user: customer, item: shop}
+train: {algorithm: als, rank: 4, epochs: 2, blocks: 3}
+publish: {model: ratings}
+",
+    );
+    let access = buckets.stores_config().to_string();
+    let [local, remote] = [("store", "local.csv"), ("s3://lake/sheaf", "remote.csv")].map(|(store, output)| {
+        let run = |arguments: &[&str]| {
+            let command = sheaf.command(&[arguments, &["--store", store, "-o", "json", "--quiet"]].concat());
+            run_with_env(command, &[("SHEAF_STORES", &access)]).succeeded()
+        };
+        let hash = run(&["run", "ratings.yaml", "--workers", "2"]).sha256();
+        run(&["predict", "ratings@1", "--table", "rows=data/rows/", "--to", output]);
+        (hash, std::fs::read_to_string(sheaf.folder().join(output)).unwrap())
+    });
+    assert!(local.1.lines().count() > ROWS / 2 && local == remote, "the models or their predictions differ");
+}
+
+#[test]
 fn predictions_can_append_to_or_overwrite_an_s3_prefix() {
     let (sheaf, buckets) = (sheaf(), MockS3Server::start(S3Behavior::Healthy));
     write_parts(&sheaf.folder().join("data/rows"), 5, 300);

@@ -4,11 +4,15 @@
 use std::path::Path;
 use std::process::Command;
 
-use sheaf_tests::python::notebook_python;
+use sheaf_tests::python::{notebook_python, spark_python};
 
 fn passes(module: &str) {
+    passes_with(notebook_python(), module);
+}
+
+fn passes_with(python: &Path, module: &str) {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("python");
-    let mut tests = Command::new(notebook_python());
+    let mut tests = Command::new(python);
     tests.args(["-m", "unittest", module]).current_dir(package.join("tests"));
     // Bytecode is cached outside the source tree. Without a cache, every test would compile pandas and scikit-learn again.
     let bytecode = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pycache");
@@ -257,13 +261,35 @@ fn the_full_matrix_of_scoring_inputs() {
 }
 
 #[test]
+fn generalized_linear_models_match_statsmodels() {
+    passes("test_glm");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn the_grid_of_generalized_linear_models_matches_statsmodels() {
+    passes("test_glm_full");
+}
+
+#[test]
+fn recommenders_train_and_recommend() {
+    passes("test_recommender");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn recommenders_match_spark_and_implicit() {
+    passes_with(spark_python(), "test_recommender_full");
+}
+
+#[test]
 fn every_python_test_module_is_run() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/tests");
     for entry in std::fs::read_dir(folder).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         if let Some(module) = name.strip_suffix(".py").filter(|module| module.starts_with("test_")) {
-            let call = format!("passes(\"{module}\")");
-            assert!(include_str!("python_package.rs").contains(&call), "add a test that calls {call}");
+            let argument = format!("\"{module}\");");
+            assert!(include_str!("python_package.rs").contains(&argument), "add a test that runs {module}");
         }
     }
 }

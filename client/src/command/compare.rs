@@ -385,6 +385,7 @@ fn compute_metrics(
         name: model_assessment::NAME.to_owned(),
         params: json!(AssessmentSpec {
             threshold: model.decision_threshold(),
+            skips_unscored_rows: model.kind().skips_unscored_rows(),
             sampling_key_column: Some(outputs),
             replicates,
             ..assessment

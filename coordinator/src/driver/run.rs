@@ -397,10 +397,14 @@ async fn train_model(
         let encoding = EncodingSpec::features(job, pipeline).for_training(job);
         // A runner reports no steps, which would be mistaken for those of training.
         let mut runner = StageRunner::single(driver, dataset);
-        let table: RegressionSummary = runner.compute(build_fit_request("summary", summary::NAME, encoding, params)).await?;
+        let mut table: RegressionSummary = runner.compute(build_fit_request("summary", summary::NAME, encoding, params)).await?;
         let timings = runner.timings;
         driver.timings.push((TRAIN_PHASE.to_owned(), timings));
-        table.warnings.iter().filter(|_| outcome.fitted.converged).for_each(|warning| driver.warn(warning));
+        match outcome.fitted.converged {
+            true => table.warnings.iter().for_each(|warning| driver.warn(warning)),
+            // The job has already warned about this.
+            false => table.warnings = vec!["the fit did not converge, so this summary is unreliable".into()],
+        }
         outcome.regression_summary = Some(table);
     }
     driver.finish_phase(&outcome).await?;

@@ -2,7 +2,7 @@
 //!
 //! Numeric columns are always profiled. A job that trains a model also profiles dates, timestamps, and string columns
 //! that are the target or potential features. String identifiers are skipped, because they can be long and their
-//! distribution is not informative.
+//! distribution is not informative. The user and item keys of a recommender are skipped whatever their type.
 
 use std::collections::BTreeSet;
 
@@ -31,6 +31,7 @@ pub fn request(job: &Job, prepared: &ArrowSchema, rows: u64) -> FitRequest {
     let source = |column: &FeatureColumn| {
         let (name, ty) = (column.name.clone(), column.ty()?);
         match ty {
+            _ if [&job.columns.user, &job.columns.item].into_iter().flatten().any(|key| *key == name) => None,
             _ if ty.is_numeric_feature() => Some(OutputSource::Number(name)),
             FeatureType::Date | FeatureType::Timestamp if has_training && column.role.as_deref() != Some("ignore") => {
                 Some(OutputSource::Number(name))

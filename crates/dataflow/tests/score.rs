@@ -171,7 +171,8 @@ fn scorer_of_kind(kind: &str, batch: &RecordBatch) -> ScorerSpec {
 #[test]
 fn no_kind_of_model_depends_on_the_batch() {
     let batch = batch();
-    check_each(KINDS.iter().map(|(kind, _)| *kind), |kind| {
+    // Factor models need a store, so python/tests/test_recommender.py compares their batch and online predictions.
+    check_each(KINDS.iter().map(|(kind, _)| *kind).filter(|kind| *kind != "Factors"), |kind| {
         let scorer = scorer_of_kind(kind, &batch.slice(0, 1_000));
         assert_eq!(scorer.model.kind_name(), kind);
         let compiled = scorer.compile(batch.schema(), &session()).unwrap();

@@ -116,7 +116,10 @@ impl PredictionDetailError {
 /// Returns the error for requesting a tree-specific output from another kind of model, which `model_kind` names.
 pub fn requires_tree_model(key: &str, model_kind: &str) -> PredictionDetailError {
     let (other_models, hint) = match key {
-        "explain" => (" and linear models", "remove it; `evaluate: {explain: true}` computes feature importance for any model"),
+        "explain" => (
+            " and linear models",
+            "remove it; `evaluate: {explain: true}` computes feature importance for any model with features",
+        ),
         _ => ("", "remove it"),
     };
     let mut tree_learners: Vec<_> =

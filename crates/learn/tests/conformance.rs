@@ -6,7 +6,6 @@
 //! * Summing partials gives the same result as merging them along the reduction tree.
 //! * Invalid data gives an error that suggests a fix.
 //!
-//!
 //! A synthetic algorithm with integer partials and broadcast variables (`conformance/integer_program.rs`) is tested
 //! alongside the learners.
 
@@ -16,6 +15,7 @@ mod cases;
 mod cluster;
 mod fingerprints;
 mod integer_program;
+mod recommenders;
 mod rows;
 
 use serde_json::{Value, json};

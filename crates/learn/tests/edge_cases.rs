@@ -171,6 +171,11 @@ fn variants(name: &str, schema: &EncodedSchema) -> Vec<Value> {
             .to_vec(),
         "category_targets" => vec![json!({"limit": 5, "folds": 3, "purpose": "folds", "seed": 7})],
         "examples" => vec![json!({"most": 3, "flags": 0}), json!({"most": 3, "flags": 1})],
+        "generalized_linear_model" => {
+            ["gaussian", "binomial", "poisson", "gamma", "tweedie", "negative_binomial"].map(|family| json!({"family": family})).to_vec()
+        }
+        // A recommender has no numeric features. python/tests/test_recommender.py has its edge cases.
+        "als" => Vec::new(),
         "kmeans" => vec![json!({"k": 1}), json!({"k": 2, "starts": 3})],
         "together" => vec![
             json!({"parts": []}),
@@ -290,7 +295,8 @@ fn shards_without_columns_are_handled() {
             |i: u32| EncodedShard { row_ids: Some(vec![1, 2, u128::from(i)].into()), ..shard(i, Vec::new(), target.clone()) };
         for (what, found) in run_all_programs(&[], &[of(0), of(1), EncodedShard::default()]) {
             let classes = what.contains("binary") || what.contains("multiclass");
-            match what.contains("logistic") || what.starts_with("kmeans") || classes || what.starts_with("gradient_boosting") {
+            let limits_target = what.starts_with("gradient_boosting") || what.contains("family") && is_learner(&what);
+            match what.contains("logistic") || what.starts_with("kmeans") || classes || limits_target {
                 true => {}
                 false => assert!(found.is_ok(), "{what} {found:?}"),
             }

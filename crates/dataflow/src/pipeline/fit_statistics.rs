@@ -153,7 +153,8 @@ fn verify_numeric_role(fitter: &mut PipelineFitter, role: &str, column: &str, ou
         return Err(FitError::Data(format!("weight `{column}` is negative in some rows; weights must be non-negative")));
     }
     let train = by_split.iter().find(|(split, _)| *split == DataSplit::Train.name()).map(|(_, m)| m);
-    if role == "target" && train.is_some_and(|m| m.min.is_some() && m.min == m.max) {
+    // Implicit feedback often has the same target in every row.
+    if role == "target" && fitter.roles.user.is_none() && train.is_some_and(|m| m.min.is_some() && m.min == m.max) {
         fitter.warn(format!("target `{column}` is constant in the training rows"));
     }
     Ok(())

@@ -69,7 +69,7 @@ const PARAMS: &[ParameterSpec] = &[
 const EXTERNAL_PARAM_HINTS: &[(&str, &str)] = &[
     ("alpha", "in scikit-learn and glum, `alpha=a` corresponds to `l1: a·l1_ratio` and `l2: a·(1−l1_ratio)` with `standardization: false`"),
     ("l1_ratio", "a strength of `r` with `l1_ratio=a` corresponds to `l1: r·a` and `l2: r·(1−a)`"),
-    ("regParam", "use `l2`; for the gaussian family, divide the value by the target's standard deviation"),
+    ("regParam", "use `l2`: for the gaussian family, divide the value by the target's standard deviation; for poisson, multiply it by the mean target and set `standardization: false`"),
     ("linkPower", "use `link`: 0 is log, 1 is identity, 0.5 is sqrt and −1 is inverse"),
     ("exposure", "compute its logarithm in `prepare`, and name that column in `columns.offset`"),
     ("offset", "name the column in `columns.offset`"),
@@ -131,7 +131,13 @@ fn from_params(
     let (newton, lbfgs) = (GlmSolver::Newton, GlmSolver::Lbfgs);
     let solver = params.choice(
         "solver",
-        &[("auto", if is_narrow { newton } else { lbfgs }), ("newton", newton), ("irls", newton), ("lbfgs", lbfgs)],
+        &[
+            ("auto", if is_narrow { newton } else { lbfgs }),
+            ("newton", newton),
+            ("irls", newton),
+            ("gram", newton),
+            ("lbfgs", lbfgs),
+        ],
     )?;
     if solver == newton && is_too_wide(schema.width()) {
         return Err(too_wide_error("newton", schema.width()));

@@ -136,6 +136,11 @@ impl GlmOptimizer {
         }
     }
 
+    /// Returns whether the initial gradient was only rounding error, which no step can reduce.
+    fn started_at_optimum(&self) -> bool {
+        matches!(self, GlmOptimizer::Newton(newton) if newton.initial_gradient_norm() < 1e-12 * newton.objective().sqrt())
+    }
+
     fn iterations(&self) -> u32 {
         match self {
             GlmOptimizer::Lbfgs(o) => o.iterations(),
@@ -289,7 +294,7 @@ impl GlmLearner {
         let loss = if loss < 0.0 { 0.0 } else { loss };
         let converged = match state.status {
             OptimizerStatus::Converged => true,
-            OptimizerStatus::Stalled => optimizer.relative_gradient() <= STALLED_TOLERANCE,
+            OptimizerStatus::Stalled => optimizer.relative_gradient() <= STALLED_TOLERANCE || optimizer.started_at_optimum(),
             OptimizerStatus::Continue | OptimizerStatus::IterationLimit => false,
         };
         let is_separated = task == PredictionTask::Binary && self.l1 == 0.0 && scaling.l2 == 0.0 && loss < SEPARATION_LOSS;

@@ -127,19 +127,28 @@ impl AlternatingLeastSquares {
         Ok(ExactSums::new(&gram.unwrap_or_default()))
     }
 
-    /// Returns random positive vectors of about unit length, each of which depends only on the seed and its key.
-    fn initialize_factors(&self, keys: KeyTable<'_>) -> Vec<u8> {
-        let (stream, rank) = (RandomStream::new(self.seed, "factors", 0, 0), self.objective.rank);
-        let scale = (3.0 / rank as f64).sqrt() / f64::from(u32::MAX);
-        let sample = |hash: u64| (0..).flat_map(move |index: u128| stream.block(index << 64 | u128::from(hash))).take(rank);
-        encode_f32((0..keys.count()).flat_map(|row| sample(xxh3_64(keys.key(row)))).map(|bits| (f64::from(bits) * scale) as f32))
+    /// Returns random positive vectors, each of which depends only on the seed, its key and its ratings.
+    fn initialize_factors(&self, keys: KeyTable<'_>, ratings: &RatingMatrix<'_>) -> Vec<u8> {
+        let (stream, rank) = (&RandomStream::new(self.seed, "factors", 0, 0), self.objective.rank);
+        encode_f32((0..keys.count()).flat_map(|row| {
+            // Users and items are about equally long at the optimum, and ALS corrects an imbalance only slowly. A vector's
+            // squared length therefore starts near the mean rating, or near 1 for implicit feedback.
+            let total: f64 = ratings.positions(row).map(|position| f64::from(ratings.entry(position).rating.abs())).sum();
+            let (offset, squared_scale) = match self.objective.alpha {
+                Some(_) => (0.0, 3.0),
+                None => (0.5, total / ratings.positions(row).len().max(1) as f64),
+            };
+            let (scale, hash) = ((squared_scale / rank as f64).sqrt(), u128::from(xxh3_64(keys.key(row))));
+            let samples = (0..).flat_map(move |index: u128| stream.block(index << 64 | hash)).take(rank);
+            samples.map(move |bits| ((offset + f64::from(bits) / f64::from(u32::MAX)) * scale) as f32)
+        }))
     }
 
     fn group_by_user(&self, stored: &StoredBlock<'_>, blocks: u32, messages: Vec<Vec<u8>>) -> Result<AlsTotal, LearnError> {
         let (block, item_messages) = build_user_block(messages, blocks, self.objective.alpha.is_some())?;
         stored.write("transposed", pack_arrays(&item_messages))?;
-        let gram = self.write_factors(stored, 0, self.initialize_factors(KeyTable::open(&block.keys)?))?;
         let (ratings, mut sums) = (RatingMatrix::open(&block.ratings)?, [0.0; 2]);
+        let gram = self.write_factors(stored, 0, self.initialize_factors(KeyTable::open(&block.keys)?, &ratings))?;
         for entry in (0..ratings.columns.len()).map(|position| ratings.entry(position)) {
             sums = [sums[0] + f64::from(entry.weight), sums[1] + f64::from(entry.weight) * f64::from(entry.rating)];
         }

@@ -3,8 +3,10 @@
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use serde_json::{Value, json};
+use sheaf_learn::blob::SharedBlobStore;
 use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::metrics::model_assessment::AssessmentSpec;
 use sheaf_learn::model::PredictionTask;
@@ -13,6 +15,7 @@ use sheaf_learn::registry::{ALGORITHMS, ProgramKind, RegistryEntry, shared_scan}
 use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 use super::integer_program;
+use super::recommenders::{self, MemoryBlobStore};
 
 const ROWS: usize = 3_000;
 
@@ -34,6 +37,12 @@ fn variants(entry: &RegistryEntry) -> Vec<Value> {
             json!({"l2": 0.01, "fit_intercept": false, "solver": "newton"}),
             json!({"task": "multiclass", "l2": 0.01}),
             json!({"task": "multiclass", "l1": 0.01, "class_weight": "balanced", "fit_intercept": false}),
+        ],
+        "generalized_linear_model" => vec![
+            json!({"family": "poisson", "l2": 0.01}),
+            json!({"family": "tweedie", "variance_power": 1.3, "l1": 0.01, "solver": "lbfgs"}),
+            json!({"family": "binomial", "link": "probit", "l1": 0.005}),
+            json!({"family": "negative_binomial", "theta": 2, "l2": 0.01}),
         ],
         "kmeans" => vec![json!({"k": 3, "seed": 4}), json!({"k": 5, "starts": 3, "max_iterations": 6})],
         "mlp" => vec![
@@ -100,13 +109,15 @@ fn warm_start_model(entry: &RegistryEntry, params: Value) -> Value {
     run(spec.build().unwrap().as_ref(), &shards_of(&spec, 1_000)).unwrap()["model"].clone()
 }
 
+/// Returns the learners that take features.
 fn learners() -> impl Iterator<Item = &'static RegistryEntry> {
-    ALGORITHMS.iter().filter(|e| e.kind == ProgramKind::Learner)
+    ALGORITHMS.iter().filter(|e| e.kind == ProgramKind::Learner && !e.is_recommender())
 }
 
 /// The subject of a conformance test: a registered program with its parameters, or the synthetic integer algorithm.
 pub enum ConformanceCase {
     Registered(ProgramSpec),
+    Recommender(ProgramSpec, Arc<MemoryBlobStore>),
     IntegerProgram,
 }
 
@@ -128,6 +139,11 @@ impl ConformanceCase {
     pub fn shards(&self, size: usize) -> Vec<EncodedShard> {
         match self {
             ConformanceCase::Registered(spec) => shards_of(spec, size),
+            ConformanceCase::Recommender(_, store) => {
+                // The training rows depend on the shard size, and a store holds the state of one dataset.
+                store.clear();
+                shards(size).into_iter().map(recommenders::convert_to_ratings).collect()
+            }
             ConformanceCase::IntegerProgram => shards(size),
         }
     }
@@ -136,6 +152,11 @@ impl ConformanceCase {
     pub fn build_at(&self, level: SimdLevel) -> Box<dyn DistributedProgram> {
         match self {
             ConformanceCase::Registered(spec) => spec.build_with_simd(level).unwrap(),
+            ConformanceCase::Recommender(spec, store) => {
+                let program = spec.build_with_simd(level).unwrap();
+                program.attach_blob_store(&(Arc::clone(store) as SharedBlobStore));
+                program
+            }
             ConformanceCase::IntegerProgram => integer_program::program(),
         }
     }
@@ -149,7 +170,9 @@ impl ConformanceCase {
 impl std::fmt::Display for ConformanceCase {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            ConformanceCase::Registered(spec) => write!(f, "{} {}", spec.name, spec.params),
+            ConformanceCase::Registered(spec) | ConformanceCase::Recommender(spec, _) => {
+                write!(f, "{} {}", spec.name, spec.params)
+            }
             ConformanceCase::IntegerProgram => f.write_str("sums"),
         }
     }
@@ -159,6 +182,7 @@ pub fn each_case(check: impl Fn(&ConformanceCase)) {
     each_spec(|_| true, |spec| check(&ConformanceCase::Registered(spec.clone())));
     check(&ConformanceCase::Registered(statistics()[0].clone()));
     check(&ConformanceCase::IntegerProgram);
+    recommenders::list_specs().into_iter().for_each(|spec| check(&ConformanceCase::Recommender(spec, Arc::default())));
     let dense = EncodedSchema { features: schema().features[..8].to_vec(), ..schema() };
     let dense_case =
         |name: &str, params: Value| ConformanceCase::Registered(ProgramSpec { name: name.into(), params, schema: dense.clone() });
@@ -197,7 +221,7 @@ pub fn each_variant(variants: impl Fn(&RegistryEntry) -> Vec<Value>, check: impl
 
 /// Returns true for learners whose models have one coefficient per encoded column.
 pub fn is_linear(entry: &RegistryEntry) -> bool {
-    ["linear_regression", "logistic_regression"].contains(&entry.name)
+    ["generalized_linear_model", "linear_regression", "logistic_regression"].contains(&entry.name)
 }
 
 /// Returns a deterministic pseudorandom number in [−1, 1).

@@ -80,6 +80,10 @@ fn every_instruction_set_gives_the_same_fingerprints() {
     each_case(|case| {
         let mut shards = case.shards(1_536);
         check_and_print(&case.to_string(), |level| fingerprint(case, &shards, level));
+        if matches!(case, ConformanceCase::Recommender(..)) {
+            // A recommender has no features.
+            return;
+        }
         insert_special_values(case, &mut shards);
         check_and_print(&format!("special values: {case}"), |level| fingerprint(case, &shards, level));
     });

@@ -50,6 +50,7 @@ fn variants_without_sampling(entry: &RegistryEntry) -> Vec<Value> {
     match entry.name {
         "linear_regression" => vec![json!({"l2": 0.01}), json!({"l1": 0.01, "l2": 0.01, "solver": "lbfgs"})],
         "logistic_regression" => vec![json!({"l2": 0.01, "class_weight": "balanced"}), json!({"task": "multiclass", "l2": 0.01})],
+        "generalized_linear_model" => vec![json!({"family": "poisson", "l2": 0.01}), json!({"family": "tweedie", "l2": 0.01})],
         "decision_tree" => of_tasks(|task| json!({"task": task, "max_depth": 2})),
         "gradient_boosting" => of_tasks(|task| json!({"task": task, "trees": 3, "max_leaves": 3, "min_samples_leaf": 1})),
         "mlp" => of_tasks(

@@ -218,7 +218,12 @@ pub fn validate_metrics_for_task(
             let span = reader.spans.nearest(&key_path).unwrap_or_default();
             let alternatives = metrics::suggest_metrics(task, metric);
             let message = format!("metric `{metric}` does not apply to `{}`", learner.name);
-            reader.error(span, &key_path, message).set_hint(format!("available metrics: {}", alternatives.join(", ")));
+            // A recommender's task only selects its metrics.
+            let hint = match learner.tasks.iter().find(|other| MetricDefinition::parse(**other, metric).is_ok()) {
+                Some(other) if learner.is_recommender() => format!("set `task: {}` in `train`", other.name()),
+                _ => format!("available metrics: {}", alternatives.join(", ")),
+            };
+            reader.error(span, &key_path, message).set_hint(hint);
         }
     }
 }

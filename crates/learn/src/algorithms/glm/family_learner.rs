@@ -309,6 +309,17 @@ impl DistributedAlgorithm for FamilyLearner {
             (request.likelihood, request.null_intercept, request.is_theta_estimated) =
                 (likelihood, initial_intercept, self.estimates_theta);
         }
+        let has_boundary = match likelihood.link {
+            GlmLink::Identity | GlmLink::Sqrt | GlmLink::Inverse => likelihood.family != GlmFamily::Gaussian,
+            link => link == GlmLink::Log && likelihood.family == GlmFamily::Binomial,
+        };
+        if has_boundary && !fitted.converged && fit.status == OptimizerStatus::Stalled {
+            fitted.warnings.push(format!(
+                "the {} link has probably reached the boundary of the valid means; use `link: log`, or `logit` for the \
+                 binomial family",
+                likelihood.link.name()
+            ));
+        }
         if self.estimates_theta && likelihood.family == GlmFamily::NegativeBinomial(MAX_THETA) {
             fitted.warnings.push("the target is not overdispersed, so `theta` reached its limit; use `family: poisson`".into());
         }

@@ -39,12 +39,15 @@ pub(crate) fn is_requested(params: &ParameterReader<'_>, schema: &EncodedSchema)
     let is_penalized = params.number("l1")? > 0.0 || params.optional_number("l2")?.map_or(schema.is_sparse(), |l2| l2 > 0.0);
     let numeric_columns = schema.features.iter().filter(|feature| matches!(feature.kind, FeatureKind::Numeric { .. })).count();
     let is_small = !schema.is_sparse() && numeric_columns <= MAX_DEFAULT_NUMERIC_COLUMNS && schema.width() <= MAX_DEFAULT_WIDTH;
+    // Class weights are not frequencies, so they would make the classical standard errors too small.
+    let has_class_weights = params.get("class_weight").is_some_and(|weights| !weights.is_null() && weights != "none");
     let reject =
         |problem: &str, fix: &str| Err(LearnError::param("summary", problem).hint(format!("remove `summary`, or {fix}")));
     match params.optional_flag("summary")? {
         Some(true) if is_penalized => reject("a penalized fit has no valid standard errors", "set `l1` and `l2` to 0"),
+        Some(true) if has_class_weights => reject("class weights distort the standard errors", "remove `class_weight`"),
         Some(true) if is_too_wide(schema.width()) => reject("a summary has at most 2,048 coefficients", "use fewer features"),
-        requested => Ok(requested.unwrap_or(is_small && !is_penalized)),
+        requested => Ok(requested.unwrap_or(is_small && !is_penalized && !has_class_weights)),
     }
 }
 

@@ -44,6 +44,9 @@ pub struct AssessmentSpec {
     /// The decision threshold to use if `models` is empty.
     #[serde(rename = "cut")]
     pub threshold: f64,
+    /// Whether to leave out rows without a score if `models` is empty. Otherwise they are an error.
+    #[serde(default)]
+    pub skips_unscored_rows: bool,
     /// The number of leading columns that are features.
     #[serde(rename = "features")]
     pub feature_count: usize,
@@ -78,6 +81,7 @@ impl AssessmentSpec {
             (crate::model::decided::DEFAULT_THRESHOLD, CustomMetrics::default(), RowSample::default());
         Self {
             task,
+            skips_unscored_rows: false,
             models,
             threshold,
             feature_count,
@@ -190,7 +194,8 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
                 per_pass,
                 threshold: *threshold,
                 with_curves: false,
-                skips_unscored_rows: assessment.models.iter().any(|model| model.kind().skips_unscored_rows()),
+                skips_unscored_rows: assessment.skips_unscored_rows
+                    || assessment.models.iter().any(|model| model.kind().skips_unscored_rows()),
             };
             // Metrics of a single score that need no ranking follow from the sums of one step.
             let is_single_step = outputs == 1 && !metrics.iter().any(|metric| metric.is_ranked());
