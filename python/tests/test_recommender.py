@@ -2,6 +2,7 @@
 
 import datetime
 import os
+import re
 import subprocess
 import time
 from decimal import Decimal
@@ -232,7 +233,8 @@ class Queries(RecommenderCase):
             self.model.card(),
             *(self.sheaf(line).stdout.decode() for line in commands),
         ):
-            self.assertIn(str(compute_rmse(self.predictions))[:4], text)
+            numbers = np.array(re.findall(r"\d+\.\d+", text), dtype=float)
+            self.assertLess(abs(numbers - compute_rmse(self.predictions)).min(), 5e-4)
 
     def test_keys_are_not_monitored_as_quantities(self):
         self.model.monitor(TRAIN[TRAIN.person > 30])

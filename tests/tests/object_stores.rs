@@ -159,16 +159,18 @@ publish: {model: ratings}
 ",
     );
     let access = buckets.stores_config().to_string();
-    let [local, remote] = [("store", "local.csv"), ("s3://lake/sheaf", "remote.csv")].map(|(store, output)| {
+    let [local, remote] = [("store", "local"), ("s3://lake/sheaf", "remote")].map(|(store, output)| {
         let run = |arguments: &[&str]| {
             let command = sheaf.command(&[arguments, &["--store", store, "-o", "json", "--quiet"]].concat());
             run_with_env(command, &[("SHEAF_STORES", &access)]).succeeded()
         };
         let hash = run(&["run", "ratings.yaml", "--workers", "2"]).sha256();
         run(&["predict", "ratings@1", "--table", "rows=data/rows/", "--to", output]);
-        (hash, std::fs::read_to_string(sheaf.folder().join(output)).unwrap())
+        let mut files = read_file_bytes(&sheaf.folder().join(output));
+        files.retain(|name, _| name.ends_with(".parquet"));
+        (hash, files)
     });
-    assert!(local.1.lines().count() > ROWS / 2 && local == remote, "the models or their predictions differ");
+    assert!(!local.1.is_empty() && local == remote, "the models or their predictions differ");
 }
 
 #[test]

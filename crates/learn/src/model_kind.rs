@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::algorithm::LearnError;
 use crate::blob::SharedBlobStore;
+use crate::error::LearnError;
 use crate::kernels::SimdLevel;
 use crate::shard::{EncodedSchema, EncodedShard};
 use crate::task::PredictionTask;

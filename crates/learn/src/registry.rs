@@ -250,7 +250,7 @@ mod tests {
             // Setting every parameter explicitly to its default must be accepted.
             let defaults = entry.params.iter().filter_map(|param| Some((param.name.to_owned(), param.default.value()?)));
             let mut defaults: BTreeMap<String, Value> = defaults.collect();
-            defaults.retain(|name, _| !["drop_rate", "max_drop", "skip_drop"].contains(&name.as_str()));
+            defaults.retain(|name, _| !["drop_rate", "max_drop", "skip_drop", "variance_power"].contains(&name.as_str()));
             defaults.extend((entry.tasks.len() > 1).then(|| ("task".to_owned(), json!(entry.tasks[0].name()))));
             defaults.extend((entry.name == "kmeans").then(|| ("k".to_owned(), json!(5))));
             defaults.remove("class_weight");

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use serde_json::{Value, json};
+use sheaf_learn::algorithms::glm::summary;
 use sheaf_learn::metrics;
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, AssessmentSpec, CaseMetrics};
 use sheaf_learn::model::Model;
@@ -29,8 +30,13 @@ fn shard(index: u32, columns: Vec<Vec<f64>>, target: Vec<f64>) -> EncodedShard {
 
 /// Builds and runs a program. Returns the result as JSON, or the error message.
 fn try_run(name: &str, params: Value, schema: EncodedSchema, shards: &[EncodedShard]) -> Result<String, String> {
-    let program = ProgramSpec { name: name.into(), params, schema }.build().map_err(|e| e.to_string())?;
-    run(program.as_ref(), shards).map(|v| v.to_string()).map_err(|e| e.to_string())
+    let program = ProgramSpec { name: name.into(), params, schema: schema.clone() }.build().map_err(|e| e.to_string())?;
+    let mut result = run(program.as_ref(), shards).map_err(|e| e.to_string())?;
+    // As in a job, a fit can be followed by its summary, which must not fail a fit that succeeded.
+    if let Some(request) = result.as_object_mut().and_then(|fields| fields.remove(summary::REQUEST_KEY)) {
+        try_run(summary::NAME, request, schema, shards).unwrap_or_else(|error| panic!("the summary of {result} failed: {error}"));
+    }
+    Ok(result.to_string())
 }
 
 const SOLVERS: [(&str, &str); 4] = [
@@ -176,6 +182,8 @@ fn variants(name: &str, schema: &EncodedSchema) -> Vec<Value> {
         }
         // A recommender has no numeric features. python/tests/test_recommender.py has its edge cases.
         "als" => Vec::new(),
+        // `try_run` runs it after the fits that ask for it.
+        summary::NAME => Vec::new(),
         "kmeans" => vec![json!({"k": 1}), json!({"k": 2, "starts": 3})],
         "together" => vec![
             json!({"parts": []}),

@@ -572,12 +572,6 @@ error: `w` cannot be both weight and offset
 7 |   offset: w
   |           ^
 
-error: `user` is not supported yet
- --> job.yaml:8:3
-  |
-8 |   user: u
-  |   ^^^^
-
 error: `a` is listed twice
  --> job.yaml:9:12
   |
@@ -1208,7 +1202,7 @@ error: `train.algorithm` is missing
   |
 4 | train: {l2: 1, target: y}
   |        ^
-  = help: one of: decision_tree, extra_trees, gradient_boosting, isolation_forest, kmeans, linear_regression, logistic_regression, mlp, random_forest
+  = help: one of: als, decision_tree, extra_trees, generalized_linear_model, gradient_boosting, isolation_forest, kmeans, linear_regression, logistic_regression, mlp, random_forest
 
 === train with an unknown algorithm
 ...
@@ -1563,7 +1557,7 @@ error: `banana` is not a parameter of `logistic_regression`
    |
 13 |   banana: 1
    |   ^^^^^^
-   = help: expected one of: l1, l2, fit_intercept, standardization, class_weight, task, solver, max_iterations, tolerance
+   = help: expected one of: l1, l2, fit_intercept, standardization, class_weight, task, solver, max_iterations, tolerance, summary
 
 error: `epochs` is not a parameter of `logistic_regression`
   --> job.yaml:14:3

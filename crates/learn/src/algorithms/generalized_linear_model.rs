@@ -29,6 +29,7 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     aliases: &["glm", "GeneralizedLinearRegression", "GeneralizedLinearRegressor"],
     external_estimators: &[
         ("PoissonRegressor", "with `family: poisson`"),
+        ("poisson_regression", "with `family: poisson`"),
         ("GammaRegressor", "with `family: gamma` and `link: log`"),
         ("TweedieRegressor", "with `family: tweedie` and `variance_power`"),
     ],

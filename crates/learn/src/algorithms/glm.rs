@@ -300,8 +300,9 @@ impl GlmLearner {
         let is_separated = task == PredictionTask::Binary && self.l1 == 0.0 && scaling.l2 == 0.0 && loss < SEPARATION_LOSS;
         let warnings = self.warnings(scaling, optimizer, converged, is_separated);
         // Perfectly separated classes have no maximum likelihood estimate to summarize.
-        let summary_request =
-            (self.with_summary && !is_separated).then(|| summary::SummaryRequest::new(self, scaling, optimizer.point()));
+        let summary_request = (self.with_summary && !is_separated)
+            .then(|| summary::SummaryRequest::new(self, scaling, optimizer.point()))
+            .filter(summary::SummaryRequest::is_finite);
         let model = Model::Linear(LinearModel { link: None, task, intercept, coefficients });
         let expected_contributions = crate::explain::linear::expected_contributions(&model, &self.schema, &scaling.mean);
         Ok(FittedLinear {

@@ -80,6 +80,13 @@ impl SummaryRequest {
             null_intercept: if learner.fit_intercept { scaling.null_intercept() } else { 0.0 },
         }
     }
+
+    /// Returns false if a statistic has overflowed, in which case there is nothing to summarize.
+    pub(super) fn is_finite(&self) -> bool {
+        let FeatureScaling { center, factor, penalty_factor, mean, class_totals, weight, target_mean, .. } = &self.scaling;
+        let values = [center, factor, penalty_factor, mean, class_totals, &self.point].into_iter().flatten();
+        values.chain([weight, target_mean, &self.null_intercept]).all(|value| value.is_finite())
+    }
 }
 
 /// Sums over the training rows with a positive weight. Vectors refer to the intercept and the standardized features.
@@ -152,9 +159,7 @@ impl SummaryPasses {
     fn sum_shard(&self, shard: &EncodedShard, null_intercept: f64, is_first_pass: bool) -> Result<SummarySums, LearnError> {
         let (SummaryRequest { likelihood, point, scaling, .. }, simd) = (&self.request, self.simd);
         let (design, rows) = read_rows(&self.schema, shard, shard.range(DataSplit::Train), None)?;
-        let class_weight = |row: usize| scaling.class_weight.map_or(1.0, |factors| factors[usize::from(rows.target[row] > 0.5)]);
-        let weights: Vec<f64> =
-            (0..design.rows).map(|row| rows.weight.map_or(1.0, |weights| weights[row]) * class_weight(row)).collect();
+        let weights: Vec<f64> = (0..design.rows).map(|row| rows.weight.map_or(1.0, |weights| weights[row])).collect();
         let evaluate = |margins: &[f64]| likelihood.evaluate(simd, margins, RowTargets { weight: Some(&weights), ..rows }, false);
         let mut margins: Vec<f64> =
             (0..design.rows).map(|row| null_intercept + rows.offset.map_or(0.0, |offsets| offsets[row])).collect();
