@@ -30,7 +30,7 @@ tables: {rows: data/}
 prepare: SELECT id % 211 AS customer, concat(city, id % 13) AS shop, price FROM rows WHERE price IS NOT NULL
 columns: {target: price, user: customer, item: shop}
 split: {by: random, test: 0.2}
-train: {algorithm: als, rank: 6, epochs: 16, blocks: 5}
+train: {algorithm: als, rank: 6, epochs: 30, blocks: 5}
 publish: {model: ratings}
 ";
 
@@ -72,6 +72,8 @@ fn assert_recovers(file: &str, steps: [u64; 2]) {
     let undisturbed = create_sheaf().run_job(file, "store", &["--workers", "1"]).sha256();
     let setup = ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&["--checkpoint-every", "200ms"]);
     let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), setup);
+    // ALS always uses reduce-scatter, which repeats a step if an owner is lost.
+    cluster.allow_warnings(&["computed again", "reduce-scatter failed twice"]);
     write_jobs(cluster.folder());
     assert_eq!(cluster.train_through_faults(file, steps), undisturbed);
     cluster.finish();
