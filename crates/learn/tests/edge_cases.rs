@@ -32,9 +32,14 @@ fn shard(index: u32, columns: Vec<Vec<f64>>, target: Vec<f64>) -> EncodedShard {
 fn try_run(name: &str, params: Value, schema: EncodedSchema, shards: &[EncodedShard]) -> Result<String, String> {
     let program = ProgramSpec { name: name.into(), params, schema: schema.clone() }.build().map_err(|e| e.to_string())?;
     let mut result = run(program.as_ref(), shards).map_err(|e| e.to_string())?;
+    let fits = match &mut result {
+        Value::Array(fits) => &mut fits[..],
+        fit => std::slice::from_mut(fit),
+    };
     // As in a job, a fit can be followed by its summary, which must not fail a fit that succeeded.
-    if let Some(request) = result.as_object_mut().and_then(|fields| fields.remove(summary::REQUEST_KEY)) {
-        try_run(summary::NAME, request, schema, shards).unwrap_or_else(|error| panic!("the summary of {result} failed: {error}"));
+    for request in fits.iter_mut().filter_map(|fit| fit.as_object_mut()?.remove(summary::REQUEST_KEY)) {
+        let table = try_run(summary::NAME, request.clone(), schema.clone(), shards);
+        assert!(table.is_ok(), "the summary of {request} failed: {table:?}");
     }
     Ok(result.to_string())
 }
