@@ -1,7 +1,7 @@
 """Seeded synthetic datasets.
 
 A table has the features `x0`, `x1` and so on, the split column `part`, and `label` unless it is unsupervised. The table
-of a recommender has `user` and `item` instead of features.
+of a recommender has `user` and `item` instead of features, and that of a topic model has `text`.
 """
 
 from collections.abc import Callable
@@ -123,6 +123,29 @@ def blobs(random: Generator, rows: int) -> pl.DataFrame:
     """Returns 32 floats around 100 centers. The clusters overlap, so that k-means does not converge early."""
     centers = random.normal(0, 0.7, (32, 100)).astype(np.float32)
     return to_frame(centers[:, random.integers(100, size=rows)] + random.standard_normal((32, rows), dtype=np.float32))
+
+
+def heavy_tails(random: Generator, rows: int) -> pl.DataFrame:
+    """Returns the features of `dense` with a linear target, whose noise is Student's t with two degrees of freedom."""
+    weights = random.normal(0, 0.5, 28).astype(np.float32)
+    features = dense(random, rows).drop("label")
+    target = features.to_numpy() @ weights + random.standard_t(2, rows)
+    return features.with_columns(label=pl.Series(target.astype(np.float32)))
+
+
+def monotone(random: Generator, rows: int) -> pl.DataFrame:
+    """Returns one float, and a noisy target that increases with it at a varying rate."""
+    x, noise = random.standard_normal((2, rows), dtype=np.float32)
+    return pl.DataFrame({"x0": x, "label": x + np.sin(3 * x) / 3 + 0.5 * noise})
+
+
+def documents(random: Generator, rows: int) -> pl.DataFrame:
+    """Returns texts of about 100 words, each a mixture of a few of 20 topics over 2,000 terms."""
+    topics, terms = 20, np.array([f"w{index}" for index in range(2_000)])
+    frequencies = random.dirichlet(np.full(len(terms), 0.1), topics)
+    mixtures = random.dirichlet(np.full(topics, 0.1), rows)
+    texts = [" ".join(random.choice(terms, random.poisson(100), p=mixture @ frequencies)) for mixture in mixtures]
+    return pl.DataFrame({"text": texts})
 
 
 def claims(random: Generator, rows: int) -> pl.DataFrame:

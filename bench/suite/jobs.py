@@ -39,7 +39,7 @@ def prepare(name: str, directory: Path, scale: float) -> Job:
     workload.dataset.generate(directory, scale)
     file, table = directory / f"{name}.json", directory / workload.dataset.file_name(scale)
     job = Job(name, file, table, file, table)
-    columns: dict[str, Any] = {} if workload.metric == "sse" else {"target": "label", **workload.roles}
+    columns: dict[str, Any] = {"target": "label", **workload.roles} if workload.supervised else {}
     if workload.features == "categorical":
         columns["categorical"] = [column for column in pl.read_parquet_schema(table) if column.startswith("x")]
     if workload.predict:

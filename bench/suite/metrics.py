@@ -4,6 +4,7 @@ import numpy as np
 from datasets import Array
 
 TOP_K = 10
+PERCENTILE = 90
 
 
 def auc(labels: Array, scores: Array) -> float:
@@ -25,6 +26,24 @@ def rmse(labels: Array, predictions: Array) -> float:
     return float(np.sqrt(np.square(labels - predictions).mean(dtype=np.float64)))
 
 
+def mae(labels: Array, predictions: Array) -> float:
+    return float(np.abs(labels - predictions).mean(dtype=np.float64))
+
+
+def quantile_loss(labels: Array, predictions: Array) -> float:
+    residuals = labels - predictions
+    return float((residuals * (PERCENTILE / 100 - (residuals < 0))).mean(dtype=np.float64))
+
+
+def log_likelihood(_labels: Array, log_densities: Array) -> float:
+    return float(log_densities.mean(dtype=np.float64))
+
+
+def perplexity(word_counts: Array, bounds: Array) -> float:
+    """Returns the perplexity, given each document's length and the variational bound on its log-likelihood."""
+    return float(np.exp(-bounds.sum() / word_counts.sum()))
+
+
 def poisson_deviance(counts: Array, means: Array) -> float:
     return float(2 * (counts * np.log(np.maximum(counts, 1) / means) - counts + means).mean(dtype=np.float64))
 
@@ -40,6 +59,10 @@ METRICS = {
     "log_loss": log_loss,
     "sse": sse,
     "rmse": rmse,
+    "mae": mae,
+    f"quantile_loss@{PERCENTILE}": quantile_loss,
+    "log_likelihood": log_likelihood,
+    "perplexity": perplexity,
     "poisson_deviance": poisson_deviance,
     f"ndcg@{TOP_K}": ndcg,
 }

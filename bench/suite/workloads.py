@@ -5,6 +5,7 @@ from typing import Any, Literal
 
 import datasets
 from datasets import Dataset
+from metrics import PERCENTILE
 
 
 @dataclass(frozen=True)
@@ -25,6 +26,10 @@ class Workload:
     @property
     def multiclass(self) -> bool:
         return self.train.get("task") == "multiclass"
+
+    @property
+    def supervised(self) -> bool:
+        return self.metric not in ("sse", "log_likelihood", "perplexity")
 
 
 LOGISTIC = {"algorithm": "logistic_regression", "l2": 0, "tolerance": 1e-4, "max_iterations": 100}
@@ -61,6 +66,8 @@ POISSON = {
 }
 ALS = {"algorithm": "als", "rank": 16, "epochs": 10, "l2": 0.05, "cold_start": "drop"}
 RECOMMENDER_ROLES = {"user": "user", "item": "item"}
+# scikit-learn penalizes the coefficients of the unscaled features. The default penalty of both systems is C = 1.
+SVM = {"algorithm": "linear_svm", "standardization": False, "tolerance": 1e-4}
 
 LINEAR_PEERS = ("sklearn-newton", "sklearn", "onedal")
 BOOSTING_PEERS = ("lightgbm", "lightgbm-quantized", "xgboost", "catboost")
@@ -162,5 +169,81 @@ WORKLOADS = {
         ("implicit", "implicit-two-steps"),
         metric="ndcg@10",
         roles=RECOMMENDER_ROLES,
+    ),
+    "naive-bayes": Workload(
+        "Gaussian naive Bayes, ten classes, 3,600,000 × 28",
+        Dataset(datasets.multiclass, 3_600_000),
+        {"algorithm": "naive_bayes", "task": "multiclass", "model_type": "gaussian"},
+        ("sklearn",),
+        metric="log_loss",
+    ),
+    "svm": Workload(
+        "Linear SVM, hinge loss, 90,000 × 28",
+        Dataset(datasets.dense, 90_000),
+        SVM | {"loss": "hinge"},
+        ("sklearn",),
+    ),
+    # At this size, LIBLINEAR's dual solver is too slow, and scikit-learn's users choose SGD.
+    "svm-large": Workload(
+        "Linear SVM, hinge loss, 1,800,000 × 28",
+        Dataset(datasets.dense, 1_800_000),
+        SVM | {"loss": "hinge"},
+        ("sklearn-sgd",),
+    ),
+    "svm-squared": Workload(
+        "Linear SVM, squared hinge loss, 1,000,000 × 28",
+        Dataset(datasets.dense, 1_000_000),
+        SVM | {"loss": "squared_hinge"},
+        ("sklearn",),
+    ),
+    "one-vs-rest": Workload(
+        "One-vs-rest logistic regression, ten classes, 720,000 × 28",
+        Dataset(datasets.multiclass, 720_000),
+        {"algorithm": "one_vs_rest", "classifier": LOGISTIC},
+        ("sklearn-newton", "sklearn"),
+        metric="log_loss",
+    ),
+    "huber": Workload(
+        "Huber regression, 900,000 × 28",
+        Dataset(datasets.heavy_tails, 900_000),
+        {"algorithm": "huber_regression", "epsilon": 1.35, "l2": 0, "tolerance": 1e-4, "max_iterations": 100},
+        ("sklearn",),
+        metric="mae",
+    ),
+    "quantile": Workload(
+        "Quantile regression, 15,000 × 28",
+        Dataset(datasets.heavy_tails, 15_000),
+        {"algorithm": "quantile_regression", "quantile": PERCENTILE / 100, "l1": 0, "l2": 0},
+        ("sklearn",),
+        metric=f"quantile_loss@{PERCENTILE}",
+    ),
+    "isotonic": Workload(
+        "Isotonic regression, 9,000,000 × 1",
+        Dataset(datasets.monotone, 9_000_000),
+        {"algorithm": "isotonic_regression"},
+        ("sklearn",),
+        metric="rmse",
+    ),
+    "gaussian-mixture": Workload(
+        "Gaussian mixture, 135,000 × 32, k = 10, full covariances, 20 iterations",
+        Dataset(datasets.blobs, 135_000),
+        {"algorithm": "gaussian_mixture", "k": 10, "covariance": "full", "max_iterations": 20, "tolerance": 0},
+        ("sklearn",),
+        metric="log_likelihood",
+    ),
+    "bisecting-kmeans": Workload(
+        "Bisecting k-means, 900,000 × 32, k = 32, 20 iterations per split",
+        Dataset(datasets.blobs, 900_000),
+        {"algorithm": "bisecting_kmeans", "k": 32, "max_iterations": 20},
+        ("sklearn",),
+        metric="sse",
+    ),
+    "lda": Workload(
+        "LDA, 2,000 texts of 100 words, 20 topics, 10 iterations",
+        Dataset(datasets.documents, 2_000),
+        {"algorithm": "lda", "k": 20, "epochs": 10},
+        ("sklearn",),
+        metric="perplexity",
+        steps=({"count_words": {"columns": ["text"]}},),
     ),
 }

@@ -21,6 +21,7 @@ PEERS = {
     "onedal": Peer("oneDAL", "onedal", "scikit-learn-intelex"),
     "sklearn": Peer("scikit-learn", "sklearn", "scikit-learn"),
     "sklearn-newton": Peer("scikit-learn, Newton", "sklearn", "scikit-learn", {"solver": "newton-cholesky"}),
+    "sklearn-sgd": Peer("scikit-learn, SGD", "sklearn", "scikit-learn", {"solver": "sgd"}),
     "lightgbm": Peer("LightGBM", "lightgbm", "lightgbm"),
     "lightgbm-quantized": Peer(
         "LightGBM, quantized", "lightgbm", "lightgbm", {"use_quantized_grad": True, "num_grad_quant_bins": 16}

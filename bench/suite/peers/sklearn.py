@@ -6,13 +6,25 @@ import numpy as np
 import polars as pl
 import sklearn
 from datasets import RATING_FACTORS, SEED, Array
-from sklearn.cluster import KMeans, kmeans_plusplus
+from scipy.special import digamma, gammaln
+from sklearn.cluster import BisectingKMeans, KMeans, kmeans_plusplus
+from sklearn.decomposition import LatentDirichletAllocation
 from sklearn.ensemble import HistGradientBoostingClassifier
-from sklearn.linear_model import LogisticRegression, PoissonRegressor
+from sklearn.feature_extraction.text import CountVectorizer
+from sklearn.isotonic import IsotonicRegression
+from sklearn.linear_model import HuberRegressor, LogisticRegression, PoissonRegressor, QuantileRegressor, SGDClassifier
+from sklearn.mixture import GaussianMixture
+from sklearn.multiclass import OneVsRestClassifier
+from sklearn.naive_bayes import GaussianNB
+from sklearn.svm import LinearSVC
 
-from peers.task import FEATURES, Task
+from peers.task import FEATURES, Task, read_table
 
 KMEANS_INIT_ROWS = 16_384
+# LIBLINEAR's own default for its dual solver. scikit-learn's default, 1e-4, is much stricter.
+DUAL_TOLERANCE = 0.1
+SGD_EPOCHS = 2
+SGD_LEARNING_RATE = 0.001
 
 sklearn.set_config(assume_finite=True)
 
@@ -77,3 +89,112 @@ def generalized_linear_model(task: Task) -> Array:
     exposure = np.exp(rows["log_exposure"].to_numpy())
     model.fit(encode_policies(rows), rows["label"].to_numpy() / exposure, sample_weight=exposure)
     return np.asarray(model.predict(encode_policies(test)) * np.exp(test["log_exposure"].to_numpy()))
+
+
+def naive_bayes(task: Task) -> Array:
+    x, y, test = task.read("c")
+    return task.select_scores(GaussianNB().fit(x, y).predict_proba(test))
+
+
+def linear_svm(task: Task) -> Array:
+    train = task.workload.train
+    x, y, test = task.read("c")
+    if task.options.get("solver") == "sgd":
+        # Averaged SGD only approximates the optimum, but it reaches the same AUC. The rows are already shuffled.
+        model = SGDClassifier(
+            train["loss"],
+            alpha=1 / len(y),
+            learning_rate="constant",
+            eta0=SGD_LEARNING_RATE,
+            max_iter=SGD_EPOCHS,
+            tol=None,
+            average=True,
+            shuffle=False,
+        )
+    elif train["loss"] == "hinge":
+        model = LinearSVC(loss="hinge", tol=DUAL_TOLERANCE, random_state=SEED)
+    else:
+        model = LinearSVC(dual=False, tol=train["tolerance"])
+    return np.asarray(model.fit(x, y).decision_function(test))
+
+
+def one_vs_rest(task: Task) -> Array:
+    train = task.workload.train["classifier"]
+    x, y, test = task.read("fortran")
+    inverse_penalty = 1 / (train["l2"] * len(y)) if train["l2"] else np.inf
+    binary = LogisticRegression(
+        C=inverse_penalty, tol=train["tolerance"], max_iter=train["max_iterations"], **task.options
+    )
+    return np.asarray(OneVsRestClassifier(binary).fit(x, y).predict_proba(test))
+
+
+def huber_regression(task: Task) -> Array:
+    train = task.workload.train
+    x, y, test = task.read("c")
+    # scikit-learn's objective is a sum over the rows, so its penalty and gradient tolerance grow with their number.
+    model = HuberRegressor(
+        epsilon=train["epsilon"],
+        alpha=train["l2"] * len(y),
+        tol=train["tolerance"] * len(y),
+        max_iter=train["max_iterations"],
+    )
+    # The coefficients are doubles, so floats would be converted again in every iteration.
+    return np.asarray(model.fit(x.astype(np.float64), y).predict(test))
+
+
+def quantile_regression(task: Task) -> Array:
+    train = task.workload.train
+    x, y, test = task.read("fortran")
+    # The interior-point solver is faster than the default simplex solver.
+    model = QuantileRegressor(quantile=train["quantile"], alpha=train["l1"], solver="highs-ipm")
+    return np.asarray(model.fit(x, y).predict(test))
+
+
+def isotonic_regression(task: Task) -> Array:
+    x, y, test = task.read("fortran")
+    return np.asarray(IsotonicRegression(out_of_bounds="clip").fit(x, y).predict(test))
+
+
+def gaussian_mixture(task: Task) -> Array:
+    train = task.workload.train
+    x, _, test = task.read("c")
+    model = GaussianMixture(
+        train["k"],
+        covariance_type=train["covariance"],
+        max_iter=train["max_iterations"],
+        tol=train["tolerance"],
+        random_state=SEED,
+    )
+    return np.asarray(model.fit(x).score_samples(test))
+
+
+def bisecting_kmeans(task: Task) -> Array:
+    train = task.workload.train
+    x, _, test = task.read("c")
+    model = BisectingKMeans(train["k"], max_iter=train["max_iterations"], copy_x=False, random_state=SEED).fit(x)
+    return np.asarray(np.square(test - model.cluster_centers_[model.predict(test)]).sum(axis=1))
+
+
+def compute_document_bounds(model: Any, counts: Any) -> Array:
+    """Returns each document's variational bound, with the topics fixed at their posterior means as in Sheaf.
+
+    scikit-learn's own perplexity also includes the divergence of the topics from their prior.
+    """
+    topics = model.components_ / model.components_.sum(axis=1, keepdims=True)
+    model.exp_dirichlet_component_ = topics
+    posterior, prior = model.transform(counts, normalize=False), model.doc_topic_prior_
+    log_mixtures = digamma(posterior) - digamma(posterior.sum(axis=1, keepdims=True))
+    words = np.ravel(counts.multiply(np.log(np.exp(log_mixtures) @ topics)).sum(axis=1))
+    divergence = ((posterior - prior) * log_mixtures - gammaln(posterior) + gammaln(prior)).sum(axis=1)
+    divergence += gammaln(posterior.sum(axis=1)) - gammaln(prior * len(topics))
+    return np.asarray(words - divergence)
+
+
+def lda(task: Task) -> Array:
+    train, table = task.workload.train, read_table(task.path)
+    vectorizer = CountVectorizer(analyzer=str.split)
+    counts = vectorizer.fit_transform(table.filter(part="train")["text"])
+    test = vectorizer.transform(table.filter(part="test")["text"])
+    task.test_labels = np.ravel(test.sum(axis=1))
+    model = LatentDirichletAllocation(train["k"], max_iter=train["epochs"], n_jobs=task.threads, random_state=SEED)
+    return compute_document_bounds(model.fit(counts), test)
