@@ -36,7 +36,8 @@ pub use jobs::{
 };
 pub use members::{BackupArgs, GroupArgs, MembersCommand, RestoreArgs};
 pub use models::{
-    AliasArgs, CardArgs, CompareArgs, ExportArgs, ImportArgs, ListArgs, ModelsCommand, PublishArgs, ReproduceArgs, ShowArgs,
+    AliasArgs, CardArgs, CompareArgs, ExportArgs, ImportArgs, ListArgs, ModelTableArgs, ModelTableFormat, ModelsCommand,
+    PublishArgs, ReproduceArgs, ShowArgs, WinnerArgs,
 };
 use pki::PkiCommand;
 pub use predict::PredictArgs;

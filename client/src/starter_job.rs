@@ -244,6 +244,7 @@ pub fn render_job_file(table: &TableSummary, joined: &[JoinedTable], target: &Pr
         let group_count = likely_group(table.rows, &columns, target, key).and_then(|group| group.distinct);
         out.push_str(&date_features_section(columns.into_iter().chain(joined_columns), target));
         out.push_str(&boosting_sections(table, target, group_count));
+        out.push_str(&automl_comment(table, target, key));
     } else {
         out.push_str(&text_sections(table, target, &text_columns));
     }
@@ -260,6 +261,22 @@ fn boosting_sections(table: &TableSummary, target: &ProposedTarget, group_count:
         let note = "too little data for early stopping; if the model overfits, lower `trees`";
         format!("split: {{by: random, test: 0.2}}\n{train}}}  # {note}\n")
     }
+}
+
+/// Returns a comment that proposes `algorithm: auto`, and names the ignored columns that it could use as free text.
+/// They are ignored by default because value counts cannot distinguish free text from names and codes.
+fn automl_comment(table: &TableSummary, target: &ProposedTarget, key: Option<&str>) -> String {
+    let is_unused_text =
+        |column: &&ColumnSummary| column.name != target.name && column.is_mostly_unique(table.rows) && !column.is_named_id();
+    let mut out = String::new();
+    for column in table.columns.iter().filter(is_unused_text) {
+        let role = if Some(column.name.as_str()) == key { "key" } else { "ignore" };
+        let name = yaml_scalar(&column.name);
+        let _ = writeln!(out, "# Column {name} is not a feature. If it is free text, remove it from `{role}` and use `auto`.");
+    }
+    let purpose = if out.is_empty() { "compare and tune several learners" } else { "use free text as TF-IDF features" };
+    let _ = writeln!(out, "# To {purpose}, which takes longer, replace `train` with:\n# train: {{algorithm: auto}}");
+    out
 }
 
 /// Returns `features`, `split` and `train` for a linear model on TF-IDF features.
@@ -483,6 +500,21 @@ mod tests {
             assert!(text.contains(line), "{line}\n{text}");
         }
         assert!(!text.contains("prepare"));
+    }
+
+    #[test]
+    fn automl_is_proposed_and_unused_text_is_named() {
+        let mut table = sales_table();
+        let target = ProposedTarget { name: "price".into(), ..ProposedTarget::default() };
+        for (key, role) in [("order_id", "ignore"), ("note", "key")] {
+            let text = render_job_file(&table, &[], &target, Some(key));
+            let advice = format!("# Column note is not a feature. If it is free text, remove it from `{role}`");
+            assert!(text.contains(&advice) && text.contains("\n# train: {algorithm: auto}\n"), "{text}");
+            assert!(!text.contains("# Column order_id"), "{text}");
+        }
+        table.columns.retain(|column| column.name != "note");
+        let text = render_job_file(&table, &[], &target, Some("order_id"));
+        assert!(text.contains("\n# train: {algorithm: auto}\n") && !text.contains("free text"), "{text}");
     }
 
     #[test]

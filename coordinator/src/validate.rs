@@ -12,7 +12,7 @@ mod existing_model;
 pub mod monitor;
 pub mod output_sections;
 mod outputs;
-mod search;
+pub mod search;
 mod warm_start;
 
 use arrow_schema::SchemaRef;
@@ -166,6 +166,8 @@ async fn plan_with_pinned_models(
     pinned: PinnedModels,
     now_ns: i64,
 ) -> Result<ValidatedJobPlan, ExecutionError> {
+    let expanded = Box::pin(search::expand_before_profiling(sources.stores, job, now_ns)).await?;
+    let (submitted_job, job) = (job, expanded.as_ref().unwrap_or(job));
     let plan = match (&job.model, job.warm_start()) {
         (Some(reference), _) => {
             existing_model::plan_with_existing_model(sources, job, reference, pinned.existing_model, now_ns).await
@@ -175,7 +177,7 @@ async fn plan_with_pinned_models(
         }
         (None, None) => plan_training(sources, job, now_ns).await,
     }?;
-    outputs::check(sources, job, &plan, now_ns).await?;
+    outputs::check(sources, submitted_job, &plan, now_ns).await?;
     Ok(plan)
 }
 
@@ -282,6 +284,10 @@ fn check_export(job: &Job, fitter: &PipelineFitter) -> Option<JobError> {
         let error = JobError::at("publish.export", "clustering models cannot be exported to ONNX");
         return Some(error.hint("remove `export`, and use `sheaf predict` to assign rows to clusters"));
     }
+    if let Some(learner) = registry::learner(&job.train.as_ref()?.algorithm).ok().filter(|learner| !learner.exports_to_onnx) {
+        let error = JobError::at("publish.export", format!("`{}` models cannot be exported to ONNX", learner.name));
+        return Some(error.hint("remove `export`, and use `sheaf predict` or `sheaf serve`"));
+    }
     let features = fitter.unfitted_schema().features;
     let sparse_feature = features.iter().find(|feature| feature.kind.is_sparse())?;
     let message = format!("feature `{}` is sparse, and ONNX export does not support sparse features", sparse_feature.name);
@@ -317,7 +323,9 @@ fn describe_plan(
     phases.extend(job.train.as_ref().map(|_| "train"));
     // The `decide` phase fits the calibration and selects the decision threshold.
     phases.extend((job.evaluate.calibrate.is_some() || job.evaluate.threshold.is_some()).then_some("decide"));
-    let is_evaluated = |train: &&TrainSpec| job.columns.target.is_some() || task_of(train) == PredictionTask::Cluster;
+    let is_evaluated = |train: &&TrainSpec| {
+        (job.columns.target.is_some() && task_of(train).has_metrics()) || task_of(train).is_evaluated_without_target()
+    };
     phases.extend(job.train.as_ref().filter(is_evaluated).map(|_| "evaluate"));
     // The `assess` phase runs the detailed model analysis.
     phases.extend(job.evaluate.needs_detailed_analysis().then_some("assess"));
@@ -372,6 +380,13 @@ fn static_errors(job: &Job) -> Vec<JobError> {
     }
     errors.extend(job.predict.as_ref().and_then(|section| section.details.error_for_training(train)));
     let task = task_of(train);
+    if !task.has_metrics() && (job.evaluate != EvaluateSpec::default() || job.folds().is_some()) {
+        let error = JobError::at(
+            if job.folds().is_some() { "split.folds" } else { "evaluate" },
+            format!("`{}` has no metrics", train.algorithm),
+        );
+        return vec![error.hint("remove `evaluate` and `folds`; `sheaf models table` prints the results")];
+    }
     errors.extend(metric_errors(job, task));
     errors.extend(check_early_stopping(job, train));
     errors.extend(check_folds(job, train));
@@ -397,7 +412,7 @@ pub fn stops_early(train: &TrainSpec) -> bool {
 fn check_folds(job: &Job, train: &TrainSpec) -> Option<JobError> {
     job.folds()?;
     let task = task_of(train);
-    if job.columns.target.is_none() && task != PredictionTask::Cluster {
+    if job.columns.target.is_none() && !task.is_evaluated_without_target() {
         let error = JobError::at("split.folds", "cross-validation requires a target to evaluate the folds");
         return Some(error.hint("set `columns.target` to a binary column, or remove `folds`"));
     }

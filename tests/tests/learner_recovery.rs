@@ -9,7 +9,8 @@ use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 const ROWS: usize = 6000;
 
 /// The name, target and learner of each job: a network with synchronous mini-batches, a network with local SGD, k-means
-/// run to convergence, multiclass logistic regression, and a generalized linear model with its summary.
+/// run to convergence, multiclass logistic regression, a generalized linear model with its summary, and learners whose
+/// state has several parts or is cached on the workers.
 #[rustfmt::skip]
 const JOBS: &[(&str, &str, &str)] = &[
     ("batches", "label", "algorithm: mlp, task: binary, hidden: [16, 8], epochs: 4, batch_size: 256, learning_rate: 0.02, dropout: 0.1, \
@@ -19,6 +20,10 @@ const JOBS: &[(&str, &str, &str)] = &[
     ("clusters", "label", "algorithm: kmeans, k: 40, tolerance: 0"),
     ("classes", "tier", "algorithm: logistic_regression, task: multiclass, l1: 0.0001, tolerance: 1e-5, max_iterations: 60"),
     ("probit", "label", "algorithm: glm, family: binomial, link: probit, solver: lbfgs, tolerance: 1e-12, max_iterations: 40"),
+    ("margins", "tier", "algorithm: linear_svm, task: multiclass, max_iterations: 25"),
+    ("mixture", "label", "algorithm: gaussian_mixture, k: 3, tolerance: 0, max_iterations: 25"),
+    ("bisections", "label", "algorithm: bisecting_kmeans, k: 30"),
+    ("hazards", "label", "algorithm: cox, l2: 0.001"),
 ];
 
 /// A recommender with more blocks than workers.
@@ -100,6 +105,16 @@ fn multiclass_regression_survives_a_kill_a_join_and_a_restart() {
 #[ignore = "full tier"]
 fn a_generalized_linear_model_survives_a_kill_a_join_and_a_restart() {
     assert_recovers("probit.yaml", [2, 6]);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn learners_in_summation_form_survive_a_kill_a_join_and_a_restart() {
+    for (file, steps) in
+        [("margins.yaml", [6, 16]), ("mixture.yaml", [4, 20]), ("bisections.yaml", [6, 16]), ("hazards.yaml", [3, 7])]
+    {
+        assert_recovers(file, steps);
+    }
 }
 
 #[test]

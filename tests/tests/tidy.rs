@@ -288,7 +288,8 @@ fn names_of_learners_steps_checks_and_metrics_appear_only_where_they_are_defined
         let others = sources.iter().filter(|file| !file.path.contains(home) && file.code().contains(&quoted));
         violations.extend(others.map(|file| format!("{} contains {quoted}", file.path)));
     };
-    for learner in sheaf_learn::registry::learners() {
+    // `auto` is also a value of many parameters.
+    for learner in sheaf_learn::registry::learners().filter(|learner| learner.name != "auto") {
         allow_only_in(learner.name, &format!("/algorithms/{}.rs", learner.name));
     }
     // The names in the `ambiguous` lists also have unrelated meanings.
@@ -301,7 +302,7 @@ fn names_of_learners_steps_checks_and_metrics_appear_only_where_they_are_defined
         allow_only_in(check.name, &format!("/checks/{}.rs", check.name));
     }
     // These are also objectives, drift metrics or threshold goals, or reports single them out.
-    let ambiguous = ["map", "mape", "ks", "selection_rate", "precision", "recall", "f1", "auc"];
+    let ambiguous = ["map", "mape", "ks", "selection_rate", "precision", "recall", "f1", "auc", "log_likelihood"];
     for metric in sheaf_learn::metrics::all_metrics().filter(|metric| !ambiguous.contains(&metric.name)) {
         allow_only_in(metric.name, "learn/src/metrics/");
     }

@@ -15,6 +15,12 @@ pub enum ModelsCommand {
     /// Shows a model's metrics, coefficients and lineage
     #[command(after_help = "Examples:\n  sheaf models show card-fraud@latest\n  sheaf models show card-fraud@3 -o json")]
     Show(ShowArgs),
+    /// Prints a table that describes a model, such as its topics, association rules or mixture components
+    #[command(after_help = "Examples:\n  sheaf models table baskets@latest\n  sheaf models table baskets@latest rules -o csv")]
+    Table(ModelTableArgs),
+    /// Prints a job file that trains the winner of a search or of `algorithm: auto`, without searching
+    #[command(after_help = "Example:\n  sheaf models winner churn@latest job.yaml > winner.yaml")]
+    Winner(WinnerArgs),
     /// Exports a model as ONNX, or as a file for another Sheaf registry
     #[command(
         after_help = "An ONNX model takes one feature matrix as input. `sheaf.features` in its metadata lists the columns and \
@@ -261,6 +267,50 @@ pub struct ShowArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: OutputFormat,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
+}
+
+/// Arguments of `sheaf models table`.
+#[derive(Debug, clap::Args)]
+pub struct ModelTableArgs {
+    /// Model: NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID
+    pub model: String,
+    /// Table to print; without it, the model's tables are listed
+    pub name: Option<String>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "table")]
+    pub output: ModelTableFormat,
+    /// Store location.
+    #[command(flatten)]
+    pub store: StoreArgs,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
+}
+
+/// The output formats of `sheaf models table`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum ModelTableFormat {
+    /// A text table of the first 1,000 rows
+    Table,
+    /// One JSON object per row
+    Json,
+    /// CSV with a header
+    Csv,
+}
+
+/// Arguments of `sheaf models winner`.
+#[derive(Debug, clap::Args)]
+pub struct WinnerArgs {
+    /// Model: NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID
+    pub model: String,
+    /// The job file that trained the model
+    pub file: std::path::PathBuf,
+    /// Store location.
+    #[command(flatten)]
+    pub store: StoreArgs,
     /// Selects this machine or a running cluster.
     #[command(flatten)]
     pub command_target: TargetArgs,

@@ -283,7 +283,8 @@ fn target_spec(compared: &ComparedModel, primary_target: Option<&TargetSpec>, co
         kind: TargetKind::Number,
     };
     let spec = inherited_target.or(model_target).cloned().unwrap_or_else(numeric_target);
-    (compared.artifact.model.task() != PredictionTask::Cluster).then(|| TargetSpec { column: column.to_owned(), ..spec })
+    let task = compared.artifact.model.task();
+    (task.has_metrics() && !task.is_evaluated_without_target()).then(|| TargetSpec { column: column.to_owned(), ..spec })
 }
 
 /// Scores the prepared rows with one model, and computes its metrics if there are labels.
@@ -359,7 +360,7 @@ async fn score_model(
         shards.push(EncodedShard { columns: (0..outputs).map(output_column).chain(bootstrap_column).collect(), ..encoded });
         result.scores.extend(scores);
     }
-    let has_labels = encoding.target.is_some() && compared.artifact.model.task() != PredictionTask::Cluster;
+    let has_labels = encoding.target.is_some();
     // Top-k metrics do not follow from the scores of these rows.
     let has_labels = has_labels && model.task() != PredictionTask::Recommendation;
     // Bootstrap replicates are needed only to compare two or more models.

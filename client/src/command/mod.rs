@@ -19,6 +19,7 @@ mod inspection;
 mod jobs;
 mod json_aliases;
 mod members;
+mod model_tables;
 mod models;
 mod monitor;
 pub mod pki;
@@ -141,6 +142,8 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Models(ModelsCommand::Export(args)) => block_on(models::export(args)),
         CliCommand::Models(ModelsCommand::Import(args)) => block_on(import::import(args)),
         CliCommand::Models(ModelsCommand::Compare(args)) => block_on(compare::compare(args)),
+        CliCommand::Models(ModelsCommand::Table(args)) => block_on(model_tables::print_table(args)),
+        CliCommand::Models(ModelsCommand::Winner(args)) => block_on(reproduce::print_winner(args)),
         CliCommand::Models(ModelsCommand::Reproduce(args)) => block_on(reproduce::reproduce(args)),
         CliCommand::Models(ModelsCommand::Publish(args)) => block_on(reproduce::publish(args)),
         CliCommand::Models(ModelsCommand::Promote(args)) => block_on(aliases::promote(args)),

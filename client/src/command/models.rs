@@ -152,5 +152,9 @@ fn manifest(record: &ModelRecord) -> Result<Value, CommandError> {
     let algorithm = record.job.train.as_ref().map(|t| t.algorithm.as_str());
     value["algorithm"] = json!(algorithm.or(record.imported.as_ref().map(|origin| origin.library.as_str())));
     value["parameters"] = json!(record.job.train.as_ref().map(|t| &t.params));
+    // The job's learner is only the best single trial.
+    if let Some(ensemble) = record.result.tune.iter().flat_map(|tune| &tune.ensemble).find(|ensemble| ensemble.selected) {
+        (value["algorithm"], value["parameters"]) = (json!("stacked ensemble"), json!({"members": ensemble.members.len()}));
+    }
     Ok(value)
 }

@@ -1,12 +1,12 @@
-//! Model reproduction: `sheaf models reproduce` and `sheaf models publish`.
+//! Model reproduction: `sheaf models reproduce`, `publish` and `winner`.
 //!
-//! Both rerun the job stored in a model's record, either as a whole or for one trial of its hyperparameter search.
+//! The first two rerun the job stored in a model's record, either as a whole or for one trial of its hyperparameter search.
 
 use serde_json::{Value, json};
 use sheaf_job::file::is_registry_name;
 use sheaf_job::{EvaluateSpec, Job, PublishSpec, WriteSpec};
 use sheaf_learn::algorithms::warm_start;
-use sheaf_learn::search::SearchCandidate;
+use sheaf_learn::search::{SearchCandidate, SearchMethod};
 use sheaf_records::artifact::ModelArtifact;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
@@ -19,7 +19,7 @@ use super::run::{RunOutcome, job_exit};
 use super::scoring_input::replace_tables;
 use super::target::CommandTarget;
 use super::{print, print_job_result, print_json, setup};
-use crate::cli::{OutputFormat, PublishArgs, ReproduceArgs};
+use crate::cli::{OutputFormat, PublishArgs, ReproduceArgs, WinnerArgs};
 use crate::error::CommandError;
 use crate::render::{OutputStyle, key_value_list};
 use crate::watch::WatchOutcome;
@@ -34,9 +34,16 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> 
     let EvaluateSpec { custom_metrics, calibrate, threshold, .. } = job.evaluate;
     job.evaluate = EvaluateSpec { custom_metrics, calibrate, threshold, ..EvaluateSpec::default() };
     (job.publish, job.checks) = (None, Vec::new());
-    // A search that was cut short by its time budget is not reproducible, so retrain only its best trial.
+    // A search that was cut short by its time budget is not reproducible, so retrain only its winner.
     if let Some(tune) = record.result.tune.as_ref().filter(|tune| !tune.reproducible) {
-        restrict_to_trial(&mut job, &record, tune.best as u64)?;
+        match (list_winners(tune), &mut job.tune) {
+            (members, Some(search)) if members.len() > 1 => {
+                (search.search, search.trials, search.budget_s, search.prune) =
+                    (SearchMethod::Random, members.len(), None, false);
+                search.portfolio = members;
+            }
+            _ => restrict_to_trial(&mut job, &record, tune.best as u64)?,
+        }
     }
     let outcome = rerun_job(&target, job, &args).await?;
     let job_id = outcome.result.as_ref().and_then(|result| result.job.get()).cloned().unwrap_or_default();
@@ -61,6 +68,27 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> 
         }
     };
     Ok(if is_identical { ExitReason::Success } else { ExitReason::Limit })
+}
+
+/// Returns the members of the ensemble if it was selected, and otherwise the best trial.
+fn list_winners(tune: &sheaf_records::job_result::TuningSummary) -> Vec<SearchCandidate> {
+    let ensemble = tune.ensemble.as_ref().filter(|ensemble| ensemble.selected);
+    let numbers = ensemble.map_or(vec![tune.best], |ensemble| ensemble.members.iter().map(|member| member.trial).collect());
+    let trials = numbers.into_iter().filter_map(|number| tune.trials.iter().find(|trial| trial.trial == number));
+    trials.map(|trial| SearchCandidate { learner: trial.learner, settings: trial.settings.clone() }).collect()
+}
+
+/// Prints a job file with its search replaced by the winner.
+pub async fn print_winner(args: WinnerArgs) -> Result<ExitReason, CommandError> {
+    let record = CommandTarget::open(&args.command_target, &args.store).await?.resolve(&args.model).await?;
+    let tune = record.result.tune.as_ref();
+    let tune =
+        tune.ok_or_else(|| CommandError::usage(format!("{} was not trained with a search or `algorithm: auto`", args.model)))?;
+    let text = std::fs::read_to_string(&args.file)
+        .map_err(|e| CommandError::usage(format!("failed to read {}: {e}", args.file.display())))?;
+    super::print_raw(
+        sheaf_job::file::render_winner(&text, &record.job, &list_winners(tune)).map_err(ExecutionError::from)?.trim_end(),
+    )
 }
 
 /// Describes the changes in numeric version and data between the original run and the new one.

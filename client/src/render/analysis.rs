@@ -150,6 +150,15 @@ pub fn leaderboard(result: &JobResult) -> Option<TitledTable> {
         cells.extend([format::seconds(trial.seconds), parameters.join(" ")]);
         cells
     };
+    let ensemble_row = tune.ensemble.as_ref().map(|ensemble| {
+        let (summary, outcome) = (ensemble.metrics.get(metric), if ensemble.selected { "selected" } else { "not selected" });
+        let weights: Vec<String> =
+            ensemble.members.iter().map(|member| format!("{:.2} × trial {}", member.weight, member.trial)).collect();
+        let mut cells = vec!["stack".to_owned(), format_optional(summary.and_then(|summary| summary.mean))];
+        cells.extend(folds.map(|_| format_optional(summary.and_then(|summary| summary.std))));
+        cells.extend([String::new(), format!("ensemble ({outcome}): {}", weights.join(" + "))]);
+        cells
+    });
     let evaluation_data = folds.map_or_else(|| "the validation set".to_owned(), |folds| format!("{folds} folds"));
     let refit = if tune.refit { ", refit on train and validation" } else { "" };
     let title = format!(
@@ -162,7 +171,7 @@ pub fn leaderboard(result: &JobResult) -> Option<TitledTable> {
         title,
         "trial",
         [Some(metric), folds.map(|_| "std"), Some("time")].into_iter().flatten(),
-        trials.iter().map(row).collect(),
+        ensemble_row.into_iter().chain(trials.iter().map(row)).collect(),
     );
     table.columns.push(("parameters".to_owned(), ColumnAlign::Left));
     Some(table)

@@ -287,7 +287,14 @@ fn next_steps_section(result: &JobResult, flags: &str, style: &OutputStyle) -> O
             vec![format!("sheaf monitor {} --history{flags}", observation.model)]
         }
         (None, Some(model)) => {
-            vec![format!("sheaf models show {model}{flags}"), format!("sheaf predict {model} --table NAME=PATH --to DIR{flags}")]
+            // The results of pattern mining and graph clustering are tables, not metrics.
+            let has_only_tables = result.metrics.as_ref().is_some_and(|metrics| metrics.is_empty())
+                && result.training.get().is_some_and(|training| training.unit.is_none());
+            let command = if has_only_tables { "table" } else { "show" };
+            vec![
+                format!("sheaf models {command} {model}{flags}"),
+                format!("sheaf predict {model} --table NAME=PATH --to DIR{flags}"),
+            ]
         }
         _ if has_violation => {
             vec!["nothing was published because a metric threshold was violated; edit the job file and run it again".to_owned()]

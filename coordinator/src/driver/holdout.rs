@@ -33,7 +33,7 @@ pub struct HoldoutResult {
     #[serde(rename = "measured")]
     pub metrics: CaseMetrics,
     pub warnings: Vec<String>,
-    /// The hash of the stored pipeline and model, if a threshold or calibration will be fitted from them.
+    /// The hash of the stored pipeline and model, if a threshold, calibration or ensemble will be fitted from them.
     pub model: Option<String>,
 }
 
@@ -96,7 +96,7 @@ impl HoldoutEvaluator {
                     fitted.iter().zip(self.evaluate(runner, data, &scoring_pipeline, models, metrics).await?)
                 {
                     let documents = &runner.driver.context.documents;
-                    let model = if self.job.evaluate.needs_holdout() {
+                    let model = if self.job.evaluate.needs_holdout() || self.job.stacks() {
                         Some(documents.put(&(&scoring_pipeline, &fitted.model)).await?)
                     } else {
                         None
@@ -151,7 +151,7 @@ impl HoldoutEvaluator {
     /// Evaluates each model at the decision threshold that the job would choose for it on these rows.
     ///
     /// A fixed threshold of 0.5 would make a good model of a rare class predict no positives.
-    async fn evaluate(
+    pub async fn evaluate(
         &self,
         runner: &mut StageRunner<'_>,
         data: &EvaluationData<'_>,

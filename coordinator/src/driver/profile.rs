@@ -37,6 +37,7 @@ pub async fn profile_columns(
         serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the profile: {e}")))?;
     let data_types: HashMap<&String, &String> =
         dataset_plan.dataset.columns.iter().map(|column| (&column.name, &column.kind)).collect();
+    profile.columns.retain(|column| data_types.contains_key(&column.name) || !column.name.is_empty());
     for column in &mut profile.columns {
         column.data_type = data_types.get(&column.name).map(|data_type| (*data_type).clone()).unwrap_or_default();
     }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use sheaf_dataflow::checks::CheckOutcome;
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::encoding::EncodingSpec;
-use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest, PipelineFitter, profile_warnings};
+use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest, PipelineFitter, expand_auto, profile_warnings};
 use sheaf_dataflow::plan::DatasetPlan;
 use sheaf_dataflow::read_options;
 use sheaf_job::{CheckSeverity, ExportFormat, Job, PublishSpec, TrainSpec};
@@ -41,6 +41,7 @@ use super::evaluation_requests::{EvaluatedModel, EvaluationData, build_fit_reque
 use super::folds::{self, FoldResults};
 use super::model_analysis::{self, ModelAnalysis};
 use super::stage_runner::StageRunner;
+use super::tune::stacking::{self, StackedTrial};
 use super::{
     DriverOutput, JobDriver, calibration, checks, explain, leakage, phases, predict, profile, promote, split, thresholds,
     timing_report, tune, write_section,
@@ -71,13 +72,19 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     if let Some(warning) = leakage::check_group_leakage(job, &report.profile.columns) {
         driver.warn(warning);
     }
+    let expanded = expand_auto(job, &dataset_plan.schema, &report.profile.columns).map_err(ExecutionError::job)?.map(Box::new);
+    if let Some(expanded) = &expanded {
+        crate::validate::search::check(&expanded.job, &dataset_plan)?;
+        expanded.warnings.iter().for_each(|warning| driver.warn(warning));
+    }
+    let job = expanded.as_ref().map_or(job, |expanded| &expanded.job);
     let warm_start_model = load_warm_start_model(driver).await?;
     let mut pipeline = fit_features(driver, "fit features", job, (&dataset_plan, &dataset), warm_start_model.as_ref()).await?;
     let evaluation_data =
         &EvaluationData::new(job, job.train.as_ref().map_or(PredictionTask::Regression, task_of), &dataset_plan, &dataset)?;
     // Check the favorable class now, so that a wrong name fails before training.
     model_analysis::is_favorable_class_positive(job, &pipeline.schema.classes)?;
-    let (search_job, mut job) = (job, job.clone());
+    let (search_job, mut job, mut members) = (job, job.clone(), Vec::new());
     // After a hyperparameter search, continue with the best candidate, and refit the features if they differ.
     if let Some(tuning) = Box::pin(tune::run(driver, search_job, evaluation_data, pipeline.target.as_ref())).await? {
         job = search_job.with_candidate(&tuning.winner)?;
@@ -86,7 +93,7 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
             pipeline = fit_features(driver, "fit features again", &job, (&dataset_plan, &dataset), None).await?;
         }
         report.folds = (search_job.refits() || job.folds().is_some()).then_some(tuning.folds);
-        report.tune = Some(tuning.summary);
+        (report.tune, members) = (Some(tuning.summary), tuning.members);
     }
     let job = &job;
     report.recipe = Some(describe_recipe(job));
@@ -105,19 +112,24 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
         report.folds = folds::cross_validate(driver, job, train, evaluation_data, &pipeline).await?;
     }
     // Train the final model, and then calibrate and evaluate it.
-    let params = final_params(job, train, report.folds.as_ref());
-    let early_stopping = stops_early(train) && params.contains_key(EARLY_STOPPING);
-    let trained = train_model(driver, job, (train, params), &pipeline, &dataset, warm_start_model.as_ref()).await?;
-    report.training = Some(trained.summary(train, early_stopping));
-    report.regression_summary = trained.regression_summary;
-    let model = trained.fitted.model.with_target_transform(job.columns.target_transform);
-    let mut artifact = ModelArtifact::new(pipeline.for_scoring(), model);
-    artifact.mean_contributions = trained.fitted.mean_contributions;
+    let mut artifact = if members.is_empty() {
+        let params = final_params(job, train, report.folds.as_ref());
+        let early_stopping = stops_early(train) && params.contains_key(EARLY_STOPPING);
+        let trained = train_model(driver, job, (train, params), &pipeline, &dataset, warm_start_model.as_ref()).await?;
+        report.training = Some(trained.summary(train, early_stopping));
+        report.regression_summary = trained.regression_summary;
+        let model = trained.fitted.model.with_target_transform(job.columns.target_transform);
+        let mut artifact = ModelArtifact::new(pipeline.for_scoring(), model);
+        artifact.mean_contributions = trained.fitted.mean_contributions;
+        artifact
+    } else {
+        Box::pin(train_ensemble(driver, job, &members, evaluation_data)).await?
+    };
     report.decision =
         Box::pin(calibration::run(driver, search_job, evaluation_data, report.folds.as_ref(), &mut artifact)).await?;
     report.sha256 = artifact.sha256()?;
     // An anomaly detector is evaluated only if the job has a target column.
-    if artifact.pipeline.target.is_some() || artifact.model.task() == PredictionTask::Cluster {
+    if artifact.pipeline.target.is_some() || artifact.model.task().is_evaluated_without_target() {
         evaluate(driver, job, evaluation_data, &EncodingSpec::features(job, &artifact.pipeline), &artifact, &mut report).await?;
     }
     if let Some(warning) = leakage::check_target_leakage(job, &artifact, report.metrics.as_ref(), report.folds.as_ref()) {
@@ -136,6 +148,26 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     Ok(output)
 }
 
+/// Fits the features and the model of each member of an ensemble on all training rows.
+async fn train_ensemble(
+    driver: &mut JobDriver,
+    job: &Job,
+    members: &[StackedTrial],
+    data: &EvaluationData<'_>,
+) -> Result<ModelArtifact, ExecutionError> {
+    let mut fitted = Vec::new();
+    for member in members {
+        let job = job.with_candidate(&member.candidate)?;
+        let train = job.train.as_ref().ok_or_else(|| ExecutionError::internal("a member of the ensemble has no learner"))?;
+        let pipeline = fit_features(driver, "fit features again", &job, (data.plan, data.dataset), None).await?;
+        let params = final_params(&job, train, Some(&member.folds));
+        let model = train_model(driver, &job, (train, params), &pipeline, data.dataset, None).await?.fitted.model;
+        fitted.push((pipeline.for_scoring(), model.with_target_transform(job.columns.target_transform)));
+    }
+    let (pipeline, ensemble) = stacking::combine(members, fitted);
+    Ok(ModelArtifact::new(pipeline, Model::Ensemble(ensemble)))
+}
+
 /// Describes the tables, the split and the feature steps for the job result. It omits paths, because reports are often
 /// shared.
 fn describe_recipe(job: &Job) -> TrainingRecipe {
@@ -144,7 +176,7 @@ fn describe_recipe(job: &Job) -> TrainingRecipe {
         target: job.columns.target.clone(),
         target_transform: job.columns.target_transform,
         split: split::describe_split(job),
-        steps: job.features.iter().map(|step| RecipeStep { name: step.name.clone(), arguments: step.args.clone() }).collect(),
+        steps: job.all_steps().map(|step| RecipeStep { name: step.name.clone(), arguments: step.args.clone() }).collect(),
     }
 }
 
@@ -281,7 +313,7 @@ async fn fit_features(
     (dataset_plan, dataset): (&DatasetPlan, &Dataset),
     warm_start_model: Option<&ModelArtifact>,
 ) -> Result<FeaturePipeline, ExecutionError> {
-    if let Some(pipeline) = driver.enter_phase(phase, &format!("{} steps", job.features.len())).await? {
+    if let Some(pipeline) = driver.enter_phase(phase, &format!("{} steps", job.all_steps().count())).await? {
         return Ok(pipeline);
     }
     let fitter = match warm_start_model {

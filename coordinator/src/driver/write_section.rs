@@ -75,7 +75,7 @@ fn unencoded_columns(job: &Job, dataset_plan: &DatasetPlan) -> Result<Vec<String
 /// Describes the feature matrix. The key, target, weight and offset columns are included if the dataset has them.
 fn feature_matrix(job: &Job, pipeline: &FeaturePipeline, dataset: &Dataset) -> FeatureMatrixSpec {
     let columns = &job.columns;
-    let role_columns = [&columns.target, &columns.weight, &columns.offset].into_iter().flatten();
+    let role_columns = [&columns.target, &columns.event, &columns.weight, &columns.offset].into_iter().flatten();
     let exists = |name: &&String| dataset.columns.iter().any(|column| column.name == **name);
     let passthrough_columns = columns.key.iter().chain(role_columns).filter(exists).cloned().collect();
     let split = job.split.as_ref().map(|_| SplitRule::for_job(job));

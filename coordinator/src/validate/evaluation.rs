@@ -41,6 +41,12 @@ pub async fn check(
         let error = JobError::at("evaluate.metrics", "custom metrics are computed over rows, not over recommendations");
         errors.push(error.hint("remove them, or use `task: regression`"));
     }
+    if task == PredictionTask::Topics && evaluate.explain.is_some() {
+        errors.push(
+            JobError::at("evaluate.explain", "`explain` is not supported for topic models")
+                .hint("see the topics with `sheaf models table`"),
+        );
+    }
     if task == PredictionTask::Cluster && evaluate.explain.is_some() {
         let message = "`explain` is not supported for clustering, because a row with a permuted feature just joins another cluster \
              and scores as well as before";

@@ -112,7 +112,7 @@ fn attribute_to_model(job: &Job, reference: &str, error: JobError) -> JobError {
 fn check_evaluable(existing: &ExistingModelJob, artifact: &ModelArtifact) -> Option<JobError> {
     let error = || JobError::at("model", "the model was trained without a target, so it cannot be evaluated");
     let lacks_target =
-        existing.evaluates_model() && artifact.pipeline.target.is_none() && task_of(artifact) != PredictionTask::Cluster;
+        existing.evaluates_model() && artifact.pipeline.target.is_none() && !task_of(artifact).is_evaluated_without_target();
     lacks_target.then(|| error().hint("to score rows, add `predict` and remove `evaluate`"))
 }
 
@@ -126,6 +126,10 @@ fn static_errors(job: &Job, artifact: &ModelArtifact) -> Vec<JobError> {
         ("columns.positive", job.columns.positive.is_some()),
         ("columns.user", job.columns.user.is_some()),
         ("columns.item", job.columns.item.is_some()),
+        ("columns.items", job.columns.items.is_some()),
+        ("columns.source", job.columns.source.is_some()),
+        ("columns.destination", job.columns.destination.is_some()),
+        ("columns.event", job.columns.event.is_some()),
         ("columns.offset", job.columns.offset.is_some()),
         ("columns.target_transform", job.columns.target_transform.is_some()),
     ];

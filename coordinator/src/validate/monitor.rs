@@ -42,6 +42,7 @@ pub(super) fn check(job: &Job, task: PredictionTask, dataset_plan: &DatasetPlan)
         PredictionTask::Binary => &["prediction", "probability"],
         PredictionTask::Multiclass => &["prediction", "probability_CLASS"],
         PredictionTask::Cluster => &["cluster", "distance"],
+        PredictionTask::Patterns => &["score"],
         _ => &["prediction"],
     };
     let is_output =

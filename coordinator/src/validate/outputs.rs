@@ -85,14 +85,16 @@ fn columns_before_training(job: &Job, section: &PredictSection, input_schema: &S
         return (Arc::new(Schema::new(select_fields(input_schema, names))), false);
     }
     // The type of a predicted class is not known until the target is fitted, so `Null` is a placeholder.
-    let (outputs, is_complete) = match job.train.as_ref().map(task_of) {
+    let (outputs, is_complete) = match job.train.as_ref().filter(|train| !train.is_auto()).map(task_of) {
         Some(PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Recommendation) => {
             (vec![("prediction", DataType::Float64)], true)
         }
         Some(PredictionTask::Binary) => (vec![("prediction", DataType::Null), ("probability", DataType::Float64)], true),
         Some(PredictionTask::Multiclass) => (vec![("prediction", DataType::Null)], false),
-        Some(PredictionTask::Anomaly) => (vec![("prediction", DataType::Float64)], false),
-        Some(PredictionTask::Cluster) => (vec![("cluster", DataType::Int32), ("distance", DataType::Float64)], true),
+        Some(PredictionTask::Topics | PredictionTask::GraphCluster) => (vec![("prediction", DataType::Int32)], false),
+        Some(PredictionTask::Patterns) => (vec![("prediction", DataType::Utf8), ("score", DataType::Float64)], true),
+        Some(PredictionTask::Anomaly | PredictionTask::Survival) => (vec![("prediction", DataType::Float64)], false),
+        Some(PredictionTask::Cluster) => (vec![("cluster", DataType::Int32), ("distance", DataType::Float64)], false),
         None => (Vec::new(), false),
     };
     let mut fields = select_fields(input_schema, job.columns.key.iter().chain(&section.keep));

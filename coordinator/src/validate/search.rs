@@ -3,19 +3,58 @@
 //! Every candidate learner must be compatible with the columns. So must every listed value and range endpoint of a
 //! feature preprocessing parameter that the search varies.
 
-use sheaf_dataflow::pipeline::PipelineFitter;
+use sheaf_dataflow::pipeline::{PipelineFitter, expand_auto};
 use sheaf_dataflow::plan::DatasetPlan;
-use sheaf_job::{Job, JobError, MAX_TRIALS};
+use sheaf_job::{Job, JobError, MAX_TRIALS, PredictionDetails};
 use sheaf_learn::search::SearchCandidate;
 use sheaf_records::error::ExecutionError;
+use sheaf_storage::stores::StoreRegistry;
 
 use super::{check_features, static_errors};
+
+/// Returns a provisional expansion of `algorithm: auto`, from the column types alone.
+pub(super) async fn expand_before_profiling(
+    stores: &StoreRegistry,
+    job: &Job,
+    now_ns: i64,
+) -> Result<Option<Job>, ExecutionError> {
+    if !job.train.as_ref().is_some_and(|train| train.is_auto()) {
+        return Ok(None);
+    }
+    let schema = sheaf_dataflow::plan::plan(job, stores, now_ns).await?.schema;
+    Ok(expand_auto(job, &schema, &[]).map_err(ExecutionError::job)?.map(|expanded| expanded.job))
+}
+
+/// Returns an error if the job needs something that an ensemble cannot provide.
+fn check_stacking(job: &Job) -> Option<JobError> {
+    let task = super::task_of(job.train.as_ref().filter(|_| job.stacks())?);
+    if !task.is_stackable() || job.columns.learner_keys().next().is_some() {
+        return Some(
+            JobError::at("tune.stack", "stacking needs regression or classification over features").hint("remove `stack`"),
+        );
+    }
+    let conflicts = [
+        ("publish.export", job.publish.as_ref().is_some_and(|publish| !publish.export.is_empty())),
+        ("evaluate.explain", job.evaluate.explain.is_some()),
+        ("write.features", job.write.features.is_some()),
+        ("predict", job.predict.as_ref().is_some_and(|section| section.details != PredictionDetails::default())),
+    ];
+    let (path, _) = conflicts.into_iter().find(|(_, is_set)| *is_set)?;
+    let subject = if path == "predict" { "the optional outputs of " } else { "" };
+    Some(
+        JobError::at(path, format!("a stacked ensemble does not support {subject}`{path}`"))
+            .hint("set `stack: false` to get a single model"),
+    )
+}
 
 /// Checks the search of a job, if it has one.
 pub fn check(job: &Job, dataset_plan: &DatasetPlan) -> Result<(), ExecutionError> {
     let Some(tune) = &job.tune else { return Ok(()) };
     if job.train.is_none() || tune.learners.is_empty() || !(1..=MAX_TRIALS).contains(&tune.trials) {
         return Err(JobError::at("tune", format!("a search requires a learner and between 1 and {MAX_TRIALS} trials")).into());
+    }
+    if let Some(error) = check_stacking(job) {
+        return Err(error.into());
     }
     let check_candidate = |candidate: &SearchCandidate, path: String| {
         // An invalid combination of values is not an error here. It becomes a failed trial.

@@ -126,7 +126,7 @@ fn check_columns(job: &Job, record: &ModelRecord, artifact: &ModelArtifact, refe
     }
     // Unchanged settings may be repeated, so that the model's original job file can be rerun with `warm_start`.
     let changed = [
-        ("features", !job.features.is_empty() && job.features != record.job.features),
+        ("features", job.all_steps().next().is_some() && job.all_steps().ne(record.job.all_steps())),
         ("columns.positive", current.positive.is_some() && current.positive != previous.positive),
         ("columns.categorical", !current.categorical.is_empty() && current.categorical != previous.categorical),
         ("columns.ignore", !current.ignore.is_empty() && current.ignore != previous.ignore),

@@ -182,6 +182,7 @@ impl EncodingSpec {
         let roles =
             [target, self.weight.as_deref(), self.offset.as_deref(), self.query_id_column.as_deref(), self.split.input_column()];
         inputs.extend(roles.into_iter().flatten().chain(self.split.fold_column()).map(String::from));
+        inputs.extend(self.target.as_ref().and_then(TargetSpec::event_column).map(String::from));
         if let RowIds::OfColumns(columns) = &self.row_ids {
             inputs.extend(columns.iter().cloned());
         }

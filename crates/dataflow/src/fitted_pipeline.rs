@@ -1,5 +1,8 @@
 //! The fitted feature pipeline that a model stores: its steps, its feature schema and its target.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 use sheaf_learn::shard::EncodedSchema;
 
@@ -19,12 +22,47 @@ pub struct FeaturePipeline {
     pub inputs: Vec<(String, String)>,
     /// Prepared column added to the linear predictor, in training and scoring.
     pub offset: Option<String>,
-    /// The features that the model reads as keys: the user and the item of a recommender.
+    /// The features that the model reads as keys: for example, the user and the item of a recommender.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub identifiers: Vec<String>,
 }
 
 impl FeaturePipeline {
+    /// Returns a pipeline that computes the features of several, and the range of features of each. They must have the same
+    /// target and offset. Equal pipelines share their features.
+    ///
+    /// # Panics
+    /// Panics if there are none.
+    pub fn concatenate(pipelines: &[Self]) -> (Self, Vec<Range<usize>>) {
+        let inputs: BTreeMap<String, String> = pipelines.iter().flat_map(|pipeline| pipeline.inputs.clone()).collect();
+        let mut combined = Self { inputs: Vec::from_iter(inputs), ..pipelines[0].clone() };
+        let create_step = |ops: Vec<FeatureOp>| FittedStep { id: "stack".into(), key_path: "tune.stack".into(), ops };
+        let copy_inputs = |pipeline: &Self, from: &str, to: &str| {
+            let copy =
+                |(name, data_type)| FeatureOp::Copy { column: format!("{name}{from}"), output: format!("{name}{to}"), data_type };
+            create_step(pipeline.typed_inputs().into_iter().map(copy).collect())
+        };
+        // Steps change columns in place, so each pipeline starts from a copy of the inputs and renames its results.
+        (combined.steps, combined.schema.features) = (vec![copy_inputs(&combined, "", " [ensemble input]")], Vec::new());
+        let mut ranges: Vec<Range<usize>> = Vec::new();
+        for (index, pipeline) in pipelines.iter().enumerate() {
+            if let Some(same) = pipelines[..index].iter().position(|earlier| earlier == pipeline) {
+                ranges.push(ranges[same].clone());
+                continue;
+            }
+            let (start, mut renames) = (combined.schema.features.len(), Vec::new());
+            for mut feature in pipeline.schema.features.iter().cloned() {
+                let name = format!("{} [member {}]", feature.name, index + 1);
+                renames.push((std::mem::replace(&mut feature.name, name.clone()), name));
+                combined.schema.features.push(feature);
+            }
+            combined.steps.push(copy_inputs(pipeline, " [ensemble input]", ""));
+            combined.steps.extend(pipeline.steps.iter().cloned().chain([create_step(vec![FeatureOp::Rename(renames)])]));
+            ranges.push(start..combined.schema.features.len());
+        }
+        (combined, ranges)
+    }
+
     /// Drops the cross-fitting tables, which only training rows need. This is the form stored in a model.
     #[must_use]
     pub fn for_scoring(mut self) -> Self {

@@ -13,12 +13,14 @@ use std::collections::{BTreeMap, VecDeque};
 use arrow::datatypes::Schema as ArrowSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use sheaf_job::automl::{self, ExpandedJob};
 use sheaf_job::features::schema::{FeatureColumn, FeatureColumnKind, FeatureSchema};
 use sheaf_job::features::{PlannedStep, StepAction, TargetType};
 use sheaf_job::{ColumnRoles, Job, JobError};
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::shard::{EncodedFeature, EncodedSchema, FeatureKind};
+use sheaf_learn::statistics::profile::ColumnProfile;
 
 use self::fit_statistics::FitBatch;
 use crate::encoding::{EncodedOutput, EncodingSpec};
@@ -103,7 +105,7 @@ impl PipelineFitter {
         };
         fitter.preconditions = fitter.required_preconditions();
         if fitter.is_classification == Some(false) {
-            fitter.target = fitter.target_spec(TargetKind::Number);
+            fitter.target = fitter.target_spec(target::choose_numeric_kind(job));
         }
         Ok(fitter)
     }
@@ -178,7 +180,7 @@ impl PipelineFitter {
         let names: Vec<String> =
             self.feature_schema.features().filter(|c| is_encodable(&c.kind)).map(|c| c.name.clone()).collect();
         let steps = run::prune_steps(&fit_statistics::to_fitted_steps(&self.steps), &self.inputs, names.iter().cloned());
-        let identifiers: Vec<String> = self.roles.user.into_iter().chain(self.roles.item).collect();
+        let identifiers: Vec<String> = self.roles.learner_keys().cloned().collect();
         let outputs = identifiers.iter().chain(&names).map(|name| EncodedOutput::for_feature(name, &identifiers)).collect();
         let encoding = EncodingSpec { steps, outputs, target: self.target, ..EncodingSpec::new(self.inputs) };
         let required_columns = encoding.required_ops().1;
@@ -262,6 +264,13 @@ impl PipelineFitter {
     pub(crate) fn type_of(&self, column: &str) -> Option<FeatureType> {
         self.inputs.iter().find(|(n, _)| n == column).map(|(_, ty)| *ty)
     }
+}
+
+/// Expands a job with `algorithm: auto`, and returns `None` for any other. See [`automl::expand`].
+pub fn expand_auto(job: &Job, prepared: &ArrowSchema, profile: &[ColumnProfile]) -> Result<Option<ExpandedJob>, Vec<JobError>> {
+    let Some(train) = job.train.as_ref().filter(|train| train.is_auto()) else { return Ok(None) };
+    let plan = crate::roles::plan(&Job { train: None, ..job.clone() }, prepared)?;
+    automl::expand(job, train, &plan.schema, profile).map(Some).map_err(|error| vec![error])
 }
 
 /// Returns whether a column of this kind can be stored in an encoded shard.

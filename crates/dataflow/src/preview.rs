@@ -229,7 +229,7 @@ fn run_request(
 /// name if the job has a split.
 fn matrix_spec(job: &Job, pipeline: FeaturePipeline, prepared: &Schema) -> FeatureMatrixSpec {
     let roles = &job.columns;
-    let single_column_roles = [&roles.target, &roles.weight, &roles.offset].into_iter().flatten();
+    let single_column_roles = [&roles.target, &roles.event, &roles.weight, &roles.offset].into_iter().flatten();
     let exists = |name: &&String| prepared.index_of(name).is_ok();
     let passthrough_columns = roles.key.iter().chain(single_column_roles).filter(exists).cloned().collect();
     // The boundaries of time and stratified splits depend on all rows, so a preview omits them.

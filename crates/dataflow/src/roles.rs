@@ -1,7 +1,7 @@
 //! Column roles (target, weight, key, ...): assigns them to the prepared columns and validates them against each other
 //! and the column types.
 
-mod recommender;
+mod keys;
 
 use std::collections::HashSet;
 
@@ -30,7 +30,7 @@ pub(crate) fn assign_roles(job: &Job, prepared: &Schema, errors: &mut Vec<JobErr
     for col in feature_schema.cols.iter_mut().filter(|col| col.role.is_none() && is_pandas_index(&col.name)) {
         (col.role, col.feature) = (Some(PANDAS_INDEX_ROLE.to_owned()), false);
     }
-    recommender::apply(job, &mut feature_schema, errors);
+    keys::apply(job, &mut feature_schema, errors);
     mark_categorical(job, &mut feature_schema, errors);
     validate_role_types(job, &feature_schema, errors);
     validate_split_fractions(job, errors);
@@ -68,13 +68,12 @@ fn declared_roles(job: &Job) -> Vec<(String, &'static str, String)> {
         ("target", &roles.target),
         ("weight", &roles.weight),
         ("offset", &roles.offset),
-        ("user", &roles.user),
-        ("item", &roles.item),
+        ("event", &roles.event),
         ("time", &roles.time),
         ("group", &roles.group),
         ("query", &roles.query),
     ];
-    for (role, name) in single_column_roles {
+    for (role, name) in single_column_roles.into_iter().chain(roles.learner_key_roles()) {
         declared.extend(name.iter().map(|n| (format!("columns.{role}"), role, n.clone())));
     }
     if let Some(SplitSpec::Column { column, .. }) = &job.split {

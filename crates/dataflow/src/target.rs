@@ -41,6 +41,11 @@ pub struct TargetSpec {
 pub enum TargetKind {
     /// The value itself; booleans are 0 and 1.
     Number,
+    /// A time of at least 0, which is negated if the row is censored.
+    Censored {
+        /// The column that is 1 for an event and 0 for a censored row. Without it, no row is censored.
+        event: Option<String>,
+    },
     /// 1 for the positive class and 0 for the negative one. Classes are identified by their canonical strings.
     Binary {
         /// The class that is 0.
@@ -56,10 +61,39 @@ pub enum TargetKind {
 }
 
 impl TargetSpec {
+    /// Returns the column that marks events.
+    pub fn event_column(&self) -> Option<&str> {
+        if let TargetKind::Censored { event } = &self.kind { event.as_deref() } else { None }
+    }
+
+    /// Checks survival times, and negates those of the censored rows. Other targets are unchanged.
+    pub(crate) fn apply_censoring(&self, values: &mut [f64], events: Option<&[f64]>) -> Result<(), FitError> {
+        let TargetKind::Censored { event } = &self.kind else { return Ok(()) };
+        for (row, time) in values.iter_mut().enumerate() {
+            *time = match events.map_or(1.0, |events| events[row]) {
+                _ if *time < 0.0 => {
+                    return Err(FitError::Data(format!(
+                        "target `{}` has the negative time {time}; correct or remove these rows in `prepare`",
+                        self.column
+                    )));
+                }
+                1.0 => time.abs(),
+                0.0 => -time.abs(),
+                other => {
+                    return Err(FitError::Data(format!(
+                        "event `{}` has the value {other}, but it must be 1 for an event or 0 for a censored row; recode it in `prepare`",
+                        event.as_deref().unwrap_or_default()
+                    )));
+                }
+            };
+        }
+        Ok(())
+    }
+
     /// Returns the class names in index order, or an empty list for a numeric target.
     pub fn classes(&self) -> Vec<String> {
         match &self.kind {
-            TargetKind::Number => Vec::new(),
+            TargetKind::Number | TargetKind::Censored { .. } => Vec::new(),
             TargetKind::Binary { negative, positive } => vec![negative.clone(), positive.clone()],
             TargetKind::Multiclass { values } => values.clone(),
         }
@@ -69,7 +103,7 @@ impl TargetSpec {
     /// error.
     pub(crate) fn encode(&self, array: &ArrayRef) -> Result<Vec<f64>, FitError> {
         let encoded = match &self.kind {
-            TargetKind::Number => to_f64(array, self.data_type),
+            TargetKind::Number | TargetKind::Censored { .. } => to_f64(array, self.data_type),
             TargetKind::Binary { negative, positive } => self.classify(
                 array,
                 |text| (text == positive).then_some(1.0).or_else(|| (text == negative).then_some(0.0)),
@@ -128,6 +162,26 @@ fn abbreviate_values(values: &[String]) -> String {
 /// Returns the task of the model that `train` produces.
 fn task(train: &TrainSpec) -> Option<PredictionTask> {
     registry::task(&train.algorithm, &train.params)
+}
+
+/// Returns the encoding of a target that has no classes.
+pub(crate) fn choose_numeric_kind(job: &Job) -> TargetKind {
+    match job.train.as_ref().and_then(task) {
+        Some(PredictionTask::Survival) => TargetKind::Censored { event: job.columns.event.clone() },
+        _ => TargetKind::Number,
+    }
+}
+
+/// Returns an error if the event column does not suit the learner, or has the wrong type.
+fn check_event(job: &Job, train: &TrainSpec, feature_schema: &FeatureSchema) -> Option<JobError> {
+    let column = feature_schema.get(job.columns.event.as_ref()?)?;
+    if task(train) != Some(PredictionTask::Survival) {
+        let error = JobError::at("columns.event", format!("{} does not model censored times", train.algorithm));
+        return Some(error.hint("remove `event`, or use a survival learner: aft or cox"));
+    }
+    let message = format!("column `{}` is {}; the event must be bool or numeric", column.name, column.kind.name());
+    let error = JobError::at("columns.event", message).hint("compute it in `prepare`, as in `status = 'dead' AS died`");
+    (!column.ty().is_some_and(FeatureType::is_numeric_feature)).then_some(error)
 }
 
 /// Returns whether `train` is multiclass classification.
@@ -206,6 +260,7 @@ pub(crate) fn validate(job: &Job, feature_schema: &FeatureSchema, errors: &mut V
         errors.push(JobError::at("train.algorithm", error.to_string()));
         return;
     }
+    errors.extend(check_event(job, train, feature_schema));
     let lacks_supervision = is_unsupervised(train);
     if lacks_supervision {
         reject_supervised_roles(job, train, errors);
@@ -218,7 +273,7 @@ pub(crate) fn validate(job: &Job, feature_schema: &FeatureSchema, errors: &mut V
         errors.push(error.hint("name the column to predict"));
         return;
     };
-    if task(train) == Some(PredictionTask::Cluster) {
+    if lacks_supervision && task(train) != Some(PredictionTask::Anomaly) {
         return;
     }
     // The only unsupervised task left is anomaly detection, whose target holds class labels.
@@ -239,7 +294,11 @@ pub(crate) fn validate(job: &Job, feature_schema: &FeatureSchema, errors: &mut V
         };
         errors.push(JobError::at("columns.positive", format!("{} learns {target_description}", train.algorithm)).hint(hint));
     }
-    if job.columns.offset.is_some() && is_multiclass(train) {
+    let rejects_offset =
+        registry::learner(&train.algorithm).is_ok_and(|learner| !learner.accepts_offset && !learner.is_recommender());
+    if job.columns.offset.is_some() && rejects_offset && !lacks_supervision {
+        errors.push(JobError::at("columns.offset", format!("{} does not support an offset", train.algorithm)).hint("remove it"));
+    } else if job.columns.offset.is_some() && is_multiclass(train) {
         let error =
             JobError::at("columns.offset", format!("{} does not support an offset for multiclass targets", train.algorithm));
         errors.push(error.hint("remove it"));

@@ -31,7 +31,7 @@ pub fn request(job: &Job, prepared: &ArrowSchema, rows: u64) -> FitRequest {
     let source = |column: &FeatureColumn| {
         let (name, ty) = (column.name.clone(), column.ty()?);
         match ty {
-            _ if [&job.columns.user, &job.columns.item].into_iter().flatten().any(|key| *key == name) => None,
+            _ if job.columns.learner_keys().any(|key| *key == name) => None,
             _ if ty.is_numeric_feature() => Some(OutputSource::Number(name)),
             FeatureType::Date | FeatureType::Timestamp if has_training && column.role.as_deref() != Some("ignore") => {
                 Some(OutputSource::Number(name))
@@ -50,8 +50,8 @@ pub fn request(job: &Job, prepared: &ArrowSchema, rows: u64) -> FitRequest {
         .iter()
         .filter_map(|column| Some(EncodedOutput { name: column.name.clone(), source: source(column)? }));
     let mut outputs: Vec<EncodedOutput> = outputs.collect();
-    // The rows of each split are counted from a column, so a transform job without numeric columns gets a constant one.
-    if outputs.is_empty() && !has_training {
+    // The rows of each split are counted from a column, so a job without profiled columns gets a constant one.
+    if outputs.is_empty() {
         outputs.push(EncodedOutput {
             name: String::new(),
             source: OutputSource::Flag { test: RowPredicate::AllRows, filter: None },

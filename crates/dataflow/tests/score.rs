@@ -13,10 +13,12 @@ use arrow::datatypes::{DataType, Float64Type};
 use arrow::record_batch::RecordBatch;
 use serde_json::{Value, json};
 use sheaf_dataflow::encoding::EncodingSpec;
+use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features, set_scoring_input};
 use sheaf_formats::convert::default_parse_options;
 use sheaf_job::{Job, LabelUse, PredictionDetails};
 use sheaf_learn::decision::{calibration::ProbabilityCalibration, with_calibration_and_threshold};
+use sheaf_learn::model::ensemble::{EnsembleMember, EnsembleModel};
 use sheaf_learn::model::{KINDS, Model};
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::shard::DataSplit;
@@ -141,6 +143,40 @@ fn scorer_of_kind(kind: &str, batch: &RecordBatch) -> ScorerSpec {
         "Isolation" => (json!({}), "isolation_forest", json!({"trees": 9, "contamination": 0.1})),
         "Clusters" => (json!({}), "kmeans", json!({"k": 5})),
         "Network" => (multiclass, "mlp", json!({"task": "multiclass", "hidden": [33, 5], "epochs": 2})),
+        "Bayes" => (multiclass, "naive_bayes", json!({"task": "multiclass", "model_type": "gaussian"})),
+        "OneVsRest" => (multiclass, "linear_svm", json!({"task": "multiclass", "loss": "squared_hinge"})),
+        "Factorization" => (binary, "factorization_machine", json!({"task": "binary", "epochs": 5})),
+        "Survival" => (json!({"target": "weight"}), "cox", json!({"l2": 0.1, "times": [1.5]})),
+        "Mixture" => (json!({}), "gaussian_mixture", json!({"k": 3})),
+        "Hierarchy" => (json!({}), "bisecting_kmeans", json!({"k": 5})),
+        "Topics" => (json!({}), "lda", json!({"k": 3, "epochs": 2})),
+        "Isotonic" => {
+            let (features, learner) = (json!([{"keep": {"columns": ["age"]}}]), json!({"algorithm": "isotonic_regression"}));
+            return train(&job(json!({"columns": {"target": "weight"}, "features": features, "train": learner})), batch);
+        }
+        "Patterns" => {
+            let learner = json!({"algorithm": "prefix_span"});
+            return train(&job(json!({"columns": {"items": "city"}, "train": learner})), batch);
+        }
+        "Vertices" => {
+            let learner = json!({"algorithm": "power_iteration_clustering", "params": {"k": 2}});
+            return train(&job(json!({"columns": {"source": "city", "destination": "age"}, "train": learner})), batch);
+        }
+        "Ensemble" => {
+            let scorers = ["Linear", "Trees"].map(|kind| scorer_of_kind(kind, batch));
+            let (pipeline, columns) = FeaturePipeline::concatenate(&scorers.each_ref().map(|scorer| scorer.pipeline.clone()));
+            let members = scorers.iter().zip(columns).map(|(scorer, columns)| EnsembleMember {
+                algorithm: String::new(),
+                weight: 0.5,
+                columns,
+                model: scorer.model.clone(),
+            });
+            return ScorerSpec {
+                pipeline,
+                model: Model::Ensemble(EnsembleModel { members: members.collect() }),
+                ..scorers[0].clone()
+            };
+        }
         "Decided" => {
             let bare = scorer_of_kind("Trees", batch);
             return ScorerSpec {

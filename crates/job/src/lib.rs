@@ -3,6 +3,7 @@
 //! This crate is pure: it does not access data, files or clocks. The coordinator validates the job against the data. A
 //! job is sent and stored as the canonical JSON of [`Job`], with sorted keys and defaults filled in.
 
+pub mod automl;
 pub mod checks;
 pub mod csv;
 mod duration;
@@ -271,6 +272,18 @@ pub struct ColumnRoles {
     /// The item of a rating, for a recommender.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub item: Option<String>,
+    /// The transaction or sequence, for pattern mining.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub items: Option<String>,
+    /// The first vertex of an edge, for graph clustering.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+    /// The second vertex of an edge.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub destination: Option<String>,
+    /// For survival analysis, 1 if the event occurred at the target time, and 0 if the row is censored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub event: Option<String>,
     /// Non-negative row weight.
     pub weight: Option<String>,
     /// Added to the linear predictor.
@@ -282,6 +295,22 @@ pub struct ColumnRoles {
 }
 
 impl ColumnRoles {
+    /// Returns the roles whose columns a learner reads as keys instead of features, each with its column.
+    pub fn learner_key_roles(&self) -> [(&'static str, &Option<String>); 5] {
+        [
+            ("user", &self.user),
+            ("item", &self.item),
+            ("items", &self.items),
+            ("source", &self.source),
+            ("destination", &self.destination),
+        ]
+    }
+
+    /// Returns the columns that have one of these roles.
+    pub fn learner_keys(&self) -> impl Iterator<Item = &String> {
+        self.learner_key_roles().into_iter().flat_map(|(_, column)| column)
+    }
+
     /// Returns the user or the item column.
     pub fn recommender_column(&self, side: MatrixSide) -> Option<&String> {
         [&self.user, &self.item][side as usize].as_ref()
@@ -355,6 +384,19 @@ pub struct TrainSpec {
     /// Hyperparameters, which the algorithm validates.
     #[serde(default)]
     pub params: BTreeMap<String, Value>,
+    /// The feature steps of this learner alone, which follow those of the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub features: Option<LearnerSteps>,
+}
+
+/// The `features` of one learner.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LearnerSteps {
+    /// The steps, in order.
+    pub steps: Vec<FeatureStep>,
+    /// The same as YAML, from which the winner of a search is written as a job file.
+    pub written: String,
 }
 
 /// The `publish` section, which registers and exports the model.
@@ -485,6 +527,11 @@ impl Job {
             shard_rows: None,
             scoring: None,
         }
+    }
+
+    /// Returns the job's feature steps, followed by those of its learner.
+    pub fn all_steps(&self) -> impl Iterator<Item = &FeatureStep> {
+        self.features.iter().chain(self.train.iter().flat_map(|train| &train.features).flat_map(|features| &features.steps))
     }
 
     /// Returns the number of cross-validation folds, if any.

@@ -139,7 +139,7 @@ mod tests {
 
     fn error_text(algorithm: &str, trees: u64, details: &PredictionDetails) -> String {
         let params = [("trees".to_owned(), json!(trees))].into();
-        let train = TrainSpec { algorithm: algorithm.into(), params };
+        let train = TrainSpec { algorithm: algorithm.into(), params, features: None };
         details.error_for_training(&train).map_or_else(|| "fine".into(), |e| e.to_string())
     }
 

@@ -45,6 +45,12 @@ pub struct TuneSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "only")]
     pub fixed_candidate: Option<SearchCandidate>,
+    /// The candidates that a random or TPE search tries first. A job file cannot set them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub portfolio: Vec<SearchCandidate>,
+    /// Whether to combine the best trials in a stacked ensemble.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stack: bool,
 }
 
 impl TuneSpec {
@@ -58,6 +64,11 @@ impl Job {
     /// Returns all learners that the job may train.
     pub fn learners(&self) -> &[TrainSpec] {
         self.tune.as_ref().map_or(self.train.as_slice(), |tune| &tune.learners)
+    }
+
+    /// Returns whether the job's search ends with stacking.
+    pub fn stacks(&self) -> bool {
+        self.tune.as_ref().is_some_and(|tune| tune.stack && tune.fixed_candidate.is_none())
     }
 
     /// Returns whether the best candidate of a search is retrained with the validation rows included.

@@ -10,6 +10,15 @@ const MAX_TERMS: u32 = 100_000;
 /// Replaces 0 in a continued fraction, to avoid division by zero.
 const TINY: f64 = 1e-300;
 
+/// Returns the digamma function ψ(x) for x > 0, to about 10 digits (DLMF 5.5.2 and 5.11.2). It has no branches.
+#[inline(always)]
+pub(crate) fn digamma(x: f64) -> f64 {
+    // The six terms 1 / (x + i) of the recurrence are added in pairs.
+    let (product, r) = (x * (x + 5.0), 1.0 / (x + 6.0));
+    let (recurrence, s) = ((2.0 * x + 5.0) * (1.0 / product + 1.0 / (product + 4.0) + 1.0 / (product + 6.0)), r * r);
+    ln(x + 6.0) - recurrence - 0.5 * r - s * (1.0 / 12.0 - s * (1.0 / 120.0 - s * (1.0 / 252.0 - s * (1.0 / 240.0))))
+}
+
 /// Returns ln Γ(x) for x > 0.
 pub fn ln_gamma(x: f64) -> f64 {
     // The Lanczos approximation, with g = 7 and nine coefficients.

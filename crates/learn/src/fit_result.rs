@@ -19,7 +19,7 @@ pub struct FitResult<M> {
     /// Whether training converged.
     pub converged: bool,
     /// The weighted mean loss of the training rows, without penalties. It is absent for learners that have no loss.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<f64>,
     /// Warnings for the user.
     pub warnings: Vec<String>,
@@ -27,6 +27,13 @@ pub struct FitResult<M> {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "expected")]
     pub mean_contributions: Vec<f64>,
+}
+
+impl<M> FitResult<M> {
+    /// Returns the result of a fit that converged without warnings.
+    pub fn new(model: M, iterations: u32) -> Self {
+        Self { model, iterations, converged: true, loss: None, warnings: Vec::new(), mean_contributions: Vec::new() }
+    }
 }
 
 /// A kind of model that a learner returns as a [`TaggedModel`].

@@ -156,6 +156,20 @@ impl CholeskyFactorization {
         x
     }
 
+    /// Returns the rows of the inverse of L up to the diagonal, or `None` if a column is dependent.
+    pub(crate) fn invert_lower(&self) -> Option<Vec<Vec<f64>>> {
+        let (n, mut rows) = (self.matrix.size(), Vec::<Vec<f64>>::new());
+        for i in (0..n).take_while(|i| !self.dependent[*i]) {
+            let mut row = vec![0.0; i + 1];
+            row[i] = 1.0;
+            for (earlier, factor) in rows.iter().zip(&self.lower[i * n..]) {
+                row.iter_mut().zip(earlier).for_each(|(x, y)| *x -= factor * y);
+            }
+            rows.push(row.into_iter().map(|x| x / self.lower[i * n + i]).collect());
+        }
+        (rows.len() == n).then_some(rows)
+    }
+
     /// Solves L L' x = b by forward and back substitution.
     pub(crate) fn substitute(&self, b: &[f64]) -> Vec<f64> {
         let n = self.matrix.size();

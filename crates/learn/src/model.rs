@@ -5,10 +5,21 @@
 //! A prediction depends only on the row and the model. It is bit-for-bit identical for any batch size, SIMD instruction
 //! set and machine.
 
+pub mod bayes;
 pub(crate) mod calibration;
 pub(crate) mod decided;
+pub mod ensemble;
+pub mod factorization;
+pub mod hierarchy;
+pub mod isotonic;
 mod linear;
+pub mod mixture;
+pub mod one_vs_rest;
+mod row_reader;
+pub mod survival;
+pub mod topics;
 mod transformed;
+pub mod vertices;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -82,6 +93,28 @@ kinds! {
     Transformed(TransformedModel),
     /// The user and item factors of a recommender.
     Factors(FactorModel),
+    /// A naive Bayes classifier.
+    Bayes(bayes::BayesModel),
+    /// One binary classifier per class.
+    OneVsRest(one_vs_rest::OneVsRestModel),
+    /// A factorization machine.
+    Factorization(factorization::FactorizationModel),
+    /// An isotonic regression.
+    Isotonic(isotonic::IsotonicModel),
+    /// An accelerated failure time model or a Cox model.
+    Survival(survival::SurvivalModel),
+    /// A Gaussian mixture.
+    Mixture(mixture::MixtureModel),
+    /// The tree of clusters from bisecting k-means.
+    Hierarchy(hierarchy::HierarchyModel),
+    /// The clusters of the vertices of a graph.
+    Vertices(vertices::VertexModel),
+    /// A topic model.
+    Topics(topics::TopicModel),
+    /// Frequent itemsets or sequences.
+    Patterns(crate::patterns::model::PatternModel),
+    /// A stacked ensemble.
+    Ensemble(ensemble::EnsembleModel),
 }
 
 /// The training result of any learner. Every learner's own result can be deserialized as this type.
@@ -110,13 +143,9 @@ impl Model {
     /// Returns the number of predicted values per row: one, a probability per class, or a cluster and a distance.
     pub fn output_count(&self, schema: &EncodedSchema) -> usize {
         match self.task() {
-            PredictionTask::Regression
-            | PredictionTask::Binary
-            | PredictionTask::Ranking
-            | PredictionTask::Recommendation
-            | PredictionTask::Anomaly => 1,
             PredictionTask::Multiclass => schema.classes.len(),
             PredictionTask::Cluster => 2,
+            _ => 1,
         }
     }
 

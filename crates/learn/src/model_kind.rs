@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::blob::SharedBlobStore;
 use crate::error::LearnError;
 use crate::kernels::SimdLevel;
+use crate::model_table::ModelTable;
 use crate::shard::{EncodedSchema, EncodedShard};
 use crate::task::PredictionTask;
 
@@ -42,6 +43,21 @@ pub trait ModelKind {
     /// clusters. They are for display only.
     fn cluster_centers(&self, _schema: &EncodedSchema) -> Option<Vec<BTreeMap<String, f64>>> {
         None
+    }
+
+    /// Returns the cluster centers on the scale of the schema, if the model has clusters.
+    fn centers(&self, _schema: &EncodedSchema) -> Vec<Vec<f64>> {
+        Vec::new()
+    }
+
+    /// Returns the names of the numeric prediction columns that follow those of the task.
+    fn extra_columns(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Returns the tables that describe the model. It must have been checked against the schema.
+    fn tables<'a>(&'a self, _schema: &'a EncodedSchema) -> Vec<ModelTable<'a>> {
+        Vec::new()
     }
 
     /// Returns the content hashes of the model's parts that are stored as blobs.
@@ -98,6 +114,26 @@ pub trait ModelScorer: Send + Sync {
         self.link(&mut out);
         out
     }
+
+    /// Returns the values of [`ModelKind::extra_columns`] in row-major order.
+    fn predict_extra(&self, _shard: &EncodedShard, _rows: Range<usize>) -> Vec<f64> {
+        Vec::new()
+    }
+
+    /// Returns the predictions of a model that predicts text.
+    fn predict_text(&self, _shard: &EncodedShard, _rows: Range<usize>) -> Option<Vec<Option<String>>> {
+        None
+    }
+
+    /// For a generative model, returns each row's log-likelihood and its number of observations, such as words.
+    fn log_likelihoods(&self, _shard: &EncodedShard, _rows: Range<usize>) -> Option<Vec<[f64; 2]>> {
+        None
+    }
+}
+
+/// Returns the error of [`ModelKind::check`] unless `is_valid`.
+pub(crate) fn check_shape(is_valid: bool) -> Result<(), LearnError> {
+    if is_valid { Ok(()) } else { Err(LearnError::Data("the model is corrupt, or does not match its schema".into())) }
 }
 
 /// The importance of one feature.

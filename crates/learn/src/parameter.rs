@@ -184,6 +184,15 @@ pub const fn define_parameter(
     ParameterSpec { name, range, default, doc, aliases: &[] }
 }
 
+/// The `seed` parameter of a randomized learner.
+pub(crate) const SEED: ParameterSpec = define_parameter(
+    "seed",
+    ParameterRange::Integer(0, u64::MAX),
+    ParameterDefault::Depends("the job's `seed`"),
+    "seed for the random initialization",
+)
+.with_aliases(&["random_state", "random_seed"]);
+
 impl ParameterSpec {
     /// Sets the names that other libraries use for this parameter.
     #[must_use]

@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::error::LearnError;
 use crate::parameter::ParameterSpec;
 use crate::suggest::closest_name;
+use crate::task::PredictionTask;
 
 /// The parameters of one learner, whose names have been validated.
 #[derive(Debug, Clone, Copy)]
@@ -92,6 +93,41 @@ impl<'a> ParameterReader<'a> {
     /// Reads a 32-bit integer, if the parameter is set.
     pub fn optional_integer(&self, name: &str) -> Result<Option<u32>, LearnError> {
         self.explicit_value(name, as_u32)
+    }
+
+    /// Reads a 32-bit integer that has no default.
+    pub fn required_integer(&self, name: &str) -> Result<u32, LearnError> {
+        let missing_error = || {
+            LearnError::param(name, format!("the {} is required", self.spec(name).doc))
+                .hint(format!("for example, use `{name}: 5`"))
+        };
+        self.optional_integer(name)?.ok_or_else(missing_error)
+    }
+
+    /// Reads a non-empty string.
+    pub fn text(&self, name: &str) -> Result<String, LearnError> {
+        self.value_or_default(name, |value| value.as_str().filter(|text| !text.is_empty()).map(str::to_owned))
+    }
+
+    /// Reads a number or a list of up to 100, and returns the distinct ones in ascending order.
+    pub fn distinct_numbers(&self, name: &str, is_valid: fn(f64) -> bool) -> Result<Vec<f64>, LearnError> {
+        let mut numbers: Vec<f64> = self.value_or_default(name, |value| {
+            let values =
+                Some(value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)).filter(|values| values.len() <= 100)?;
+            values.iter().map(|value| value.as_f64().filter(|x| is_valid(*x))).collect()
+        })?;
+        numbers.sort_by(f64::total_cmp);
+        numbers.dedup();
+        Ok(numbers)
+    }
+
+    /// Reads `task`, which must be one of `tasks`.
+    pub fn task(&self, tasks: &[PredictionTask]) -> Result<PredictionTask, LearnError> {
+        let spec = self.spec("task");
+        if self.get("task").is_none() && spec.default.value().is_none() {
+            return Err(LearnError::param("task", "the task is required").hint(format!("set it to {}", spec.range.describe())));
+        }
+        self.choice("task", &tasks.iter().map(|task| (task.name(), *task)).collect::<Vec<_>>())
     }
 
     /// Reads one of a list of keywords. `choices` may include other libraries' spellings that the table does not list.

@@ -10,8 +10,10 @@ use serde_json::Value;
 use crate::algorithm::LearnError;
 use crate::algorithms::glm::{regularization_path, summary};
 use crate::algorithms::{
-    als, decision_tree, extra_trees, generalized_linear_model, gradient_boosting, isolation_forest, kmeans, linear_regression,
-    logistic_regression, mlp, random_forest,
+    aft, als, auto, bisecting_kmeans, cox, decision_tree, extra_trees, factorization_machine, fp_growth, gaussian_mixture,
+    generalized_linear_model, gradient_boosting, huber_regression, isolation_forest, isotonic_regression, kmeans, lda,
+    linear_regression, linear_svm, logistic_regression, mlp, naive_bayes, one_vs_rest, power_iteration_clustering, prefix_span,
+    quantile_regression, random_forest,
 };
 use crate::decision::scores;
 use crate::explain::sample;
@@ -31,16 +33,32 @@ use crate::suggest::{closest_name, normalize_name};
 /// modules.
 #[rustfmt::skip]
 pub const ALGORITHMS: &[RegistryEntry] = &[
+    aft::ENTRY,
     als::ENTRY,
+    auto::ENTRY,
+    bisecting_kmeans::ENTRY,
+    cox::ENTRY,
     decision_tree::ENTRY,
     extra_trees::ENTRY,
+    factorization_machine::ENTRY,
+    fp_growth::ENTRY,
+    gaussian_mixture::ENTRY,
     generalized_linear_model::ENTRY,
     gradient_boosting::ENTRY,
+    huber_regression::ENTRY,
     isolation_forest::ENTRY,
+    isotonic_regression::ENTRY,
     kmeans::ENTRY,
+    lda::ENTRY,
     linear_regression::ENTRY,
+    linear_svm::ENTRY,
     logistic_regression::ENTRY,
     mlp::ENTRY,
+    naive_bayes::ENTRY,
+    one_vs_rest::ENTRY,
+    power_iteration_clustering::ENTRY,
+    prefix_span::ENTRY,
+    quantile_regression::ENTRY,
     random_forest::ENTRY,
     statistic_entry("category_targets", "target statistics per category and fold, for target encoding", |spec, _| category_targets::build(spec)),
     statistic_entry("counts", "number of rows in which each column is not 0", |spec, _| counts::build(spec)),
@@ -55,6 +73,7 @@ pub const ALGORITHMS: &[RegistryEntry] = &[
     statistic_entry("quantiles", "exact quantiles of each column", |spec, _| quantiles::build(spec)),
     statistic_entry(summary::NAME, "standard errors, deviance and AIC of an unpenalized linear model", summary::build),
     statistic_entry("relations", "association of each column with the target", |spec, _| target_association::build(spec)),
+    statistic_entry(crate::stacking::NAME, "products of the held-out residuals of several models, for stacking", crate::stacking::build),
     statistic_entry(sample::NAME, "a deterministic random sample of the rows", |spec, _| sample::build(spec)),
     statistic_entry(scores::NAME, "distribution of a binary classifier's scores per class", |spec, _| scores::build(spec)),
     statistic_entry("strata", "split boundaries for each stratum of a column", |spec, _| strata::build(spec)),
@@ -69,23 +88,7 @@ pub const ALGORITHMS: &[RegistryEntry] = &[
 
 /// Creates the entry of a program that produces no model. The coordinator sets its parameters.
 const fn statistic_entry(name: &'static str, summary: &'static str, build: BuildFn) -> RegistryEntry {
-    RegistryEntry {
-        name,
-        summary,
-        kind: ProgramKind::Statistic,
-        aliases: &[],
-        external_estimators: &[],
-        params: &[],
-        external_param_hints: &[],
-        tasks: &[],
-        task: |_| None,
-        accepts_categories: false,
-        accepts_missing: false,
-        needs_shuffled_rows: false,
-        extra_outputs: &[],
-        build,
-        check: |_| Ok(()),
-    }
+    RegistryEntry { name, summary, kind: ProgramKind::Statistic, tasks: &[], task: |_| None, build, ..RegistryEntry::LEARNER }
 }
 
 /// The result of looking up the value of `algorithm`.
@@ -104,26 +107,7 @@ pub enum LearnerLookup {
 }
 
 /// Learner names that are reserved but not supported yet.
-const RESERVED_LEARNERS: &[&str] = &[
-    "huber",
-    "linear_svm",
-    "factorization_machine",
-    "one_vs_rest",
-    "ordinal_regression",
-    "cox",
-    "aft",
-    "bisecting_kmeans",
-    "gaussian_mixture",
-    "pca",
-    "svd",
-    "lda",
-    "power_iteration_clustering",
-    "fp_growth",
-    "prefix_span",
-    "naive_bayes",
-    "isotonic",
-    "isotonic_regression",
-];
+const RESERVED_LEARNERS: &[&str] = &["ordinal_regression", "pca", "svd"];
 
 /// Looks a program up by name.
 pub fn find(name: &str) -> Result<&'static RegistryEntry, LearnError> {
@@ -252,7 +236,7 @@ mod tests {
             let mut defaults: BTreeMap<String, Value> = defaults.collect();
             defaults.retain(|name, _| !["drop_rate", "max_drop", "skip_drop", "variance_power"].contains(&name.as_str()));
             defaults.extend((entry.tasks.len() > 1).then(|| ("task".to_owned(), json!(entry.tasks[0].name()))));
-            defaults.extend((entry.name == "kmeans").then(|| ("k".to_owned(), json!(5))));
+            defaults.extend(entry.params.iter().any(|param| param.name == "k").then(|| ("k".to_owned(), json!(5))));
             defaults.remove("class_weight");
             assert_eq!(check_params(entry.name, &defaults), Ok(()), "{}", entry.name);
         }
@@ -275,7 +259,7 @@ mod tests {
         check("lightgbm", "= gradient_boosting");
         check("RandomForestRegressor", "random_forest with `task: regression`");
         check("KMeans", "= kmeans");
-        check("bisecting_kmeans", "reserved");
+        check("ordinal_regression", "reserved");
         check("banana", "unknown");
         for (i, learner) in learners().enumerate() {
             let names = |entry: &RegistryEntry| -> Vec<String> {

@@ -52,6 +52,10 @@ pub struct RegistryEntry {
     pub accepts_categories: bool,
     /// Whether it accepts missing features (NaN, or no category) in training and prediction.
     pub accepts_missing: bool,
+    /// Whether it accepts an offset column.
+    pub accepts_offset: bool,
+    /// Whether its models can be exported to ONNX.
+    pub exports_to_onnx: bool,
     /// Whether it trains on mini-batches, so that tables with several shards should be written in shuffled order.
     pub needs_shuffled_rows: bool,
     /// The additional outputs that `predict` can request from its models, such as `explain` or `recommend`.
@@ -112,7 +116,44 @@ pub(crate) fn find_hint(hints: &'static [(&'static str, &'static str)], name: &s
     hints.iter().find(|(candidate, _)| normalize_name(candidate) == normalize_name(name)).map(|(_, hint)| *hint)
 }
 
+/// Checks parameters by building the program for an empty schema.
+pub(crate) fn check_by_building(build: BuildFn, params: &BTreeMap<String, Value>) -> Result<(), LearnError> {
+    let spec = ProgramSpec { name: String::new(), params: Value::from_iter(params.clone()), schema: Default::default() };
+    build(&spec, SimdLevel::detect()).map(drop)
+}
+
 impl RegistryEntry {
+    /// The defaults for an entry: a regression learner without optional capabilities.
+    pub(crate) const LEARNER: Self = Self {
+        name: "",
+        summary: "",
+        kind: ProgramKind::Learner,
+        aliases: &[],
+        external_estimators: &[],
+        params: &[],
+        external_param_hints: &[],
+        tasks: &[PredictionTask::Regression],
+        task: |_| Some(PredictionTask::Regression),
+        accepts_categories: false,
+        accepts_missing: false,
+        accepts_offset: false,
+        exports_to_onnx: false,
+        needs_shuffled_rows: false,
+        extra_outputs: &[],
+        build: |spec, _| Err(LearnError::param("algorithm", format!("`{}` cannot be trained by itself", spec.name))),
+        check: |_| Ok(()),
+    };
+
+    /// Returns the roles of the columns that the learner reads as keys, instead of features.
+    pub fn key_roles(&self) -> &'static [&'static str] {
+        match self.tasks {
+            _ if self.is_recommender() => &["user", "item"],
+            [PredictionTask::Patterns] => &["items"],
+            [PredictionTask::GraphCluster] => &["source", "destination"],
+            _ => &[],
+        }
+    }
+
     /// Looks up a parameter name, including aliases and other libraries' names.
     pub fn lookup_parameter(&self, name: &str) -> ParameterLookup {
         if let Some(param) = self.params.iter().find(|param| param.name == name) {

@@ -176,6 +176,12 @@ impl EncodedColumn {
         }
     }
 
+    /// Returns the bytes of row `i`, or `None` for a null or a column of another kind.
+    pub(crate) fn byte_value(&self, i: usize) -> Option<&[u8]> {
+        let EncodedColumn::Bytes { codes, values } = self else { return None };
+        values.get(codes[i] as usize).map(|value| &**value)
+    }
+
     /// Returns the feature indices and values of row `i`. The result is empty if the column is not sparse.
     pub fn entries(&self, i: usize) -> Vec<(u32, f32)> {
         let entry_range = |offsets: &[u32]| offsets[i] as usize..offsets[i + 1] as usize;

@@ -20,6 +20,14 @@ pub enum PredictionTask {
     Cluster,
     /// The preference of a user for an item. The metrics evaluate each user's top items.
     Recommendation,
+    /// A risk score, which is higher for an earlier event. The target is a time that may be censored.
+    Survival,
+    /// The main topic of a document. Training is unsupervised.
+    Topics,
+    /// The frequent patterns that apply to a row. Training is unsupervised, and there are no metrics.
+    Patterns,
+    /// The cluster of a vertex in a graph. Training is unsupervised, and there are no metrics.
+    GraphCluster,
 }
 
 /// The description of a task.
@@ -47,9 +55,38 @@ pub const TASKS: &[TaskInfo] = &[
     TaskInfo { task: PredictionTask::Anomaly, name: "anomaly", is_supervised: false, target: "none, or a binary label used only for evaluation", predictions: "`prediction`, an anomaly score (higher is more anomalous)" },
     TaskInfo { task: PredictionTask::Cluster, name: "cluster", is_supervised: false, target: "none", predictions: "`cluster` (0 is the largest), and `distance` to the cluster center" },
     TaskInfo { task: PredictionTask::Recommendation, name: "recommendation", is_supervised: true, target: "a rating, or an amount of implicit feedback", predictions: "`prediction`, the preference of the user for the item" },
+    TaskInfo { task: PredictionTask::Survival, name: "survival", is_supervised: true, target: "a time, which `columns.event` marks as observed or censored", predictions: "`prediction`, a risk score (higher means an earlier event), and the model's times or survival probabilities" },
+    TaskInfo { task: PredictionTask::Topics, name: "topics", is_supervised: false, target: "none", predictions: "`prediction`, the main topic, and `topic_N`, the proportion of each topic" },
+    TaskInfo { task: PredictionTask::Patterns, name: "patterns", is_supervised: false, target: "none", predictions: "`prediction`, the recommended items or the longest pattern, and its `score`" },
+    TaskInfo { task: PredictionTask::GraphCluster, name: "graph_cluster", is_supervised: false, target: "none", predictions: "`prediction`, the cluster of the source vertex" },
 ];
 
 impl PredictionTask {
+    /// Returns whether the metrics are computed from the model and the features, without a target.
+    pub fn is_evaluated_without_target(self) -> bool {
+        matches!(self, Self::Cluster | Self::Topics)
+    }
+
+    /// Returns whether the task has metrics.
+    pub fn has_metrics(self) -> bool {
+        !matches!(self, Self::Patterns | Self::GraphCluster)
+    }
+
+    /// Returns whether a weighted average of predictions is a prediction.
+    pub fn is_stackable(self) -> bool {
+        matches!(self, Self::Regression | Self::Binary | Self::Multiclass)
+    }
+
+    /// Returns whether one number per row summarizes the prediction.
+    pub fn has_single_score(self) -> bool {
+        !(self.predicts_index() || matches!(self, Self::Multiclass | Self::Patterns))
+    }
+
+    /// Returns whether the first output is an index, such as that of a cluster.
+    pub fn predicts_index(self) -> bool {
+        matches!(self, Self::Cluster | Self::Topics | Self::GraphCluster)
+    }
+
     /// Returns the description of the task.
     pub fn info(self) -> &'static TaskInfo {
         let entry = TASKS.iter().find(|info| info.task == self);
@@ -76,6 +113,10 @@ mod tests {
             PredictionTask::Recommendation,
             PredictionTask::Anomaly,
             PredictionTask::Cluster,
+            PredictionTask::Survival,
+            PredictionTask::Topics,
+            PredictionTask::Patterns,
+            PredictionTask::GraphCluster,
         ] {
             assert_eq!(serde_json::json!(task), task.name());
         }

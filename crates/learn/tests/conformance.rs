@@ -17,6 +17,7 @@ mod fingerprints;
 mod integer_program;
 mod recommenders;
 mod rows;
+mod special_inputs;
 
 use serde_json::{Value, json};
 use sheaf_learn::algorithm::MergeStrategy;
@@ -220,8 +221,8 @@ fn bad_data_is_a_clear_error() {
             };
             assert_rejected(spec, weight, &["missing, infinite or negative weight"]);
             assert_rejected(spec, |s| s.weight = Some(vec![0.0; s.rows].into()), &["the weights of all", "are 0"]);
-            if spec.name == "kmeans" {
-                // k-means ignores the target and the offset.
+            if task_of(&spec.name, &spec.params) == Some(PredictionTask::Cluster) {
+                // Clustering ignores the target and the offset.
                 return;
             }
             let target = |s: &mut EncodedShard| {

@@ -142,7 +142,7 @@ fn metric_names_for(task: &str) -> Vec<&'static str> {
 
 /// Returns the schema with two classes if the parameters specify a multiclass task.
 fn with_classes(schema: &EncodedSchema, params: &Value) -> EncodedSchema {
-    let is_multiclass = ["task", "objective"].iter().any(|key| params[*key] == "multiclass");
+    let is_multiclass = ["task", "objective"].iter().any(|key| params[*key] == "multiclass") || params["classifier"].is_object();
     EncodedSchema { classes: if is_multiclass { vec!["a".into(), "b".into()] } else { Vec::new() }, ..schema.clone() }
 }
 
@@ -185,8 +185,19 @@ fn variants(name: &str, schema: &EncodedSchema) -> Vec<Value> {
         "generalized_linear_model" => {
             ["gaussian", "binomial", "poisson", "gamma", "tweedie", "negative_binomial"].map(|family| json!({"family": family})).to_vec()
         }
-        // A recommender has no numeric features. python/tests/test_recommender.py has its edge cases.
-        "als" => Vec::new(),
+        // These learners have no numeric features, or expand into others. The Python tests have their edge cases.
+        "als" | "auto" | "fp_growth" | "prefix_span" | "power_iteration_clustering" => Vec::new(),
+        "aft" | "cox" | "huber_regression" | "quantile_regression" => vec![json!({}), json!({"l1": 0.1, "standardization": false})],
+        "linear_svm" => vec![json!({"task": "binary"}), json!({"task": "multiclass", "loss": "squared_hinge", "solver": "lbfgs"})],
+        "isotonic_regression" => vec![json!({}), json!({"max_bins": 2, "increasing": false})],
+        "one_vs_rest" => vec![json!({"classifier": {"algorithm": "logistic_regression"}})],
+        "naive_bayes" => ["multinomial", "bernoulli", "complement", "gaussian"].map(|kind| json!({"task": "binary", "model_type": kind})).to_vec(),
+        "factorization_machine" => ["regression", "binary", "multiclass"].map(|task| json!({"task": task, "epochs": 3})).to_vec(),
+        "bisecting_kmeans" | "gaussian_mixture" | "lda" => vec![json!({"k": 1}), json!({"k": 2})],
+        "residual_products" => {
+            let member = json!({"algorithm": "", "weight": 1, "columns": (0..schema.features.len()), "model": linear("regression")["model"]});
+            vec![json!({"members": [member, member]})]
+        }
         // `try_run` runs it after the fits that ask for it.
         summary::NAME => Vec::new(),
         "kmeans" => vec![json!({"k": 1}), json!({"k": 2, "starts": 3})],
@@ -308,12 +319,14 @@ fn shards_without_columns_are_handled() {
             |i: u32| EncodedShard { row_ids: Some(vec![1, 2, u128::from(i)].into()), ..shard(i, Vec::new(), target.clone()) };
         for (what, found) in run_all_programs(&[], &[of(0), of(1), EncodedShard::default()]) {
             let classes = what.contains("binary") || what.contains("multiclass");
-            let limits_target = what.starts_with("gradient_boosting") || what.contains("family") && is_learner(&what);
-            match what.contains("logistic") || what.starts_with("kmeans") || classes || limits_target {
+            let needs_features = what.contains("\"k\"") || what.starts_with("isotonic");
+            let limits_target =
+                what.starts_with("aft") || what.starts_with("gradient_boosting") || what.contains("family") && is_learner(&what);
+            match what.contains("logistic") || needs_features || classes || limits_target {
                 true => {}
                 false => assert!(found.is_ok(), "{what} {found:?}"),
             }
-            if what.starts_with("linear") && !what.contains("false") {
+            if what.starts_with("linear_regression") && !what.contains("false") {
                 let mean = target.iter().sum::<f64>() / 3.0;
                 let result: Value = serde_json::from_str(&found.unwrap()).unwrap();
                 assert!((result["model"]["linear"]["intercept"].as_f64().unwrap() - mean).abs() < 1e-12, "{what} {result}");

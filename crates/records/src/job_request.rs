@@ -66,7 +66,7 @@ impl ExistingModelJob {
         // Written rows and checks may refer to the target, so it is passed through with the model's inputs.
         let needs_target_column = existing.job.write != WriteSpec::default() || !existing.job.checks.is_empty();
         if let Some(input) = existing.job.scoring.as_mut().filter(|_| needs_target_column) {
-            input.passthrough_columns.extend(existing.job.columns.target.clone());
+            input.passthrough_columns.extend(existing.job.columns.target.iter().chain(&existing.job.columns.event).cloned());
         }
         existing
     }
@@ -257,6 +257,10 @@ fn merge_roles(overrides: &ColumnRoles, model: &ColumnRoles) -> ColumnRoles {
         query: merge_option(&overrides.query, &model.query),
         user: model.user.clone(),
         item: model.item.clone(),
+        items: model.items.clone(),
+        source: model.source.clone(),
+        destination: model.destination.clone(),
+        event: model.event.clone(),
         weight: merge_option(&overrides.weight, &model.weight),
         offset: merge_option(&overrides.offset, &model.offset),
         categorical: merge_list(&overrides.categorical, &model.categorical),
@@ -319,7 +323,7 @@ fn prediction_input_job(job: &Job, section: &PredictSection) -> Result<Job, JobE
         if section.filter.is_some() && has_new_rows {
             // The predicate is applied on top of the model's query, so it is never mistaken for a filter on the label.
             input_job.prepare = Some(input.query.clone());
-            input.passthrough_columns.extend(job.columns.target.clone());
+            input.passthrough_columns.extend(job.columns.target.iter().chain(&job.columns.event).cloned());
         }
     }
     // Select from `predict.from` if it is given, otherwise from the job's query, otherwise from its last table.

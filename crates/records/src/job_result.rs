@@ -39,7 +39,7 @@ pub use self::model::{
 };
 pub use self::nullable::NullableField;
 pub use self::timing::{PhaseDuration, PhaseTiming, StepTiming, WorkerSkew, WorkerTiming};
-pub use self::tuning::{CrossValidation, FoldMetric, TrialResult, TrialState, TuningSummary};
+pub use self::tuning::{CrossValidation, EnsembleResult, EnsembleWeight, FoldMetric, TrialResult, TrialState, TuningSummary};
 use crate::observation::MonitoringObservation;
 use crate::predict_request::PredictRequest;
 

@@ -20,6 +20,7 @@ pub(crate) mod interval_length;
 mod mathematics;
 pub mod min_max_total_order;
 pub(crate) mod scalar_subquery;
+mod similarity;
 pub(crate) mod sorted_distinct_agg;
 pub(crate) mod time_in_range;
 mod tokens;
@@ -63,6 +64,7 @@ pub(crate) fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
     let timestamps = crate::workarounds::to_timestamp::wrappers().map(ScalarUDF::from);
     let (dates, tokens) = (dates::DATE_FUNCTIONS.map(ScalarUDF::from), tokens::TOKEN_FUNCTIONS.map(ScalarUDF::from));
     let functions = math.into_iter().chain(clock.map(ScalarUDF::from)).chain(random).chain(sheaf_functions);
+    let functions = functions.chain(similarity::SIMILARITY_FUNCTIONS.map(ScalarUDF::from));
     functions.chain(timestamps).chain(dates).chain(tokens).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from)).collect()
 }
 

@@ -146,7 +146,7 @@ impl TrialRunner {
         self.next_runner_index += 2;
         let create_features = || Arc::new(SharedFeatures { runner_index: runner_index + 1, pipeline: OnceCell::new() });
         // The key includes the algorithm, because a learner that accepts raw strings gets different features.
-        let features_key = json!([family.learners[0].algorithm, family.job.features]).to_string();
+        let features_key = json!([family.learners[0].algorithm, family.job.features, family.learners[0].features]).to_string();
         TrialBatch {
             runner_index,
             fold,
@@ -190,12 +190,13 @@ fn add_to_family(families: &mut Vec<TrialFamily>, trial: usize, job: Job, train:
     let family_key = |train: &TrainSpec| {
         regularization_path::shared_parameters(&train.algorithm, &train.params).map(|params| (train.algorithm.clone(), params))
     };
-    let key = family_key(&train);
+    // The weights of an ensemble must not depend on the trials with which its members shared passes.
+    let key = family_key(&train).filter(|_| !job.stacks());
     // A trial without a key cannot share passes, so it always starts its own family.
     let accepts = |family: &&mut TrialFamily| {
         key.is_some()
             && family.trials.len() < MAX_TRIALS_PER_BATCH
-            && family.job.features == job.features
+            && family.job.all_steps().eq(job.all_steps())
             && family_key(&family.learners[0]) == key
     };
     match families.iter_mut().find(accepts) {

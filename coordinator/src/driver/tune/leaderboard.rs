@@ -52,7 +52,7 @@ impl<'a> Leaderboard<'a> {
         value.ok().map(|value| if self.tune.maximize { value } else { -value })
     }
 
-    fn fold_results(&self, trial: usize) -> FoldResults {
+    pub fn fold_results(&self, trial: usize) -> FoldResults {
         FoldResults::from_results(self.job, self.entries[&trial].fold_results.clone())
     }
 
@@ -133,9 +133,10 @@ impl<'a> Leaderboard<'a> {
             reproducible: budget_s.is_none(),
             out_of_time: false,
             best: best + 1,
+            ensemble: None,
             trials: ranking.iter().enumerate().map(summarize).collect(),
         };
-        Ok(TuningOutcome { winner: trials[best].candidate.clone(), folds: self.fold_results(best), summary })
+        Ok(TuningOutcome { winner: trials[best].candidate.clone(), folds: self.fold_results(best), summary, members: Vec::new() })
     }
 
     fn failures(&self) -> impl Iterator<Item = String> {

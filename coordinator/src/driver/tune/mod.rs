@@ -7,6 +7,7 @@
 mod batches;
 mod leaderboard;
 mod saved_values;
+pub mod stacking;
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::target::TargetSpec;
@@ -36,6 +37,9 @@ pub struct TuningOutcome {
     /// The summary of the search for the job result. The stored key is kept for compatibility.
     #[serde(rename = "told")]
     pub summary: TuningSummary,
+    /// The members of the ensemble, if it replaces the best candidate. `folds` then has its results.
+    #[serde(default)]
+    pub members: Vec<stacking::StackedTrial>,
 }
 
 /// Runs the job's hyperparameter search, if it has one. `target` is the target specification that was fitted on all
@@ -52,7 +56,7 @@ pub async fn run(
         return Ok(Some(tuning));
     }
     let mut search = tune.fixed_candidate.clone().map_or_else(
-        || HyperparameterSearch::new(config),
+        || HyperparameterSearch::new(config).with_portfolio(&tune.portfolio),
         |candidate| HyperparameterSearch::with_single_candidate(config, candidate),
     );
     let trial_context = TrialContext { driver, job, evaluation_data, target, metrics: metric_names(job, tune) };
@@ -71,6 +75,11 @@ pub async fn run(
         runner.run(&trial_context, &trials, &round, on_result).await?;
     }
     let mut tuning = leaderboard.result(&search)?;
+    if job.stacks() {
+        let mut stacking_runner = super::stage_runner::StageRunner::single(driver, evaluation_data.dataset);
+        Box::pin(stacking::run(&trial_context, &mut stacking_runner, &leaderboard, &mut tuning)).await?;
+        runner.timings.add(&stacking_runner.timings);
+    }
     tuning.summary.out_of_time = !within_budget;
     if tune.budget_s.is_some() {
         driver.warn(

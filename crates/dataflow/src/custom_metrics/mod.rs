@@ -109,7 +109,7 @@ fn visible_columns(job: &Job, prepared: &Schema, task: PredictionTask) -> Vec<(S
         PredictionTask::Cluster => {
             vec![("cluster", FeatureType::Int(32), TermInput::Score), ("distance", FeatureType::Float64, TermInput::Score)]
         }
-        PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Recommendation | PredictionTask::Anomaly => {
+        _ => {
             vec![("prediction", FeatureType::Float64, TermInput::Score)]
         }
     };

@@ -39,6 +39,7 @@ pub struct CompiledEncoding {
     step_inputs: Vec<ColumnReader>,
     ops: Vec<CompiledOp>,
     target: Option<ColumnReader>,
+    event: Option<ColumnReader>,
     weight: Option<ColumnReader>,
     offset: Option<ColumnReader>,
     query: Option<ColumnReader>,
@@ -98,6 +99,7 @@ impl CompiledEncoding {
             group: role_reader(spec.fold_group_column(&ops), None)?,
             ops: run::compile(ops, session)?,
             target: role_reader(target.map(|t| t.column.as_str()), target.map(|t| t.data_type))?,
+            event: role_reader(target.and_then(|t| t.event_column()), None)?,
             weight: role_reader(spec.weight.as_deref(), None)?,
             offset: role_reader(spec.offset.as_deref(), None)?,
             query: role_reader(spec.query_id_column.as_deref(), None)?,
@@ -319,7 +321,8 @@ impl CompiledEncoding {
     /// Reads the target as numbers, with the target transform applied.
     fn read_target(&self, batch: &RecordBatch) -> Result<Option<Vec<f64>>, FitError> {
         let (Some(spec), Some(reader)) = (&self.spec.target, &self.target) else { return Ok(None) };
-        let values = spec.encode(&reader.read(batch)?)?;
+        let mut values = spec.encode(&reader.read(batch)?)?;
+        spec.apply_censoring(&mut values, self.read_role("event", &self.event, batch)?.as_deref())?;
         let Some(transform) = self.spec.target_transform else { return Ok(Some(values)) };
         let transformed = values.into_iter().map(|value| transform_value(&spec.column, transform, value));
         transformed.collect::<Result<_, _>>().map(Some)

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int32Array, UInt32Array};
+use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int32Array, StringArray, UInt32Array};
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
@@ -48,12 +48,8 @@ impl ModelPredictor {
         let mut fields = Vec::new();
         let float_field = |name: &str| Field::new(name, DataType::Float64, true);
         let classes = match model.task() {
-            PredictionTask::Regression
-            | PredictionTask::Ranking
-            | PredictionTask::Recommendation
-            | PredictionTask::Anomaly
-            | PredictionTask::Cluster => None,
             PredictionTask::Binary | PredictionTask::Multiclass => Some(ClassLabels::from_target(pipeline.target.as_ref())?),
+            _ => None,
         };
         match &classes {
             Some(classes) => {
@@ -63,8 +59,13 @@ impl ModelPredictor {
             None if model.task() == PredictionTask::Cluster => {
                 fields.extend([Field::new("cluster", DataType::Int32, true), float_field("distance")]);
             }
+            None if model.task() == PredictionTask::Patterns => {
+                fields.extend([Field::new("prediction", DataType::Utf8, true), float_field("score")])
+            }
+            None if model.task().predicts_index() => fields.push(Field::new("prediction", DataType::Int32, true)),
             None => fields.push(float_field("prediction")),
         }
+        fields.extend(model.kind().extra_columns().iter().map(|name| float_field(name)));
         let is_anomaly_detector = model.kind().anomaly_threshold().is_some();
         fields.extend(is_anomaly_detector.then(|| Field::new("anomaly", DataType::Boolean, true)));
         Ok(Self { scorer: model.create_scorer(&features), model: model.clone(), features, encoding, classes, fields })
@@ -103,15 +104,22 @@ impl ModelPredictor {
         if let Some(classes) = &self.classes {
             columns.push(classes.predict(&scores, self.model.decision_threshold())?);
         }
+        columns.extend(self.scorer.predict_text(&encoded, 0..rows).map(|texts| Arc::new(StringArray::from(texts)) as ArrayRef));
         // Scores are row-major, with one value per output. NaN becomes null.
         columns.extend((0..output_count).map(|output| {
             let values = scores.iter().skip(output).step_by(output_count).map(|s| (!s.is_nan()).then_some(*s));
             match (self.model.task(), output) {
-                // The first output of a clustering model is the cluster index.
-                (PredictionTask::Cluster, 0) => Arc::new(values.map(|s| s.map(|s| s as i32)).collect::<Int32Array>()) as ArrayRef,
+                (task, 0) if task.predicts_index() => {
+                    Arc::new(values.map(|s| s.map(|s| s as i32)).collect::<Int32Array>()) as ArrayRef
+                }
                 _ => Arc::new(values.collect::<Float64Array>()) as ArrayRef,
             }
         }));
+        let (extra_values, extra_count) = (self.scorer.predict_extra(&encoded, 0..rows), self.model.kind().extra_columns().len());
+        for output in 0..extra_count {
+            let values = extra_values.iter().skip(output).step_by(extra_count).map(|s| (!s.is_nan()).then_some(*s));
+            columns.push(Arc::new(values.collect::<Float64Array>()));
+        }
         columns.extend(self.model.anomalies(&scores).map(|flags| Arc::new(BooleanArray::from(flags)) as ArrayRef));
         Ok((encoded, columns))
     }

@@ -264,6 +264,9 @@ fn run_plain(op: &FeatureOp, columns: &mut ColumnsByName, rows: usize) -> Result
             let (array, ty) = plain_column(columns, column)?;
             (output, ColumnValues::Plain(impute::missing_indicator(&array, ty), FeatureType::Int(64)))
         }
+        FeatureOp::Copy { column, output, .. } => {
+            (output, plain_column(columns, column).map(|(array, ty)| ColumnValues::Plain(array, ty))?)
+        }
         FeatureOp::Fill(fill) => {
             let (array, ty) = plain_column(columns, &fill.column)?;
             (&fill.column, ColumnValues::Plain(impute::apply(&array, ty, fill)?, fill.data_type))

@@ -44,7 +44,7 @@ impl CompiledScorer {
         let model = predictor.model();
         // Aggregate the predictions by slice. Multiclass and clustering models have no single score, so they use zeros.
         let scores = match model.task() {
-            PredictionTask::Multiclass | PredictionTask::Cluster => vec![0.0; scored.num_rows()],
+            task if !task.has_single_score() => vec![0.0; scored.num_rows()],
             task => monitored_column(scored, if task == PredictionTask::Binary { "probability" } else { "prediction" })
                 .map(|(array, ty)| to_f64(array, ty))?,
         };

@@ -117,7 +117,7 @@ impl LookAheadCheck {
         }
         // The features are all columns other than the time, the key, the ignored columns and those with a role.
         let roles = &job.columns;
-        let role_columns = [&roles.target, &roles.time, &roles.group, &roles.query, &roles.weight, &roles.offset];
+        let role_columns = [&roles.target, &roles.event, &roles.time, &roles.group, &roles.query, &roles.weight, &roles.offset];
         let is_feature = |name: &String| {
             name != time
                 && !roles.key.contains(name)

@@ -81,6 +81,15 @@ pub enum FeatureOp {
     Quantiles(QuantileTransformOp),
     /// Adds linear combinations of columns as new columns.
     Project(ProjectionOp),
+    /// Copies a column, so that each member of an ensemble can transform it.
+    Copy {
+        /// Input column.
+        column: String,
+        /// Output column.
+        output: String,
+        /// The type of both.
+        data_type: FeatureType,
+    },
     /// Renames several columns simultaneously.
     Rename(Vec<(String, String)>),
     /// Adds the mean word embedding of a text as new columns.
@@ -448,7 +457,7 @@ impl FeatureOp {
             | FeatureOp::Element { column, .. } => {
                 vec![column]
             }
-            FeatureOp::SparseVector { column, .. } => vec![column],
+            FeatureOp::SparseVector { column, .. } | FeatureOp::Copy { column, .. } => vec![column],
             FeatureOp::Fill(fill) => vec![&fill.column],
             FeatureOp::Affine(affine) => vec![&affine.column],
             FeatureOp::OneHot(one_hot) => vec![&one_hot.column],
@@ -469,6 +478,7 @@ impl FeatureOp {
             FeatureOp::Sql(sql) => vec![&sql.column],
             FeatureOp::MissingIndicator { output, .. }
             | FeatureOp::ExtractDatePart { output, .. }
+            | FeatureOp::Copy { output, .. }
             | FeatureOp::Element { output, .. } => {
                 vec![output]
             }
@@ -494,6 +504,7 @@ impl FeatureOp {
     pub fn output_type(&self) -> Option<FeatureType> {
         match self {
             FeatureOp::Sql(sql) => Some(sql.data_type),
+            FeatureOp::Copy { data_type, .. } => Some(*data_type),
             FeatureOp::Fill(fill) => Some(fill.data_type),
             FeatureOp::MissingIndicator { .. } => Some(FeatureType::Int(64)),
             FeatureOp::ExtractDatePart { .. } | FeatureOp::Bins(_) => Some(FeatureType::Int(32)),

@@ -120,7 +120,7 @@ pub fn plan_features(
         transform_target: None,
     };
     let mut steps = Vec::new();
-    for (i, step) in job.features.iter().enumerate() {
+    for (i, step) in job.all_steps().enumerate() {
         planner.plan_step(i, step, &mut steps);
     }
     planner.expand_vectors(&mut steps);
@@ -143,7 +143,10 @@ pub fn plan_features(
 impl FeaturePlanner<'_> {
     /// Plans the step at `index` in the job's `features` list, and appends its actions to `planned_steps`.
     fn plan_step(&mut self, index: usize, step: &FeatureStep, planned_steps: &mut Vec<PlannedStep>) {
-        self.step_path = format!("features[{index}].{}", step.name);
+        self.step_path = match index.checked_sub(self.job.features.len()) {
+            None => format!("features[{index}].{}", step.name),
+            Some(index) => format!("train.features[{index}].{}", step.name),
+        };
         let actions = match steps::STEPS.iter().find(|definition| definition.name == step.name) {
             Some(definition) => (definition.plan)(&step.args, self).map_err(|e| e.to_string()),
             None => Err(format!("unknown feature step `{}`", step.name)),
@@ -324,7 +327,7 @@ impl FeaturePlanner<'_> {
             errors.extend(unsupported_feature_error(col, &train.algorithm));
             self.warnings.extend(feature_warning(col));
         }
-        if self.schema.features().next().is_none() && self.errors.is_empty() && self.job.columns.user.is_none() {
+        if self.schema.features().next().is_none() && self.errors.is_empty() && self.job.columns.learner_keys().next().is_none() {
             let error = JobError::at("features", "no feature column is left");
             errors.push(error.hint(
                 "columns with a role are never features; remove one from `columns.ignore` or `columns.key`, and encode \

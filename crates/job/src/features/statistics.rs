@@ -12,7 +12,7 @@ use sheaf_learn::statistics::category_targets::{CategoryTargetsOutput, ColumnTar
 use sheaf_learn::statistics::covariance::CovarianceOutput;
 use sheaf_learn::statistics::moments::{ColumnMoments, MomentsOutput};
 use sheaf_learn::statistics::power_transform::{ColumnPowerTransform, PowerTransformFamily, PowerTransformOutput};
-use sheaf_learn::statistics::quantiles::{ColumnQuantiles, QuantilesOutput};
+use sheaf_learn::statistics::quantiles::{ColumnQuantiles, ExactQuantile, QuantilesOutput};
 use sheaf_learn::statistics::target_association::{AssociationStatistics, TargetAssociationOutput};
 use sheaf_learn::statistics::term_vocabulary::{ColumnTerms, TermSelection, TermVocabularyOutput};
 use sheaf_learn::statistics::vocabulary::VocabularyOutput;
@@ -233,14 +233,20 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if the column has no values, or if a quantile is infinite.
     pub fn quantiles(&self, column: &str) -> Result<Vec<f64>, FeatureFitError> {
+        self.quantile_values(column, |quantile, _| quantile.value)
+    }
+
+    /// Like [`Self::quantiles`], but returns values of the column instead of interpolating between them.
+    pub(super) fn observed_quantiles(&self, column: &str) -> Result<Vec<f64>, FeatureFitError> {
+        self.quantile_values(column, ExactQuantile::observed_value)
+    }
+
+    /// Applies `value_of` to each quantile of a column and the column's number of values.
+    fn quantile_values(&self, column: &str, value_of: fn(&ExactQuantile, u64) -> f64) -> Result<Vec<f64>, FeatureFitError> {
         let StatisticResult::Quantiles(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
-        let column_quantiles = columns.iter().find(|c| c.name == column).filter(|c| !c.quantiles.is_empty());
-        let values: Vec<f64> = column_quantiles
-            .ok_or_else(|| all_missing_error(self.step_path, column))?
-            .quantiles
-            .iter()
-            .map(|q| q.value)
-            .collect();
+        let found = columns.iter().find(|c| c.name == column).filter(|c| !c.quantiles.is_empty());
+        let found = found.ok_or_else(|| all_missing_error(self.step_path, column))?;
+        let values: Vec<f64> = found.quantiles.iter().map(|quantile| value_of(quantile, found.values)).collect();
         self.ensure_finite(column, &values)?;
         Ok(values)
     }

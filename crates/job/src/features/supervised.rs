@@ -37,6 +37,10 @@ impl FeaturePlanner<'_> {
             // An unknown algorithm is reported with the `train` section.
             return match registry::task(&train.algorithm, &train.params)? {
                 PredictionTask::Multiclass => Some(TargetType::Multiclass),
+                PredictionTask::Survival => {
+                    self.error(key, "this step cannot be fitted on censored times", "use a step that does not read the target");
+                    None
+                }
                 PredictionTask::Binary | PredictionTask::Anomaly => Some(TargetType::Binary),
                 task if task.info().is_supervised => Some(TargetType::Continuous),
                 _ => {

@@ -15,6 +15,7 @@ mod render;
 mod schema;
 mod sections;
 mod suggest;
+mod winner;
 mod yaml;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ pub use render::render;
 pub use schema::schema;
 pub use sections::publish::is_registry_name;
 pub use sections::steps::find_step;
+pub use winner::render_winner;
 
 /// Maximum size of a job file in bytes.
 pub const MAX_BYTES: usize = 1 << 20;
@@ -259,6 +261,17 @@ fn split_position_suffix(path: &str) -> Option<(&str, usize, usize)> {
     Some((key_path, line.parse().ok()?, column.parse().ok()?))
 }
 
+/// Parses generated feature steps, each of which is written as `name: arguments`.
+pub(crate) fn parse_learner_steps(steps: &[String]) -> Result<crate::LearnerSteps, JobError> {
+    let (text, overrides) = (format!("[{{{}}}]", steps.join("}, {")), JobOverrides::default());
+    let mut reader = reader::JobFileReader::new(&text, &overrides);
+    let steps = yaml::parse(&text, &mut reader.diagnostics).map(|node| sections::train::read_learner_steps(&mut reader, &node));
+    steps.filter(|_| reader.diagnostics.is_empty()).ok_or_else(|| {
+        let reason = reader.diagnostics.first().map_or("", |diagnostic| &diagnostic.message);
+        JobError::at("train", format!("cannot preprocess the columns: {reason}")).hint("rename or remove columns in `prepare`")
+    })
+}
+
 /// Parses a job file. On failure, returns all errors in file order.
 pub fn read(source: &JobSource, overrides: &JobOverrides) -> Result<JobFile, Vec<JobDiagnostic>> {
     let mut reader = reader::JobFileReader::new(&source.text, overrides);
@@ -266,6 +279,7 @@ pub fn read(source: &JobSource, overrides: &JobOverrides) -> Result<JobFile, Vec
         Some(mut root) => {
             overrides::apply(&mut root, &overrides.set, &mut reader.diagnostics);
             sections::tune::copy_folds_to_split(&mut reader, &mut root);
+            sections::tune::add_folds_for_auto(&mut reader, &mut root);
             sections::read_job(&mut reader, &root)
         }
         None => None,

@@ -32,6 +32,8 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     task: |params| from_params(params, SimdLevel::detect()).ok().map(|learner| learner.template.task),
     accepts_categories: false,
     accepts_missing: false,
+    accepts_offset: false,
+    exports_to_onnx: false,
     needs_shuffled_rows: false,
     extra_outputs: &["recommend", "similar", "factors"],
     build,

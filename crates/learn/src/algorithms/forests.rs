@@ -114,6 +114,8 @@ pub(super) const fn forest_entry(entry: ForestEntry) -> RegistryEntry {
         task,
         accepts_categories: true,
         accepts_missing: true,
+        accepts_offset: true,
+        exports_to_onnx: true,
         needs_shuffled_rows: false,
         extra_outputs: &["explain", "leaves"],
         build,
@@ -201,11 +203,7 @@ pub(super) fn from_params(
         PredictionTask::Multiclass => {
             TreeObjective::MulticlassBrier(MulticlassBrierObjective { classes: schema.classes.len() as u32 })
         }
-        PredictionTask::Regression
-        | PredictionTask::Ranking
-        | PredictionTask::Recommendation
-        | PredictionTask::Anomaly
-        | PredictionTask::Cluster => TreeObjective::SquaredError(SquaredError),
+        _ => TreeObjective::SquaredError(SquaredError),
     };
     Ok(TreeBoosting { settings, objective, class_weight, simd_level, schema: schema.clone() })
 }

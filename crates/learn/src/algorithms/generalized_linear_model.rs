@@ -39,6 +39,8 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     task: |params| from_params(params, &EncodedSchema::default(), SimdLevel::detect()).ok().map(|learner| learner.task),
     accepts_categories: false,
     accepts_missing: false,
+    accepts_offset: true,
+    exports_to_onnx: true,
     needs_shuffled_rows: false,
     extra_outputs: &["explain"],
     build,

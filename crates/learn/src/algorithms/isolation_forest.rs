@@ -28,6 +28,8 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     task: |_| Some(PredictionTask::Anomaly),
     accepts_categories: true,
     accepts_missing: true,
+    accepts_offset: false,
+    exports_to_onnx: true,
     needs_shuffled_rows: false,
     extra_outputs: &[],
     build,

@@ -28,6 +28,8 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     task: |_| Some(PredictionTask::Cluster),
     accepts_categories: false,
     accepts_missing: false,
+    accepts_offset: false,
+    exports_to_onnx: false,
     needs_shuffled_rows: false,
     extra_outputs: &[],
     build,

@@ -39,6 +39,8 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     task: |_| Some(PredictionTask::Regression),
     accepts_categories: false,
     accepts_missing: false,
+    accepts_offset: true,
+    exports_to_onnx: true,
     needs_shuffled_rows: false,
     extra_outputs: &["explain"],
     build,
@@ -61,7 +63,7 @@ pub(super) mod rows {
     pub const STANDARDIZATION: ParameterSpec = define_parameter("standardization", Boolean, Depends("true, except for hashed and text features"), "whether to standardize the features before applying the penalties; coefficients are always returned on the \
          original scale").with_aliases(&["standardize"]);
     pub const MAX_ITERATIONS: ParameterSpec = define_parameter("max_iterations", COUNT, Fixed("1000"), "maximum number of solver iterations").with_aliases(&["max_iter", "max_iters", "n_iter", "num_iterations"]);
-    pub const SUMMARY: ParameterSpec = define_parameter("summary", Boolean, Depends("true without a penalty or class weights, for up to 256 numeric columns and 1,024 coefficients"), "whether to compute standard errors, p-values, the deviance and the AIC, in one more pass");
+    pub const SUMMARY: ParameterSpec = define_parameter("summary", Boolean, Depends("true without a penalty or class weights, for up to 256 numeric columns and 1,024 coefficients"), "whether to compute standard errors, p-values, the deviance and the AIC");
     pub const TOLERANCE: ParameterSpec = define_parameter("tolerance", NON_NEGATIVE, Depends("1e-9; 1e-3 with hashed or text features"), "convergence tolerance for the gradient norm, relative to its initial value");
 }
 

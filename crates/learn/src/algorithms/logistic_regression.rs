@@ -34,6 +34,8 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     task: |params| task(&ParameterReader::new(params, PARAMS).ok()?).ok(),
     accepts_categories: false,
     accepts_missing: false,
+    accepts_offset: true,
+    exports_to_onnx: true,
     needs_shuffled_rows: false,
     extra_outputs: &["explain"],
     build,

@@ -40,6 +40,8 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     task: |params| task(&ParameterReader::new(params, PARAMS).ok()?).ok(),
     accepts_categories: true,
     accepts_missing: false,
+    accepts_offset: true,
+    exports_to_onnx: true,
     needs_shuffled_rows: true,
     extra_outputs: &[],
     build,

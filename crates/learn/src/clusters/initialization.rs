@@ -77,7 +77,7 @@ struct WeightedPoints<'a> {
 
 /// Returns the best `starts` sets of `k` concatenated centers from several k-means++ attempts. Returns `None` if fewer
 /// than `k` points have a positive weight.
-pub(super) fn choose_initial_centers(
+pub(crate) fn choose_initial_centers(
     points: &[f64],
     weights: &[f64],
     width: usize,

@@ -108,7 +108,7 @@ pub enum KMeansStepInput {
 }
 
 /// The partial result of one step.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum KMeansPartial {
     /// The sampled candidates and, in the first round, the dataset statistics.
     Candidates(Box<CandidateSample>),
@@ -122,7 +122,7 @@ pub enum KMeansPartial {
 }
 
 /// The result of a sampling round.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CandidateSample {
     #[serde(rename = "draw")]
     reservoir: WeightedReservoir,

@@ -2,7 +2,7 @@
 
 mod assign;
 pub(crate) mod distances;
-mod initialization;
+pub(crate) mod initialization;
 pub mod kmeans;
 pub mod model;
 mod screening;

@@ -74,6 +74,10 @@ impl ModelKind for ClusterModel {
         Err(LearnError::Data(format!("the model's cluster centers do not have the {width} dimensions of its schema")))
     }
 
+    fn centers(&self, _: &EncodedSchema) -> Vec<Vec<f64>> {
+        self.centers.clone()
+    }
+
     fn cluster_centers(&self, schema: &EncodedSchema) -> Option<Vec<BTreeMap<String, f64>>> {
         let ((shift, scale), names) = (feature_shifts_and_scales(schema), schema.expanded_names());
         // A scale of 0 means that the column was constant in the training rows.

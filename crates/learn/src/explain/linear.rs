@@ -10,6 +10,9 @@ fn linear_functions(model: &Model) -> Vec<(f64, &[f64])> {
     match model.base_model() {
         Model::Linear(model) => vec![(model.intercept, &model.coefficients)],
         Model::Softmax(model) => model.intercepts.iter().copied().zip(model.coefficients.iter().map(Vec::as_slice)).collect(),
+        Model::OneVsRest(model) => {
+            model.linear_members().into_iter().flatten().map(|model| (model.intercept, &model.coefficients[..])).collect()
+        }
         _ => Vec::new(),
     }
 }

@@ -15,6 +15,7 @@ use std::ops::{Deref, DerefMut};
 mod accumulate;
 pub mod design_matrix;
 pub(crate) mod elementwise;
+pub(crate) mod feature_rows;
 pub mod gemm;
 pub mod gradient;
 pub mod gram;

@@ -10,11 +10,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::MetricsOutput;
+use super::perplexity::LikelihoodSums;
 use super::scoring::SplitSelection;
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::clusters::distances::{FeatureSpace, PointBlock, nearest_centers};
-use crate::clusters::model::ClusterModel;
-use crate::kernels::{DesignMatrix, SimdLevel};
+use crate::kernels::{DesignMatrix, LANES, SimdLevel};
+use crate::model::{Model, ModelScorer};
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 use crate::statistics::BySplit;
 
@@ -22,6 +23,8 @@ use crate::statistics::BySplit;
 pub(super) struct ClusterMetrics {
     /// The coordinates of the cluster centers, concatenated.
     centers: Vec<f64>,
+    /// The model, unless it assigns each row to the nearest center.
+    scorer: Option<Box<dyn ModelScorer>>,
     /// The mapping from encoded columns to coordinates.
     feature_space: FeatureSpace,
     schema: EncodedSchema,
@@ -44,6 +47,7 @@ pub(super) struct ClusterSums {
     squares: Vec<f64>,
     /// The number of rows with a missing value.
     missing: u64,
+    likelihood: LikelihoodSums,
 }
 
 /// The coordinator's state: the merged results of the two steps.
@@ -78,6 +82,7 @@ impl MergeablePartial for ClusterSums {
     fn merge(&mut self, right: Self) {
         self.rows += right.rows;
         self.sse += right.sse;
+        self.likelihood.merge(right.likelihood);
         self.missing += right.missing;
         self.weights.iter_mut().zip(right.weights).for_each(|(l, r)| *l += r);
         self.sums.iter_mut().zip(right.sums).for_each(|(l, r)| *l += r);
@@ -99,17 +104,29 @@ impl MergeablePartial for ClusterMetricsPartial {
     }
 }
 
+/// Returns the cluster of each row of a block and its squared distance, from the model's predictions if there are any.
+fn assign_block(
+    predictions: Option<&[f64]>,
+    first_row: usize,
+    squared_distances: &[[f64; LANES]],
+) -> ([u32; LANES], [f64; LANES]) {
+    let Some(predictions) = predictions else { return nearest_centers(squared_distances) };
+    let read = |lane: usize, output: usize| predictions.get(2 * (first_row + lane) + output).copied().unwrap_or_default();
+    (std::array::from_fn(|lane| read(lane, 0) as u32), std::array::from_fn(|lane| read(lane, 1) * read(lane, 1)))
+}
+
 impl ClusterMetrics {
     /// Creates an evaluator for the named metrics. The model must already have been validated against the schema.
     pub(super) fn new(
-        model: &ClusterModel,
+        model: &Model,
         schema: &EncodedSchema,
         simd: SimdLevel,
         splits: SplitSelection,
         metric_names: Vec<&'static str>,
     ) -> Self {
         Self {
-            centers: model.centers.concat(),
+            centers: model.kind().centers(schema).concat(),
+            scorer: (!matches!(model, Model::Clusters(_))).then(|| model.kind().create_scorer(simd, schema)),
             feature_space: FeatureSpace::from_schema(schema),
             schema: schema.clone(),
             simd,
@@ -122,7 +139,7 @@ impl ClusterMetrics {
         self.centers.len() / self.feature_space.width()
     }
 
-    /// Assigns the rows of a split to their nearest centers and accumulates the sums of each cluster.
+    /// Assigns the rows of a split to their clusters and accumulates the sums of each cluster.
     fn sum_by_cluster(&self, shard: &EncodedShard, split: DataSplit) -> Result<ClusterSums, LearnError> {
         let (range, width, clusters) = (shard.range(split), self.feature_space.width(), self.cluster_count());
         let design = DesignMatrix::new(&self.schema, shard, range.clone())?;
@@ -133,14 +150,21 @@ impl ClusterMetrics {
             sums: vec![0.0; self.centers.len()],
             squares: vec![0.0; clusters],
             missing: 0,
+            likelihood: self
+                .scorer
+                .as_deref()
+                .filter(|_| self.metric_names.contains(&"log_likelihood"))
+                .and_then(|model| LikelihoodSums::compute(model, shard, split))
+                .unwrap_or_default(),
         };
+        let predictions = self.scorer.as_ref().map(|model| model.predict(shard, range.clone()));
         let origin = self.feature_space.mean_center(&self.centers);
         self.feature_space.for_each_block(
             self.simd,
             &design,
             (&self.centers, &origin),
             |first_row, rows, block, squared_distances| {
-                let (assignments, squared_distances) = nearest_centers(squared_distances);
+                let (assignments, squared_distances) = assign_block(predictions.as_deref(), first_row, squared_distances);
                 for lane in 0..rows {
                     let (cluster, squared_distance) = (assignments[lane] as usize, squared_distances[lane]);
                     if !squared_distance.is_finite() {
@@ -197,6 +221,7 @@ impl ClusterMetrics {
         let range = shard.range(split);
         let design = DesignMatrix::new(&self.schema, shard, range.clone())?;
         let (clusters, mut sum) = (self.cluster_count(), 0.0);
+        let predictions = self.scorer.as_ref().map(|model| model.predict(shard, range.clone()));
         let centers_and_means = [&self.centers[..], &moments.means].concat();
         let origin = self.feature_space.mean_center(&self.centers);
         self.feature_space.for_each_block(
@@ -204,7 +229,8 @@ impl ClusterMetrics {
             &design,
             (&centers_and_means, &origin),
             |first_row, rows, _, squared_distances| {
-                let (assignments, min_distances) = nearest_centers(&squared_distances[..clusters]);
+                let (assignments, min_distances) =
+                    assign_block(predictions.as_deref(), first_row, &squared_distances[..clusters]);
                 for lane in 0..rows {
                     let own_cluster = assignments[lane] as usize;
                     let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + first_row + lane]);
@@ -316,11 +342,14 @@ impl DistributedAlgorithm for ClusterMetrics {
             let weight = split_sums.weights.iter().fold(0.0, |sum, weight| sum + weight);
             let silhouette = state.silhouettes.filter(|_| has_several_clusters).map(|sums| sums[split as usize] / weight);
             for metric in &self.metric_names {
-                let value = if *metric == "sse" { Some(split_sums.sse) } else { silhouette };
+                let (value, reason) = match *metric {
+                    "sse" => (Some(split_sums.sse), ""),
+                    "log_likelihood" => (split_sums.likelihood.mean(), "only a Gaussian mixture has a likelihood"),
+                    _ => (silhouette, "all rows are in one cluster"),
+                };
                 output.splits.entry(name.clone()).or_default().insert((*metric).to_owned(), value);
                 if value.is_none() {
-                    let reason = "all rows are in one cluster".to_owned();
-                    output.undefined.entry(name.clone()).or_default().insert((*metric).to_owned(), reason);
+                    output.undefined.entry(name.clone()).or_default().insert((*metric).to_owned(), reason.to_owned());
                 }
             }
         }

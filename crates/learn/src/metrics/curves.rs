@@ -97,7 +97,7 @@ impl CurveAccumulator {
                 out.sample = sampled;
                 out.truncate_sample();
             }
-            PredictionTask::Multiclass | PredictionTask::Ranking | PredictionTask::Recommendation | PredictionTask::Cluster => {}
+            _ => {}
         }
         out
     }

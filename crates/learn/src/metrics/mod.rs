@@ -15,6 +15,7 @@ mod auc;
 mod binary_confusion;
 mod class_counts;
 mod clusters;
+mod concordance;
 mod curves;
 mod exact_ranking;
 pub mod fairness;
@@ -25,6 +26,7 @@ mod lift;
 mod losses;
 pub mod model_assessment;
 mod multiclass;
+mod perplexity;
 mod prediction_profile;
 mod program;
 mod recommendation;
@@ -97,4 +99,19 @@ pub struct MetricsOutput {
     /// Profiles of the model's predictions on a sample of the training rows, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub predictions: Option<Vec<ColumnProfile>>,
+}
+
+impl MetricsOutput {
+    /// Creates the result for one metric, from the rows and the value of each split. `reason` explains a missing value.
+    fn from_metric(metric: &str, rows: [u64; 3], values: [Option<f64>; 3], reason: &str) -> Self {
+        let mut output = Self::default();
+        for ((split, rows), value) in
+            crate::shard::DataSplit::ALL.into_iter().zip(rows).zip(values).filter(|((_, rows), _)| *rows > 0)
+        {
+            output.rows.insert(split.name().into(), rows);
+            output.splits.insert(split.name().into(), [(metric.into(), value)].into());
+            output.undefined.extend(value.is_none().then(|| (split.name().into(), [(metric.into(), reason.into())].into())));
+        }
+        output
+    }
 }

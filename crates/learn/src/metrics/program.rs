@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::MetricsOutput;
 use super::auc::ThresholdScan;
 use super::clusters::ClusterMetrics;
+use super::concordance::ConcordanceEvaluator;
 use super::curves::CurveAccumulator;
 use super::exact_ranking::{
     RankProgress, RankResults, RankTask, RankTaskPartials, RankingHistogram, compute_task_partials, create_mismatch_error,
@@ -18,6 +19,7 @@ use super::exact_ranking::{
 use super::learning_to_rank::QueryMetrics;
 use super::lift::GainsScan;
 use super::multiclass::{ConfusionMatrix, ConfusionTotals, MulticlassAccumulator};
+use super::perplexity::PerplexityPass;
 use super::prediction_profile::with_prediction_profile;
 use super::registry::{MetricComputation, MetricDefinition, MetricOutcome, TOO_LARGE, default_metric_names};
 use super::score_histogram::ScoreBucket;
@@ -35,7 +37,7 @@ use crate::spill::{SectionReader, StateSection};
 use crate::statistics::compensated::CompensatedSum;
 use crate::statistics::predictions::PredictionProfiler;
 use crate::statistics::profile::ProfileSampler;
-use crate::statistics::{BySplit, merge_runs, parse_params};
+use crate::statistics::{BySplit, SinglePassAlgorithm, merge_runs, parse_params};
 
 /// The default of `per_pass`, which keeps a partial result at the coordinator below 32 MiB. It
 /// determines the boundaries of the score ranges that are sorted separately, and therefore the rounding of weighted
@@ -277,7 +279,7 @@ impl MetricsEvaluator {
                 confusion_totals.one_vs_rest_auc(weighted, |class| scan(class).auc())
             }
             (MetricComputation::Classes(_) | MetricComputation::OneVsRestAuc { .. }, None)
-            | (MetricComputation::Queries(_) | MetricComputation::TopK(..) | MetricComputation::Clusters, _) => {
+            | (MetricComputation::Queries(_) | MetricComputation::TopK(..) | MetricComputation::Dedicated, _) => {
                 Err("the metric does not apply to this task")
             }
         }?;
@@ -322,7 +324,7 @@ fn check_invalid_rows(task: PredictionTask, split: DataSplit, sums: &MetricSums)
             "a missing or infinite target: remove them"
         }
         PredictionTask::Multiclass => "a target that is not one of the model's classes: correct the labels",
-        PredictionTask::Cluster => "a target, but clustering does not use one",
+        _ => "a target that this task cannot use",
     };
     let problems = [
         (invalid_rows.target, target_problem),
@@ -501,14 +503,22 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
     if task == PredictionTask::Recommendation {
         return super::recommendation::evaluator::build(model.as_slice(), &metrics, splits, None);
     }
-    if task == PredictionTask::Cluster {
-        let Some(Model::Clusters(model)) = model else {
-            return Err(invalid_param("model", "clustering metrics require the clustering model".into()));
-        };
+    if task.is_evaluated_without_target() {
+        let model = model
+            .filter(|model| model.task() == task)
+            .ok_or_else(|| invalid_param("model", format!("these metrics require a model for the task {}", task.name())))?;
         let names = metrics.iter().map(|metric| metric.name).collect();
-        return Ok(with_prediction_profile(ClusterMetrics::new(&model, &spec.schema, simd, splits, names), profiler));
+        return Ok(match task {
+            PredictionTask::Topics => {
+                with_prediction_profile(SinglePassAlgorithm(PerplexityPass(model.create_scorer(&spec.schema), splits)), profiler)
+            }
+            _ => with_prediction_profile(ClusterMetrics::new(&model, &spec.schema, simd, splits, names), profiler),
+        });
     }
     let scorer = EvaluationScorer::new(spec, task, model.as_ref(), params.scores.as_ref(), splits)?;
+    if task == PredictionTask::Survival {
+        return Ok(with_prediction_profile(ConcordanceEvaluator(scorer), profiler));
+    }
     if task == PredictionTask::Ranking {
         return Ok(with_prediction_profile(query_evaluator(scorer, &metrics), profiler));
     }

@@ -61,8 +61,8 @@ pub(super) enum MetricComputation {
     Queries(QueryMetric),
     /// The top k recommendations of each user.
     TopK(usize, TopKFormula),
-    /// The distances between rows and cluster centers.
-    Clusters,
+    /// The task has an evaluator of its own.
+    Dedicated,
 }
 
 /// Defaults for the entries of [`METRICS`]. Each entry overrides the name, tasks, description and computation.
@@ -155,8 +155,11 @@ const METRICS: &[MetricDefinition] = &[
     MetricDefinition { name: "accuracy@5", tasks: &[Multiclass], doc: "top-k accuracy: fraction of rows whose class is among the k most probable", aliases: &["top_5_accuracy"], computation: MetricComputation::Sums(|sums| sums.top_k_accuracy(5)), ..HIGHER_IS_BETTER },
 
     MetricDefinition { name: "silhouette", tasks: &[Cluster], default_for: &[Cluster], doc: "mean of (b − a) / max(a, b), where a and b are a row's mean squared distances to the rows of its own cluster and \
-         of the nearest other cluster", aliases: &["silhouette_score"], computation: MetricComputation::Clusters, ..HIGHER_IS_BETTER },
-    MetricDefinition { name: "sse", tasks: &[Cluster], default_for: &[Cluster], doc: "weighted sum of squared distances to the cluster centers", aliases: &["inertia", "wssse", "training_cost"], computation: MetricComputation::Clusters, ..LOWER_IS_BETTER },
+         of the nearest other cluster", aliases: &["silhouette_score"], computation: MetricComputation::Dedicated, ..HIGHER_IS_BETTER },
+    MetricDefinition { name: "sse", tasks: &[Cluster], default_for: &[Cluster], doc: "weighted sum of squared distances to the cluster centers", aliases: &["inertia", "wssse", "training_cost"], computation: MetricComputation::Dedicated, ..LOWER_IS_BETTER },
+    MetricDefinition { name: "log_likelihood", tasks: &[Cluster], doc: "mean log-likelihood of the rows under a Gaussian mixture", computation: MetricComputation::Dedicated, ..HIGHER_IS_BETTER },
+    MetricDefinition { name: "perplexity", tasks: &[PredictionTask::Topics], default_for: &[PredictionTask::Topics], doc: "exp(−bound / words), from the variational lower bound on the log-likelihood of the documents", computation: MetricComputation::Dedicated, ..LOWER_IS_BETTER },
+    MetricDefinition { name: "concordance", tasks: &[PredictionTask::Survival], default_for: &[PredictionTask::Survival], doc: "Harrell's C: the fraction of comparable pairs in which the earlier event has the higher risk score; a split of more than 262,144 rows is sampled", aliases: &["c_index", "concordance_index"], computation: MetricComputation::Dedicated, ..HIGHER_IS_BETTER },
 ];
 
 /// Metric names that are reserved but not implemented yet.

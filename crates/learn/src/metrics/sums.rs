@@ -234,11 +234,7 @@ impl MetricSums {
                     Some(threshold) => sums.add_binary_row(score, score >= threshold, target == 1.0, weight),
                     None => sums.positive.add(weight * target),
                 },
-                PredictionTask::Regression
-                | PredictionTask::Multiclass
-                | PredictionTask::Ranking
-                | PredictionTask::Recommendation
-                | PredictionTask::Cluster => sums.absolute_error.add(weight * error.abs()),
+                _ => sums.absolute_error.add(weight * error.abs()),
             }
         }
         if task == PredictionTask::Regression {
@@ -252,11 +248,7 @@ impl MetricSums {
     fn validate_row(&mut self, task: PredictionTask, score: f64, target: f64, weight: f64) -> bool {
         let is_valid_target = match task {
             PredictionTask::Binary | PredictionTask::Anomaly => target == 0.0 || target == 1.0,
-            PredictionTask::Regression
-            | PredictionTask::Multiclass
-            | PredictionTask::Ranking
-            | PredictionTask::Recommendation
-            | PredictionTask::Cluster => target.is_finite(),
+            _ => target.is_finite(),
         };
         let is_valid_weight = weight >= 0.0 && weight.is_finite();
         self.invalid_rows.target += u64::from(!is_valid_target);

@@ -99,7 +99,7 @@ impl ModelScorer for LinearScorer {
 }
 
 /// Converts an intercept and coefficients to the original scale of the columns.
-fn to_original_scale(schema: &EncodedSchema, intercept: f64, coefficients: &[f64]) -> (f64, Vec<f64>) {
+pub(super) fn to_original_scale(schema: &EncodedSchema, intercept: f64, coefficients: &[f64]) -> (f64, Vec<f64>) {
     let (shift, scale) = feature_shifts_and_scales(schema);
     let raw_coefficients: Vec<f64> = coefficients.iter().zip(&scale).map(|(c, s)| c * s).collect();
     let mut raw_intercept = intercept;

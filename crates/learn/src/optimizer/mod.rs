@@ -6,6 +6,7 @@
 pub mod lbfgs;
 pub mod line_search;
 pub mod newton;
+pub(crate) mod penalized;
 pub mod quadratic;
 
 use serde::{Deserialize, Serialize};

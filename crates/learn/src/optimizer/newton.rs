@@ -100,6 +100,16 @@ impl NewtonOptimizer {
         hessian_is_finite && self.objective.is_finite() && norm(&self.gradient).is_finite()
     }
 
+    /// Returns the decrease of the objective that the linear model predicts for a full step: the squared Newton decrement.
+    pub(crate) fn expected_decrease(&self) -> f64 {
+        -self.expected_change
+    }
+
+    /// Returns the Hessian at the best point.
+    pub(super) fn hessian(&self) -> Option<&SymmetricMatrix> {
+        self.hessian.as_ref()
+    }
+
     /// Returns the number of accepted steps.
     pub fn iterations(&self) -> u32 {
         self.iterations

@@ -105,6 +105,8 @@ pub struct HyperparameterSearch<'a> {
     last_round: SearchRound,
     /// The fixed list of candidates, if they are enumerated instead of sampled.
     enumerated: Option<Vec<SearchCandidate>>,
+    /// The first trials, which are never pruned.
+    portfolio: &'a [SearchCandidate],
 }
 
 impl<'a> HyperparameterSearch<'a> {
@@ -116,6 +118,7 @@ impl<'a> HyperparameterSearch<'a> {
             config,
             trials: Vec::new(),
             last_round: SearchRound::default(),
+            portfolio: &[],
             enumerated: is_exhaustive.then(|| config.space.grid(config.trials)),
         }
     }
@@ -123,6 +126,12 @@ impl<'a> HyperparameterSearch<'a> {
     /// Creates a search that tries a single candidate.
     pub fn with_single_candidate(config: SearchConfig<'a>, candidate: SearchCandidate) -> Self {
         Self { enumerated: Some(vec![candidate]), ..Self::new(config) }
+    }
+
+    /// Starts with these candidates before any are sampled.
+    #[must_use]
+    pub fn with_portfolio(self, portfolio: &'a [SearchCandidate]) -> Self {
+        Self { portfolio, ..self }
     }
 
     /// Returns all trials so far, in order of creation.
@@ -192,6 +201,9 @@ impl<'a> HyperparameterSearch<'a> {
 
     /// Samples a candidate that has not been tried. Learners take turns for as long as they have untried points.
     fn sample_candidate(&self, trial_index: usize) -> Option<SearchCandidate> {
+        if let Some(candidate) = self.portfolio.get(trial_index) {
+            return Some(candidate.clone());
+        }
         let (space, stream) = (self.config.space, RandomStream::new(self.config.seed, "search", trial_index as u64, 0));
         let mut counter = 0;
         let mut uniform = || {
@@ -215,7 +227,8 @@ impl<'a> HyperparameterSearch<'a> {
         sums.sort_by(f64::total_cmp);
         let median = if sums.len() >= MIN_TRIALS_FOR_PRUNING { sums[sums.len() / 2] } else { f64::NEG_INFINITY };
         let survives = |index: &usize| {
-            completed_folds < self.config.folds && self.trials[*index].score_sum(completed_folds as usize) >= Some(median)
+            let bar = if *index < self.portfolio.len() { f64::NEG_INFINITY } else { median };
+            completed_folds < self.config.folds && self.trials[*index].score_sum(completed_folds as usize) >= Some(bar)
         };
         SearchRound {
             trials: self.last_round.trials.iter().copied().filter(survives).collect(),

@@ -22,6 +22,7 @@ pub mod strata;
 pub mod target_association;
 pub mod target_summary;
 pub mod term_vocabulary;
+pub(crate) mod value_grid;
 pub mod vocabulary;
 pub mod word_vectors;
 

@@ -68,14 +68,10 @@ impl PredictionProfiler {
 
     fn predicted_class(&self, scores: &[f64]) -> Option<u32> {
         match (self.task, scores) {
-            (
-                PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Recommendation | PredictionTask::Anomaly,
-                _,
-            ) => None,
             _ if scores.iter().any(|score| score.is_nan()) => None,
             (PredictionTask::Binary, scores) => Some(u32::from(scores[0] >= self.threshold)),
             (PredictionTask::Multiclass, scores) => Some(most_probable_class(scores) as u32),
-            (PredictionTask::Cluster, scores) => Some(scores[0] as u32),
+            (task, scores) => task.predicts_index().then_some(scores[0] as u32),
         }
     }
 
@@ -83,13 +79,19 @@ impl PredictionProfiler {
     /// class or of each class.
     fn output_names(&self) -> Vec<String> {
         match self.task {
-            PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Recommendation | PredictionTask::Anomaly => {
+            PredictionTask::Regression
+            | PredictionTask::Ranking
+            | PredictionTask::Recommendation
+            | PredictionTask::Anomaly
+            | PredictionTask::Survival => {
                 vec!["prediction".to_owned()]
             }
             PredictionTask::Binary => vec!["probability".to_owned()],
             PredictionTask::Multiclass => self.schema.classes.iter().map(|class| format!("probability_{class}")).collect(),
             // The first output is the cluster index, which is profiled as a class instead.
             PredictionTask::Cluster => vec![String::new(), "distance".to_owned()],
+            PredictionTask::Topics | PredictionTask::GraphCluster => Vec::new(),
+            PredictionTask::Patterns => vec!["score".to_owned()],
         }
     }
 }

@@ -64,6 +64,15 @@ pub struct ExactQuantile {
     pub value: f64,
 }
 
+impl ExactQuantile {
+    /// Returns order statistic ⌈n · probability⌉, counted from 1, where n is `count`. This is NumPy's `inverted_cdf`
+    /// method, and Spark's `approxQuantile` with a relative error of 0. It is always `lower` or `upper`.
+    pub fn observed_value(&self, count: u64) -> f64 {
+        let rank = (count as f64 * self.probability).ceil() as u64;
+        if rank > rank_and_fraction(count, self.probability).0 + 1 { self.upper } else { self.lower }
+    }
+}
+
 /// Interpolates like NumPy's `_lerp`, except that a fraction of 0.5 gives the mean, as in the definition of the median.
 fn interpolate(lower: f64, upper: f64, fraction: f64) -> f64 {
     if lower == upper {

@@ -98,6 +98,18 @@ fn variants(entry: &RegistryEntry) -> Vec<Value> {
             json!({"trees": 5, "max_samples": 64, "contamination": 0.1, "seed": 2}),
             json!({"trees": 3, "max_samples": 17, "max_features": 0.5}),
         ],
+        "linear_svm" => vec![json!({"l2": 0.01, "class_weight": "balanced", "max_iterations": 10})],
+        "huber_regression" => vec![json!({"l1": 0.001})],
+        "quantile_regression" => {
+            vec![json!({"quantile": 0.7, "max_iterations": 8}), json!({"solver": "lbfgs", "max_iterations": 5})]
+        }
+        "cox" => vec![json!({"ties": "breslow", "l2": 0.1})],
+        "naive_bayes" => vec![json!({"model_type": "gaussian"}), json!({"model_type": "bernoulli", "prior": "smoothed"})],
+        "factorization_machine" => ["regression", "binary"].map(|task| json!({"task": task, "rank": 3, "epochs": 4})).to_vec(),
+        "gaussian_mixture" => ["full", "diagonal"].map(|kind| json!({"k": 2, "covariance": kind, "max_iterations": 3})).to_vec(),
+        "bisecting_kmeans" => vec![json!({"k": 5, "max_iterations": 3})],
+        // `special_inputs` has the cases of these learners.
+        "aft" | "isotonic_regression" | "lda" | "one_vs_rest" => Vec::new(),
         other => panic!("add test parameters for `{other}`"),
     }
 }
@@ -109,15 +121,17 @@ fn warm_start_model(entry: &RegistryEntry, params: Value) -> Value {
     run(spec.build().unwrap().as_ref(), &shards_of(&spec, 1_000)).unwrap()["model"].clone()
 }
 
-/// Returns the learners that take features.
+/// Returns the learners that take features. `auto` only expands into others.
 fn learners() -> impl Iterator<Item = &'static RegistryEntry> {
-    ALGORITHMS.iter().filter(|e| e.kind == ProgramKind::Learner && !e.is_recommender())
+    ALGORITHMS.iter().filter(|e| e.kind == ProgramKind::Learner && e.key_roles().is_empty() && e.name != "auto")
 }
 
 /// The subject of a conformance test: a registered program with its parameters, or the synthetic integer algorithm.
 pub enum ConformanceCase {
     Registered(ProgramSpec),
     Recommender(ProgramSpec, Arc<MemoryBlobStore>),
+    /// A learner, and the conversion of the common dataset to its input.
+    Converted(ProgramSpec, fn(EncodedShard) -> EncodedShard),
     IntegerProgram,
 }
 
@@ -144,6 +158,7 @@ impl ConformanceCase {
                 store.clear();
                 shards(size).into_iter().map(recommenders::convert_to_ratings).collect()
             }
+            ConformanceCase::Converted(spec, convert) => shards_of(spec, size).into_iter().map(convert).collect(),
             ConformanceCase::IntegerProgram => shards(size),
         }
     }
@@ -151,7 +166,7 @@ impl ConformanceCase {
     /// Builds the program for the given SIMD instruction set.
     pub fn build_at(&self, level: SimdLevel) -> Box<dyn DistributedProgram> {
         match self {
-            ConformanceCase::Registered(spec) => spec.build_with_simd(level).unwrap(),
+            ConformanceCase::Registered(spec) | ConformanceCase::Converted(spec, _) => spec.build_with_simd(level).unwrap(),
             ConformanceCase::Recommender(spec, store) => {
                 let program = spec.build_with_simd(level).unwrap();
                 program.attach_blob_store(&(Arc::clone(store) as SharedBlobStore));
@@ -170,7 +185,7 @@ impl ConformanceCase {
 impl std::fmt::Display for ConformanceCase {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            ConformanceCase::Registered(spec) | ConformanceCase::Recommender(spec, _) => {
+            ConformanceCase::Registered(spec) | ConformanceCase::Converted(spec, _) | ConformanceCase::Recommender(spec, _) => {
                 write!(f, "{} {}", spec.name, spec.params)
             }
             ConformanceCase::IntegerProgram => f.write_str("sums"),
@@ -182,6 +197,7 @@ pub fn each_case(check: impl Fn(&ConformanceCase)) {
     each_spec(|_| true, |spec| check(&ConformanceCase::Registered(spec.clone())));
     check(&ConformanceCase::Registered(statistics()[0].clone()));
     check(&ConformanceCase::IntegerProgram);
+    super::special_inputs::list_cases().iter().for_each(&check);
     recommenders::list_specs().into_iter().for_each(|spec| check(&ConformanceCase::Recommender(spec, Arc::default())));
     let dense = EncodedSchema { features: schema().features[..8].to_vec(), ..schema() };
     let dense_case =

@@ -56,7 +56,14 @@ fn variants_without_sampling(entry: &RegistryEntry) -> Vec<Value> {
         "mlp" => of_tasks(
             |task| json!({"task": task, "hidden": [5], "epochs": 5, "batch_size": 65_536, "optimizer": "sgd", "learning_rate": 0.1}),
         ),
-        "kmeans" => vec![json!({"k": 1})],
+        "kmeans" | "bisecting_kmeans" | "gaussian_mixture" => vec![json!({"k": 1})],
+        "linear_svm" | "huber_regression" | "quantile_regression" => vec![json!({"l2": 0.01})],
+        "cox" => vec![json!({"ties": "breslow", "l2": 0.01})],
+        "one_vs_rest" => vec![json!({"classifier": {"l2": 0.01}})],
+        "naive_bayes" => vec![json!({"model_type": "bernoulli"}), json!({"model_type": "gaussian", "task": "multiclass"})],
+        "factorization_machine" => of_tasks(|task| json!({"task": task, "epochs": 5})),
+        // These learners need other inputs. The Python tests compare their weighted fits with those of other libraries.
+        "aft" | "isotonic_regression" | "lda" => Vec::new(),
         // These learners always sample rows or thresholds.
         "extra_trees" | "isolation_forest" | "random_forest" => Vec::new(),
         other => panic!("add parameters with which `{other}` does not sample"),

@@ -69,6 +69,31 @@ result_structs! {
         pub best: usize,
         /// All trials, the best first.
         pub trials: Vec<TrialResult>,
+        /// The stacked ensemble, if the search made one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub ensemble: Option<EnsembleResult>,
+    }
+
+    /// A stacked ensemble of trials.
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    pub struct EnsembleResult {
+        /// Whether it is the job's model. It is not if it has a single member, or a worse metric than the best trial.
+        pub selected: bool,
+        /// The trials that have a weight.
+        pub members: Vec<EnsembleWeight>,
+        /// The metrics by name, on the held-out rows that the weights were fitted on.
+        pub metrics: BTreeMap<String, FoldMetric>,
+    }
+
+    /// One member of an ensemble.
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    pub struct EnsembleWeight {
+        /// The trial's number, from 1.
+        pub trial: usize,
+        /// The trial's algorithm.
+        pub algorithm: String,
+        /// The weight of its predictions. The weights sum to 1.
+        pub weight: f64,
     }
 
     /// One trial of a hyperparameter search.

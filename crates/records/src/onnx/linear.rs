@@ -29,6 +29,26 @@ impl OnnxExport for LinearModel {
     }
 }
 
+impl OnnxExport for sheaf_learn::model::one_vs_rest::OneVsRestModel {
+    fn score_type(&self) -> i32 {
+        DOUBLE
+    }
+
+    fn add_score_nodes(
+        &self,
+        graph: &mut OnnxGraphBuilder,
+        schema: &EncodedSchema,
+        features: &TensorName,
+    ) -> Result<TensorName, ExportError> {
+        let error = || ExportError("only linear one-vs-rest models are supported; use `sheaf predict` to score rows".into());
+        self.to_linear_margins().ok_or_else(error)?.add_score_nodes(graph, schema, features)
+    }
+
+    fn score_kind(&self) -> ScoreKind {
+        ScoreKind::Linked(LinkFunction::NormalizedLogistic(self.slope))
+    }
+}
+
 impl OnnxExport for SoftmaxModel {
     fn score_type(&self) -> i32 {
         DOUBLE

@@ -99,6 +99,7 @@ fn exporter_for(model: &Model) -> Option<&dyn OnnxExport> {
     match model.base_model() {
         Model::Linear(model) => Some(model),
         Model::Softmax(model) => Some(model),
+        Model::OneVsRest(model) => Some(model),
         Model::Trees(model) => Some(model),
         Model::Isolation(model) => Some(model),
         Model::Network(model) => Some(model),
@@ -228,6 +229,16 @@ fn apply_link(
     match link {
         LinkFunction::Identity => graph.node("Identity", &[scores], Vec::new(), name),
         LinkFunction::Logistic => graph.node("Sigmoid", &[scores], Vec::new(), name),
+        LinkFunction::ScaledLogistic(slope) | LinkFunction::NormalizedLogistic(slope) => {
+            let slope = graph.float_constant("link_slope", element_type, &[1], &[slope]);
+            let logits = graph.node("Mul", &[scores, &slope], Vec::new(), "logits");
+            if matches!(link, LinkFunction::ScaledLogistic(_)) {
+                return graph.node("Sigmoid", &[&logits], Vec::new(), name);
+            }
+            let probabilities = graph.node("Sigmoid", &[&logits], Vec::new(), "binary_probabilities");
+            let logarithms = graph.node("Log", &[&probabilities], Vec::new(), "log_probabilities");
+            graph.node("Softmax", &[&logarithms], vec![int("axis", 1)], name)
+        }
         LinkFunction::Log => graph.node("Exp", &[scores], Vec::new(), name),
         LinkFunction::Softmax => graph.node("Softmax", &[scores], vec![int("axis", 1)], name),
         LinkFunction::LogOnePlus => graph.node("Softplus", &[scores], Vec::new(), name),

@@ -11,6 +11,7 @@ mod drop;
 mod hash;
 mod hash_words;
 pub(crate) mod impute;
+mod index_to_string;
 mod interaction;
 mod keep;
 mod max_abs;
@@ -52,6 +53,7 @@ pub const STEPS: &[StepDefinition] = &[
     quantile_bins::STEP,
     one_hot::STEP,
     ordinal::STEP,
+    index_to_string::STEP,
     categorize::STEP,
     count_encode::STEP,
     target_encode::STEP,

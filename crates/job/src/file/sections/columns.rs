@@ -22,6 +22,10 @@ const COLUMNS: MapGrammar = MapGrammar {
         "query",
         "user",
         "item",
+        "items",
+        "source",
+        "destination",
+        "event",
         "weight",
         "offset",
         "categorical",
@@ -80,6 +84,10 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> ColumnRoles {
         query: read_single_role(reader, &fields, "query"),
         user: read_single_role(reader, &fields, "user"),
         item: read_single_role(reader, &fields, "item"),
+        items: read_single_role(reader, &fields, "items"),
+        source: read_single_role(reader, &fields, "source"),
+        destination: read_single_role(reader, &fields, "destination"),
+        event: read_single_role(reader, &fields, "event"),
         weight: read_single_role(reader, &fields, "weight"),
         offset: read_single_role(reader, &fields, "offset"),
         categorical: read_list_role(reader, &fields, "categorical"),
@@ -114,8 +122,8 @@ fn read_positive_class(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Optio
 /// Records an error if the target, weight or offset column also has another role.
 pub fn validate_role_conflicts(reader: &mut JobFileReader<'_>, roles: &ColumnRoles) {
     let exclusive_roles = [("target", &roles.target), ("weight", &roles.weight), ("offset", &roles.offset)];
-    let other_roles =
-        [("time", &roles.time), ("group", &roles.group), ("query", &roles.query), ("user", &roles.user), ("item", &roles.item)];
+    let other_roles = [("time", &roles.time), ("group", &roles.group), ("query", &roles.query), ("event", &roles.event)];
+    let other_roles = [&other_roles[..], &roles.learner_key_roles()].concat();
     let list_roles = [("key", &roles.key), ("ignore", &roles.ignore), ("categorical", &roles.categorical)];
     for (i, (role, column)) in exclusive_roles.iter().enumerate() {
         let Some(column) = column else { continue };
@@ -150,6 +158,10 @@ pub fn schema() -> Value {
             "query": column_name,
             "user": column_name,
             "item": column_name,
+            "items": column_name,
+            "source": column_name,
+            "destination": column_name,
+            "event": column_name,
             "weight": column_name,
             "offset": column_name,
             "categorical": columns_schema(),

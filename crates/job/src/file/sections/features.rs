@@ -35,8 +35,8 @@ const MIGRATION_HINTS: &[(&str, &str)] = &[
     ("columns", "columns belong inside the step: `standardize: [a, b]`"),
 ];
 
-/// Reads the section.
-pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<FeatureStep> {
+/// Reads the steps of the job or of a learner.
+pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Vec<FeatureStep> {
     if let YamlValue::Map(entries) = &node.value
         && let Some(from) = entries.iter().find(|e| e.key == "from")
     {
@@ -44,13 +44,13 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<FeatureStep>
         return Vec::new();
     }
     if !matches!(node.value, YamlValue::List(_)) {
-        reader.report_expected(node, "features", "a list of steps").set_hint("start each with a dash: `- standardize: \"*\"`");
+        reader.report_expected(node, path, "a list of steps").set_hint("start each with a dash: `- standardize: \"*\"`");
         return Vec::new();
     }
     let mut used_ids: BTreeMap<String, SourceSpan> = BTreeMap::new();
     let mut unnamed_indices = Vec::new();
     let mut feature_steps = Vec::new();
-    for (key_path, item) in reader.items(node, "features") {
+    for (key_path, item) in reader.items(node, path) {
         let Some((name, args, id)) = read_step(reader, item, &key_path) else { continue };
         match &id {
             Some((id, id_span)) => register_explicit_id(reader, id, *id_span, &key_path, &mut used_ids),

@@ -130,7 +130,7 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
     let mut columns = fields.get("columns").map(|n| columns::read(reader, n)).unwrap_or_default();
     let checks = fields.get("checks").map(|n| checks::read(reader, n)).unwrap_or_default();
     let split = fields.get("split").and_then(|n| split::read(reader, n, &mut columns, &mut tables));
-    let features = fields.get("features").map(|n| features::read(reader, n)).unwrap_or_default();
+    let features = fields.get("features").map(|n| features::read(reader, n, "features")).unwrap_or_default();
     // `train` may list several candidates for model selection. The job stores the first, and `tune` receives all of
     // them.
     let learners = fields.get("train").map(|n| train::read(reader, n, &mut columns)).unwrap_or_default();

@@ -59,7 +59,13 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &mut Job) -> O
 /// Reads `promote`, which is either an alias or a map with further settings.
 fn read_promotion_rule(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &Job) -> Option<PromotionRule> {
     let (key_path, train) = ("publish.promote", job.train.as_ref()?);
-    let task = (registry::learner(&train.algorithm).ok()?.task)(&train.params)?;
+    let task = registry::task(&train.algorithm, &train.params).filter(|task| task.has_metrics());
+    if task.is_none() && reader.diagnostics.is_empty() {
+        reader
+            .error_at(key_path, "`promote` needs a task that has metrics")
+            .set_hint("with `auto`, set `task` in `train`; otherwise use `alias`");
+    }
+    let task = task?;
     // Report missing test rows only if the job has no other errors, which could be their cause.
     if reader.diagnostics.is_empty()
         && (super::empty_split_reason(job.split.as_ref(), "test").is_some() || !job.evaluate.evaluates_split("test"))

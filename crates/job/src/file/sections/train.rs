@@ -10,7 +10,7 @@ use sheaf_learn::algorithm::LearnError;
 use sheaf_learn::parameter::{ParameterSpec, schema_properties};
 use sheaf_learn::registry::{self, LearnerLookup, ParameterLookup, RegistryEntry};
 
-use crate::{ColumnRoles, TrainSpec};
+use crate::{ColumnRoles, LearnerSteps, TrainSpec};
 
 use super::columns;
 use crate::file::SourceSpan;
@@ -39,10 +39,11 @@ fn read_learner(reader: &mut JobFileReader<'_>, node: &YamlNode, roles: &mut Col
     let algorithm = entries.iter().find(|e| e.key == "algorithm" && !e.value.is_null());
     let learner = algorithm.and_then(|e| self::read_algorithm(reader, &e.value));
     let task_params = learner.map(|learner| read_task_params(learner, entries)).unwrap_or_default();
-    let mut params = BTreeMap::new();
+    let (mut params, mut features) = (BTreeMap::new(), None);
     for entry in entries.iter().filter(|e| !e.value.is_null()) {
         match entry.key.as_str() {
             "algorithm" => {}
+            "features" => features = Some(read_learner_steps(reader, &entry.value)),
             "target" => read_role_shorthand(reader, entry, &mut roles.target),
             "weight" => read_role_shorthand(reader, entry, &mut roles.weight),
             _ => {
@@ -67,7 +68,12 @@ fn read_learner(reader: &mut JobFileReader<'_>, node: &YamlNode, roles: &mut Col
     if reader.diagnostics.len() == initial_diagnostic_count {
         validate_combination(reader, node, learner, &params);
     }
-    Some(TrainSpec { algorithm: learner.name.to_owned(), params })
+    Some(TrainSpec { algorithm: learner.name.to_owned(), params, features })
+}
+
+/// Reads the `features` of one learner.
+pub fn read_learner_steps(reader: &mut JobFileReader<'_>, node: &YamlNode) -> LearnerSteps {
+    LearnerSteps { steps: super::features::read(reader, node, "train.features"), written: crate::file::winner::format_flow(node) }
 }
 
 fn read_algorithm(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<&'static RegistryEntry> {
@@ -225,7 +231,7 @@ pub fn schema() -> Value {
     let learner_schema = |learner: &RegistryEntry| {
         let param_schemas = schema_properties(learner.params);
         let names: Vec<&str> =
-            ["algorithm", "target", "weight"].into_iter().chain(param_schemas.keys().map(String::as_str)).collect();
+            ["algorithm", "features", "target", "weight"].into_iter().chain(param_schemas.keys().map(String::as_str)).collect();
         json!({
             "if": {"required": ["algorithm"], "properties": {"algorithm": {"const": learner.name}}},
             "then": {"propertyNames": {"enum": names}, "properties": param_schemas}
@@ -239,6 +245,7 @@ pub fn schema() -> Value {
         "description": "The algorithm and its hyperparameters",
         "properties": {
             "algorithm": {"enum": algorithms()},
+            "features": {"$ref": "#/properties/features"},
             "target": {"type": "string", "description": "Short for columns.target"},
             "weight": {"type": "string", "description": "Short for columns.weight"}
         },

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use sheaf_learn::algorithms::auto;
 use sheaf_learn::metrics::{self, MetricDefinition};
-use sheaf_learn::registry;
+use sheaf_learn::registry::{self, LearnerLookup};
 use sheaf_learn::search::{SearchDomain, SearchMethod};
 use sheaf_learn::task::PredictionTask;
 
@@ -13,7 +14,7 @@ use super::{evaluate, search_space};
 use crate::duration::JobDuration;
 use crate::file::overrides;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar};
-use crate::file::yaml::YamlNode;
+use crate::file::yaml::{YamlNode, YamlValue};
 use crate::{Job, JobError, MAX_TRIALS, SplitSpec, TrainSpec, TuneSpec};
 
 const METHODS: [(&str, SearchMethod); 4] = [
@@ -28,7 +29,7 @@ const DEFAULT_TRIALS: usize = 30;
 
 const TUNE: MapGrammar = MapGrammar {
     description: "`tune`",
-    keys: &["search", "trials", "folds", "metric", "maximize", "minimize", "space", "prune", "refit", "budget", "seed"],
+    keys: &["search", "trials", "folds", "metric", "maximize", "minimize", "space", "prune", "refit", "budget", "seed", "stack"],
     hidden: &[],
     reserved: &[],
     migration_hints: &[
@@ -59,9 +60,28 @@ pub fn copy_folds_to_split(reader: &mut JobFileReader<'_>, root: &mut YamlNode) 
     }
 }
 
+/// Gives a job with `algorithm: auto` five folds, unless its split has folds or validation rows.
+pub fn add_folds_for_auto(reader: &mut JobFileReader<'_>, root: &mut YamlNode) {
+    let find =
+        |section: &str, key: &str| root.entry(section)?.value.entry(key).map(|entry| &entry.value).filter(|node| !node.is_null());
+    let Some(YamlValue::Scalar { text, .. }) = find("train", "algorithm").map(|node| &node.value) else { return };
+    if matches!(registry::lookup_learner(text), LearnerLookup::Learner(entry) | LearnerLookup::Alias(entry) if entry.name == auto::ENTRY.name)
+        && find("split", "folds").or(find("split", "validation")).is_none()
+        && let Err((message, _)) = overrides::set_at_path(root, "", "split.folds", overrides::parse_value("5"))
+    {
+        reader.error_at("split", message);
+    }
+}
+
 /// Parses the section into a job whose other sections are already parsed. Validation that depends on those sections is
 /// skipped if they have errors.
 pub fn read(reader: &mut JobFileReader<'_>, node: Option<&YamlNode>, learners: Vec<TrainSpec>, job: &mut Job) {
+    if learners.iter().any(|train| train.is_auto() && (node.is_some() || learners.len() > 1 || train.features.is_some())) {
+        let message = "`auto` runs its own search, so it cannot have `tune`, other learners or its own `features`";
+        return reader
+            .error_at("train", message)
+            .set_hint("set `trials`, `metric` and `budget` in `train`, and `folds` in `split`");
+    }
     if node.is_none() && learners.len() < 2 {
         return;
     }
@@ -76,6 +96,10 @@ pub fn read(reader: &mut JobFileReader<'_>, node: Option<&YamlNode>, learners: V
     let Some(task) = learners.first().and_then(task_of) else {
         return reader.error_at("tune", "`tune` requires `train`").set_hint("add `train`, or remove the section");
     };
+    if !task.has_metrics() {
+        let message = format!("`{}` has no metrics by which trials could be compared", learners[0].algorithm);
+        return reader.error_at("tune", message).set_hint("remove `tune`, and train one learner");
+    }
     let (metric, maximize) = read_objective(reader, &fields, job, task).unwrap_or_default();
     let mut tune = TuneSpec {
         search: SearchMethod::Grid,
@@ -90,6 +114,8 @@ pub fn read(reader: &mut JobFileReader<'_>, node: Option<&YamlNode>, learners: V
         budget_s: fields.get("budget").and_then(|n| read_budget(reader, n)),
         seed: fields.get("seed").and_then(|n| reader.integer(n, "tune.seed", 0, u64::MAX.into())).map(|seed| seed as u64),
         fixed_candidate: None,
+        portfolio: Vec::new(),
+        stack: fields.get("stack").and_then(|n| reader.boolean(n, "tune.stack")).unwrap_or(false),
     };
     if let Some(node) = fields.get("space") {
         search_space::read(reader, node, job, &mut tune);
@@ -266,6 +292,7 @@ pub fn schema() -> Value {
             "space": search_space::schema(),
             "prune": {"type": "boolean", "description": "Stop trials that are worse than the median after a fold"},
             "refit": {"type": "boolean", "default": true, "description": "Retrain the best candidate on the training and validation rows"},
+            "stack": {"type": "boolean", "default": false, "description": "Combine the best trials in a stacked ensemble"},
             "budget": {"type": "string", "description": "Time budget after which no new trial starts: 90s, 30min, 2h"},
             "seed": {"type": "integer", "minimum": 0}
         }

@@ -242,7 +242,7 @@ impl SimdKernel for LikelihoodKernel<'_> {
 }
 
 /// Adds values pairwise, which keeps the rounding error below what a line search can detect.
-pub(super) fn sum_pairwise(values: &[f64]) -> f64 {
+pub(crate) fn sum_pairwise(values: &[f64]) -> f64 {
     if values.len() <= 32 {
         return values.iter().sum();
     }

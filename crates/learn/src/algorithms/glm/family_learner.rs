@@ -67,7 +67,7 @@ impl From<GlmPartial> for FamilyPartial {
 }
 
 /// Returns Σ g, and Σ g·x for each feature, where g holds a value per row. Only numeric features are shifted.
-fn sum_products(simd: SimdLevel, design: &DesignMatrix<'_>, shift: &[f64], values: &[f64]) -> (f64, Vec<f64>) {
+pub(crate) fn sum_products(simd: SimdLevel, design: &DesignMatrix<'_>, shift: &[f64], values: &[f64]) -> (f64, Vec<f64>) {
     // At zero, the gradient of the squared loss is minus the target.
     let linear = LinearPredictor { intercept: 0.0, shift, weight: &vec![0.0; design.width] };
     let rows = RowTargets { target: values, weight: None, offset: None, class_weight: None };

@@ -114,7 +114,7 @@ impl CaseBuilder {
         {
             return Err(LearnError::param(NAME, "a required column is missing from the rows"));
         }
-        let scored_models = if spec.task == PredictionTask::Cluster { &[][..] } else { &spec.models };
+        let scored_models = if spec.task.is_evaluated_without_target() { &[][..] } else { &spec.models };
         Ok(Self {
             column_names: full_schema.features.iter().map(|feature| feature.name.clone()).collect(),
             thresholds: if spec.models.is_empty() {

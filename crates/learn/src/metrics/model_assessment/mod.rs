@@ -19,7 +19,9 @@ pub(super) use cases::sample_poisson;
 use self::case_batches::CaseBatchEvaluator;
 use self::cases::CaseBuilder;
 use super::clusters::ClusterMetrics;
+use super::concordance::ConcordanceEvaluator;
 use super::formula::CustomMetrics;
+use super::perplexity::PerplexityPass;
 use super::program::{DEFAULT_PER_PASS, MetricsEvaluator, query_evaluator};
 use super::registry::MetricDefinition;
 use super::scoring::EvaluationScorer;
@@ -29,6 +31,7 @@ use crate::kernels::SimdLevel;
 use crate::model::{Model, PredictionTask};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::shard::{DataSplit, EncodedSchema};
+use crate::statistics::SinglePassAlgorithm;
 
 /// The name of this program in the program registry.
 pub const NAME: &str = "assess";
@@ -152,7 +155,7 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
     let task = assessment.task;
     // Every model must have the requested task. Clustering cannot be evaluated from precomputed scores.
     if assessment.models.iter().any(|model| model.task() != task)
-        || (assessment.models.is_empty() && task == PredictionTask::Cluster)
+        || (assessment.models.is_empty() && task.is_evaluated_without_target())
     {
         return Err(LearnError::param(NAME, format!("expected models for the task {}", task.name())));
     }
@@ -162,15 +165,22 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
     Ok(match task {
         PredictionTask::Cluster => {
             let names: Vec<&str> = metrics.iter().map(|metric| metric.name).collect();
-            let create_evaluator = |model: &Model| match model {
-                Model::Clusters(model) => Some(ClusterMetrics::new(model, &schema, simd, [true; 3], names.clone())),
-                _ => None,
-            };
+            let create_evaluator = |model: &Model| ClusterMetrics::new(model, &schema, simd, [true; 3], names.clone());
             Box::new(ErasedAlgorithm(CaseBatchEvaluator {
-                evaluators: assessment.models.iter().filter_map(create_evaluator).collect(),
+                evaluators: assessment.models.iter().map(create_evaluator).collect(),
                 cases,
                 is_single_step: false,
             }))
+        }
+        PredictionTask::Topics => {
+            let create_evaluator = |model: &Model| SinglePassAlgorithm(PerplexityPass(model.create_scorer(&schema), [true; 3]));
+            let evaluators = assessment.models.iter().map(create_evaluator).collect();
+            Box::new(ErasedAlgorithm(CaseBatchEvaluator { evaluators, cases, is_single_step: false }))
+        }
+        PredictionTask::Survival => {
+            let evaluators =
+                cases.thresholds.iter().map(|_| ConcordanceEvaluator(EvaluationScorer::from_leading_columns(1))).collect();
+            Box::new(ErasedAlgorithm(CaseBatchEvaluator { evaluators, cases, is_single_step: false }))
         }
         PredictionTask::Recommendation => {
             let splits = DataSplit::ALL.map(|split| split == assessment.split);

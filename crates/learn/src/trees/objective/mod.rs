@@ -117,7 +117,7 @@ pub enum TreeObjective {
 }
 
 /// The inverse link function, which converts raw scores to predictions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LinkFunction {
     /// The score is the prediction.
@@ -148,6 +148,10 @@ pub enum LinkFunction {
     Inverse,
     /// The square of the score.
     Sqrt,
+    /// The logistic function of the score times this slope.
+    ScaledLogistic(f64),
+    /// The same for each class, normalized to sum to 1.
+    NormalizedLogistic(f64),
 }
 
 impl LinkFunction {
@@ -165,6 +169,11 @@ impl LinkFunction {
             LinkFunction::Probit => scores.iter_mut().for_each(|x| *x = crate::distributions::normal_cdf(x.clamp(-40.0, 40.0))),
             LinkFunction::Cloglog => scores.iter_mut().for_each(|x| *x = -math::expm1(-math::exp(*x))),
             LinkFunction::Inverse => scores.iter_mut().for_each(|x| *x = 1.0 / *x),
+            LinkFunction::ScaledLogistic(slope) => scores.iter_mut().for_each(|x| *x = math::sigmoid(slope * *x)),
+            LinkFunction::NormalizedLogistic(slope) => {
+                scores.iter_mut().for_each(|x| *x = -math::log1pexp(-slope * *x));
+                scores.chunks_exact_mut(outputs).for_each(softmax);
+            }
             LinkFunction::Sqrt => scores.iter_mut().for_each(|x| *x *= *x),
             LinkFunction::Step => scores.iter_mut().filter(|x| !x.is_nan()).for_each(|x| *x = f64::from(u8::from(*x > 0.0))),
         }

@@ -43,7 +43,7 @@ impl<'a> QueryUsage<'a> {
         absent_columns: &ColumnSet<'_>,
     ) -> Self {
         let features = sources_of(lineage, &input.features);
-        let label = sources_of(lineage, roles.target.iter().chain(&roles.weight));
+        let label = sources_of(lineage, roles.target.iter().chain(&roles.event).chain(&roles.weight));
         let identity = sources_of(lineage, roles.key.iter().chain(&roles.time).chain(&roles.group));
         // The origins that the target or the weight reads directly, but no feature and no key, time or group column
         // does.

@@ -1,0 +1,117 @@
+//! AutoML: expands `train: {algorithm: auto}` into an ordinary hyperparameter search with stacking.
+//!
+//! The expansion is a pure function of the job, the columns and their profile. The model's record stores the expanded job,
+//! so that later changes to the portfolio do not affect its reproduction.
+
+mod portfolio;
+mod preprocessing;
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use sheaf_learn::algorithms::auto;
+use sheaf_learn::metrics::{self, MetricDefinition};
+use sheaf_learn::parameter_reader::ParameterReader;
+use sheaf_learn::search::SearchMethod;
+use sheaf_learn::statistics::profile::{ColumnProfile, ProfileValue};
+use sheaf_learn::task::PredictionTask::{self, Binary, Multiclass, Regression};
+
+use self::preprocessing::ColumnGroups;
+use crate::duration::JobDuration;
+use crate::features::FeatureType;
+use crate::features::schema::{FeatureColumn, FeatureSchema};
+use crate::{Job, JobError, TrainSpec, TuneSpec};
+
+/// An integer target with more distinct values than this is a quantity.
+const MAX_INTEGER_CLASSES: u64 = 10;
+
+impl TrainSpec {
+    /// Returns whether this is `algorithm: auto`.
+    pub fn is_auto(&self) -> bool {
+        self.algorithm == auto::ENTRY.name
+    }
+}
+
+/// The search that an `auto` job stands for.
+pub struct ExpandedJob {
+    /// The job with the search.
+    pub job: Job,
+    /// The choices that the user should review.
+    pub warnings: Vec<String>,
+}
+
+/// Returns the most plausible task that suits the job's metrics and settings.
+fn infer_task(job: &Job, metric: Option<&str>, ty: Option<FeatureType>, target: Option<&ColumnProfile>) -> PredictionTask {
+    let is_indicator = |target: &ColumnProfile| {
+        target.distinct == 2 && target.top.iter().all(|top| matches!(top.value, ProfileValue::Number(0.0 | 1.0)))
+    };
+    let has_few_values = target.is_some_and(|target| target.distinct <= MAX_INTEGER_CLASSES);
+    let candidates = match ty {
+        _ if job.columns.positive.is_some() => return Binary,
+        _ if ty == Some(FeatureType::Bool) || target.is_some_and(is_indicator) => [Binary, Multiclass, Regression],
+        Some(ty) if !ty.is_number() || (ty.is_integer() && has_few_values) => [Multiclass, Binary, Regression],
+        _ => [Regression, Multiclass, Binary],
+    };
+    let evaluate = &job.evaluate;
+    let is_suitable = |task: &PredictionTask| {
+        let thresholds = evaluate.metric_thresholds.iter().map(|threshold| &threshold.metric);
+        let mut names = evaluate.metrics.iter().chain(thresholds).map(String::as_str).chain(metric);
+        names.all(|name| !evaluate.is_built_in(name) || MetricDefinition::parse(*task, name).is_ok())
+            && (*task == Binary || (evaluate.calibrate.is_none() && evaluate.threshold.is_none() && evaluate.fairness.is_none()))
+            && (*task == Regression || job.columns.target_transform.is_none())
+    };
+    candidates.into_iter().find(is_suitable).unwrap_or(candidates[0])
+}
+
+/// Expands a job. `schema` has the columns after the job's own feature steps. Before the data is read, `profile` is empty,
+/// and the result serves only for validation.
+///
+/// # Errors
+/// Fails if a parameter is invalid, or if no learner suits the columns.
+pub fn expand(job: &Job, train: &TrainSpec, schema: &FeatureSchema, profile: &[ColumnProfile]) -> Result<ExpandedJob, JobError> {
+    let params = ParameterReader::new(&train.params, auto::ENTRY.params).map_err(JobError::from_learn_error)?;
+    let profiles: BTreeMap<&str, &ColumnProfile> = profile.iter().map(|column| (column.name.as_str(), column)).collect();
+    let (target, metric) = (job.columns.target.as_deref().unwrap_or_default(), params.get("metric").and_then(Value::as_str));
+    let (target_type, target_profile) = (schema.get(target).and_then(FeatureColumn::ty), profiles.get(target).copied());
+    let given_task = (auto::ENTRY.task)(&train.params);
+    let task = given_task.unwrap_or_else(|| infer_task(job, metric, target_type, target_profile));
+    let default_metric = job.evaluate.metric_names(task).into_iter().next().unwrap_or_default();
+    let metric = metric.unwrap_or(&default_metric);
+    let metric = MetricDefinition::parse(task, metric).map_err(|_| {
+        JobError::at("train.metric", format!("`{metric}` is not a built-in metric of {} models", task.name()))
+            .hint(format!("set `task`, or use one of: {}", metrics::suggest_metrics(task, metric).join(", ")))
+    })?;
+    let parse_budget = |value: &Value| {
+        let error = || JobError::at("train.budget", format!("{value} is not a duration")).hint("write `90s`, `30min` or `2h`");
+        value.as_str().and_then(JobDuration::parse).map(|duration| duration.seconds).ok_or_else(error)
+    };
+    let mut tune = TuneSpec {
+        search: SearchMethod::Tpe,
+        trials: params.integer("trials").map_err(JobError::from_learn_error)? as usize,
+        metric: metric.name.to_owned(),
+        maximize: metric.higher_is_better,
+        learners: Vec::new(),
+        space: Vec::new(),
+        steps: BTreeMap::new(),
+        // Without folds, pruning would stop the portfolio's models, which the ensemble needs.
+        prune: job.folds().is_some(),
+        refit: true,
+        budget_s: params.get("budget").map(parse_budget).transpose()?,
+        seed: None,
+        fixed_candidate: None,
+        portfolio: Vec::new(),
+        stack: params.flag("stack").map_err(JobError::from_learn_error)?,
+    };
+    let columns = ColumnGroups::new(schema, &profiles);
+    let (rows, classes) = target_profile.map_or((1, 1), |target| (target.rows, target.distinct));
+    let is_listed = |family: &str| match params.get("algorithms") {
+        Some(Value::Array(names)) => names.iter().any(|name| name == family),
+        name => name.is_none_or(|name| name == family),
+    };
+    portfolio::fill(&mut tune, job, &columns, (task, rows, if task == Multiclass { classes } else { 1 }), is_listed)?;
+    let mut warnings = Vec::from_iter(columns.describe_unused());
+    if given_task.is_none() && task == Multiclass && classes > 2 && target_type.is_some_and(FeatureType::is_number) {
+        warnings.push(format!("the {classes} values of `{target}` are treated as classes; set `task` in `train` to choose"));
+    }
+    Ok(ExpandedJob { job: Job { train: tune.learners.first().cloned(), tune: Some(Box::new(tune)), ..job.clone() }, warnings })
+}

@@ -1,0 +1,61 @@
+//! The one-vs-rest learner: its parameters and registry entry. The algorithm is in [`super::binary_reduction`].
+
+use serde_json::Value;
+
+use super::binary_reduction::train_one_vs_rest;
+use super::{factorization_machine, linear_svm, logistic_regression};
+use crate::algorithm::LearnError;
+use crate::kernels::SimdLevel;
+use crate::parameter::ParameterDefault::Depends;
+use crate::parameter::{ParameterRange, ParameterSpec, SEED, define_parameter};
+use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
+use crate::program::{DistributedProgram, ProgramSpec};
+use crate::registry_entry::{RegistryEntry, check_by_building};
+use crate::task::PredictionTask;
+use crate::trees::params::seed;
+
+/// The learner's entry in [`crate::registry`].
+pub const ENTRY: RegistryEntry = RegistryEntry {
+    name: "one_vs_rest",
+    summary: "multiclass classification with one binary classifier per class",
+    aliases: &["OneVsRestClassifier", "ovr", "one_vs_all"],
+    params: PARAMS,
+    tasks: &[PredictionTask::Multiclass],
+    task: |_| Some(PredictionTask::Multiclass),
+    build,
+    check: |params| check_by_building(build, params),
+    ..RegistryEntry::LEARNER
+};
+
+#[rustfmt::skip]
+const PARAMS: &[ParameterSpec] = &[
+    define_parameter("classifier", ParameterRange::Other("a map with `algorithm` and its parameters", r#"{"type": "object"}"#), Depends("logistic regression"), "the binary classifier: `logistic_regression`, `linear_svm` or `factorization_machine`").with_aliases(&["estimator"]),
+    SEED,
+];
+
+fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let values = to_parameter_map(&spec.params)?;
+    let params = ParameterReader::new(&values, PARAMS)?;
+    let seed = seed(&params)?;
+    let create = || {
+        let mut inner = to_parameter_map(params.get("classifier").unwrap_or(&Value::Null))?;
+        match inner.remove("algorithm").unwrap_or(logistic_regression::ENTRY.name.into()) {
+            name if name == logistic_regression::ENTRY.name => {
+                train_one_vs_rest(logistic_regression::from_params, inner, spec, simd)
+            }
+            name if name == linear_svm::ENTRY.name => train_one_vs_rest(linear_svm::create_binary, inner, spec, simd),
+            name if name == factorization_machine::ENTRY.name => {
+                inner.entry("seed".into()).or_insert(seed.into());
+                train_one_vs_rest(factorization_machine::create, inner, spec, simd)
+            }
+            name => Err(invalid_value_error("algorithm", &name, "logistic_regression, linear_svm or factorization_machine")
+                .hint("the other classifiers support `task: multiclass` themselves")),
+        }
+    };
+    create().map_err(|error| match error {
+        LearnError::Param { name, message, hint } => {
+            LearnError::Param { name: "classifier".into(), message: format!("`{name}`: {message}"), hint }
+        }
+        other => other,
+    })
+}

@@ -1,0 +1,116 @@
+//! The fitted factorization machine: b + Σ w_j·x_j + Σ_{i<j} ⟨v_i, v_j⟩·x_i·x_j.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::row_reader::FeatureRowReader;
+use crate::algorithm::LearnError;
+use crate::kernels::SimdLevel;
+use crate::kernels::feature_rows::{FeatureTransform, add_scaled};
+use crate::model_kind::{ModelKind, ModelScorer, check_shape};
+use crate::model_table::ModelTable;
+use crate::optimizer::dot;
+use crate::shard::{EncodedSchema, EncodedShard};
+use crate::task::PredictionTask;
+use crate::trees::objective::LinkFunction;
+
+/// A factorization machine for regression or binary classification.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FactorizationModel {
+    pub(crate) task: PredictionTask,
+    pub(crate) rank: usize,
+    /// The margin is `origin + unit · score`.
+    pub(crate) origin: f64,
+    pub(crate) unit: f64,
+    /// The index, mean and inverse standard deviation of each stored numeric feature.
+    pub(crate) standardization: Vec<(usize, f64, f64)>,
+    /// The intercept, and then the coefficient and the factors of each feature.
+    pub(crate) weights: Vec<f64>,
+}
+
+impl FactorizationModel {
+    pub(crate) fn create_transform(&self) -> FeatureTransform {
+        let width = self.weights.len() / (self.rank + 1);
+        let (mut shift, mut scale) = (vec![0.0; width], vec![1.0; width]);
+        self.standardization.iter().for_each(|&(j, mean, factor)| (shift[j], scale[j]) = (mean, factor));
+        FeatureTransform { shift, scale }
+    }
+
+    pub(crate) fn compute_squared_norms(&self) -> Vec<f64> {
+        self.weights[1..].chunks_exact(self.rank + 1).map(|weights| dot(&weights[1..], &weights[1..])).collect()
+    }
+}
+
+/// Returns the score of a row, and leaves Σ v_j·x_j in `totals`.
+#[inline(always)]
+pub(crate) fn score_interactions(weights: &[f64], squared_norms: &[f64], features: &[(usize, f64)], totals: &mut [f64]) -> f64 {
+    let (mut score, stride) = (weights[0], totals.len() + 1);
+    totals.fill(0.0);
+    for (j, x) in features {
+        let weights = &weights[1 + j * stride..][..stride];
+        score += x * (weights[0] - 0.5 * x * squared_norms[*j]);
+        add_scaled(totals, *x, &weights[1..]);
+    }
+    score + 0.5 * dot(totals, totals)
+}
+
+struct FactorizationScorer {
+    model: FactorizationModel,
+    squared_norms: Vec<f64>,
+    reader: FeatureRowReader,
+}
+
+impl ModelScorer for FactorizationScorer {
+    fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
+        let (model, mut totals) = (&self.model, vec![0.0; self.model.rank]);
+        self.reader.map_rows(shard, rows, 1, |features, out| {
+            out[0] = model.origin + model.unit * score_interactions(&model.weights, &self.squared_norms, features, &mut totals);
+        })
+    }
+
+    fn link(&self, scores: &mut [f64]) {
+        if self.model.task == PredictionTask::Binary {
+            LinkFunction::Logistic.predict(scores, 1);
+        }
+    }
+}
+
+impl ModelKind for FactorizationModel {
+    fn task(&self) -> PredictionTask {
+        self.task
+    }
+
+    fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
+        let width = schema.width();
+        check_shape(
+            matches!(self.task, PredictionTask::Regression | PredictionTask::Binary)
+                && (1..=256).contains(&self.rank)
+                && self.weights.len() == 1 + width * (self.rank + 1)
+                && self.standardization.iter().all(|(j, ..)| *j < width),
+        )
+    }
+
+    fn create_scorer(&self, _: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+        let mut reader = FeatureRowReader::new(schema);
+        reader.transform = self.create_transform();
+        Box::new(FactorizationScorer { model: self.clone(), squared_norms: self.compute_squared_norms(), reader })
+    }
+
+    /// The weights apply to `(x − center) · scale`.
+    fn tables<'a>(&'a self, schema: &'a EncodedSchema) -> Vec<ModelTable<'a>> {
+        let FeatureTransform { shift, scale } = self.create_transform();
+        let features = schema.expanded_names().into_iter().zip(self.weights[1..].chunks_exact(self.rank + 1)).enumerate();
+        let rows = features.map(move |(j, (name, weights))| {
+            let factors: Vec<f64> = weights[1..].iter().map(|factor| factor * self.unit.sqrt()).collect();
+            json!([name, shift[j], scale[j], weights[0] * self.unit, factors])
+        });
+        let intercept = json!(["(intercept)", 0.0, 1.0, self.origin + self.unit * self.weights[0], vec![0.0; self.rank]]);
+        vec![ModelTable::new(
+            "factors",
+            &["feature", "center", "scale", "coefficient", "factors"],
+            [intercept].into_iter().chain(rows),
+        )]
+    }
+}
