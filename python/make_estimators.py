@@ -25,6 +25,7 @@ from __future__ import annotations
 from typing import Any, ClassVar
 
 from ._estimator import Classifier, Clusterer, OutlierDetector, Regressor
+from ._specialized import BayesClassifier, Mixture, TopicModel, UnivariateRegressor
 '''
 
 ESTIMATOR_TYPES = [
@@ -32,18 +33,39 @@ ESTIMATOR_TYPES = [
     ("Regressor", "Regressor", {"regression"}),
     ("", "Clusterer", {"cluster"}),
     ("", "OutlierDetector", {"anomaly"}),
+    ("", "TopicModel", {"topics"}),
 ]
-"""The class name suffix, base class and supported tasks of each estimator type."""
+"""The class name suffix, base class and supported tasks of each estimator type.
+
+The other tasks, such as survival analysis and pattern mining, need column roles that `fit(X, y)` cannot express.
+"""
+
+BASE_CLASSES = {
+    "gaussian_mixture": "Mixture",
+    "isotonic_regression": "UnivariateRegressor",
+    "naive_bayes": "BayesClassifier",
+}
+"""Learners that have their own base class."""
 
 TYPES = {"integer": "int", "number": "float", "boolean": "bool", "string": "str"}
 
-CLASS_NAMES = {"mlp": "MLP", "kmeans": "KMeans", "generalized_linear_model": "GeneralizedLinearRegressor"}
+CLASS_NAMES = {
+    "bisecting_kmeans": "BisectingKMeans",
+    "generalized_linear_model": "GeneralizedLinearRegressor",
+    "huber_regression": "HuberRegressor",
+    "kmeans": "KMeans",
+    "lda": "LatentDirichletAllocation",
+    "linear_svm": "LinearSVC",
+    "mlp": "MLP",
+    "one_vs_rest": "OneVsRestClassifier",
+    "quantile_regression": "QuantileRegressor",
+}
 
 ESTIMATOR_TASKS = {"als": [], "generalized_linear_model": ["regression"]}
 """Learners that lack an estimator for some tasks. ALS has no feature matrix, and a binomial GLM predicts its mean."""
 
-DEFAULTS = {"k": "8, or the number of distinct rows if that is less"}
-"""Defaults that estimators have for parameters that job files require."""
+DEFAULTS = {("Clusterer", "k"): "8, or the number of distinct rows if that is less", ("Mixture", "k"): "1"}
+"""Defaults that base classes have for parameters that job files require."""
 
 SHARED = {
     "features": ("list[dict[str, Any]]", "feature steps that run before the learner, as in a job file"),
@@ -72,7 +94,7 @@ def render_class(learner: dict[str, Any], name: str, base: str) -> str:
     for p in parameters:
         # `unsaid` is the older name of the JSON key `default`, and every release prints it.
         others = ", ".join(alias for alias, canonical in aliases.items() if canonical == p["name"])
-        notes = f"default: {DEFAULTS.get(p['name'], p['unsaid'])}" + (f"; aliases: {others}" if others else "")
+        notes = f"default: {DEFAULTS.get((base, p['name']), p['unsaid'])}" + (f"; aliases: {others}" if others else "")
         lines += textwrap.wrap(
             f"{p['name']}: {p['doc']} ({notes})", 112, initial_indent="    ", subsequent_indent=" " * 8
         )
@@ -99,7 +121,7 @@ def render_module() -> str:
         matching = [entry for entry in ESTIMATOR_TYPES if entry[2] & tasks]
         for suffix, base, _ in matching:
             name = stem + (suffix if len(matching) > 1 else "")
-            classes[name] = render_class(learner, name, base)
+            classes[name] = render_class(learner, name, BASE_CLASSES.get(algorithm, base))
     names = "\n".join(f'    "{name}",' for name in sorted(classes))
     return "\n\n\n".join([HEADER + f"\n__all__ = [\n{names}\n]", *(classes[name] for name in sorted(classes))]) + "\n"
 

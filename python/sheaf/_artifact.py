@@ -25,7 +25,7 @@ def read_artifact(exported: bytes) -> dict[str, Any]:
 
 
 def linear_terms(artifact: dict[str, Any]) -> LinearTerms:
-    """Returns all terms of a linear or softmax model. For a wide model, the registry lists only the largest."""
+    """Returns all terms of a linear model of any task. For a wide model, the registry lists only the largest."""
     names: list[str] = []
     shifts: list[float] = []
     scales: list[float] = []
@@ -47,7 +47,8 @@ def linear_terms(artifact: dict[str, Any]) -> LinearTerms:
     if "softmax" in model:
         stored = list(zip(model["softmax"]["intercepts"], model["softmax"]["coefficients"], strict=True))
     else:
-        stored = [(model["linear"]["intercept"], model["linear"]["coefficients"])]
+        members = model["one_vs_rest"]["members"] if "one_vs_rest" in model else [model]
+        stored = [(member["linear"]["intercept"], member["linear"]["coefficients"]) for member in members]
 
     # The stored coefficients apply to `(x - shift) * scale`.
     coefficients, intercepts = [], []

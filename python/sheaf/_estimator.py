@@ -23,11 +23,12 @@ from ._program import InvalidJob
 from ._sklearn import ClusterMixin, NotFittedError
 from ._yaml import literal
 
-_LINEAR = ("generalized_linear_model", "linear_regression", "logistic_regression")
+_GLMS = ("generalized_linear_model", "linear_regression", "logistic_regression")
+_LINEAR = (*_GLMS, "huber_regression", "linear_svm", "quantile_regression")
 _FORESTS = ("decision_tree", "extra_trees", "random_forest")
 
 _DENSE_DEFAULTS = {"l2": 0, "standardization": True, "tolerance": 1e-9}
-"""The defaults of the linear learners for dense columns. A sparse `X` must give the same model as a dense one."""
+"""The defaults of the `_GLMS` for dense columns. A sparse `X` must give the same model as a dense one."""
 
 _VALIDATION_FRACTION = 0.1
 """The fraction of the rows that early stopping holds out if there is no `eval_set`."""
@@ -64,6 +65,7 @@ class Estimator(Parameterized):
 
     _takes_text: ClassVar[bool]
     _takes_missing: ClassVar[bool]
+    _takes_sparse: ClassVar[bool] = True
 
     model_: Model
     run_: Run
@@ -72,6 +74,11 @@ class Estimator(Parameterized):
     def has_task_parameter(self) -> bool:
         """Whether the learner has a `task` parameter, which `fit` sets from the estimator type and from `y`."""
         return self.says_task
+
+    @property
+    def _takes_counts(self) -> bool:
+        """Whether the learner rejects negative features."""
+        return False
 
     def __sklearn_is_fitted__(self) -> bool:
         return "model_" in vars(self)
@@ -85,7 +92,11 @@ class Estimator(Parameterized):
             target_tags=TargetTags(required=self.kind in ("classifier", "regressor")),
             classifier_tags=ClassifierTags() if self.kind == "classifier" else None,
             regressor_tags=RegressorTags() if self.kind == "regressor" else None,
-            input_tags=InputTags(sparse=True, allow_nan=self._takes_missing or has_steps),
+            input_tags=InputTags(
+                sparse=self._takes_sparse,
+                allow_nan=self._takes_missing or has_steps,
+                positive_only=self._takes_counts and not has_steps,
+            ),
         )
 
     @property
@@ -125,6 +136,10 @@ class Estimator(Parameterized):
     def _fit(self, train: _Samples, valid: _Samples | None, params: dict[str, Any], positive: Any = None) -> None:
         """Runs the training job. `params` are resolved parameters, and include the feature steps and the seed."""
         steps = params.pop("features", None)
+        if train.matrix.is_sparse and not self._takes_sparse:
+            raise TypeError(f"{type(self).__name__} does not support a sparse X; pass X.toarray() instead")
+        if self._takes_counts and not steps and train.matrix.has_negative_values():
+            raise ValueError(f"Negative values in data passed to {self!r}, which needs counts or frequencies")
         layout = FeatureLayout.infer(
             train.matrix,
             has_constraints=bool(params.get("monotone") or params.get("interactions")),
@@ -133,7 +148,7 @@ class Estimator(Parameterized):
         )
         if layout.is_sparse:
             steps = [{"sparse_vector": {"columns": SPARSE_COLUMN, "size": len(layout.names)}}]
-            params = _DENSE_DEFAULTS | params if self.algorithm in _LINEAR else params
+            params = _DENSE_DEFAULTS | params if self.algorithm in _GLMS else params
         elif layout.categories and not steps and not self._takes_text:
             steps = [{"one_hot": "*"}]
 
@@ -243,9 +258,7 @@ class Estimator(Parameterized):
             raise AttributeError(f"{type(self).__name__} has no feature_importances_; only supervised trees have them")
         self._check_fitted()
         gains = {name: one["gain"] for name, one in self.model_.record["importances"].items()}
-        names = self._layout.names
-        if self._layout.is_sparse:
-            names = [f"{SPARSE_COLUMN}[{at}]" for at in range(len(names))]
+        names = self._layout.model_names
         derived = sorted(set(gains) - set(names))
         if derived:
             raise AttributeError(f"the feature {derived[0]!r} is not a column of X; use model_.importances instead")
@@ -280,7 +293,8 @@ class Classifier(Estimator):
                 raise ValueError(f"eval_set has the class {samples.target[unknown].tolist()[0]!r}, which is not in y")
             return _Samples(samples.matrix, labels[np.searchsorted(classes, samples.target)], samples.weights)
 
-        positive = labels.tolist()[1] if len(classes) == 2 else None
+        # `one_vs_rest` has no binary task, and trains a multiclass model even for two classes.
+        positive = labels.tolist()[1] if params.get("task") == "binary" else None
         self._fit(relabel(train), valid and relabel(valid), params, positive)
         self.classes_, self._labels = classes, labels
         return self
@@ -291,7 +305,7 @@ class Classifier(Estimator):
     def predict_proba(self, X: Any) -> Array:
         """Returns the probability of each class, in the order of `classes_`."""
         scored = self._scores(X)
-        if len(self.classes_) > 2:
+        if "probability" not in scored.column_names:
             return self._by_class(scored, "probability")
         positive = _numbers(scored, "probability")
         return np.column_stack([1 - positive, positive])
@@ -304,14 +318,17 @@ class Classifier(Estimator):
     def decision_function(self, X: Any) -> Array:
         """Returns the raw scores: `(n_samples,)` for two classes, where positive favors `classes_[1]`.
 
-        For more classes the shape is `(n_samples, n_classes)`. The scores are logits, except for single trees and
-        forests, which average probabilities and return those, minus 0.5 for two classes.
+        For more classes the shape is `(n_samples, n_classes)`. The scores are logits, or the margins of an SVM.
+        Single trees, forests and AutoML average probabilities and return those, minus 0.5 for two classes.
         """
-        if self.algorithm in _FORESTS:
+        if self.algorithm in (*_FORESTS, "auto"):
             probabilities = self.predict_proba(X)
             return probabilities[:, 1] - 0.5 if len(self.classes_) == 2 else probabilities
         scored = self._scores(X, margins=True)
-        return _numbers(scored, "margin") if len(self.classes_) == 2 else self._by_class(scored, "margin")
+        if "margin" in scored.column_names:
+            return _numbers(scored, "margin")
+        margins = self._by_class(scored, "margin")
+        return (margins[:, 1] - margins[:, 0]) / 2 if len(self.classes_) == 2 else margins
 
     def predict(self, X: Any) -> Array:
         """Returns the most probable class of each row. A tie goes to the first class, as in scikit-learn."""
@@ -380,7 +397,11 @@ class Clusterer(ClusterMixin, Estimator):
         """The cluster centers, `(n_clusters, n_features)`. Columns changed by feature steps are sorted by name."""
         self._check_fitted()
         if self._layout.is_sparse:
-            return np.asarray(self.model_._artifact["model"]["clusters"]["centres"])
+            model = self.model_._artifact["model"]
+            if "clusters" in model:
+                return np.asarray(model["clusters"]["centres"])
+            leaves = self.model_.table("tree").select(["cluster", "node"]).drop_null().sort_by("cluster")
+            return np.asarray([model["hierarchy"]["nodes"][node]["center"] for node in leaves["node"].to_pylist()])
         centres = self.model_.record["centres"]
         names = self._layout.names if sorted(centres[0]) == sorted(self._layout.names) else sorted(centres[0])
         return np.asarray([[centre[name] for name in names] for centre in centres])

@@ -49,6 +49,13 @@ class FeatureMatrix:
         """The numbers of rows and columns."""
         return int(self.data.shape[0]), int(self.data.shape[1])
 
+    def has_negative_values(self) -> bool:
+        """Returns whether any numeric column has a value below zero."""
+        if self.is_sparse:
+            return bool((self.data.data < 0).any())
+        numeric = [one for one in self.data.columns if pa.types.is_integer(one.type) or pa.types.is_floating(one.type)]
+        return any((column.to_numpy() < 0).any() for column in numeric)
+
     def count_distinct_rows(self, limit: int) -> int:
         """Returns the number of distinct rows, but stops counting at `limit`."""
         seen: set[str | bytes] = set()
@@ -143,6 +150,11 @@ class FeatureLayout:
         kinds = {field.name: _value_type(field.type) for field in matrix.data.schema if field.name not in categories}
         floats = frozenset(name for name, kind in kinds.items() if _is_integer_or_bool(kind) and not has_steps)
         return cls(matrix.data.column_names, matrix.has_names, categories, floats, False, requires_finite)
+
+    @property
+    def model_names(self) -> list[str]:
+        """The name that the model has for each column of `X`."""
+        return [f"{SPARSE_COLUMN}[{at}]" for at in range(len(self.names))] if self.is_sparse else self.names
 
     def block_rows(self, matrix: FeatureMatrix) -> int:
         """Returns the number of rows in a block of this matrix."""

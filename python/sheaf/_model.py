@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import tempfile
@@ -88,6 +89,23 @@ class Model(RecommenderQueries):
     def importances(self) -> dict[str, float]:
         """The feature importances of a tree model, keyed by feature."""
         return self.record.get("importances") or {}
+
+    def tables(self) -> list[str]:
+        """Returns the names of the tables that describe the model, such as `topics` or `rules`."""
+        return [row["table"] for row in self._read_table_rows()]
+
+    def table(self, name: str) -> pa.Table:
+        """Returns one of the model's `tables()` as an Arrow table. Raises `NotFound` if there is no such table."""
+        rows = self._read_table_rows(name)
+        if rows:
+            return pa.Table.from_pylist(rows)
+        columns = next(row["columns"] for row in self._read_table_rows() if row["table"] == name)
+        return pa.table({column: pa.nulls(0) for column in columns})
+
+    def _read_table_rows(self, *name: str) -> list[dict[str, Any]]:
+        """Returns the rows of a table or, without a name, a row for each table."""
+        output = self._registry.call(["models", "table", self.reference, *name, "-o", "json"])
+        return [json.loads(line) for line in output.splitlines()]
 
     def publish_trial(self, trial: int, *, name: str | None = None, alias: str | None = None) -> Model:
         """Retrains another trial of this model's hyperparameter search, and publishes it."""

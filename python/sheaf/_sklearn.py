@@ -5,10 +5,10 @@ from __future__ import annotations
 import importlib.util
 from typing import TYPE_CHECKING
 
-__all__ = ["BaseEstimator", "ClusterMixin", "DataConversionWarning", "NotFittedError"]
+__all__ = ["BaseEstimator", "ClusterMixin", "DataConversionWarning", "NotFittedError", "TransformerMixin"]
 
 if not TYPE_CHECKING and importlib.util.find_spec("sklearn") is not None:
-    from sklearn.base import BaseEstimator, ClusterMixin
+    from sklearn.base import BaseEstimator, ClusterMixin, TransformerMixin
     from sklearn.exceptions import DataConversionWarning, NotFittedError
 else:
 
@@ -17,6 +17,9 @@ else:
 
     class ClusterMixin:
         """Marks a clustering estimator."""
+
+    class TransformerMixin:
+        """Marks an estimator that has `transform`."""
 
     class DataConversionWarning(UserWarning):
         """An input was converted to another shape."""

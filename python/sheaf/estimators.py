@@ -8,24 +8,175 @@ from __future__ import annotations
 from typing import Any, ClassVar
 
 from ._estimator import Classifier, Clusterer, OutlierDetector, Regressor
+from ._specialized import BayesClassifier, Mixture, TopicModel, UnivariateRegressor
 
 __all__ = [
+    "AutoClassifier",
+    "AutoRegressor",
+    "BisectingKMeans",
     "DecisionTreeClassifier",
     "DecisionTreeRegressor",
     "ExtraTreesClassifier",
     "ExtraTreesRegressor",
+    "FactorizationMachineClassifier",
+    "FactorizationMachineRegressor",
+    "GaussianMixture",
     "GeneralizedLinearRegressor",
     "GradientBoostingClassifier",
     "GradientBoostingRegressor",
+    "HuberRegressor",
     "IsolationForest",
+    "IsotonicRegression",
     "KMeans",
+    "LatentDirichletAllocation",
     "LinearRegression",
+    "LinearSVC",
     "LogisticRegression",
     "MLPClassifier",
     "MLPRegressor",
+    "NaiveBayes",
+    "OneVsRestClassifier",
+    "QuantileRegressor",
     "RandomForestClassifier",
     "RandomForestRegressor",
 ]
+
+
+class AutoClassifier(Classifier):
+    """AutoML: preprocesses the columns, searches over several learners, and stacks the best models.
+
+    trials: number of models to try, including the fixed portfolio (default: 16; aliases: max_models, n_trials)
+    metric: metric by which models are compared (default: the job's first metric; aliases: sort_metric)
+    stack: whether to combine the best models in a stacked ensemble (default: true; aliases: ensemble)
+    budget: time after which no new trial starts; the result then depends on the speed of the cluster (default:
+        none)
+    algorithms: families of learners to try (default: all; aliases: include_algos)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "auto"
+    says_task = True
+    _takes_text = True
+    _takes_missing = True
+    _aliases: ClassVar[dict[str, str]] = {
+        "max_models": "trials",
+        "n_trials": "trials",
+        "sort_metric": "metric",
+        "ensemble": "stack",
+        "include_algos": "algorithms",
+    }
+
+    def __init__(
+        self,
+        *,
+        trials: int | None = None,
+        metric: str | None = None,
+        stack: bool | None = None,
+        budget: str | None = None,
+        algorithms: Any = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.trials = trials
+        self.metric = metric
+        self.stack = stack
+        self.budget = budget
+        self.algorithms = algorithms
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
+class AutoRegressor(Regressor):
+    """AutoML: preprocesses the columns, searches over several learners, and stacks the best models.
+
+    trials: number of models to try, including the fixed portfolio (default: 16; aliases: max_models, n_trials)
+    metric: metric by which models are compared (default: the job's first metric; aliases: sort_metric)
+    stack: whether to combine the best models in a stacked ensemble (default: true; aliases: ensemble)
+    budget: time after which no new trial starts; the result then depends on the speed of the cluster (default:
+        none)
+    algorithms: families of learners to try (default: all; aliases: include_algos)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "auto"
+    says_task = True
+    _takes_text = True
+    _takes_missing = True
+    _aliases: ClassVar[dict[str, str]] = {
+        "max_models": "trials",
+        "n_trials": "trials",
+        "sort_metric": "metric",
+        "ensemble": "stack",
+        "include_algos": "algorithms",
+    }
+
+    def __init__(
+        self,
+        *,
+        trials: int | None = None,
+        metric: str | None = None,
+        stack: bool | None = None,
+        budget: str | None = None,
+        algorithms: Any = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.trials = trials
+        self.metric = metric
+        self.stack = stack
+        self.budget = budget
+        self.algorithms = algorithms
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
+class BisectingKMeans(Clusterer):
+    """Hierarchical clustering that repeatedly splits a cluster in two (unsupervised).
+
+    k: number of clusters (default: 8, or the number of distinct rows if that is less; aliases: n_clusters)
+    max_iterations: maximum number of iterations for each split (default: 20; aliases: max_iter)
+    min_cluster_size: minimum total weight of a cluster that may be split (default: 1; aliases:
+        min_divisible_cluster_size)
+    seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "bisecting_kmeans"
+    says_task = False
+    _takes_text = False
+    _takes_missing = False
+    _aliases: ClassVar[dict[str, str]] = {
+        "n_clusters": "k",
+        "max_iter": "max_iterations",
+        "min_divisible_cluster_size": "min_cluster_size",
+        "random_seed": "seed",
+    }
+
+    def __init__(
+        self,
+        *,
+        k: int | None = None,
+        max_iterations: int | None = None,
+        min_cluster_size: float | None = None,
+        seed: int | None = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.k = k
+        self.max_iterations = max_iterations
+        self.min_cluster_size = min_cluster_size
+        self.seed = seed
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
 
 
 class DecisionTreeClassifier(Classifier):
@@ -368,6 +519,165 @@ class ExtraTreesRegressor(Regressor):
         self._store(aliases)
 
 
+class FactorizationMachineClassifier(Classifier):
+    """Linear model with factorized interactions of all pairs of features, suited to sparse data.
+
+    rank: number of factors per feature (default: 8; aliases: factor_size, n_factors, factors)
+    epochs: maximum number of L-BFGS iterations, each of which reads all rows (default: 100; aliases: max_iter,
+        max_iterations)
+    l2: strength of the L2 penalty on the linear coefficients (default: 1 divided by the total weight of the
+        rows)
+    factor_l2: strength of the L2 penalty on the factors (default: 10 divided by the total weight of the rows)
+    init_std: standard deviation of the initial factors (default: 0.1; aliases: init_stdev)
+    seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "factorization_machine"
+    says_task = True
+    _takes_text = False
+    _takes_missing = False
+    _aliases: ClassVar[dict[str, str]] = {
+        "factor_size": "rank",
+        "n_factors": "rank",
+        "factors": "rank",
+        "max_iter": "epochs",
+        "max_iterations": "epochs",
+        "init_stdev": "init_std",
+        "random_seed": "seed",
+    }
+
+    def __init__(
+        self,
+        *,
+        rank: int | None = None,
+        epochs: int | None = None,
+        l2: float | None = None,
+        factor_l2: float | None = None,
+        init_std: float | None = None,
+        seed: int | None = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.rank = rank
+        self.epochs = epochs
+        self.l2 = l2
+        self.factor_l2 = factor_l2
+        self.init_std = init_std
+        self.seed = seed
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
+class FactorizationMachineRegressor(Regressor):
+    """Linear model with factorized interactions of all pairs of features, suited to sparse data.
+
+    rank: number of factors per feature (default: 8; aliases: factor_size, n_factors, factors)
+    epochs: maximum number of L-BFGS iterations, each of which reads all rows (default: 100; aliases: max_iter,
+        max_iterations)
+    l2: strength of the L2 penalty on the linear coefficients (default: 1 divided by the total weight of the
+        rows)
+    factor_l2: strength of the L2 penalty on the factors (default: 10 divided by the total weight of the rows)
+    init_std: standard deviation of the initial factors (default: 0.1; aliases: init_stdev)
+    seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "factorization_machine"
+    says_task = True
+    _takes_text = False
+    _takes_missing = False
+    _aliases: ClassVar[dict[str, str]] = {
+        "factor_size": "rank",
+        "n_factors": "rank",
+        "factors": "rank",
+        "max_iter": "epochs",
+        "max_iterations": "epochs",
+        "init_stdev": "init_std",
+        "random_seed": "seed",
+    }
+
+    def __init__(
+        self,
+        *,
+        rank: int | None = None,
+        epochs: int | None = None,
+        l2: float | None = None,
+        factor_l2: float | None = None,
+        init_std: float | None = None,
+        seed: int | None = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.rank = rank
+        self.epochs = epochs
+        self.l2 = l2
+        self.factor_l2 = factor_l2
+        self.init_std = init_std
+        self.seed = seed
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
+class GaussianMixture(Mixture):
+    """Gaussian mixture model: clustering with probabilities, and density estimation (unsupervised).
+
+    k: number of components (default: 1; aliases: n_components, components)
+    covariance: covariance of a component: its own matrix, a shared matrix, one variance per feature, or a
+        single variance (default: full; aliases: covariance_type)
+    regularization: value that is added to each variance (default: 1e-6; aliases: reg_covar)
+    max_iterations: maximum number of EM iterations (default: 100; aliases: max_iter)
+    tolerance: training stops when the mean log-likelihood changes by less than this (default: 0.0001; aliases:
+        tol)
+    seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "gaussian_mixture"
+    says_task = False
+    _takes_text = False
+    _takes_missing = False
+    _aliases: ClassVar[dict[str, str]] = {
+        "n_components": "k",
+        "components": "k",
+        "covariance_type": "covariance",
+        "reg_covar": "regularization",
+        "max_iter": "max_iterations",
+        "tol": "tolerance",
+        "random_seed": "seed",
+    }
+
+    def __init__(
+        self,
+        *,
+        k: int | None = None,
+        covariance: str | None = None,
+        regularization: float | None = None,
+        max_iterations: int | None = None,
+        tolerance: float | None = None,
+        seed: int | None = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.k = k
+        self.covariance = covariance
+        self.regularization = regularization
+        self.max_iterations = max_iterations
+        self.tolerance = tolerance
+        self.seed = seed
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
 class GeneralizedLinearRegressor(Regressor):
     """Regression for counts, rates, amounts and proportions (GLM), with standard errors or an elastic net.
 
@@ -393,8 +703,8 @@ class GeneralizedLinearRegressor(Regressor):
         num_iterations)
     tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
         with hashed or text features)
-    summary: whether to compute standard errors, p-values, the deviance and the AIC, in one more pass (default:
-        true without a penalty or class weights, for up to 256 numeric columns and 1,024 coefficients)
+    summary: whether to compute standard errors, p-values, the deviance and the AIC (default: true without a
+        penalty or class weights, for up to 256 numeric columns and 1,024 coefficients)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -845,6 +1155,75 @@ class GradientBoostingRegressor(Regressor):
         self._store(aliases)
 
 
+class HuberRegressor(Regressor):
+    """Linear regression that is robust to outliers in the target.
+
+    epsilon: residual, in units of the estimated scale, at which the loss changes from quadratic to linear
+        (default: 1.35)
+    l1: strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
+        l1_regularization, l1_reg)
+    l2: strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text
+        features, their mean squared norm per row divided by the number of rows; aliases: l2_regularization,
+        l2_reg)
+    fit_intercept: whether to fit an intercept; it is never penalized (default: true; aliases: intercept)
+    standardization: whether to standardize the features before applying the penalties; coefficients are always
+        returned on the original scale (default: true, except for hashed and text features; aliases:
+        standardize)
+    solver: optimization algorithm; `auto` uses `newton` for up to 256 columns, or for more if there are few
+        rows; `lbfgs` slightly smooths a hinge or pinball loss (default: auto)
+    max_iterations: maximum number of solver iterations (default: 1000; aliases: max_iter, max_iters, n_iter,
+        num_iterations)
+    tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
+        with hashed or text features)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "huber_regression"
+    says_task = False
+    _takes_text = False
+    _takes_missing = False
+    _aliases: ClassVar[dict[str, str]] = {
+        "l1_regularization": "l1",
+        "l1_reg": "l1",
+        "l2_regularization": "l2",
+        "l2_reg": "l2",
+        "intercept": "fit_intercept",
+        "standardize": "standardization",
+        "max_iter": "max_iterations",
+        "max_iters": "max_iterations",
+        "n_iter": "max_iterations",
+        "num_iterations": "max_iterations",
+    }
+
+    def __init__(
+        self,
+        *,
+        epsilon: float | None = None,
+        l1: float | None = None,
+        l2: float | None = None,
+        fit_intercept: bool | None = None,
+        standardization: bool | None = None,
+        solver: str | None = None,
+        max_iterations: int | None = None,
+        tolerance: float | None = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.epsilon = epsilon
+        self.l1 = l1
+        self.l2 = l2
+        self.fit_intercept = fit_intercept
+        self.standardization = standardization
+        self.solver = solver
+        self.max_iterations = max_iterations
+        self.tolerance = tolerance
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
 class IsolationForest(OutlierDetector):
     """Unsupervised anomaly detection; gives each row an anomaly score between 0 and 1.
 
@@ -888,6 +1267,41 @@ class IsolationForest(OutlierDetector):
         self.max_features = max_features
         self.contamination = contamination
         self.seed = seed
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
+class IsotonicRegression(UnivariateRegressor):
+    """Monotonic, piecewise linear regression on one numeric feature.
+
+    increasing: whether the prediction rises with the feature; otherwise it falls (default: true; aliases:
+        isotonic)
+    max_bins: maximum number of distinct feature values; if there are more, neighboring values are grouped
+        (default: 65536)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "isotonic_regression"
+    says_task = False
+    _takes_text = False
+    _takes_missing = False
+    _aliases: ClassVar[dict[str, str]] = {
+        "isotonic": "increasing",
+    }
+
+    def __init__(
+        self,
+        *,
+        increasing: bool | None = None,
+        max_bins: int | None = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.increasing = increasing
+        self.max_bins = max_bins
         self.features = features
         self.random_state = random_state
         self._store(aliases)
@@ -945,6 +1359,60 @@ class KMeans(Clusterer):
         self._store(aliases)
 
 
+class LatentDirichletAllocation(TopicModel):
+    """Topic model of word counts: latent Dirichlet allocation (unsupervised).
+
+    k: number of topics (default: 10; aliases: n_components, num_topics, topics)
+    epochs: number of passes over the documents (default: 20; aliases: max_iter, max_iterations, passes)
+    doc_concentration: Dirichlet prior of a document's topics; a smaller value gives fewer topics per document
+        (default: 1/k; aliases: alpha, doc_topic_prior)
+    topic_concentration: Dirichlet prior of a topic's terms; a smaller value gives fewer terms per topic
+        (default: 1/k; aliases: eta, topic_word_prior)
+    seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "lda"
+    says_task = False
+    _takes_text = False
+    _takes_missing = False
+    _aliases: ClassVar[dict[str, str]] = {
+        "n_components": "k",
+        "num_topics": "k",
+        "topics": "k",
+        "max_iter": "epochs",
+        "max_iterations": "epochs",
+        "passes": "epochs",
+        "alpha": "doc_concentration",
+        "doc_topic_prior": "doc_concentration",
+        "eta": "topic_concentration",
+        "topic_word_prior": "topic_concentration",
+        "random_seed": "seed",
+    }
+
+    def __init__(
+        self,
+        *,
+        k: int | None = None,
+        epochs: int | None = None,
+        doc_concentration: float | None = None,
+        topic_concentration: float | None = None,
+        seed: int | None = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.k = k
+        self.epochs = epochs
+        self.doc_concentration = doc_concentration
+        self.topic_concentration = topic_concentration
+        self.seed = seed
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
 class LinearRegression(Regressor):
     """Least squares regression with optional L1 and L2 regularization (lasso, ridge, elastic net).
 
@@ -963,8 +1431,8 @@ class LinearRegression(Regressor):
         num_iterations)
     tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
         with hashed or text features)
-    summary: whether to compute standard errors, p-values, the deviance and the AIC, in one more pass (default:
-        true without a penalty or class weights, for up to 256 numeric columns and 1,024 coefficients)
+    summary: whether to compute standard errors, p-values, the deviance and the AIC (default: true without a
+        penalty or class weights, for up to 256 numeric columns and 1,024 coefficients)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -1014,6 +1482,78 @@ class LinearRegression(Regressor):
         self._store(aliases)
 
 
+class LinearSVC(Classifier):
+    """Linear support vector machine for binary or multiclass (one-vs-rest) classification.
+
+    loss: loss function (default: hinge)
+    l1: strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
+        l1_regularization, l1_reg)
+    l2: strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 1 divided by the total
+        weight of the rows, which is C = 1; aliases: l2_regularization, l2_reg)
+    fit_intercept: whether to fit an intercept; it is never penalized (default: true; aliases: intercept)
+    standardization: whether to standardize the features before applying the penalties; coefficients are always
+        returned on the original scale (default: true, except for hashed and text features; aliases:
+        standardize)
+    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
+        weight (default: none; aliases: class_weights)
+    solver: optimization algorithm; `auto` uses `newton` for up to 256 columns, or for more if there are few
+        rows; `lbfgs` slightly smooths a hinge or pinball loss (default: auto)
+    max_iterations: maximum number of solver iterations (default: 1000; aliases: max_iter, max_iters, n_iter,
+        num_iterations)
+    tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
+        with hashed or text features)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "linear_svm"
+    says_task = True
+    _takes_text = False
+    _takes_missing = False
+    _aliases: ClassVar[dict[str, str]] = {
+        "l1_regularization": "l1",
+        "l1_reg": "l1",
+        "l2_regularization": "l2",
+        "l2_reg": "l2",
+        "intercept": "fit_intercept",
+        "standardize": "standardization",
+        "class_weights": "class_weight",
+        "max_iter": "max_iterations",
+        "max_iters": "max_iterations",
+        "n_iter": "max_iterations",
+        "num_iterations": "max_iterations",
+    }
+
+    def __init__(
+        self,
+        *,
+        loss: str | None = None,
+        l1: float | None = None,
+        l2: float | None = None,
+        fit_intercept: bool | None = None,
+        standardization: bool | None = None,
+        class_weight: Any = None,
+        solver: str | None = None,
+        max_iterations: int | None = None,
+        tolerance: float | None = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.loss = loss
+        self.l1 = l1
+        self.l2 = l2
+        self.fit_intercept = fit_intercept
+        self.standardization = standardization
+        self.class_weight = class_weight
+        self.solver = solver
+        self.max_iterations = max_iterations
+        self.tolerance = tolerance
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
 class LogisticRegression(Classifier):
     """Linear model for binary or multiclass classification, with optional L1 and L2 regularization.
 
@@ -1035,8 +1575,8 @@ class LogisticRegression(Classifier):
         num_iterations)
     tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
         with hashed or text features)
-    summary: whether to compute standard errors, p-values, the deviance and the AIC, in one more pass (default:
-        true without a penalty or class weights, for up to 256 numeric columns and 1,024 coefficients)
+    summary: whether to compute standard errors, p-values, the deviance and the AIC (default: true without a
+        penalty or class weights, for up to 256 numeric columns and 1,024 coefficients)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -1294,6 +1834,159 @@ class MLPRegressor(Regressor):
         self.replicas = replicas
         self.class_weight = class_weight
         self.seed = seed
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
+class NaiveBayes(BayesClassifier):
+    """Naive Bayes classifier for counts (such as words), binary features or normally distributed features.
+
+    model_type: distribution of the features within a class (default: multinomial; aliases: distribution)
+    smoothing: count that is added to each feature in each class (Laplace smoothing) (default: 1; aliases:
+        alpha, laplace)
+    var_smoothing: for gaussian, the fraction of the largest feature variance that is added to all variances
+        (default: 1e-9)
+    binarize: for bernoulli, the value above which a feature counts as present (default: 0)
+    prior: class priors: the class frequencies as in scikit-learn, the same with `smoothing` added as in Spark,
+        or equal; complement uses none (default: empirical)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "naive_bayes"
+    says_task = True
+    _takes_text = False
+    _takes_missing = False
+    _aliases: ClassVar[dict[str, str]] = {
+        "distribution": "model_type",
+        "alpha": "smoothing",
+        "laplace": "smoothing",
+    }
+
+    def __init__(
+        self,
+        *,
+        model_type: str | None = None,
+        smoothing: float | None = None,
+        var_smoothing: float | None = None,
+        binarize: float | None = None,
+        prior: str | None = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.model_type = model_type
+        self.smoothing = smoothing
+        self.var_smoothing = var_smoothing
+        self.binarize = binarize
+        self.prior = prior
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
+class OneVsRestClassifier(Classifier):
+    """Multiclass classification with one binary classifier per class.
+
+    classifier: the binary classifier: `logistic_regression`, `linear_svm` or `factorization_machine` (default:
+        logistic regression; aliases: estimator)
+    seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "one_vs_rest"
+    says_task = False
+    _takes_text = False
+    _takes_missing = False
+    _aliases: ClassVar[dict[str, str]] = {
+        "estimator": "classifier",
+        "random_seed": "seed",
+    }
+
+    def __init__(
+        self,
+        *,
+        classifier: dict[str, Any] | None = None,
+        seed: int | None = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.classifier = classifier
+        self.seed = seed
+        self.features = features
+        self.random_state = random_state
+        self._store(aliases)
+
+
+class QuantileRegressor(Regressor):
+    """Linear model of a quantile of the target, such as the median.
+
+    quantile: quantile to predict (default: 0.5; aliases: probability, tau, q)
+    l1: strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
+        l1_regularization, l1_reg)
+    l2: strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text
+        features, their mean squared norm per row divided by the number of rows; aliases: l2_regularization,
+        l2_reg)
+    fit_intercept: whether to fit an intercept; it is never penalized (default: true; aliases: intercept)
+    standardization: whether to standardize the features before applying the penalties; coefficients are always
+        returned on the original scale (default: true, except for hashed and text features; aliases:
+        standardize)
+    solver: optimization algorithm; `auto` uses `newton` for up to 256 columns, or for more if there are few
+        rows; `lbfgs` slightly smooths a hinge or pinball loss (default: auto)
+    max_iterations: maximum number of solver iterations (default: 1000; aliases: max_iter, max_iters, n_iter,
+        num_iterations)
+    tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
+        with hashed or text features)
+    features: feature steps that run before the learner, as in a job file
+    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    """
+
+    algorithm = "quantile_regression"
+    says_task = False
+    _takes_text = False
+    _takes_missing = False
+    _aliases: ClassVar[dict[str, str]] = {
+        "probability": "quantile",
+        "tau": "quantile",
+        "q": "quantile",
+        "l1_regularization": "l1",
+        "l1_reg": "l1",
+        "l2_regularization": "l2",
+        "l2_reg": "l2",
+        "intercept": "fit_intercept",
+        "standardize": "standardization",
+        "max_iter": "max_iterations",
+        "max_iters": "max_iterations",
+        "n_iter": "max_iterations",
+        "num_iterations": "max_iterations",
+    }
+
+    def __init__(
+        self,
+        *,
+        quantile: float | None = None,
+        l1: float | None = None,
+        l2: float | None = None,
+        fit_intercept: bool | None = None,
+        standardization: bool | None = None,
+        solver: str | None = None,
+        max_iterations: int | None = None,
+        tolerance: float | None = None,
+        features: list[dict[str, Any]] | None = None,
+        random_state: Any = None,
+        **aliases: Any,
+    ) -> None:
+        self.quantile = quantile
+        self.l1 = l1
+        self.l2 = l2
+        self.fit_intercept = fit_intercept
+        self.standardization = standardization
+        self.solver = solver
+        self.max_iterations = max_iterations
+        self.tolerance = tolerance
         self.features = features
         self.random_state = random_state
         self._store(aliases)

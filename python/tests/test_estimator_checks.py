@@ -15,16 +15,21 @@ from sheaf import Model, estimators
 from sheaf._estimator import Estimator
 
 WEIGHTS_AS_REPEATS = {"check_sample_weight_equivalence_on_dense_data", "check_sample_weight_equivalence_on_sparse_data"}
+TOO_SMALL_FOR_FOLDS = WEIGHTS_AS_REPEATS | {"check_fit2d_1feature"}
 
 # docs/guides/python.md explains each of these.
 EXCEPTIONS = {
+    "AutoClassifier": TOO_SMALL_FOR_FOLDS | {"check_sample_weights_not_overwritten"},
+    "AutoRegressor": TOO_SMALL_FOR_FOLDS | {"check_fit2d_1sample"},
     "DecisionTreeClassifier": WEIGHTS_AS_REPEATS,
     "ExtraTreesClassifier": WEIGHTS_AS_REPEATS,
     "ExtraTreesRegressor": WEIGHTS_AS_REPEATS,
     "IsolationForest": WEIGHTS_AS_REPEATS | {"check_sample_weights_not_overwritten"},
     "KMeans": WEIGHTS_AS_REPEATS,
+    "LinearSVC": {"check_class_weight_classifiers"},
     "MLPClassifier": WEIGHTS_AS_REPEATS,
     "MLPRegressor": WEIGHTS_AS_REPEATS,
+    "NaiveBayes": {"check_decision_proba_consistency"},
     "RandomForestClassifier": WEIGHTS_AS_REPEATS,
     "RandomForestRegressor": WEIGHTS_AS_REPEATS,
 }
@@ -79,6 +84,8 @@ class CheckCase(Case):
         estimator = getattr(estimators, name)()
         if "trees" in estimator.get_params():
             estimator.set_params(trees=10)
+        if "trials" in estimator.get_params():
+            estimator.set_params(trials=1, algorithms=["linear"], stack=False)
         results, passed, failed = {}, 0, {}
         # `check_estimator` runs the checks of this generator in the same way.
         for instance, check in estimator_checks_generator(estimator, mark=None):

@@ -11,7 +11,8 @@ from sheaf import estimators
 
 class AllChecks(test_estimator_checks.CheckCase):
     def test_check_estimator(self) -> None:
-        for name in sorted(set(estimators.__all__) - {test_estimator_checks.DEFAULT_TIER}):
+        # scikit-learn has no checks for an estimator that takes only one feature.
+        for name in sorted(set(estimators.__all__) - {test_estimator_checks.DEFAULT_TIER, "IsotonicRegression"}):
             with self.subTest(name):
                 self.check(name)
 

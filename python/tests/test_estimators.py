@@ -18,7 +18,7 @@ import numpy as np
 import pandas as pd
 import polars
 from scipy import sparse
-from sklearn import cluster, linear_model, tree
+from sklearn import cluster, isotonic, linear_model, mixture, multiclass, naive_bayes, svm, tree
 from sklearn.base import clone
 from sklearn.datasets import load_diabetes, load_iris
 from sklearn.exceptions import NotFittedError
@@ -28,6 +28,7 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
 from test_sheaf import Case
 
+import sheaf
 from sheaf import _inputs, estimators
 
 
@@ -150,6 +151,97 @@ class Classifiers(Case):
             output = subprocess.check_output([sys.executable, "-c", script], input=stored, cwd=elsewhere, env=env)
             self.assertEqual(os.listdir(elsewhere), [])
         self.assertEqual(output.decode().strip(), expected.tobytes().hex())
+
+
+class SpecializedEstimators(Case):
+    def test_naive_bayes_on_sparse_counts(self) -> None:
+        counts, codes = sparse.csr_array(np.random.default_rng(1).poisson(0.3, (90, 70))), np.arange(90) % 3
+        ours, theirs = (
+            kind(alpha=0.5).fit(counts, codes) for kind in (estimators.NaiveBayes, naive_bayes.MultinomialNB)
+        )
+        np.testing.assert_allclose(ours.predict_proba(counts), theirs.predict_proba(counts), atol=1e-9)
+        with self.assertRaisesRegex(ValueError, "Negative values"):
+            ours.fit(-counts, codes)
+
+    def test_one_vs_rest_and_svms_with_two_and_three_classes(self) -> None:
+        for classes in (2, 3):
+            rows, codes = blobs(classes)
+            ours = estimators.OneVsRestClassifier(classifier={"l2": 1 / len(rows), "standardization": False})
+            theirs = multiclass.OneVsRestClassifier(logistic_pair(len(rows))[1])
+            ours.fit(rows, codes), theirs.fit(rows, codes)
+            np.testing.assert_allclose(ours.predict_proba(rows), theirs.predict_proba(rows), atol=1e-5)
+            np.testing.assert_allclose(ours.decision_function(rows), theirs.decision_function(rows), atol=1e-4)
+            ours = estimators.LinearSVC(loss="squared_hinge", fit_intercept=False, standardization=False)
+            theirs = svm.LinearSVC(fit_intercept=False, tol=1e-12).fit(rows, codes)
+            np.testing.assert_allclose(ours.fit(rows, codes).coef_, theirs.coef_.squeeze(), atol=1e-5)
+
+    def test_isotonic_regression_takes_a_vector(self) -> None:
+        values = np.arange(60) / 4
+        target = values + np.random.default_rng(2).normal(size=60)
+        ours = estimators.IsotonicRegression().fit(pd.Series(values), target)
+        theirs = isotonic.IsotonicRegression(out_of_bounds="clip").fit(values, target)
+        np.testing.assert_allclose(ours.predict(values + 0.125), theirs.predict(values + 0.125), atol=1e-9)
+
+    def test_a_gaussian_mixture_matches_scikit_learn(self) -> None:
+        rows, codes = blobs(2)
+        frame = pd.DataFrame(rows + 20 * codes[:, None], columns=["z", "b", "a", "m"])
+        ours = estimators.GaussianMixture(n_components=2).fit(frame)
+        theirs = mixture.GaussianMixture(2, random_state=0).fit(frame)
+        own, other = ours.predict_proba(frame).argmax(axis=1), theirs.predict(frame)
+        np.testing.assert_allclose(ours.means_[own], theirs.means_[other], atol=1e-6)
+        np.testing.assert_allclose(ours.weights_[own], theirs.weights_[other], atol=1e-6)
+        np.testing.assert_allclose(ours.score_samples(frame), theirs.score_samples(frame), atol=1e-5)
+
+    def test_topics_and_centers_follow_the_columns_of_a_sparse_matrix(self) -> None:
+        # Even and odd documents have disjoint vocabularies.
+        dense = np.random.default_rng(3).poisson(2, (41, 70)) * (np.arange(41)[:, None] % 2 == np.arange(70) // 35)
+        counts, halves = sparse.csr_array(dense), (dense[::2], dense[1::2])
+        topics = estimators.LatentDirichletAllocation(n_components=2)
+        order = topics.fit_transform(counts)[:2].argmax(axis=1)
+        np.testing.assert_allclose(topics.components_[order], [half.sum(axis=0) + 0.5 for half in halves], atol=0.1)
+        clusters = estimators.BisectingKMeans(n_clusters=2).fit(counts)
+        centers = clusters.cluster_centers_[clusters.labels_[:2]]
+        np.testing.assert_allclose(centers, [half.mean(axis=0) for half in halves], atol=1e-9)
+
+    def test_automl_takes_strings_and_missing_values(self) -> None:
+        frame = pd.DataFrame({"color": ["red", "blue"] * 30, "size": [1, 2, np.nan] * 20})
+        labels = ["warm", "cold"] * 30
+        fitted = estimators.AutoClassifier(trials=2, algorithms=["linear"]).fit(frame, labels, eval_set=(frame, labels))
+        self.assertEqual(pickle.loads(pickle.dumps(fitted)).predict(frame).tolist(), labels)
+
+
+class LearnersWithoutEstimators(Case):
+    def train(self, rows: dict, columns: dict, **train) -> sheaf.Model:
+        return sheaf.Job(tables={"rows": pd.DataFrame(rows)}, columns=columns, train=train).run(quiet=True).model
+
+    def test_patterns_and_their_tables(self) -> None:
+        rows, columns = {"basket": ["a,b", "a,b", "a", "c"]}, {"items": "basket"}
+        model = self.train(rows, columns, algorithm="fp_growth")
+        self.assertEqual(model.tables(), ["itemsets", "rules"])
+        rule = {"antecedent": ["b"], "consequent": "a", "confidence": 1, "lift": 4 / 3, "support": 0.5}
+        self.assertEqual(model.table("rules").to_pylist(), [rule])
+        self.assertEqual(model.predict(polars.DataFrame({"basket": ["b"]})).rows(), [("a", 1)])
+        with self.assertRaisesRegex(sheaf.NotFound, "itemsets, rules"):
+            model.table("topics")
+        empty = self.train(rows, columns, algorithm="fp_growth", min_support=0.7).table("rules")
+        self.assertEqual(empty.to_pydict(), {column: [] for column in rule})
+        model = self.train({"basket": ["a;b", "a;b", "c"]}, columns, algorithm="prefix_span")
+        self.assertIn([["a"], ["b"]], model.table("sequences")["sequence"].to_pylist())
+        self.assertEqual(model.predict({"basket": ["a;d;b"]})["prediction"].to_pylist(), ["a;b"])
+
+    def test_survival_models_need_neither_the_time_nor_the_event_to_predict(self) -> None:
+        dose = np.arange(80) % 4
+        rows = {"dose": dose, "days": np.random.default_rng(4).exponential(np.exp(dose)), "died": np.arange(80) % 5 > 0}
+        for algorithm in ("aft", "cox"):
+            model = self.train(rows, {"target": "days", "event": "died"}, algorithm=algorithm)
+            risk = model.predict(pd.DataFrame({"dose": [3, 0]}, index=["high", "low"]))["prediction"]
+            self.assertGreater(risk["low"], risk["high"])
+
+    def test_graph_clusters_are_null_for_an_unknown_vertex(self) -> None:
+        triangles = {"a": [1, 2, 3, 4, 5, 6], "b": [2, 3, 1, 5, 6, 4]}
+        model = self.train(triangles, {"source": "a", "destination": "b"}, algorithm="power_iteration_clustering", k=2)
+        found = model.predict({"a": [1, 3, 5, 9], "b": [2, 1, 6, 1]})["prediction"].to_pylist()
+        self.assertIn(found, ([0, 0, 1, None], [1, 1, 0, None]))
 
 
 class Inputs(Case):
