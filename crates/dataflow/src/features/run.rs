@@ -127,6 +127,10 @@ impl LoweredSteps {
         }
         let mut retained = Vec::new();
         while let Some(index) = pending.pop() {
+            // An operation can be queued several times, but must run once even if it reads the column that it writes.
+            if pending.peek() == Some(&index) {
+                continue;
+            }
             let mut typed_op = self.ops[index].clone();
             match &mut typed_op.op {
                 FeatureOp::Rename(names) => {
@@ -135,7 +139,6 @@ impl LoweredSteps {
                         continue;
                     }
                 }
-                // An operation with several required outputs is queued several times, but matches only once.
                 op if op.writes().into_iter().filter(|column| required.remove(*column)).count() > 0 => {}
                 _ => continue,
             }
