@@ -141,7 +141,7 @@ class BisectingKMeans(Clusterer):
 
     k: number of clusters (default: 8, or the number of distinct rows if that is less; aliases: n_clusters)
     max_iterations: maximum number of iterations for each split (default: 20; aliases: max_iter)
-    min_cluster_size: minimum total weight of a cluster that may be split (default: 1; aliases:
+    min_cluster_size: minimum total weight of a cluster that may be split (default: 0; aliases:
         min_divisible_cluster_size)
     seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
@@ -527,8 +527,10 @@ class FactorizationMachineClassifier(Classifier):
         max_iterations)
     l2: strength of the L2 penalty on the linear coefficients (default: 1 divided by the total weight of the
         rows)
-    factor_l2: strength of the L2 penalty on the factors (default: 10 divided by the total weight of the rows)
-    init_std: standard deviation of the initial factors (default: 0.1; aliases: init_stdev)
+    factor_l2: strength of the L2 penalty on the factors (default: half the mean squared norm of a row, but at
+        least 10, divided by the total weight of the rows)
+    init_std: standard deviation of the initial factors (default: 0.1, or less for rows with a mean squared norm
+        above 4; aliases: init_stdev)
     seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
@@ -580,8 +582,10 @@ class FactorizationMachineRegressor(Regressor):
         max_iterations)
     l2: strength of the L2 penalty on the linear coefficients (default: 1 divided by the total weight of the
         rows)
-    factor_l2: strength of the L2 penalty on the factors (default: 10 divided by the total weight of the rows)
-    init_std: standard deviation of the initial factors (default: 0.1; aliases: init_stdev)
+    factor_l2: strength of the L2 penalty on the factors (default: half the mean squared norm of a row, but at
+        least 10, divided by the total weight of the rows)
+    init_std: standard deviation of the initial factors (default: 0.1, or less for rows with a mean squared norm
+        above 4; aliases: init_stdev)
     seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`

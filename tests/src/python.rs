@@ -41,6 +41,8 @@ const NOTEBOOK_ENVIRONMENT: PythonEnvironment = PythonEnvironment {
         "onnxruntime",
         "skl2onnx",
         "statsmodels",
+        "clarabel",
+        "lifelines",
         if cfg!(target_os = "linux") { "xgboost-cpu" } else { "xgboost" },
     ],
     modules: &[
@@ -60,6 +62,8 @@ const NOTEBOOK_ENVIRONMENT: PythonEnvironment = PythonEnvironment {
         "onnxruntime",
         "skl2onnx",
         "statsmodels",
+        "clarabel",
+        "lifelines",
         "xgboost",
     ],
 };
@@ -67,8 +71,19 @@ const NOTEBOOK_ENVIRONMENT: PythonEnvironment = PythonEnvironment {
 /// Spark and other large reference implementations, which only the full tier needs. Spark also needs Java.
 const SPARK_ENVIRONMENT: PythonEnvironment = PythonEnvironment {
     name: "spark",
-    packages: &["pyspark", "implicit", "pyarrow", "pandas", "polars", "scikit-learn"],
-    modules: &["pyspark", "implicit", "pyarrow", "pandas", "polars", "sklearn"],
+    packages: &[
+        "pyspark",
+        "implicit",
+        "pyarrow",
+        "pandas",
+        "polars",
+        "scikit-learn",
+        "statsmodels",
+        "clarabel",
+        "networkx",
+        "gensim",
+    ],
+    modules: &["pyspark", "implicit", "pyarrow", "pandas", "polars", "sklearn", "statsmodels", "clarabel", "networkx", "gensim"],
 };
 
 /// Returns a Python interpreter that has ONNX Runtime and DuckDB. It is `SHEAF_PYTHON` if that is set, and otherwise a

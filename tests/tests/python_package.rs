@@ -283,6 +283,91 @@ fn recommenders_match_spark_and_implicit() {
 }
 
 #[test]
+fn automl_and_stacking() {
+    passes("test_automl");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn automl_handles_many_kinds_of_tables() {
+    passes("test_automl_full");
+}
+
+#[test]
+fn supervised_learners_match_their_peers() {
+    passes("test_more_learners");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn supervised_learners_match_their_peers_on_public_data() {
+    passes_with(spark_python(), "test_more_learners_full");
+}
+
+#[test]
+fn survival_models_match_lifelines() {
+    passes("test_survival");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn survival_models_match_lifelines_on_public_data() {
+    passes("test_survival_full");
+}
+
+#[test]
+fn unsupervised_learners_match_their_peers() {
+    passes("test_unsupervised");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn unsupervised_learners_match_scikit_learn_on_public_data() {
+    passes_with(spark_python(), "test_unsupervised_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn unsupervised_learners_match_spark() {
+    passes_with(spark_python(), "test_unsupervised_spark_full");
+}
+
+#[test]
+fn similarity_joins_find_close_pairs() {
+    passes("test_similarity");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn similarity_joins_match_spark() {
+    passes_with(spark_python(), "test_similarity_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn spark_feature_examples_match() {
+    passes_with(spark_python(), "test_spark_examples_features_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn spark_supervised_examples_match() {
+    passes_with(spark_python(), "test_spark_examples_supervised_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn spark_unsupervised_examples_match() {
+    passes_with(spark_python(), "test_spark_examples_unsupervised_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn every_spark_example_has_a_test() {
+    passes_with(spark_python(), "test_spark_examples_index_full");
+}
+
+#[test]
 fn every_python_test_module_is_run() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/tests");
     for entry in std::fs::read_dir(folder).unwrap() {

@@ -293,7 +293,7 @@ fn names_of_learners_steps_checks_and_metrics_appear_only_where_they_are_defined
         allow_only_in(learner.name, &format!("/algorithms/{}.rs", learner.name));
     }
     // The names in the `ambiguous` lists also have unrelated meanings.
-    let ambiguous = ["sql", "drop", "keep", "normalize", "standardize", "power", "pca", "select"];
+    let ambiguous = ["sql", "drop", "keep", "normalize", "standardize", "power", "pca", "select", "binarize"];
     for step in find_declaring_files("job", "STEP").iter().filter(|step| !ambiguous.contains(&step.stem())) {
         allow_only_in(step.stem(), &step.path);
     }
@@ -301,8 +301,8 @@ fn names_of_learners_steps_checks_and_metrics_appear_only_where_they_are_defined
     for check in sheaf_job::reference::KINDS.iter().filter(|check| !ambiguous.contains(&check.name)) {
         allow_only_in(check.name, &format!("/checks/{}.rs", check.name));
     }
-    // These are also objectives, drift metrics or threshold goals, or reports single them out.
-    let ambiguous = ["map", "mape", "ks", "selection_rate", "precision", "recall", "f1", "auc", "log_likelihood"];
+    // These are also objectives, drift metrics, threshold goals or columns of model tables, or reports single them out.
+    let ambiguous = ["map", "mape", "ks", "selection_rate", "precision", "recall", "f1", "auc", "log_likelihood", "sse"];
     for metric in sheaf_learn::metrics::all_metrics().filter(|metric| !ambiguous.contains(&metric.name)) {
         allow_only_in(metric.name, "learn/src/metrics/");
     }

@@ -10,6 +10,7 @@ use super::target::CommandTarget;
 use crate::cli::{ModelTableArgs, ModelTableFormat};
 use crate::error::CommandError;
 use crate::render::escape::escape_value;
+use crate::render::format::number;
 use crate::render::{ColumnAlign, OutputStyle, table};
 
 /// The number of rows in a text table, and in one write of the other formats.
@@ -22,6 +23,10 @@ fn format_cell(value: &Value) -> String {
         Value::String(text) => text.clone(),
         other => other.to_string(),
     }
+}
+
+fn format_text_cell(value: &Value) -> String {
+    value.as_f64().filter(|_| value.is_f64()).map_or_else(|| escape_value(&format_cell(value)).into_owned(), number)
 }
 
 fn format_csv_cell(value: &Value) -> String {
@@ -50,8 +55,7 @@ pub async fn print_table(args: ModelTableArgs) -> Result<ExitReason, CommandErro
         })?,
     };
     if args.output == ModelTableFormat::Table {
-        let format_row =
-            |row: Value| (0..columns.len()).map(|index| escape_value(&format_cell(&row[index])).into_owned()).collect();
+        let format_row = |row: Value| (0..columns.len()).map(|index| format_text_cell(&row[index])).collect();
         let page: Vec<Vec<String>> = rows.by_ref().take(PAGE_ROWS).map(format_row).collect();
         let header: Vec<_> = columns.iter().map(|name| (*name, ColumnAlign::Left)).collect();
         let note = rows.next().map_or("", |_| "more rows follow; `-o csv` and `-o json` print all of them");

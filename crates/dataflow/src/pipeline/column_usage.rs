@@ -13,6 +13,10 @@ use crate::pipeline::{fit_statistics, is_encodable};
 use crate::roles::PANDAS_INDEX_ROLE;
 use crate::target;
 
+/// The roles whose columns are read even if no feature depends on them.
+const REQUIRED_ROLES: &[&str] =
+    &["target", "weight", "offset", "split", "key", "query", "user", "item", "items", "source", "destination", "event"];
+
 /// The usage of one prepared column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnUse {
@@ -41,8 +45,7 @@ pub(crate) fn column_uses(job: &Job, prepared_schema: &Schema, plan: &FeaturePla
             .unwrap_or_default();
         let role = col.role.clone().unwrap_or_else(|| "feature".into());
         let feeds_feature = feature_inputs.contains(&col.name);
-        let has_required_role =
-            role.split(", ").any(|r| ["target", "weight", "offset", "split", "key", "query", "user", "item"].contains(&r));
+        let has_required_role = role.split(", ").any(|r| REQUIRED_ROLES.contains(&r));
         let reason = usage_reason(job, plan, col, feeds_feature);
         ColumnUse { name: col.name.clone(), data_type, role, used: feeds_feature || has_required_role, reason }
     };
@@ -62,7 +65,7 @@ fn usage_reason(job: &Job, plan: &FeaturePlan, col: &FeatureColumn, feeds_featur
         Some("target") if plan.transform_target.is_some() => "feature steps are fitted against it".into(),
         Some("target") => format!("target of {algorithm}"),
         Some("key") => "identifies the row".into(),
-        Some(role @ ("user" | "item")) => format!("{role} of {algorithm}"),
+        Some(role @ ("user" | "item" | "items" | "source" | "destination" | "event")) => format!("{role} of {algorithm}"),
         Some("weight") => "sample weight".into(),
         Some("offset") => "added to the linear predictor".into(),
         Some("query") => "groups the rows that are ranked together".into(),

@@ -29,6 +29,7 @@ fn job_for_step(step: &str) -> Job {
         "pca" => ("a, b", "columns: [a, b], components: 2, whiten: true"),
         "select" => ("a, b", "columns: [a, b], top: 1"),
         "sql" => ("a, b", "c: a + b"),
+        "index_to_string" => ("city", "columns: city, categories: [p, q, r]"),
         "rename" => ("a", "a: c"),
         "count_encode" | "one_hot" | "ordinal" | "target_encode" | "woe" | "count_words" | "tf_idf" => ("city", "columns: city"),
         "hash" | "hash_words" => ("city", "columns: city, size: 16"),
@@ -39,6 +40,8 @@ fn job_for_step(step: &str) -> Job {
         other => panic!("add a test configuration for the step `{other}`"),
     };
     let algorithm = if step == "woe" { "logistic_regression" } else { "linear_regression" };
+    // This step reads indices and writes strings, which a linear model does not accept.
+    let (before, after) = if step == "index_to_string" { ("\n  - ordinal: city", "\n  - one_hot: city") } else { ("", "") };
     let text = format!(
         "version: 1
 name: steps
@@ -46,8 +49,8 @@ tables: {{rows: /rows.parquet}}
 columns: {{target: label}}
 split: {{by: column, column: part}}
 features:
-  - keep: {{columns: [{columns}]}}
-  - {step}: {{{keys}}}
+  - keep: {{columns: [{columns}]}}{before}
+  - {step}: {{{keys}}}{after}
 train: {{algorithm: {algorithm}}}
 "
     );

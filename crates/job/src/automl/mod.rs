@@ -25,6 +25,9 @@ use crate::{Job, JobError, TrainSpec, TuneSpec};
 /// An integer target with more distinct values than this is a quantity.
 const MAX_INTEGER_CLASSES: u64 = 10;
 
+/// With fewer rows in the minority class, a fold may have none of them, which leaves its AUC undefined.
+const MIN_ROWS_FOR_AUC: u64 = 100;
+
 impl TrainSpec {
     /// Returns whether this is `algorithm: auto`.
     pub fn is_auto(&self) -> bool {
@@ -76,7 +79,9 @@ pub fn expand(job: &Job, train: &TrainSpec, schema: &FeatureSchema, profile: &[C
     let given_task = (auto::ENTRY.task)(&train.params);
     let task = given_task.unwrap_or_else(|| infer_task(job, metric, target_type, target_profile));
     let default_metric = job.evaluate.metric_names(task).into_iter().next().unwrap_or_default();
-    let metric = metric.unwrap_or(&default_metric);
+    let is_rare = |target: &ColumnProfile| target.top.first().is_some_and(|top| target.rows < top.rows + MIN_ROWS_FOR_AUC);
+    let needs_log_loss = task == Binary && job.evaluate.metrics.is_empty() && target_profile.is_some_and(is_rare);
+    let metric = metric.unwrap_or(if needs_log_loss { metrics::LOG_LOSS } else { &default_metric });
     let metric = MetricDefinition::parse(task, metric).map_err(|_| {
         JobError::at("train.metric", format!("`{metric}` is not a built-in metric of {} models", task.name()))
             .hint(format!("set `task`, or use one of: {}", metrics::suggest_metrics(task, metric).join(", ")))

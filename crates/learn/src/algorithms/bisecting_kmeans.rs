@@ -46,7 +46,7 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
 const PARAMS: &[ParameterSpec] = &[
     define_parameter("k", ParameterRange::Integer(1, 10_000), Required, "number of clusters").with_aliases(&["n_clusters"]),
     define_parameter("max_iterations", COUNT, Fixed("20"), "maximum number of iterations for each split").with_aliases(&["max_iter"]),
-    define_parameter("min_cluster_size", NON_NEGATIVE, Fixed("1"), "minimum total weight of a cluster that may be split").with_aliases(&["min_divisible_cluster_size"]),
+    define_parameter("min_cluster_size", NON_NEGATIVE, Fixed("0"), "minimum total weight of a cluster that may be split").with_aliases(&["min_divisible_cluster_size"]),
     SEED,
 ];
 

@@ -82,9 +82,8 @@ struct CoxState {
     optimizer: PenalizedOptimizer,
     /// The result of the first pass at the current point.
     pending: Option<RiskSetTotals>,
-    /// Breslow's estimate at the best point, and the largest change of a coordinate in the step to that point.
+    /// Breslow's estimate at the best point.
     cumulative_hazard: Vec<f64>,
-    last_step: f64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -200,7 +199,7 @@ impl SumAlgorithm for CoxLearner {
         let scaling = FeatureScaling::new(&self.schema, statistics, options)?;
         let penalties = scaling.penalty_factor.iter().map(|f| (self.l1 * f, scaling.l2 * f * f)).unzip();
         let optimizer = PenalizedOptimizer::new(vec![0.0; width], penalties, true, self.stopping);
-        Ok(CoxState { scaling, grid, optimizer, pending: None, cumulative_hazard: Vec::new(), last_step: 0.0 })
+        Ok(CoxState { scaling, grid, optimizer, pending: None, cumulative_hazard: Vec::new() })
     }
 
     fn input(&self, CoxState { scaling, grid, optimizer, pending, .. }: &CoxState) -> CoxStep {
@@ -264,11 +263,10 @@ impl SumAlgorithm for CoxLearner {
         };
         let pairs = (0..width).flat_map(|i| (i..width).map(move |j| (i, j)));
         pairs.zip(&sums[width + 1..]).for_each(|((i, j), sum)| hessian.set(i, j, (hessian.get(i, j) + sum) / weight));
-        let (before, trial) = (state.optimizer.point().to_vec(), state.optimizer.ask().to_vec());
+        let trial = state.optimizer.ask().to_vec();
         state.optimizer.tell(loss / weight, gradient.into_iter().map(|sum| sum / weight).collect(), Some(hessian))?;
         if trial == state.optimizer.point() {
             state.cumulative_hazard = cumulative_hazard;
-            state.last_step = before.iter().zip(trial).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
         }
         Ok(if state.optimizer.status == OptimizerStatus::Continue {
             AlgorithmProgress::Continue
@@ -281,10 +279,7 @@ impl SumAlgorithm for CoxLearner {
         Some(state.optimizer.loss)
     }
 
-    fn finish(
-        &self,
-        CoxState { scaling, grid, optimizer, cumulative_hazard, last_step, .. }: CoxState,
-    ) -> Result<FitResult, LearnError> {
+    fn finish(&self, CoxState { scaling, grid, optimizer, cumulative_hazard, .. }: CoxState) -> Result<FitResult, LearnError> {
         let (intercept, coefficients) = scaling.to_schema_scale(&self.schema, 0.0, optimizer.point());
         check_finite(coefficients.iter().chain(&cumulative_hazard).chain([&intercept]))?;
         let (width, converged) = (coefficients.len(), optimizer.has_converged());
@@ -293,8 +288,7 @@ impl SumAlgorithm for CoxLearner {
             &scaling,
             optimizer.newton().map_or(&[], NewtonOptimizer::dependent),
         ));
-        // Near a finite optimum, the steps shrink quadratically.
-        if !converged || (last_step > 0.01 && optimizer.iterations() >= 12) {
+        if !converged || optimizer.is_diverging() {
             warnings.push("the coefficients did not converge, possibly because a feature separates the events; increase `l2` or `max_iterations`".into());
         }
         if !grid.is_exact {

@@ -53,8 +53,8 @@ const PARAMS: &[ParameterSpec] = &[
     define_parameter("rank", ParameterRange::Integer(1, 256), Fixed("8"), "number of factors per feature").with_aliases(&["factor_size", "n_factors", "factors"]),
     define_parameter("epochs", COUNT, Fixed("100"), "maximum number of L-BFGS iterations, each of which reads all rows").with_aliases(&["max_iter", "max_iterations"]),
     define_parameter("l2", NON_NEGATIVE, Depends("1 divided by the total weight of the rows"), "strength of the L2 penalty on the linear coefficients"),
-    define_parameter("factor_l2", NON_NEGATIVE, Depends("10 divided by the total weight of the rows"), "strength of the L2 penalty on the factors"),
-    define_parameter("init_std", POSITIVE, Fixed("0.1"), "standard deviation of the initial factors").with_aliases(&["init_stdev"]),
+    define_parameter("factor_l2", NON_NEGATIVE, Depends("half the mean squared norm of a row, but at least 10, divided by the total weight of the rows"), "strength of the L2 penalty on the factors"),
+    define_parameter("init_std", POSITIVE, Depends("0.1, or less for rows with a mean squared norm above 4"), "standard deviation of the initial factors").with_aliases(&["init_stdev"]),
     SEED,
 ];
 
@@ -64,7 +64,7 @@ pub(super) struct FactorizationLearner {
     epochs: u32,
     l2: Option<f64>,
     factor_l2: Option<f64>,
-    init_std: f64,
+    init_std: Option<f64>,
     seed: u64,
     schema: EncodedSchema,
 }
@@ -104,17 +104,26 @@ impl SumAlgorithm for FactorizationLearner {
 
     fn start(&self, statistics: &DesignStatistics, _: Option<ValueGrid>) -> Result<FactorizationState, LearnError> {
         let (moments, stream) = (compute_moments(&self.schema, statistics)?, RandomStream::new(self.seed, "factors", 0, 0));
-        let penalties = [self.l2.unwrap_or(1.0 / moments.weight), self.factor_l2.unwrap_or(10.0 / moments.weight)];
+        let is_numeric = numeric_feature_mask(&self.schema);
+        let mean_square = |j: usize| match moments.factor[j] {
+            0.0 => 0.0,
+            _ if is_numeric[j] => 1.0,
+            factor => 1.0 / (factor * factor) + moments.mean[j] * moments.mean[j],
+        };
+        // The sum of a row's interactions grows with its squared norm, so the default factors shrink with it.
+        let squared_norm: f64 = (0..is_numeric.len()).map(mean_square).sum();
+        let init_std = self.init_std.unwrap_or(0.2 / squared_norm.max(4.0).sqrt());
+        let factor_l2 = self.factor_l2.unwrap_or((0.5 * squared_norm).max(10.0) / moments.weight);
+        let penalties = [self.l2.unwrap_or(1.0 / moments.weight), factor_l2];
         let (mut start, mut preconditioner, mut l2, mut standardization) = (vec![0.0], vec![1.0], vec![0.0], Vec::new());
-        for (j, is_numeric) in numeric_feature_mask(&self.schema).into_iter().enumerate() {
+        for (j, is_numeric) in is_numeric.iter().enumerate() {
             let (mean, factor) = (moments.mean[j], moments.factor[j]);
             standardization.extend(is_numeric.then_some((j, mean, factor)));
-            let mean_square = if is_numeric { 1.0 } else { 1.0 / (factor * factor) + mean * mean };
             for position in 0..=self.rank {
                 let penalty = penalties[position.min(1)];
                 // A constant feature keeps weights of 0.
-                let scale = if factor == 0.0 { 0.0 } else { 1.0 / (mean_square + 4.0 * penalty).sqrt() };
-                let noise = (2.0 * stream.uniform(start.len() as u128) - 1.0) * 3f64.sqrt() * self.init_std;
+                let scale = if factor == 0.0 { 0.0 } else { 1.0 / (mean_square(j) + 4.0 * penalty).sqrt() };
+                let noise = (2.0 * stream.uniform(start.len() as u128) - 1.0) * 3f64.sqrt() * init_std;
                 start.push(if position > 0 && scale > 0.0 { noise / scale } else { 0.0 });
                 preconditioner.push(scale);
                 l2.push(penalty * scale * scale);
@@ -219,7 +228,7 @@ pub(super) fn create(
         epochs: params.integer("epochs")?,
         l2: params.optional_number("l2")?,
         factor_l2: params.optional_number("factor_l2")?,
-        init_std: params.number("init_std")?,
+        init_std: params.optional_number("init_std")?,
         seed: seed(&params)?,
         task: params.task(TASKS)?,
         schema: spec.schema.clone(),

@@ -1,13 +1,13 @@
 //! The learner for frequent itemsets and association rules: its parameters and registry entry. The algorithm is in
 //! [`crate::patterns`].
 
+use super::pattern_mining::PatternMiner;
 use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
 use crate::parameter::ParameterDefault::{Depends, Fixed};
 use crate::parameter::{COUNT, FRACTION, POSITIVE_FRACTION, ParameterRange, ParameterSpec, define_parameter};
 use crate::parameter_reader::{ParameterReader, to_parameter_map};
 use crate::patterns::PatternSyntax;
-use crate::patterns::mining::PatternMiner;
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
 use crate::task::PredictionTask;

@@ -518,6 +518,9 @@ impl<L: RowLoss> SumAlgorithm for MEstimator<L> {
             .extend((!state.converged).then(|| {
                 format!("the solver did not converge after {iterations} iterations; increase `max_iterations` or `l2`")
             }));
+        if L::TASK == PredictionTask::Survival && state.converged && optimizer.is_diverging() {
+            warnings.push("a coefficient may be infinite, because a feature separates the events; increase `l2`".into());
+        }
         let combine = |term: usize| {
             let mut vector = vec![0.0; size];
             vector[term] = term.checked_sub(1).and_then(|j| scaling.factor.get(j)).copied().unwrap_or(1.0);

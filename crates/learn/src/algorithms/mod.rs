@@ -29,6 +29,7 @@ mod m_estimator;
 pub mod mlp;
 pub mod naive_bayes;
 pub mod one_vs_rest;
+mod pattern_mining;
 pub mod power_iteration_clustering;
 pub mod prefix_span;
 pub mod quantile_regression;

@@ -2,13 +2,13 @@
 //! [`crate::patterns`].
 
 use super::fp_growth::SEPARATOR;
+use super::pattern_mining::PatternMiner;
 use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
 use crate::parameter::ParameterDefault::Fixed;
 use crate::parameter::{POSITIVE_FRACTION, ParameterRange, ParameterSpec, define_parameter};
 use crate::parameter_reader::{ParameterReader, to_parameter_map};
 use crate::patterns::PatternSyntax;
-use crate::patterns::mining::PatternMiner;
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
 use crate::task::PredictionTask;

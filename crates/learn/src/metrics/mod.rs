@@ -45,7 +45,7 @@ pub use curves::EvaluationCurve;
 pub use multiclass::{ClassMetrics, ConfusionMatrix, MAX_CONFUSION_CLASSES};
 pub use program::{DEFAULT_PER_PASS, build};
 pub use registry::{
-    MetricDefinition, UNIMPLEMENTED_METRICS, all_metrics, canonical_name, default_metric_names, find_negated_metric,
+    LOG_LOSS, MetricDefinition, UNIMPLEMENTED_METRICS, all_metrics, canonical_name, default_metric_names, find_negated_metric,
     metric_names, metrics_for_task, suggest_metrics,
 };
 

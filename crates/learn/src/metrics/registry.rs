@@ -78,6 +78,9 @@ const HIGHER_IS_BETTER: MetricDefinition = MetricDefinition {
 };
 const LOWER_IS_BETTER: MetricDefinition = MetricDefinition { higher_is_better: false, ..HIGHER_IS_BETTER };
 
+/// The name of the classification metric that is defined even if the rows have only one class.
+pub const LOG_LOSS: &str = "log_loss";
+
 pub(super) const TOO_LARGE: &str = "the value is too large to represent";
 const OUTSIDE_DEVIANCE_DOMAIN: &str = "a target is negative, or a prediction is not positive";
 
@@ -91,7 +94,7 @@ fn mean(_: &MetricSums, mean: f64) -> MetricOutcome {
 const METRICS: &[MetricDefinition] = &[
     MetricDefinition { name: "auc", tasks: &[Binary, Anomaly], default_for: &[Binary, Anomaly], doc: "area under the ROC curve; ties count as one half", aliases: &["roc_auc", "roc_auc_score", "area_under_roc", "auroc"], computation: MetricComputation::Ranks(ThresholdScan::auc), ..HIGHER_IS_BETTER },
     MetricDefinition { name: "pr_auc", tasks: &[Binary, Anomaly], default_for: &[Binary, Anomaly], doc: "average precision: Σ (recallₙ − recallₙ₋₁) · precisionₙ over thresholds", aliases: &["average_precision", "average_precision_score", "area_under_pr", "aucpr", "auc_pr", "auprc"], computation: MetricComputation::Ranks(ThresholdScan::average_precision), ..HIGHER_IS_BETTER },
-    MetricDefinition { name: "log_loss", tasks: &[Binary, Multiclass], default_for: &[Binary, Multiclass], doc: "mean negative log-likelihood, probabilities clipped to [2⁻⁵², 1 − 2⁻⁵²]", aliases: &["binary_logloss", "multi_logloss", "mlogloss", "cross_entropy"], negated_aliases: &["neg_log_loss"], computation: MetricComputation::Loss, ..LOWER_IS_BETTER },
+    MetricDefinition { name: LOG_LOSS, tasks: &[Binary, Multiclass], default_for: &[Binary, Multiclass], doc: "mean negative log-likelihood, probabilities clipped to [2⁻⁵², 1 − 2⁻⁵²]", aliases: &["binary_logloss", "multi_logloss", "mlogloss", "cross_entropy"], negated_aliases: &["neg_log_loss"], computation: MetricComputation::Loss, ..LOWER_IS_BETTER },
     MetricDefinition { name: "brier", tasks: &[Binary], default_for: &[Binary], doc: "mean squared difference between the predicted probability and the label", aliases: &["brier_score", "brier_score_loss"], negated_aliases: &["neg_brier_score"], computation: MetricComputation::Sums(MetricSums::mean_squared_error), ..LOWER_IS_BETTER },
     MetricDefinition { name: "accuracy", tasks: &[Binary], default_for: &[Binary], doc: "fraction of rows classified correctly; a row is predicted positive if its probability is at least the model's \
          threshold (default 0.5)", aliases: &["acc", "accuracy_score"], computation: MetricComputation::Confusion(BinaryConfusion::accuracy), ..HIGHER_IS_BETTER },
@@ -275,7 +278,7 @@ mod tests {
 
     #[test]
     fn metric_names_are_unique_per_task() {
-        for task in TASKS.iter().map(|task_info| task_info.task) {
+        for task in TASKS.iter().map(|task_info| task_info.task).filter(|task| task.has_metrics()) {
             let names = metric_names(task);
             assert!(names.iter().enumerate().all(|(i, name)| !names[..i].contains(name)), "{names:?}");
             assert!(!default_metric_names(task).is_empty() && default_metric_names(task).iter().all(|name| names.contains(name)));

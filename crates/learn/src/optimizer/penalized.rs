@@ -20,6 +20,8 @@ pub(crate) struct PenalizedOptimizer {
     l2: Vec<f64>,
     /// The number of accepted steps before the last restart.
     earlier_iterations: u32,
+    /// The largest change of a coordinate in the step to the best point.
+    last_step: f64,
     /// The loss at the best point, without the penalties.
     pub loss: f64,
     pub status: OptimizerStatus,
@@ -31,7 +33,7 @@ impl PenalizedOptimizer {
             true => Solver::Newton(NewtonOptimizer::new(start, l1.clone(), l2.clone(), false, stopping)),
             false => Solver::Lbfgs(LbfgsOptimizer::new(start, l1.clone(), stopping)),
         };
-        Self { solver, l1, l2, earlier_iterations: 0, loss: f64::INFINITY, status: OptimizerStatus::Continue }
+        Self { solver, l1, l2, earlier_iterations: 0, last_step: 0.0, loss: f64::INFINITY, status: OptimizerStatus::Continue }
     }
 
     /// Continues with a changed loss. Newton's method moves to `start`, and L-BFGS stays at its best point.
@@ -81,6 +83,12 @@ impl PenalizedOptimizer {
         self.status == OptimizerStatus::Converged || (self.status == OptimizerStatus::Stalled && is_close)
     }
 
+    /// Returns whether Newton's method seems to approach an optimum at infinity. Near a finite one, its steps shrink
+    /// quadratically.
+    pub fn is_diverging(&self) -> bool {
+        self.newton().is_some() && self.last_step > 0.01 && self.iterations() >= 12
+    }
+
     /// Receives the loss and its derivatives at the point that `ask` returned. Fails if they overflow at the first point.
     pub fn tell(&mut self, loss: f64, mut gradient: Vec<f64>, mut hessian: Option<SymmetricMatrix>) -> Result<(), LearnError> {
         let (point, mut value) = (self.ask().to_vec(), loss);
@@ -96,12 +104,13 @@ impl PenalizedOptimizer {
             value = f64::INFINITY;
             gradient.fill(0.0);
         }
+        let step = point.iter().zip(self.point()).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
         self.status = match &mut self.solver {
             Solver::Newton(newton) => newton.tell(value, &gradient, hessian),
             Solver::Lbfgs(lbfgs) => lbfgs.tell(value, &gradient),
         };
         if point == self.point() {
-            self.loss = loss;
+            (self.loss, self.last_step) = (loss, step);
         }
         Ok(())
     }

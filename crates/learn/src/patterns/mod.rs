@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::interner::StringInterner;
 
-pub(crate) mod mining;
 pub mod model;
 
 /// The separators in the text of a row.
@@ -21,12 +20,12 @@ pub(crate) struct PatternSyntax {
 }
 
 impl PatternSyntax {
-    fn is_sequential(&self) -> bool {
+    pub(crate) fn is_sequential(&self) -> bool {
         !self.itemset_separator.is_empty()
     }
 
     /// Returns the sorted, distinct pairs of an item's key and the position of its itemset. Items without a key are skipped.
-    fn parse<K: Ord>(&self, row: &[u8], find_key: impl Fn(&str) -> Option<K>) -> Vec<(K, u32)> {
+    pub(crate) fn parse<K: Ord>(&self, row: &[u8], find_key: impl Fn(&str) -> Option<K>) -> Vec<(K, u32)> {
         let (text, mut pairs) = (String::from_utf8_lossy(row), Vec::new());
         for (position, itemset) in
             (0..).zip(text.splitn(if self.is_sequential() { usize::MAX } else { 1 }, &self.itemset_separator))
@@ -43,16 +42,16 @@ impl PatternSyntax {
 /// Patterns of one length, in lexicographic order. Binary search makes the list an implicit prefix tree.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PatternList {
-    length: usize,
-    tokens: Vec<u32>,
+    pub length: usize,
+    pub tokens: Vec<u32>,
 }
 
 impl PatternList {
-    fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.tokens.len() / self.length.max(1)
     }
 
-    fn get(&self, index: usize) -> &[u32] {
+    pub(crate) fn get(&self, index: usize) -> &[u32] {
         &self.tokens[index * self.length..][..self.length]
     }
 
@@ -70,12 +69,12 @@ impl PatternList {
     }
 
     /// Returns the patterns that start with a prefix.
-    fn find(&self, prefix: &[u32]) -> Range<usize> {
+    pub(crate) fn find(&self, prefix: &[u32]) -> Range<usize> {
         prefix.iter().enumerate().fold(0..self.count(), |range, (depth, token)| self.narrow(range, depth, *token))
     }
 
     /// Calls `visit` once with each pattern that a parsed row contains.
-    fn for_each_match(&self, row: &[(u32, u32)], visit: &mut impl FnMut(usize)) {
+    pub(crate) fn for_each_match(&self, row: &[(u32, u32)], visit: &mut impl FnMut(usize)) {
         let items: Vec<_> = row.chunk_by(|a, b| a.0 == b.0).collect();
         self.extend_matches(&items, (0..self.count(), 0), &mut Vec::new(), 0, visit);
     }
@@ -115,7 +114,7 @@ impl PatternList {
 }
 
 /// Returns a pattern without one of its items.
-fn remove_item(pattern: &[u32], position: usize) -> Vec<u32> {
+pub(crate) fn remove_item(pattern: &[u32], position: usize) -> Vec<u32> {
     let mut shorter = pattern.to_vec();
     let removed = shorter.remove(position);
     shorter.get_mut(position).into_iter().for_each(|next| *next |= removed & 1);
@@ -123,7 +122,7 @@ fn remove_item(pattern: &[u32], position: usize) -> Vec<u32> {
 }
 
 /// Returns an interner in which the code of each item is its index.
-fn index_items(items: &[String]) -> StringInterner {
+pub(crate) fn index_items(items: &[String]) -> StringInterner {
     let mut interner = StringInterner::default();
     items.iter().for_each(|item| _ = interner.intern(item.as_bytes()));
     interner

@@ -19,13 +19,13 @@ use crate::task::PredictionTask;
 /// Frequent itemsets or sequences, with their counts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PatternModel {
-    pub(super) syntax: PatternSyntax,
-    pub(super) min_confidence: f64,
-    pub(super) rows: u64,
+    pub(crate) syntax: PatternSyntax,
+    pub(crate) min_confidence: f64,
+    pub(crate) rows: u64,
     /// The frequent items in byte order.
-    pub(super) items: Vec<String>,
+    pub(crate) items: Vec<String>,
     /// The patterns of each length from 1, and the number of rows that contain each.
-    pub(super) levels: Vec<(PatternList, Vec<u64>)>,
+    pub(crate) levels: Vec<(PatternList, Vec<u64>)>,
 }
 
 /// A pattern's level, and its index within the level.

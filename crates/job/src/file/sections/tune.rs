@@ -13,6 +13,7 @@ use sheaf_learn::task::PredictionTask;
 use super::{evaluate, search_space};
 use crate::duration::JobDuration;
 use crate::file::overrides;
+use crate::file::params;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar};
 use crate::file::yaml::{YamlNode, YamlValue};
 use crate::{Job, JobError, MAX_TRIALS, SplitSpec, TrainSpec, TuneSpec};
@@ -60,14 +61,25 @@ pub fn copy_folds_to_split(reader: &mut JobFileReader<'_>, root: &mut YamlNode) 
     }
 }
 
-/// Gives a job with `algorithm: auto` five folds, unless its split has folds or validation rows.
+/// Gives a job with `algorithm: auto` five folds, unless its split has folds or validation rows. A split by time gets a
+/// validation period as long as its test period instead, or two backtests if the test period starts at a date, because few
+/// tables have the history for five.
 pub fn add_folds_for_auto(reader: &mut JobFileReader<'_>, root: &mut YamlNode) {
     let find =
         |section: &str, key: &str| root.entry(section)?.value.entry(key).map(|entry| &entry.value).filter(|node| !node.is_null());
     let Some(YamlValue::Scalar { text, .. }) = find("train", "algorithm").map(|node| &node.value) else { return };
+    let find_text = |key: &str| match &find("split", key)?.value {
+        YamlValue::Scalar { text, .. } => Some(text.as_str()),
+        _ => None,
+    };
+    let (path, value) = match (find_text("by"), find_text("test")) {
+        (Some("time"), Some(test)) if params::parse_instant(test).is_none() => ("split.validation", overrides::parse_value(test)),
+        (Some("time"), _) => ("split.folds", overrides::parse_value("2")),
+        _ => ("split.folds", overrides::parse_value("5")),
+    };
     if matches!(registry::lookup_learner(text), LearnerLookup::Learner(entry) | LearnerLookup::Alias(entry) if entry.name == auto::ENTRY.name)
         && find("split", "folds").or(find("split", "validation")).is_none()
-        && let Err((message, _)) = overrides::set_at_path(root, "", "split.folds", overrides::parse_value("5"))
+        && let Err((message, _)) = overrides::set_at_path(root, "", path, value)
     {
         reader.error_at("split", message);
     }

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::model::PatternModel;
-use super::{PatternList, PatternSyntax, index_items, remove_item};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeStrategy, MergeablePartial};
 use crate::fit_result::{FitResult, TaggedModel};
+use crate::patterns::model::PatternModel;
+use crate::patterns::{PatternList, PatternSyntax, index_items, remove_item};
 use crate::shard::{DataSplit, EncodedShard};
 use crate::statistics::{SortedRuns, merge_runs};
 
