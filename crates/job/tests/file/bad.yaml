@@ -1202,7 +1202,7 @@ error: `train.algorithm` is missing
   |
 4 | train: {l2: 1, target: y}
   |        ^
-  = help: one of: als, decision_tree, extra_trees, generalized_linear_model, gradient_boosting, isolation_forest, kmeans, linear_regression, logistic_regression, mlp, random_forest
+  = help: one of: aft, als, auto, bisecting_kmeans, cox, decision_tree, extra_trees, factorization_machine, fp_growth, gaussian_mixture, generalized_linear_model, gradient_boosting, huber_regression, isolation_forest, isotonic_regression, kmeans, lda, linear_regression, linear_svm, logistic_regression, mlp, naive_bayes, one_vs_rest, power_iteration_clustering, prefix_span, quantile_regression, random_forest
 
 === train with an unknown algorithm
 ...
