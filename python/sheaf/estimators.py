@@ -527,8 +527,7 @@ class FactorizationMachineClassifier(Classifier):
         max_iterations)
     l2: strength of the L2 penalty on the linear coefficients (default: 1 divided by the total weight of the
         rows)
-    factor_l2: strength of the L2 penalty on the factors (default: half the mean squared norm of a row, but at
-        least 10, divided by the total weight of the rows)
+    factor_l2: strength of the L2 penalty on the factors (default: 10 divided by the total weight of the rows)
     init_std: standard deviation of the initial factors (default: 0.1, or less for rows with a mean squared norm
         above 4; aliases: init_stdev)
     seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
@@ -582,8 +581,7 @@ class FactorizationMachineRegressor(Regressor):
         max_iterations)
     l2: strength of the L2 penalty on the linear coefficients (default: 1 divided by the total weight of the
         rows)
-    factor_l2: strength of the L2 penalty on the factors (default: half the mean squared norm of a row, but at
-        least 10, divided by the total weight of the rows)
+    factor_l2: strength of the L2 penalty on the factors (default: 10 divided by the total weight of the rows)
     init_std: standard deviation of the initial factors (default: 0.1, or less for rows with a mean squared norm
         above 4; aliases: init_stdev)
     seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)

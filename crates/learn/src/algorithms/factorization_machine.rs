@@ -53,7 +53,7 @@ const PARAMS: &[ParameterSpec] = &[
     define_parameter("rank", ParameterRange::Integer(1, 256), Fixed("8"), "number of factors per feature").with_aliases(&["factor_size", "n_factors", "factors"]),
     define_parameter("epochs", COUNT, Fixed("100"), "maximum number of L-BFGS iterations, each of which reads all rows").with_aliases(&["max_iter", "max_iterations"]),
     define_parameter("l2", NON_NEGATIVE, Depends("1 divided by the total weight of the rows"), "strength of the L2 penalty on the linear coefficients"),
-    define_parameter("factor_l2", NON_NEGATIVE, Depends("half the mean squared norm of a row, but at least 10, divided by the total weight of the rows"), "strength of the L2 penalty on the factors"),
+    define_parameter("factor_l2", NON_NEGATIVE, Depends("10 divided by the total weight of the rows"), "strength of the L2 penalty on the factors"),
     define_parameter("init_std", POSITIVE, Depends("0.1, or less for rows with a mean squared norm above 4"), "standard deviation of the initial factors").with_aliases(&["init_stdev"]),
     SEED,
 ];
@@ -110,11 +110,10 @@ impl SumAlgorithm for FactorizationLearner {
             _ if is_numeric[j] => 1.0,
             factor => 1.0 / (factor * factor) + moments.mean[j] * moments.mean[j],
         };
-        // The sum of a row's interactions grows with its squared norm, so the default factors shrink with it.
+        // The sum of a row's interactions grows with its squared norm, so the initial factors shrink with it.
         let squared_norm: f64 = (0..is_numeric.len()).map(mean_square).sum();
         let init_std = self.init_std.unwrap_or(0.2 / squared_norm.max(4.0).sqrt());
-        let factor_l2 = self.factor_l2.unwrap_or((0.5 * squared_norm).max(10.0) / moments.weight);
-        let penalties = [self.l2.unwrap_or(1.0 / moments.weight), factor_l2];
+        let penalties = [self.l2.unwrap_or(1.0 / moments.weight), self.factor_l2.unwrap_or(10.0 / moments.weight)];
         let (mut start, mut preconditioner, mut l2, mut standardization) = (vec![0.0], vec![1.0], vec![0.0], Vec::new());
         for (j, is_numeric) in is_numeric.iter().enumerate() {
             let (mean, factor) = (moments.mean[j], moments.factor[j]);
