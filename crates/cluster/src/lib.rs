@@ -33,6 +33,7 @@ pub mod scheduling_note;
 pub mod stage;
 mod stage_run;
 mod throughput;
+mod unit_groups;
 
 pub use crate::options::SchedulingOptions;
 pub use command::SchedulerCommand;

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use crate::id::WorkerId;
 use crate::stage::push_merged;
+use crate::unit_groups::UnitGroups;
 
 /// The placement weight of each eligible worker: its compute threads times its relative throughput (at least 1).
 pub(crate) type WorkerWeights = BTreeMap<WorkerId, u64>;
@@ -24,18 +25,22 @@ pub(crate) type ShardLayout = BTreeMap<WorkerId, Vec<Range<u32>>>;
 ///
 /// Units first stay with their current owners. Unowned units then go, in contiguous runs, to workers that have less
 /// than their share. Finally, single units move from the most loaded worker to the least loaded one, as long as the
-/// receiver ends up less loaded than the donor was. A balanced placement does not change.
+/// receiver ends up less loaded than the donor was. A balanced placement does not change. The units of a large
+/// table are placed in aligned groups (see [`UnitGroups`]).
 pub(crate) fn place_units(cuts: &[u32], current_owners: &[Option<WorkerId>], weights: &WorkerWeights) -> Vec<WorkerId> {
-    let (mut builder, had_owners) = PlacementBuilder::with_all_units_assigned(cuts, current_owners, weights);
+    let groups = UnitGroups::new(cuts, current_owners, weights);
+    let (mut builder, had_owners) = PlacementBuilder::with_all_units_assigned(&groups.cuts, &groups.owners, weights);
     if had_owners {
         builder.balance();
     }
-    builder.owners(current_owners.len())
+    groups.expand(&builder.owners(groups.owners.len()))
 }
 
 /// Like [`place_units`], but assigns only the unowned units and does not rebalance.
 pub(crate) fn place_unowned_units(cuts: &[u32], current_owners: &[Option<WorkerId>], weights: &WorkerWeights) -> Vec<WorkerId> {
-    PlacementBuilder::with_all_units_assigned(cuts, current_owners, weights).0.owners(current_owners.len())
+    let groups = UnitGroups::new(cuts, current_owners, weights);
+    let (builder, _) = PlacementBuilder::with_all_units_assigned(&groups.cuts, &groups.owners, weights);
+    groups.expand(&builder.owners(groups.owners.len()))
 }
 
 /// Splits items into contiguous runs whose sizes are proportional to `shares`. Returns an index into `shares` for each
@@ -340,7 +345,7 @@ mod tests {
             let received = after.iter().filter(|owner| **owner == last).count();
             let share = units as usize * threads[threads.len() - 1] as usize / threads.iter().sum::<u32>() as usize;
             assert_eq!(moved, received, "only the new worker receives units");
-            assert!(received.abs_diff(share) <= 1, "{received} of {share}");
+            assert!(received.abs_diff(share) <= (share / 32).max(1), "{received} of {share}");
         };
         check(100, &[1, 1]);
         check(100, &[1; 11]);
@@ -361,6 +366,22 @@ mod tests {
         let moved_among_others = before.iter().zip(&after).filter(|(a, b)| **a != WorkerId(4) && a != b).count();
         assert_eq!(moved_among_others, 0, "nothing moves among the others");
         assert_eq!(share(&place_unowned_units(&cuts, &current_owners(&before), &worker_weights(&[1024, 1024, 1024, 16]))), 10);
+    }
+
+    #[test]
+    fn the_number_of_blocks_per_worker_is_bounded() {
+        let count_blocks = |range: &Range<u32>| {
+            let next = |start: &u32| Some(start + (1 << start.trailing_zeros().min((range.end - start).checked_ilog2()?)));
+            std::iter::successors(Some(range.start), next).count() - 1
+        };
+        for units in [777, 7_777, 77_777, 777_777] {
+            let (cuts, weights) = (uniform_cuts(units, 1), worker_weights(&[1; 16]));
+            let owners = place_units(&cuts, &vec![None; units as usize], &weights);
+            let layout = layout_from_owners(&cuts, current_owners(&owners));
+            let blocks: usize = layout.values().flatten().map(count_blocks).sum();
+            assert!(blocks <= 16 * 7, "{units} units have {blocks} blocks");
+            assert!(layout.values().flatten().all(|range| range.len() as f64 <= f64::from(units) / 16.0 * 1.032));
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Paged file lists, which keep the stage specification (the task description that is sent to every worker) small. For
 //! a table with many files, it contains a [`PageIndex`] instead of the list of files.
 //!
-//! The index has the row counts of all row groups, a few bytes each, because they determine the shard boundaries. The
+//! The index has the row counts of all row groups, run-length encoded, because they determine the shard boundaries. The
 //! [`PinnedFile`] entries (path and version) take about 200 bytes each. They are stored in pages, and a worker fetches
 //! a page when it first opens one of its files.
 
@@ -19,8 +19,9 @@ use tokio::sync::OnceCell;
 
 use crate::dataset::Dataset;
 
-/// A dataset with at most this many files and row groups together stays inline in its stage specification.
-const MAX_INLINE_ENTRIES: usize = 512;
+/// A dataset with at most this many files and row groups together stays inline in its stage specification. Inline
+/// entries are sent to every worker in every stage, and more of them cost more than the requests for an index and a page.
+const MAX_INLINE_ENTRIES: usize = 32;
 /// The minimum number of files in a page, except in the last one.
 const MIN_PAGE_FILES: usize = 128;
 /// The maximum number of pages. It bounds the number of objects in the store, but still gives each of a hundred workers
@@ -36,8 +37,8 @@ pub struct PageIndex {
     pub files_per_page: usize,
     /// The content hash of each page. A page is a JSON array of pinned files.
     pub pages: Vec<String>,
-    /// For each file, the rows of its row groups before the filter.
-    source_rows: Vec<Vec<u64>>,
+    /// For each file, the rows of its row groups before the filter, as runs of (rows, row groups).
+    source_rows: Vec<Vec<(u64, usize)>>,
     /// For each row group, the rows that the filter keeps. It is absent if no row is dropped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "kept_rows")]
@@ -51,9 +52,13 @@ impl PageIndex {
         if dataset.files.len() + dataset.units.len() <= MAX_INLINE_ENTRIES {
             return None;
         }
-        let mut source_rows = vec![Vec::new(); dataset.files.len()];
+        let mut source_rows: Vec<Vec<(u64, usize)>> = vec![Vec::new(); dataset.files.len()];
         for unit in &dataset.units {
-            source_rows.get_mut(unit.file as usize)?.push(unit.source_rows);
+            let runs = source_rows.get_mut(unit.file as usize)?;
+            match runs.last_mut() {
+                Some((rows, count)) if *rows == unit.source_rows => *count += 1,
+                _ => runs.push((unit.source_rows, 1)),
+            }
         }
         let is_filtered = dataset.units.iter().any(|unit| unit.rows != unit.source_rows);
         let filtered_rows = is_filtered.then(|| dataset.units.iter().map(|unit| unit.rows).collect());
@@ -66,9 +71,9 @@ impl PageIndex {
     /// Rebuilds the load units (one per row group) from the row counts.
     fn expand_units(&self) -> Vec<LoadUnit> {
         let mut units = Vec::new();
-        for (file, groups) in (0..).zip(&self.source_rows) {
+        for (file, runs) in (0..).zip(&self.source_rows) {
             let mut first_row = 0;
-            for (group, &source_rows) in (0..).zip(groups) {
+            for (group, source_rows) in (0..).zip(runs.iter().flat_map(|&(rows, count)| std::iter::repeat_n(rows, count))) {
                 let rows = self.filtered_rows.as_ref().and_then(|counts| counts.get(units.len()).copied()).unwrap_or(source_rows);
                 units.push(LoadUnit { file, group, first_row, source_rows, rows });
                 first_row += source_rows;
