@@ -18,7 +18,7 @@ from pyspark.sql import SparkSession
 from sklearn import datasets
 from sklearn.linear_model import HuberRegressor, QuantileRegressor
 from sklearn.metrics import log_loss
-from sklearn.model_selection import train_test_split
+from sklearn.model_selection import KFold
 from sklearn.svm import SVC
 from sklearn.utils import compute_sample_weight
 from test_more_learners import (
@@ -146,17 +146,25 @@ class FactorizationMachines(LearnerCase):
         scored = learner.fit(self.to_spark(train)).transform(self.to_spark(test)).collect()
         return np.array([row.probability[1] if task == "binary" else row.prediction for row in scored])
 
+    def compare_on_fold(self, task, train, test):
+        """Returns the squared errors of Sheaf and of Spark."""
+        scored = self.predict(self.fit(train, FM | {"task": task}), test)
+        ours = scored["probability" if task == "binary" else "prediction"].to_numpy()
+        return (ours - test["y"]) ** 2, (self.predict_with_spark(task, train, test) - test["y"]) ** 2
+
     def test_held_out_squared_error_is_within_two_standard_errors_of_spark(self):
         for task, tables in (("regression", REGRESSION), ("binary", BINARY)):
             for name, rows in tables.items():
                 # Spark's gradient descent needs standardized columns.
                 scaled = (rows - rows.mean()) / rows.std().replace(0, 1)
                 scaled = scaled.assign(y=rows["y"]) if task == "binary" else scaled
-                train, test = train_test_split(scaled, test_size=0.35, random_state=1)
                 with self.subTest(name):
-                    theirs = (self.predict_with_spark(task, train, test) - test["y"]) ** 2
-                    scored = self.predict(self.fit(train, FM | {"task": task}), test)
-                    ours = (scored["probability" if task == "binary" else "prediction"].to_numpy() - test["y"]) ** 2
+                    # Every row is held out once. With a single split of a small table, a few rows decide the result.
+                    folds = KFold(3, shuffle=True, random_state=1).split(scaled)
+                    errors = [
+                        self.compare_on_fold(task, scaled.iloc[train], scaled.iloc[test]) for train, test in folds
+                    ]
+                    ours, theirs = map(pd.concat, zip(*errors, strict=True))
                     message = f"Sheaf has {ours.mean():.4g} and Spark has {theirs.mean():.4g}"
                     self.assertLessEqual((ours - theirs).mean(), 2 * (ours - theirs).sem(), message)
 
