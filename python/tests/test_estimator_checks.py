@@ -26,7 +26,6 @@ EXCEPTIONS = {
     "ExtraTreesRegressor": WEIGHTS_AS_REPEATS,
     "IsolationForest": WEIGHTS_AS_REPEATS | {"check_sample_weights_not_overwritten"},
     "KMeans": WEIGHTS_AS_REPEATS,
-    "LinearSVC": {"check_class_weight_classifiers"},
     "MLPClassifier": WEIGHTS_AS_REPEATS,
     "MLPRegressor": WEIGHTS_AS_REPEATS,
     "NaiveBayes": {"check_decision_proba_consistency"},

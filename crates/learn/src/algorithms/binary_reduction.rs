@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, ProgressMetric};
 use crate::kernels::SimdLevel;
 use crate::kernels::feature_rows::add_scaled;
 use crate::model::one_vs_rest::OneVsRestModel;
 use crate::model::{FitResult, Model};
+use crate::parameter::ParameterSpec;
+use crate::parameter_reader::ParameterReader;
 use crate::program::elementwise::ElementwisePartial;
 use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
@@ -31,10 +34,7 @@ pub(super) fn train_one_vs_rest<A: ElementwisePartial>(
     spec: &ProgramSpec,
     simd: SimdLevel,
 ) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    if params.get("class_weight").is_some_and(Value::is_object) {
-        return Err(LearnError::param("class_weight", "one-vs-rest does not support a map of classes")
-            .hint("use `balanced`, or `columns.weight`"));
-    }
+    let positive_weights = take_class_weights(&mut params, &spec.schema.classes)?;
     let count = spec.schema.classes.len() * spec.schema.width();
     if count > MAX_COEFFICIENTS {
         return Err(LearnError::Data(format!(
@@ -43,12 +43,30 @@ pub(super) fn train_one_vs_rest<A: ElementwisePartial>(
     }
     params.insert("task".into(), PredictionTask::Binary.name().into());
     let binary = ProgramSpec { schema: EncodedSchema { classes: Vec::new(), ..spec.schema.clone() }, ..spec.clone() };
-    Ok(Box::new(ErasedAlgorithm(OneVsRest { binary: create(&params, &binary, simd)?, schema: spec.schema.clone() })))
+    Ok(Box::new(ErasedAlgorithm(OneVsRest {
+        binary: create(&params, &binary, simd)?,
+        schema: spec.schema.clone(),
+        positive_weights,
+    })))
+}
+
+/// Takes a `class_weight` map out of `params`, and returns the weight of each class. Without a map, the result is empty.
+fn take_class_weights(params: &mut BTreeMap<String, Value>, classes: &[String]) -> Result<Vec<f64>, LearnError> {
+    const PARAMS: &[ParameterSpec] = &[CLASS_WEIGHT];
+    let Some(map) = params.get_mut(CLASS_WEIGHT.name).filter(|value| value.is_object()) else { return Ok(Vec::new()) };
+    // The key stays, so that a classifier without this parameter still rejects it.
+    let values = BTreeMap::from([(CLASS_WEIGHT.name.to_owned(), std::mem::replace(map, "none".into()))]);
+    match parse_class_weight(&ParameterReader::new(&values, PARAMS)?, classes)? {
+        ClassWeight::Explicit(factors) => Ok(factors),
+        ClassWeight::None | ClassWeight::Balanced => Ok(Vec::new()),
+    }
 }
 
 struct OneVsRest<A> {
     binary: A,
     schema: EncodedSchema,
+    /// The weight multiplier of each class in its own classifier. As in LIBLINEAR, the other rows keep their weights.
+    positive_weights: Vec<f64>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -110,7 +128,15 @@ impl<A: ElementwisePartial> DistributedAlgorithm for OneVsRest<A> {
         }
         let compute = |(class, input): &(usize, A::StepInput)| {
             let target = shard.target.as_ref().map(|target| target.iter().map(|y| f64::from(*y == *class as f64)).collect());
-            self.binary.partial(input, &[], &EncodedShard { target, ..shard.clone() }, &Default::default())
+            let mut binary_shard = EncodedShard { target, ..shard.clone() };
+            if let (Some(factor), Some(target)) = (self.positive_weights.get(*class), &shard.target) {
+                let weigh = |(row, y): (usize, &f64)| {
+                    let weight = shard.weight.as_ref().and_then(|weights| weights.get(row)).copied().unwrap_or(1.0);
+                    if *y == *class as f64 { weight * factor } else { weight }
+                };
+                binary_shard.weight = Some(target.iter().enumerate().map(weigh).collect());
+            }
+            self.binary.partial(input, &[], &binary_shard, &Default::default())
         };
         Some(ClassPartials { counts, partials: inputs.iter().map(compute).collect::<Option<_>>()? })
     }
