@@ -110,6 +110,19 @@ class Auto(AutoMLCase):
         )
         self.assertIn("validation", result["metrics"])
 
+    def test_text_without_words_does_not_fail_its_trial(self):
+        rows = ROWS[["debt", "amount"]][:100].assign(marks=["!" * count for count in range(100)])
+        train = {"algorithm": "auto", "algorithms": ["linear"], "trials": 2}
+        result = self.train("marks", rows, columns={"target": "amount"}, split={"folds": 2}, train=train)
+        self.assertEqual([trial["error"] for trial in result["tune"]["trials"]], [None, None])
+
+    def test_a_rare_class_changes_the_default_metric_to_log_loss(self):
+        train = {"algorithm": "auto", "algorithms": ["linear"], "trials": 1}
+        for positives, metric in ((99, "log_loss"), (100, "auc")):
+            rows = ROWS[["debt"]].assign(y=np.arange(len(ROWS)) < positives)
+            result = self.train("rare", rows, columns={"target": "y"}, split={"folds": 2}, train=train)
+            self.assertEqual(result["tune"]["metric"], metric)
+
     def test_every_useful_column_of_a_messy_table_is_used(self):
         train = {"algorithm": "auto", "algorithms": ["linear"], "trials": 2}
         sections = {"columns": {"target": "y", "key": "id"}, "split": {"folds": 2}, "train": train}

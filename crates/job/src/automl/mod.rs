@@ -66,6 +66,21 @@ fn infer_task(job: &Job, metric: Option<&str>, ty: Option<FeatureType>, target: 
     candidates.into_iter().find(is_suitable).unwrap_or(candidates[0])
 }
 
+/// Rejects the metrics that exist only for binary classification. `target` has more than two values.
+fn reject_binary_metrics(job: &Job, metric: Option<&str>, target: &str) -> Result<(), JobError> {
+    let listed = job.evaluate.metrics.iter().map(|name| ("evaluate.metrics", name.as_str()));
+    for (path, name) in metric.map(|name| ("train.metric", name)).into_iter().chain(listed) {
+        let supports = |task: PredictionTask| MetricDefinition::parse(task, name).is_ok();
+        if supports(Binary) && !supports(Multiclass) && !supports(Regression) {
+            let message = format!("`{name}` needs a binary target, but `{target}` has more than two values");
+            let hint =
+                "use a metric such as `rmse` for a quantity or `log_loss` for classes, or make the target binary in `prepare`";
+            return Err(JobError::at(path, message).hint(hint));
+        }
+    }
+    Ok(())
+}
+
 /// Expands a job. `schema` has the columns after the job's own feature steps. Before the data is read, `profile` is empty,
 /// and the result serves only for validation.
 ///
@@ -78,6 +93,9 @@ pub fn expand(job: &Job, train: &TrainSpec, schema: &FeatureSchema, profile: &[C
     let (target_type, target_profile) = (schema.get(target).and_then(FeatureColumn::ty), profiles.get(target).copied());
     let given_task = (auto::ENTRY.task)(&train.params);
     let task = given_task.unwrap_or_else(|| infer_task(job, metric, target_type, target_profile));
+    if task == Binary && given_task.is_none() && target_profile.is_some_and(|target| target.distinct > 2) {
+        reject_binary_metrics(job, metric, target)?;
+    }
     let default_metric = job.evaluate.metric_names(task).into_iter().next().unwrap_or_default();
     let is_rare = |target: &ColumnProfile| target.top.first().is_some_and(|top| target.rows < top.rows + MIN_ROWS_FOR_AUC);
     let needs_log_loss = task == Binary && job.evaluate.metrics.is_empty() && target_profile.is_some_and(is_rare);

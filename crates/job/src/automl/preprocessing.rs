@@ -24,6 +24,8 @@ pub(super) struct ColumnGroups {
     categories: Vec<String>,
     many_categories: Vec<String>,
     texts: Vec<String>,
+    /// The texts in which the default tokenizer may find no words, such as strings of emoji or punctuation.
+    symbols: Vec<String>,
     /// The columns that the job's own steps have made sparse.
     sparse: Vec<String>,
     /// The number of vectors and one-hot columns, which every learner accepts as they are.
@@ -65,7 +67,9 @@ impl ColumnGroups {
                     groups.common_steps.extend(format_step(if parts.is_empty() { "drop: @" } else { &step }, &[&vec![name]]));
                     continue;
                 }
-                (_, Some(FeatureType::Text)) if distinct > (values / 2).clamp(20, MAX_CATEGORIES) => &mut groups.texts,
+                (_, Some(FeatureType::Text)) if distinct > (values / 2).clamp(20, MAX_CATEGORIES) => {
+                    if profile.is_some_and(|profile| profile.lacks_words) { &mut groups.symbols } else { &mut groups.texts }
+                }
                 (_, ty) if column.categorical || ty == Some(FeatureType::Text) => match distinct {
                     ..=MAX_ONE_HOT_CATEGORIES => &mut groups.categories,
                     distinct if distinct <= MAX_CATEGORIES => &mut groups.many_categories,
@@ -85,7 +89,7 @@ impl ColumnGroups {
     }
 
     pub fn has_text(&self) -> bool {
-        !(self.texts.is_empty() && self.sparse.is_empty())
+        !(self.texts.is_empty() && self.symbols.is_empty() && self.sparse.is_empty())
     }
 
     pub fn describe_unused(&self) -> Option<String> {
@@ -97,7 +101,11 @@ impl ColumnGroups {
 
     /// Returns the steps for trees, which handle categories and missing values themselves.
     pub fn list_tree_steps(&self) -> Vec<String> {
-        self.common_steps.iter().cloned().chain(format_step("drop: @", &[&self.unused, &self.texts, &self.sparse])).collect()
+        self.common_steps
+            .iter()
+            .cloned()
+            .chain(format_step("drop: @", &[&self.unused, &self.texts, &self.symbols, &self.sparse]))
+            .collect()
     }
 
     /// Returns the steps for a learner that needs complete numbers.
@@ -106,6 +114,8 @@ impl ColumnGroups {
         let steps = [
             format_step("drop: @", &[&self.unused]).filter(|_| uses_text),
             format_step("tf_idf: {columns: @, max_terms: 20000, sublinear: true}", &[&self.texts]).filter(|_| uses_text),
+            format_step(r"tf_idf: {columns: @, max_terms: 20000, sublinear: true, pattern: '\w+|\W'}", &[&self.symbols])
+                .filter(|_| uses_text),
             format_step("impute: @", &[&self.numbers]),
             format_step("impute: {columns: @, indicator: true}", &[&self.incomplete_numbers]),
             format_step("one_hot: @", &[&self.categories]),

@@ -159,6 +159,13 @@ pub fn abbreviate(text: &[u8]) -> Vec<u8> {
     [&text[..end], "…".as_bytes(), format!("{:016x}", xxh3_64(text)).as_bytes()].concat()
 }
 
+/// Returns whether a string has a letter or digit, apart from the hash that ends an abbreviated string.
+fn contains_word(text: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(text);
+    let abbreviation = text.rsplit_once('…').filter(|(_, hash)| hash.len() == 16);
+    abbreviation.map_or(&*text, |(prefix, _)| prefix).contains(char::is_alphanumeric)
+}
+
 /// Builds the final profile of a column from its merged partial, with at most `max_top` frequent values and a histogram
 /// with `edges` edges.
 pub(super) fn build_column_profile(
@@ -172,8 +179,10 @@ pub(super) fn build_column_profile(
         ColumnProfilePartial::Strings { rows, nulls, values } => {
             let counts = ValueCounts::select(values, rows - nulls);
             let histogram = edges.map(|edges| ColumnDistribution::from_strings(&counts.runs, edges));
+            let lacks_words = !counts.runs.is_empty() && !counts.runs.iter().any(|(text, _)| contains_word(text));
             ColumnProfile {
                 histogram,
+                lacks_words,
                 ..counts.profile(name, [rows, nulls], max_top, |text| ProfileValue::Text(VocabularyValue(text)), None)
             }
         }
@@ -233,7 +242,19 @@ impl<V: DistinctKey> ValueCounts<V> {
         let (distinct, exact, sampled) = (self.distinct, self.exact, total_count(&self.runs));
         let top = most_frequent_values(self.runs, max_top, value);
         let (name, data_type) = (name.to_owned(), String::new());
-        ColumnProfile { name, data_type, rows, missing, distinct, exact, sampled, top, numbers, histogram: None }
+        ColumnProfile {
+            name,
+            data_type,
+            rows,
+            missing,
+            distinct,
+            exact,
+            sampled,
+            top,
+            lacks_words: false,
+            numbers,
+            histogram: None,
+        }
     }
 }
 

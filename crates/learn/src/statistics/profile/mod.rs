@@ -79,6 +79,9 @@ pub struct ColumnProfile {
     /// of a value is its row count divided by `sampled`. If not all values fit in the list, those that occur once are
     /// omitted.
     pub top: Vec<FrequentValue>,
+    /// True if the column has strings, but no sampled one has a letter or digit. Only the prefix of a long string counts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_words: bool,
     /// Additional statistics of numeric columns. Booleans count as 0 and 1, dates as days, and timestamps as
     /// nanoseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -108,7 +108,19 @@ pub(crate) fn profile_from_counts<V>(
     let (sampled, distinct) = (total_count(&runs), runs.len() as u64);
     let top = most_frequent_values(runs, MAX_TOP_VALUES, value);
     let (name, data_type, missing) = (name.to_owned(), String::new(), rows - sampled);
-    ColumnProfile { name, data_type, rows, missing, distinct, exact: true, sampled, top, numbers: None, histogram: None }
+    ColumnProfile {
+        name,
+        data_type,
+        rows,
+        missing,
+        distinct,
+        exact: true,
+        sampled,
+        top,
+        lacks_words: false,
+        numbers: None,
+        histogram: None,
+    }
 }
 
 impl ColumnProfile {
