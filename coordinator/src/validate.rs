@@ -168,7 +168,7 @@ async fn plan_with_pinned_models(
 ) -> Result<ValidatedJobPlan, ExecutionError> {
     let expanded = Box::pin(search::expand_before_profiling(sources.stores, job, now_ns)).await?;
     let (submitted_job, job) = (job, expanded.as_ref().unwrap_or(job));
-    let plan = match (&job.model, job.warm_start()) {
+    let mut plan = match (&job.model, job.warm_start()) {
         (Some(reference), _) => {
             existing_model::plan_with_existing_model(sources, job, reference, pinned.existing_model, now_ns).await
         }
@@ -178,6 +178,9 @@ async fn plan_with_pinned_models(
         (None, None) => plan_training(sources, job, now_ns).await,
     }?;
     outputs::check(sources, submitted_job, &plan, now_ns).await?;
+    if expanded.is_some() {
+        plan.columns.iter_mut().for_each(ColumnUse::attribute_to_auto);
+    }
     Ok(plan)
 }
 

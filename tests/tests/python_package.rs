@@ -288,6 +288,11 @@ fn automl_and_stacking() {
 }
 
 #[test]
+fn messages_suggest_the_next_step() {
+    passes("test_hints");
+}
+
+#[test]
 #[ignore = "full tier"]
 fn automl_handles_many_kinds_of_tables() {
     passes("test_automl_full");

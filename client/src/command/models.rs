@@ -41,9 +41,25 @@ pub async fn list(args: ListArgs) -> Result<ExitReason, CommandError> {
 pub async fn show(args: ShowArgs) -> Result<ExitReason, CommandError> {
     let target = CommandTarget::open(&args.command_target, &args.store).await?;
     let record = target.resolve(&args.model).await?;
-    super::print_result(args.output, &detailed_manifest(&target, &record).await?, |manifest, style| {
-        model_card(manifest, &record.result, style)
-    })
+    let manifest = detailed_manifest(&target, &record).await?;
+    // Tree models and recommenders have no tables, and their artifacts can be too large to load for a hint.
+    let may_have_tables = record.importances.is_none() && record.job.columns.user.is_none();
+    let hint = match args.output {
+        OutputFormat::Table if may_have_tables => describe_tables(&target, &record, &args.model).await.unwrap_or_default(),
+        _ => String::new(),
+    };
+    super::print_result(args.output, &manifest, |manifest, style| model_card(manifest, &record.result, style) + &hint)
+}
+
+/// Names the model's tables and the command that prints them. Returns `None` if there are none, or if the artifact is
+/// unreadable, since the record is worth showing even then.
+async fn describe_tables(target: &CommandTarget, record: &ModelRecord, reference: &str) -> Option<String> {
+    let artifact = target.load_artifact(record).await.ok()?;
+    let schema = &artifact.pipeline.schema;
+    artifact.model.check(schema).ok()?;
+    let names: Vec<&str> = artifact.model.base_model().kind().tables(schema).iter().map(|table| table.name).collect();
+    let first = names.first()?;
+    Some(format!("\ntables: {}\n  print one with `sheaf models table {reference} {first}`\n", names.join(", ")))
 }
 
 /// Writes an HTML model card.

@@ -68,6 +68,11 @@ impl FeatureMatrixSpec {
         }
         fields.extend(encoding.schema().features.iter().map(feature_field));
         fields.extend(self.split.as_ref().map(|_| Field::new(SPLIT_COLUMN, DataType::Utf8, false)));
+        if fields.is_empty() {
+            return Err(FitError::Data(
+                "no feature is left after the feature steps: keep a numeric column, or encode strings with `one_hot`".into(),
+            ));
+        }
         check_unique_names(&fields)?;
         let split_column = match self.split.as_ref().and_then(SplitRule::input_column) {
             Some(name) => Some((output_column_index(&prepared, name)?, name.to_owned())),

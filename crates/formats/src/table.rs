@@ -103,9 +103,11 @@ pub fn check_readable(columns: &[ColumnSpec], column_indices: &[usize], path: &s
     for column in column_indices.iter().filter_map(|i| columns.get(*i)) {
         if types::parse(&column.kind).is_none_or(|t| t == DataType::Null) {
             let message = format!("column `{}` has the type {}, which is not supported", column.name, column.kind);
-            return Err(
-                JobError::at(path, message).hint(format!("exclude the column: SELECT * EXCLUDE ({}) FROM …", column.name))
-            );
+            let mut hint = format!("exclude the column: SELECT * EXCLUDE ({}) FROM …", column.name);
+            if column.kind.split_once('(').is_some_and(|(outer, _)| outer.contains("list")) {
+                hint.insert_str(0, "store each list in the input as a string, such as `bread,jam` for `columns.items`, or ");
+            }
+            return Err(JobError::at(path, message).hint(hint));
         }
     }
     Ok(())

@@ -33,6 +33,17 @@ pub struct ColumnUse {
     pub reason: String,
 }
 
+impl ColumnUse {
+    /// Names `auto` in the reason, instead of the learner and steps of its provisional expansion, which the user never sees.
+    pub fn attribute_to_auto(&mut self) {
+        if self.reason.starts_with("target of ") {
+            self.reason = "target of auto".into();
+        } else if let Some(start) = self.reason.find("train.features[") {
+            self.reason.replace_range(start.., "the preprocessing of auto");
+        }
+    }
+}
+
 /// Returns the usage of all prepared columns, in order.
 pub(crate) fn column_uses(job: &Job, prepared_schema: &Schema, plan: &FeaturePlan) -> Vec<ColumnUse> {
     let feature_inputs = feature_input_columns(plan);
