@@ -175,13 +175,14 @@ class SpecializedEstimators(Case):
             theirs = svm.LinearSVC(fit_intercept=False, tol=1e-12).fit(rows, codes)
             np.testing.assert_allclose(ours.fit(rows, codes).coef_, theirs.coef_.squeeze(), atol=1e-5)
 
-    def test_class_weights_of_a_multiclass_svm_match_scikit_learn(self) -> None:
-        rows, codes = blobs(3)
-        shared = {"loss": "squared_hinge", "fit_intercept": False, "class_weight": {0: 4, 2: 0.5}}
-        for weights in (None, 1.0 + np.arange(len(rows)) % 3):
+    def test_class_weights_of_an_svm_match_scikit_learn(self) -> None:
+        shared = {"loss": "squared_hinge", "fit_intercept": False, "class_weight": {0: 4, 1: 0.5}}
+        for classes, is_weighted in [(2, False), (3, False), (3, True)]:
+            rows, codes = blobs(classes)
+            weights = 1.0 + np.arange(len(rows)) % 3 if is_weighted else None
             ours = estimators.LinearSVC(standardization=False, **shared).fit(rows, codes, sample_weight=weights)
             theirs = svm.LinearSVC(tol=1e-12, **shared).fit(rows, codes, sample_weight=weights)
-            np.testing.assert_allclose(ours.coef_, theirs.coef_, atol=1e-5)
+            np.testing.assert_allclose(ours.coef_, theirs.coef_.squeeze(), atol=1e-5)
 
     def test_isotonic_regression_takes_a_vector(self) -> None:
         values = np.arange(60) / 4

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::{AlgorithmProgress, LearnError};
+use crate::kernels::dense_rows::{DenseRows, add_scaled_quads, multiply_quads};
 use crate::kernels::feature_rows::{FeatureTransform, add_scaled};
 use crate::kernels::{DesignStatistics, SimdLevel};
 use crate::model::hierarchy::{ClusterNode, ClusterSplit, HierarchyModel};
@@ -59,6 +60,7 @@ struct BisectingLearner {
     max_iterations: u32,
     min_cluster_size: f64,
     seed: u64,
+    simd: SimdLevel,
     schema: EncodedSchema,
 }
 
@@ -163,29 +165,54 @@ impl SumAlgorithm for BisectingLearner {
             (*count, *nodes) = (1, vec![0; rows.design.rows]);
         }
         if std::mem::replace(count, step.splits.len()) < *count {
-            step.transform.for_each_row(&rows.design, |row, features| {
-                while let Some(split) = &step.splits[nodes[row] as usize] {
-                    nodes[row] = (split.first_child + split.find_side(features)) as u32;
-                }
-            });
+            let (dense, mut entries) = (DenseRows::new(&rows.design), Vec::new());
+            let splits = step.splits.iter().map(|split| split.as_ref().map(|split| (split, dense.gather(|j| split.normal[j]))));
+            let splits: Vec<_> = splits.collect();
+            dense.for_each(
+                self.simd,
+                step.transform.as_affine(),
+                #[inline(always)]
+                |row, numbers| {
+                    while let Some((split, normal)) = &splits[nodes[row] as usize] {
+                        step.transform.read_entries(&dense.others, row, &mut entries);
+                        let side = split.complete_side(multiply_quads(normal, numbers), dense.indices().len(), &entries);
+                        nodes[row] = (split.first_child + side) as u32;
+                    }
+                },
+            );
         }
         size_of_val(nodes.as_slice())
     }
 
     fn sum(&self, step: &BisectingStep, rows: &TrainingRows<'_>, (_, nodes): &Self::Cache) -> Vec<f64> {
         let (stride, mut trials) = (rows.design.width + 2, vec![None; step.splits.len()]);
-        step.trials.iter().enumerate().for_each(|(trial, (node, split, _))| trials[*node] = Some((trial, split)));
+        let (dense, mut entries) = (DenseRows::new(&rows.design), Vec::new());
+        for (trial, (node, split, _)) in step.trials.iter().enumerate() {
+            trials[*node] = Some((trial, split, dense.gather(|j| split.normal[j])));
+        }
         let mut sums = vec![0.0; step.trials.len() * 2 * stride];
-        step.transform.for_each_row(&rows.design, |row, features| {
-            let Some((trial, split)) = trials[nodes[row] as usize] else { return };
-            let (sums, weight, mut squares) =
-                (&mut sums[(2 * trial + split.find_side(features)) * stride..][..stride], rows.weight(row), 0.0);
-            for (j, x) in features {
-                sums[2 + j] += weight * x;
-                squares += x * x;
-            }
-            add_scaled(sums, weight, &[1.0, squares]);
-        });
+        let mut numeric_sums = vec![dense.gather(|_| 0.0); step.trials.len() * 2];
+        dense.for_each(
+            self.simd,
+            step.transform.as_affine(),
+            #[inline(always)]
+            |row, numbers| {
+                let Some((trial, split, normal)) = &trials[nodes[row] as usize] else { return };
+                step.transform.read_entries(&dense.others, row, &mut entries);
+                let child = 2 * trial + split.complete_side(multiply_quads(normal, numbers), dense.indices().len(), &entries);
+                let (sums, weight) = (&mut sums[child * stride..][..stride], rows.weight(row));
+                add_scaled_quads(&mut numeric_sums[child], weight, numbers);
+                let mut squares: f64 = multiply_quads(numbers, numbers).iter().sum();
+                for (j, x) in &entries {
+                    sums[2 + j] += weight * x;
+                    squares += x * x;
+                }
+                add_scaled(&mut sums[..2], weight, &[1.0, squares]);
+            },
+        );
+        for (sums, numeric_sums) in sums.chunks_exact_mut(stride).zip(numeric_sums) {
+            dense.indices().zip(numeric_sums.as_flattened()).for_each(|(j, sum)| sums[2 + j] = *sum);
+        }
         sums
     }
 
@@ -269,6 +296,7 @@ fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgr
         max_iterations: params.integer("max_iterations")?,
         min_cluster_size: params.number("min_cluster_size")?,
         seed: seed(&params)?,
+        simd,
         schema: spec.schema.clone(),
     };
     Ok(SumRunner(learner, simd).into_program())

@@ -39,7 +39,8 @@ pub(super) const SOLVER: ParameterSpec = define_parameter("solver", ParameterRan
 /// The first smoothing, and the factor between two stages of the central path.
 const FIRST_SMOOTHING: f64 = 0.1;
 const SMOOTHING_RATIO: f64 = 0.2;
-/// The smoothing at which L-BFGS stops, the one from which Newton's method may stop, and the one at which it must.
+/// The smoothing at which L-BFGS stops, the one from which Newton's method may stop at any tolerance,
+/// and the one at which it must.
 const LBFGS_SMOOTHING: f64 = 1e-3;
 const SMALL_SMOOTHING: f64 = 1e-6;
 const MIN_SMOOTHING: f64 = 1e-14;
@@ -334,7 +335,9 @@ impl<L: RowLoss> MEstimator<L> {
         let estimate = extrapolate(SMOOTHING_RATIO / (1.0 - SMOOTHING_RATIO));
         let change = estimate.iter().zip(&state.solution).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
         let size = estimate[1..].iter().map(|x| x.abs()).fold(1e-4, f64::max);
-        let has_settled = state.smoothing <= SMALL_SMOOTHING * size.min(1.0) && change <= 10.0 * self.stopping.tolerance * size;
+        let precision = 10.0 * self.stopping.tolerance;
+        let has_settled =
+            state.smoothing <= precision.clamp(SMALL_SMOOTHING, LBFGS_SMOOTHING) * size.min(1.0) && change <= precision * size;
         state.solution = estimate;
         // Outliers inflate the unit of a regression, so there the smoothing is compared with the coefficients.
         let margin_size = if L::TASK == PredictionTask::Binary { 1.0 } else { size.min(1.0) };
@@ -371,7 +374,11 @@ impl<L: RowLoss> SumAlgorithm for MEstimator<L> {
             class_weight: &self.class_weight,
             l2,
         };
-        let scaling = FeatureScaling::new(&self.schema, statistics, options)?;
+        let mut scaling = FeatureScaling::new(&self.schema, statistics, options)?;
+        if self.l2.is_none() && l2.is_some() {
+            // The loss is a mean over the class-weighted rows.
+            scaling.l2 = 1.0 / scaling.weight;
+        }
         Ok(EstimatorState {
             origin: self.choose_origin(&scaling),
             scaling,

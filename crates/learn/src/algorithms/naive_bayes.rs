@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::{AlgorithmProgress, LearnError};
+use crate::kernels::dense_rows::DenseRows;
 use crate::kernels::feature_rows::{FeatureTransform, add_scaled};
 use crate::kernels::{DesignStatistics, SimdLevel};
 use crate::math::ln;
@@ -13,7 +14,7 @@ use crate::parameter::{NON_NEGATIVE, POSITIVE, ParameterRange, ParameterSpec, de
 use crate::parameter_reader::{ParameterReader, to_parameter_map};
 use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::scaling::{ClassWeight, class_index, class_weight_factors, feature_shifts_and_scales, numeric_feature_mask};
+use crate::scaling::{ClassWeight, class_index, class_weight_factors, feature_shifts_and_scales};
 use crate::shard::EncodedSchema;
 use crate::statistics::value_grid::ValueGrid;
 use crate::summation::{NoPrelude, SumAlgorithm, SumRunner, TrainingRows, check_finite, compute_moments};
@@ -61,6 +62,7 @@ struct NaiveBayes {
     /// The prior of a class is proportional to its weight times the first value, plus the second.
     prior: (f64, f64),
     transform: FeatureTransform,
+    simd: SimdLevel,
     schema: EncodedSchema,
 }
 
@@ -125,26 +127,49 @@ impl SumAlgorithm for NaiveBayes {
 
     /// Returns the sums by feature and class, the negative values by feature, the class weights, and the invalid targets.
     fn sum(&self, means: &Vec<f64>, rows: &TrainingRows<'_>, (): &()) -> Vec<f64> {
-        let (classes, is_numeric) = (self.classes, numeric_feature_mask(&self.schema));
-        let (mut sums, mut negatives, mut weights) =
-            (vec![0.0; classes * is_numeric.len()], vec![0.0; is_numeric.len()], vec![0.0; classes + 1]);
-        self.transform.for_each_row(&rows.design, |row, features| {
-            let Some(class) = class_index(rows.roles.target[row], classes) else { return weights[classes] += 1.0 };
-            let weight = rows.weight(row);
-            weights[class] += weight;
-            for &(j, x) in features.iter().take_while(|_| weight > 0.0) {
-                let cell = j * classes + class;
-                sums[cell] += weight
-                    * match (self.likelihood, means.get(cell)) {
-                        (BayesLikelihood::Bernoulli(threshold), _) => f64::from(x > threshold),
-                        (_, None) => x,
-                        (_, Some(mean)) if is_numeric[j] => (x - mean) * (x - mean),
-                        // Over all rows, this sums to the squared deviations, and it is 0 for the entries that are not stored.
-                        (_, Some(mean)) => x * (x - mean),
-                    };
-                negatives[j] += f64::from(x < 0.0);
-            }
-        });
+        let (classes, width, dense) = (self.classes, rows.design.width, DenseRows::new(&rows.design));
+        let (mut sums, mut negatives, mut weights) = (vec![0.0; classes * width], vec![0.0; width], vec![0.0; classes + 1]);
+        let mean = |j: usize, class: usize| means.get(j * classes + class).copied().unwrap_or(0.0);
+        let (likelihood, has_means) = (self.likelihood, !means.is_empty());
+        let term = move |x: f64, center: f64, mean: f64| match likelihood {
+            BayesLikelihood::Bernoulli(threshold) => f64::from(x > threshold),
+            _ if has_means => (x - center) * (x - mean),
+            _ => x,
+        };
+        let numeric_means: Vec<_> = (0..classes).map(|class| dense.gather(|j| mean(j, class))).collect();
+        let (mut numeric_negatives, mut entries) = (vec![0.0; dense.indices().len()], Vec::new());
+        let mut numeric_sums = vec![numeric_negatives.clone(); classes];
+        dense.for_each(
+            self.simd,
+            self.transform.as_affine(),
+            #[inline(always)]
+            |row, numbers| {
+                let Some(class) = class_index(rows.roles.target[row], classes) else { return weights[classes] += 1.0 };
+                let (weight, term) = (rows.weight(row), term);
+                if weight == 0.0 {
+                    return;
+                }
+                weights[class] += weight;
+                for ((sum, x), mean) in
+                    numeric_sums[class].iter_mut().zip(numbers.as_flattened()).zip(numeric_means[class].as_flattened())
+                {
+                    *sum += weight * term(*x, *mean, *mean);
+                }
+                for (count, x) in numeric_negatives.iter_mut().zip(numbers.as_flattened()) {
+                    *count += if *x < 0.0 { 1.0 } else { 0.0 };
+                }
+                self.transform.read_entries(&dense.others, row, &mut entries);
+                for &(j, x) in &entries {
+                    // With the center 0, this also sums to the squared deviations, and is 0 for the entries that are not stored.
+                    sums[j * classes + class] += weight * term(x, 0.0, mean(j, class));
+                    negatives[j] += f64::from(x < 0.0);
+                }
+            },
+        );
+        for (position, j) in dense.indices().enumerate() {
+            negatives[j] = numeric_negatives[position];
+            (0..classes).for_each(|class| sums[j * classes + class] = numeric_sums[class][position]);
+        }
         [sums, negatives, weights].concat()
     }
 
@@ -233,6 +258,7 @@ fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgr
         var_smoothing: params.number("var_smoothing")?,
         prior: params.choice("prior", &[("empirical", (1.0, 0.0)), ("smoothed", (1.0, smoothing)), ("uniform", (0.0, 1.0))])?,
         transform: feature_shifts_and_scales(&spec.schema).into(),
+        simd,
         schema: spec.schema.clone(),
     };
     Ok(SumRunner(learner, simd).into_program())

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::kernels::{DesignColumn, DesignMatrix};
+use crate::kernels::{AffineTransform, DesignColumn, DesignMatrix};
 
 /// The number of rows whose numeric columns are transposed at a time.
 const BLOCK_ROWS: usize = 64;
@@ -21,6 +21,19 @@ impl From<(Vec<f64>, Vec<f64>)> for FeatureTransform {
 }
 
 impl FeatureTransform {
+    pub fn as_affine(&self) -> AffineTransform<'_> {
+        AffineTransform { shift: &self.shift, scale: &self.scale }
+    }
+
+    /// Replaces `entries` with the stored entries of a row, in a matrix that has no numeric columns.
+    #[inline(always)]
+    pub fn read_entries(&self, design: &DesignMatrix<'_>, row: usize, entries: &mut Vec<(usize, f64)>) {
+        entries.clear();
+        if !design.columns.is_empty() {
+            self.append_entries(design, row, entries);
+        }
+    }
+
     /// Calls `visit` with each row and its pairs of feature index and value: all numeric features, and then the stored
     /// entries of the other columns.
     #[inline(always)]

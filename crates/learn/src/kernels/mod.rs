@@ -13,6 +13,7 @@
 use std::ops::{Deref, DerefMut};
 
 mod accumulate;
+pub(crate) mod dense_rows;
 pub mod design_matrix;
 pub(crate) mod elementwise;
 pub(crate) mod feature_rows;

@@ -4,7 +4,8 @@
 //! of the categories. Here only the other columns take that path. The blocks that involve categories are sums by group,
 //! whose cost depends on the number of columns alone.
 
-use super::{AffineTransform, CHUNK, DesignColumn, DesignMatrix, GlmLoss, LinearPredictor, RowTargets, SimdLevel, second_order};
+use super::dense_rows::{DenseRows, add_scaled_quads};
+use super::{AffineTransform, DesignColumn, DesignMatrix, GlmLoss, LinearPredictor, RowTargets, SimdLevel, second_order};
 use crate::linalg::SymmetricMatrix;
 
 /// A categorical column: the position of its first category in the matrix, its codes and its number of categories.
@@ -37,7 +38,7 @@ pub(crate) fn weighted_gram(
     let pairs = positions.iter().enumerate().flat_map(|(index, i)| positions[index..].iter().map(move |j| (*i, *j)));
     pairs.zip(dense_gram(simd, &numbers, number_affine, weights)).for_each(|((i, j), sum)| sums.set(i, j, sum));
     let (mut shifts, mut scales) = (vec![0.0; size], vec![1.0; size]);
-    for (index, group_sums) in sum_by_category(&categorical, &numbers, number_affine, weights).into_iter().enumerate() {
+    for (index, group_sums) in sum_by_category(simd, &categorical, &numbers, number_affine, weights).into_iter().enumerate() {
         for (i, row) in (categorical[index].0..).zip(group_sums.chunks_exact(positions.len())) {
             positions.iter().zip(row).for_each(|(j, sum)| sums.set(i, *j, *sum));
             sums.set(i, i, row[0]);
@@ -62,36 +63,37 @@ fn dense_gram(simd: SimdLevel, design: &DesignMatrix<'_>, affine: AffineTransfor
 
 /// Returns, for each column and each of its categories, Σ w followed by Σ w·t of each numeric feature.
 fn sum_by_category(
+    simd: SimdLevel,
     columns: &[CategoricalColumn<'_>],
     numbers: &DesignMatrix<'_>,
     affine: AffineTransform<'_>,
     weights: &[f64],
 ) -> Vec<Vec<f64>> {
-    let stride = numbers.width + 1;
-    let mut sums: Vec<Vec<f64>> = columns.iter().map(|(_, _, width)| vec![0.0; width * stride]).collect();
-    let mut rows = vec![0.0; CHUNK * stride];
-    for (first_row, weights) in (0..).step_by(CHUNK).zip(weights.chunks(CHUNK)).take_while(|_| !columns.is_empty()) {
-        // Transpose the chunk, so that a row is added to its category as one vector.
-        let rows = &mut rows[..weights.len() * stride];
-        rows.iter_mut().step_by(stride).zip(weights).for_each(|(out, weight)| *out = *weight);
-        for &(j, column) in &numbers.columns {
-            let (shift, scale, rows) = (affine.shift[j], affine.scale[j], rows.chunks_exact_mut(stride));
-            let fill = |(row, x): (&mut [f64], f64)| row[j + 1] = row[0] * ((x - shift) * scale);
-            match column {
-                DesignColumn::F32(values) => rows.zip(values[first_row..].iter().copied().map(f64::from)).for_each(fill),
-                DesignColumn::F64(values) => rows.zip(values[first_row..].iter().copied()).for_each(fill),
-                _ => unreachable!("the matrix has only numeric columns"),
-            }
-        }
-        for ((_, codes, _), sums) in columns.iter().zip(&mut sums) {
-            for (row, code) in rows.chunks_exact(stride).zip(&codes[first_row..]) {
-                if let Some(sums) = sums.get_mut(*code as usize * stride..(*code as usize + 1) * stride) {
-                    sums.iter_mut().zip(row).for_each(|(sum, term)| *sum += term);
-                }
-            }
-        }
+    if columns.is_empty() {
+        return Vec::new();
     }
-    sums
+    let dense = DenseRows::new(numbers);
+    // The first quad of a category has its weight. An additional category collects the rows that have none.
+    let stride = dense.count_quads() + 1;
+    let mut sums: Vec<_> = columns.iter().map(|(_, _, width)| vec![[0.0; 4]; (width + 1) * stride]).collect();
+    dense.for_each(
+        simd,
+        affine,
+        #[inline(always)]
+        |row, values| {
+            let weight = weights[row];
+            for ((_, codes, width), sums) in columns.iter().zip(&mut sums) {
+                let sums = &mut sums[(codes[row] as usize).min(*width) * stride..][..stride];
+                sums[0][3] += weight;
+                add_scaled_quads(&mut sums[1..], weight, values);
+            }
+        },
+    );
+    let remove_padding = |sums: Vec<[f64; 4]>| {
+        let categories = sums[..sums.len() - stride].chunks_exact(stride);
+        categories.flat_map(|sums| &sums.as_flattened()[3..4 + numbers.width]).copied().collect()
+    };
+    sums.into_iter().map(remove_padding).collect()
 }
 
 /// Sets the block of two categorical columns to their weighted contingency table.
@@ -113,7 +115,7 @@ mod tests {
 
     #[test]
     fn sums_by_group_equal_the_dense_product() {
-        let rows = 2 * CHUNK + 7;
+        let rows = 2 * crate::kernels::CHUNK + 7;
         let numbers: Vec<f64> = (0..rows).map(|row| (row * 37 % 101) as f64 / 10.0).collect();
         let (a, b): (Vec<u32>, Vec<u32>) = (0..rows).map(|row| ([0, 1, 2, u32::MAX][row % 4], row as u32 % 3)).unzip();
         let (a, b) = (DesignColumn::Code { codes: &a, width: 3 }, DesignColumn::Code { codes: &b, width: 2 });

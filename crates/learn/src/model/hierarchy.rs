@@ -27,7 +27,16 @@ impl ClusterSplit {
     /// Returns 0 or 1, the side on which a row lies.
     #[inline(always)]
     pub fn find_side(&self, features: &[(usize, f64)]) -> usize {
-        usize::from(features.iter().fold(0.0, |sum, (j, x)| sum + self.normal[*j] * x) > self.threshold)
+        self.complete_side([0.0; 4], 0, features)
+    }
+
+    /// Does the same, given the four interleaved sums over the first `position` features and the remaining features.
+    #[inline(always)]
+    pub fn complete_side(&self, mut sums: [f64; 4], position: usize, features: &[(usize, f64)]) -> usize {
+        for (position, (j, x)) in (position..).zip(features) {
+            sums[position % 4] += self.normal[*j] * x;
+        }
+        usize::from((sums[0] + sums[2]) + (sums[1] + sums[3]) > self.threshold)
     }
 }
 
