@@ -92,13 +92,13 @@ def run_job(cluster: SheafCluster, job: dict) -> dict[str, CoordinatorLoad]:
     return {"Training phase": summarize(training, stages), "Whole job": summarize(total, result["work"])}
 
 
-def measure_learner(cluster: SheafCluster, name: str, rows: int, fixed_shards: bool) -> dict[str, list[dict]]:
+def measure_learner(cluster: SheafCluster, name: str, options: argparse.Namespace) -> dict[str, list[dict]]:
     """Returns the loads at N and 10 N rows, for each part of the job."""
-    learner, runs = LEARNERS[name], []
+    learner, rows, runs = LEARNERS[name], options.rows, []
     # The first job is a warm-up. Otherwise, one-time costs would count at N rows and hide some growth.
     for number, factor in enumerate([1, 1, GROWTH]):
-        shard_rows = math.ceil(rows / SHARDS_PER_WORKER / len(cluster.network.workers))
-        shard_rows *= factor if fixed_shards else 1
+        shard_rows = math.ceil(rows / options.shards / len(cluster.network.workers))
+        shard_rows *= factor if options.fixed_shards else 1
         # Each job reads a new file, so that none benefits from a cache.
         path = cluster.home / "data" / f"{name}-{number}.parquet"
         table = pa.table(learner.draw(np.random.default_rng(SEED), rows * factor))
@@ -149,6 +149,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("learners", nargs="*", help=f"default: {' '.join(LEARNERS)}")
     parser.add_argument("--workers", type=int, default=16, help="default: %(default)s")
     parser.add_argument("--rows", type=int, default=240_000, help="N (default: %(default)s)")
+    parser.add_argument("--shards", type=int, default=SHARDS_PER_WORKER, help="per worker at N (default: %(default)s)")
     parser.add_argument("--fixed-shards", action="store_true", help="uses larger shards at 10 N rows instead of more")
     parser.add_argument("--results", type=pathlib.Path, help="a JSON file to update; other learners are kept")
     options = parser.parse_intermixed_args()
@@ -163,6 +164,7 @@ def main() -> None:
     options = parse_options()
     setup = f"{options.workers} workers, {options.rows:,} → {GROWTH * options.rows:,} rows, "
     setup += "the same number of shards" if options.fixed_shards else "shards of the same size"
+    setup += f", from {options.shards} per worker"
     path = options.results
     stored = json.loads(path.read_text()) if path and path.exists() else {"setup": setup, "learners": {}}
     if stored["setup"] != setup:
@@ -176,7 +178,7 @@ def main() -> None:
         for name in options.learners or LEARNERS:
             start = time.monotonic()
             try:
-                stored["learners"][name] = measure_learner(cluster, name, options.rows, options.fixed_shards)
+                stored["learners"][name] = measure_learner(cluster, name, options)
                 print(f"{name}: {time.monotonic() - start:.1f} s", file=sys.stderr)
             except RuntimeError as error:
                 stored["learners"][name] = None
