@@ -33,7 +33,6 @@ pub mod scheduling_note;
 pub mod stage;
 mod stage_run;
 mod throughput;
-mod unit_groups;
 
 pub use crate::options::SchedulingOptions;
 pub use command::SchedulerCommand;

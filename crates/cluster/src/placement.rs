@@ -4,13 +4,15 @@
 //! `cuts` lists the boundaries between them. Workers get contiguous runs of units in proportion to their weights, and
 //! units move as little as possible, so that workers can reuse their cached shards.
 
+mod unit_groups;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use self::unit_groups::UnitGroups;
 use crate::id::WorkerId;
 use crate::stage::push_merged;
-use crate::unit_groups::UnitGroups;
 
 /// The placement weight of each eligible worker: its compute threads times its relative throughput (at least 1).
 pub(crate) type WorkerWeights = BTreeMap<WorkerId, u64>;

@@ -3,14 +3,14 @@
 //! A worker sends one partial result for each aligned subtree of its shards. An arbitrary range of n shards has about
 //! log2(n) such subtrees. A range of whole groups has five or six on average, however many shards it contains.
 
+use super::WorkerWeights;
 use crate::id::WorkerId;
-use crate::placement::WorkerWeights;
 
 /// The smallest share has at least this many groups, so rounding it to whole groups changes it by about 3% at most.
 const MIN_GROUPS_PER_WORKER: u128 = 32;
 
 /// Runs of consecutive load units that are placed together.
-pub(crate) struct UnitGroups {
+pub(super) struct UnitGroups {
     /// The first shard of each group, followed by the number of shards.
     pub cuts: Vec<u32>,
     /// The current owner of each group.
