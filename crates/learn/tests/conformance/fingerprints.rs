@@ -49,6 +49,10 @@ fn fingerprint(case: &ConformanceCase, shards: &[EncodedShard], level: SimdLevel
     hashes
 }
 
+fn is_numeric(column: &EncodedColumn) -> bool {
+    matches!(column, EncodedColumn::F32(_) | EncodedColumn::F64(_))
+}
+
 /// Inserts the values that architectures are most likely to treat differently: zeros of both signs, subnormal numbers
 /// and, if the learner accepts missing values, NaNs of both signs.
 fn insert_special_values(case: &ConformanceCase, shards: &mut [EncodedShard]) {
@@ -57,9 +61,15 @@ fn insert_special_values(case: &ConformanceCase, shards: &mut [EncodedShard]) {
         special.extend([f32::NAN, -f32::NAN]);
     }
     for shard in shards {
-        let EncodedColumn::F32(values) = &mut shard.columns[0] else { panic!("the first column must hold f32 values") };
-        // Replace the negative values, so that the two zeros tie for the minimum.
-        values.iter_mut().filter(|x| **x < 0.0).zip(special.iter().cycle()).for_each(|(x, special)| *x = *special);
+        // Replace the negative values, so that the two zeros tie for the minimum. Counts have none, so replace zeros too.
+        let special = special.iter().cycle();
+        match shard.columns.iter_mut().find(|column| is_numeric(column)) {
+            Some(EncodedColumn::F32(values)) => values.iter_mut().filter(|x| **x <= 0.0).zip(special).for_each(|(x, y)| *x = *y),
+            Some(EncodedColumn::F64(values)) => {
+                values.iter_mut().filter(|x| **x <= 0.0).zip(special).for_each(|(x, y)| *x = f64::from(*y))
+            }
+            _ => panic!("the shard must have a numeric column"),
+        }
     }
 }
 
@@ -80,8 +90,8 @@ fn every_instruction_set_gives_the_same_fingerprints() {
     each_case(|case| {
         let mut shards = case.shards(1_536);
         check_and_print(&case.to_string(), |level| fingerprint(case, &shards, level));
-        if matches!(case, ConformanceCase::Recommender(..)) {
-            // A recommender has no features.
+        if !shards[0].columns.iter().any(is_numeric) {
+            // Recommenders, pattern miners and graph learners have no numeric features.
             return;
         }
         insert_special_values(case, &mut shards);
