@@ -15,6 +15,7 @@ const CRATE_LAYERS: &[(&str, u32)] = &[
     ("demo-data", 1),
     ("storage", 2),
     ("formats", 3),
+    ("spark", 3),
     ("sql", 4),
     ("dataflow", 5),
     ("query", 6),

@@ -1,0 +1,6 @@
+//! Spark's SQL dialect: a parser, a translator to Sheaf's default dialect, and Spark's functions.
+//!
+//! The semantics are Spark 4's defaults, with ANSI mode on and UTC as the session time zone. The translator is an
+//! allow-list: whatever it cannot give Spark's meaning is rejected by name.
+
+pub mod dialect;
