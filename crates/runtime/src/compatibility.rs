@@ -13,14 +13,14 @@ use tonic::metadata::MetadataMap;
 
 /// The version of the worker protocol: `workers.proto`, and the stage specifications and partial results that it
 /// carries. Increase it when they change.
-const PROTOCOL_VERSION: u32 = 2;
+const PROTOCOL_VERSION: u32 = 3;
 
 /// The oldest protocol version that this build still works with. Raise it after a change that older builds cannot ignore.
 const MIN_PROTOCOL_VERSION: u32 = 1;
 
 /// The version of serialized query plans. Increase it when the encoding or the meaning of an operator or SQL function
 /// changes, which includes every upgrade of DataFusion or Ballista.
-const QUERY_PLAN_FORMAT: u32 = 2;
+const QUERY_PLAN_FORMAT: u32 = 3;
 
 /// The gRPC metadata key that holds [`BuildVersions`] as JSON.
 const VERSIONS_KEY: &str = "sheaf-versions-bin";
@@ -165,7 +165,7 @@ mod tests {
         let version = |name: &str| lock.split(&format!("name = \"{name}\"\nversion = \"")).nth(1)?.split('"').next();
         assert_eq!(
             (QUERY_PLAN_FORMAT, version("datafusion-proto"), version("ballista-core")),
-            (2, Some("55.2.0"), Some("55.0.0")),
+            (3, Some("55.2.0"), Some("55.0.0")),
             "increase QUERY_PLAN_FORMAT when either dependency changes, and update this test"
         );
     }
