@@ -77,9 +77,9 @@ pub fn without_pin(text: &str, file: &PinnedFile) -> String {
     text.replace(&format!("{}/", format_pin(file)), "/")
 }
 
-/// Returns whether the file behind a pinned path is converted as it is read, so that it cannot be read by range.
-pub(crate) fn is_converted(path: &Path) -> bool {
-    path.as_ref().split_once('/').and_then(|(pin, _)| parse_pin(pin)).is_some_and(|file| file.decoding.is_some())
+/// Returns the decoding of the file behind a pinned path.
+pub(crate) fn parse_decoding(path: &Path) -> Option<FileDecoding> {
+    parse_pin(path.as_ref().split_once('/')?.0)?.decoding
 }
 
 /// Parses a pin. The path and the location of the result are empty.
@@ -164,7 +164,7 @@ impl ObjectStore for PinnedStore {
         let (size, e_tag) = (file.size, file.etag.clone());
         let meta = ObjectMeta { location: location.clone(), last_modified, size, e_tag, version: None };
         let range = if options.head { 0..0 } else { clamp_range(options.range.as_ref(), size) };
-        let bytes = match &file.decoding {
+        let bytes = match file.decoding.as_ref().filter(|decoding| decoding.converts_bytes()) {
             // Offsets in the decoded content cannot be mapped to offsets in the stored file.
             Some(_) if options.range.is_some() => return Err(read_only_error("range read of a compressed or transcoded file")),
             Some(FileDecoding { parquet_rewrite: Some(rewrite), .. }) if !options.head => delta::rewrite_to_ipc(&object, rewrite),

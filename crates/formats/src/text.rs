@@ -43,6 +43,7 @@ pub use batch_decoder::CsvBatchDecoder;
 use blocks::CsvRecordSummary;
 pub(crate) use decode::decoded_text;
 use field_decoder::{FieldDecoder, field_decoder};
+pub(crate) use header::make_unique;
 use header::{ParsedHeader, read_header};
 use inference_tasks::CsvSummary;
 pub(crate) use inference_tasks::{ColumnCountTask, CsvSchemaPass, TypeCheckTask};

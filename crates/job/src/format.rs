@@ -22,6 +22,10 @@ pub enum TableFormat {
     Delta,
     /// Files of any kind, such as images, with one row per file.
     Files,
+    /// Apache ORC.
+    Orc,
+    /// One sheet of an Excel workbook.
+    Excel,
 }
 
 /// The static properties of a format.
@@ -67,6 +71,14 @@ const FORMATS: &[FormatInfo] = &[
         compressible: false,
     },
     FormatInfo { format: TableFormat::Avro, name: "avro", title: "Avro", extensions: &["avro"], compressible: false },
+    FormatInfo { format: TableFormat::Orc, name: "orc", title: "ORC", extensions: &["orc"], compressible: false },
+    FormatInfo {
+        format: TableFormat::Excel,
+        name: "excel",
+        title: "Excel",
+        extensions: &["xlsx", "xlsm", "xlsb", "xls"],
+        compressible: false,
+    },
     FormatInfo {
         format: TableFormat::Libsvm,
         name: "libsvm",

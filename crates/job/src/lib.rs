@@ -8,6 +8,7 @@ pub mod checks;
 pub mod csv;
 mod duration;
 mod evaluate;
+mod excel;
 pub mod features;
 pub mod file;
 mod format;
@@ -36,6 +37,7 @@ pub use csv::{CsvOptions, DateOrder};
 pub use evaluate::{
     BaselineModel, ConfidenceSpec, EvaluateSpec, ExplanationSpec, FOLDS, FairnessSpec, MetricThreshold, PromotionRule,
 };
+pub use excel::ExcelOptions;
 pub use format::TableFormat;
 pub use monitor::{LABEL_FREE_FAIRNESS_METRICS, MonitorSpec, MonitorThreshold};
 pub use prediction_details::{
@@ -207,6 +209,9 @@ pub struct TableSpec {
     /// Options for CSV.
     #[serde(default)]
     pub csv: CsvOptions,
+    /// Options for Excel workbooks.
+    #[serde(default, skip_serializing_if = "ExcelOptions::is_default")]
+    pub excel: ExcelOptions,
     /// The column that holds the time at which each row became known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,

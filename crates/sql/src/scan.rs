@@ -155,9 +155,12 @@ impl TableProvider for PinnedTableProvider {
             TableFormat::Parquet | TableFormat::Delta => table.scan_parquet(state, columns, &filters, limit),
             TableFormat::Files => Err(DataFusionError::Internal("a table of files has its own provider".to_owned())),
             TableFormat::Csv => table.scan_csv(state, columns, limit),
-            TableFormat::Json | TableFormat::Arrow | TableFormat::Avro | TableFormat::Libsvm => {
-                table.scan_rows(state, self.format, columns, limit)
-            }
+            TableFormat::Json
+            | TableFormat::Arrow
+            | TableFormat::Avro
+            | TableFormat::Orc
+            | TableFormat::Excel
+            | TableFormat::Libsvm => table.scan_rows(state, self.format, columns, limit),
         }
     }
 }

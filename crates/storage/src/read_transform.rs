@@ -11,7 +11,7 @@ use std::str::FromStr;
 use encoding_rs::UTF_8;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sheaf_job::CsvOptions;
+use sheaf_job::{CsvOptions, ExcelOptions};
 
 /// The conversions that are applied to a file's bytes when it is read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,16 @@ pub struct FileDecoding {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "order")]
     pub column_alignment: Option<ColumnAlignment>,
+    /// The part of an Excel workbook to read. If this is set, the other fields are unused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub excel: Option<Box<ExcelOptions>>,
+}
+
+impl FileDecoding {
+    /// Returns whether the decoded content differs from the stored bytes, which rules out range reads.
+    pub fn converts_bytes(&self) -> bool {
+        self.excel.is_none()
+    }
 }
 
 /// A compression format of text files.
@@ -68,15 +78,16 @@ impl TextCompression {
 }
 
 /// Formats the decoding for the path of a pinned file, as in `gzip+windows-1252+0`. A Parquet rewrite is appended after
-/// `+`, or a column alignment after `+o`, as hex-encoded JSON.
+/// `+`, a column alignment after `+o`, or Excel options after `+x`, as hex-encoded JSON.
 impl fmt::Display for FileDecoding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let compression = self.compression.map_or("plain", TextCompression::name);
         write!(f, "{compression}+{}+{}", self.encoding.as_deref().unwrap_or("UTF-8"), self.skip_lines)?;
-        let (separator, json) = match (&self.parquet_rewrite, &self.column_alignment) {
-            (Some(rewrite), _) => ("+", serde_json::to_vec(rewrite)),
-            (None, Some(alignment)) => ("+o", serde_json::to_vec(alignment)),
-            (None, None) => return Ok(()),
+        let (separator, json) = match (&self.parquet_rewrite, &self.column_alignment, &self.excel) {
+            (Some(rewrite), _, _) => ("+", serde_json::to_vec(rewrite)),
+            (None, Some(alignment), _) => ("+o", serde_json::to_vec(alignment)),
+            (None, None, Some(options)) => ("+x", serde_json::to_vec(options)),
+            (None, None, None) => return Ok(()),
         };
         f.write_str(separator)?;
         json.map_err(|_| fmt::Error)?.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
@@ -90,6 +101,9 @@ impl FromStr for FileDecoding {
         let (compression, rest) = text.split_once('+').ok_or(())?;
         let (encoding, rest) = rest.split_once('+').ok_or(())?;
         let (skip_lines, suffix) = rest.split_once('+').map_or((rest, None), |(skip_lines, suffix)| (skip_lines, Some(suffix)));
+        if let Some(options) = suffix.and_then(|suffix| suffix.strip_prefix('x')) {
+            return Ok(Self { excel: Some(from_hex_json(options)?), ..Self::default() });
+        }
         // A suffix that starts with `o` is a column alignment. Any other suffix is a Parquet rewrite.
         let (column_alignment, parquet_rewrite) = match suffix.map(|suffix| suffix.strip_prefix('o').ok_or(suffix)) {
             Some(Ok(column_alignment)) => (Some(from_hex_json(column_alignment)?), None),
@@ -101,7 +115,14 @@ impl FromStr for FileDecoding {
             name => Some(TextCompression::ALL.iter().find(|(_, format_name, _)| *format_name == name).ok_or(())?.0),
         };
         let encoding = (encoding != UTF_8.name()).then(|| encoding.to_owned());
-        Ok(Self { compression, encoding, skip_lines: skip_lines.parse().map_err(|_| ())?, parquet_rewrite, column_alignment })
+        Ok(Self {
+            compression,
+            encoding,
+            skip_lines: skip_lines.parse().map_err(|_| ())?,
+            parquet_rewrite,
+            column_alignment,
+            excel: None,
+        })
     }
 }
 

@@ -39,7 +39,7 @@ impl RowFormat for ArrowIpc {
         Ok(Box::new(std::iter::once(Ok(empty_batch)).chain(reader.map(|batch| batch.map_err(read_error)))))
     }
 
-    fn read_indexed_batches(&self, mut file: RangeReader) -> Result<Option<BatchIterator>, String> {
+    fn read_indexed_batches(&self, mut file: RangeReader, _: Option<&Schema>) -> Result<Option<BatchIterator>, String> {
         if file.size() < TRAILER_BYTES || file.read(0, MAGIC.len() as u64)? != MAGIC {
             return Ok(None);
         }

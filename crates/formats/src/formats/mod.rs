@@ -1,4 +1,4 @@
-//! File formats: Parquet, CSV, JSON, Arrow IPC, Avro, LIBSVM, and whole files as rows.
+//! File formats: Parquet, CSV, JSON, Arrow IPC, Avro, ORC, Excel, LIBSVM, and whole files as rows.
 //!
 //! Each format is one module and one line in [`file_format`]. It implements [`FileFormat`], or, if its files are read
 //! sequentially, the simpler [`RowFormat`], which only decodes bytes to record batches. File discovery, pinning (fixing
@@ -8,8 +8,10 @@
 mod arrow_ipc;
 mod avro;
 mod delimited;
+mod excel;
 mod json;
 mod libsvm;
+mod orc;
 mod parquet;
 mod random_access;
 mod row_format;
@@ -58,6 +60,8 @@ pub fn file_format(format: TableFormat) -> &'static dyn FileFormat {
         TableFormat::Json => &RowFormatAdapter(TableFormat::Json, &json::JsonFormat),
         TableFormat::Arrow => &RowFormatAdapter(TableFormat::Arrow, &arrow_ipc::ArrowIpc),
         TableFormat::Avro => &RowFormatAdapter(TableFormat::Avro, &avro::AvroFormat),
+        TableFormat::Orc => &RowFormatAdapter(TableFormat::Orc, &orc::OrcFormat),
+        TableFormat::Excel => &RowFormatAdapter(TableFormat::Excel, &excel::ExcelFormat),
         TableFormat::Libsvm => &RowFormatAdapter(TableFormat::Libsvm, &libsvm::LibsvmFormat),
         TableFormat::Files => &whole_files::WholeFilesFormat,
     }
@@ -114,6 +118,11 @@ pub trait RowFormat: Sync {
         false
     }
 
+    /// Returns whether several tasks can share a file, each with its own [`FileBytes::with_scan_range`].
+    fn is_splittable(&self) -> bool {
+        false
+    }
+
     /// Decodes a file. If `projection` is given, other columns may be left out. Fields created by [`untyped_field`]
     /// hold strings whose type is inferred from all files.
     ///
@@ -124,9 +133,12 @@ pub trait RowFormat: Sync {
     /// Reads a file through the index in its footer. Returns `None` if the file is of a kind that has no footer; it is
     /// then read by [`RowFormat::read_batches`].
     ///
+    /// Only schema inference passes no `projection`. If the footer declares the types, the batches then need no values,
+    /// as long as they have all columns and the right number of rows between them.
+    ///
     /// # Errors
     /// The footer is missing or corrupt.
-    fn read_indexed_batches(&self, _file: RangeReader) -> Result<Option<BatchIterator>, String> {
+    fn read_indexed_batches(&self, _file: RangeReader, _projection: Option<&Schema>) -> Result<Option<BatchIterator>, String> {
         Ok(None)
     }
 }
@@ -206,7 +218,7 @@ fn read_raw_batches(
             original.unwrap_or_else(|| DataError::input(&location, message))
         };
         // Prefer reading through the file's footer, and fall back to the sequential stream.
-        let indexed_batches = ranges.and_then(|ranges| format.read_indexed_batches(ranges).transpose());
+        let indexed_batches = ranges.and_then(|ranges| format.read_indexed_batches(ranges, projection.as_deref()).transpose());
         let batches = match indexed_batches.unwrap_or_else(|| format.read_batches(file, projection.as_deref())) {
             Ok(batches) => batches,
             Err(message) => return drop(sender.blocking_send(Err(error(message)))),

@@ -10,8 +10,10 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use sheaf_job::ExcelOptions;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedObject;
+use sheaf_storage::read_transform::FileDecoding;
 use tokio::runtime::Handle;
 
 use crate::{pinned, text};
@@ -22,6 +24,20 @@ const READ_AHEAD_BYTES: u64 = 1 << 20;
 type ByteStream = BoxStream<'static, Result<Bytes, DataError>>;
 type FetchRange = Box<dyn Fn(Range<u64>) -> BoxFuture<'static, Result<Bytes, DataError>> + Send>;
 
+/// The part of a file that a scan reads.
+pub(super) struct FilePart {
+    /// The byte range in which the stripes to read start, or `None` for all of them.
+    pub(super) bytes: Option<Range<u64>>,
+    /// The sheet and the rows of a workbook.
+    pub(super) excel: ExcelOptions,
+}
+
+impl FilePart {
+    fn new(decoding: Option<&FileDecoding>) -> Self {
+        Self { bytes: None, excel: decoding.and_then(|decoding| decoding.excel.as_deref()).cloned().unwrap_or_default() }
+    }
+}
+
 /// A file that has not been read yet.
 pub struct FileBytes {
     /// The content from its start, decompressed and decoded to UTF-8 where that applies.
@@ -30,18 +46,20 @@ pub struct FileBytes {
     size: Option<u64>,
     /// Fetches a range of the stored bytes.
     fetch: FetchRange,
+    part: FilePart,
 }
 
 impl FileBytes {
     /// Opens a pinned file, which is read only at the version that the job first saw.
     pub(super) fn from_pinned(object: PinnedObject) -> Self {
         let stream = text::decoded_text(&object, &object.file().decoding.clone().unwrap_or_default());
-        let size = object.file().decoding.is_none().then_some(object.file().size);
+        let decoding = object.file().decoding.clone();
+        let size = (!decoding.as_ref().is_some_and(FileDecoding::converts_bytes)).then_some(object.file().size);
         let fetch = move |range: Range<u64>| {
             let object = object.clone();
             async move { object.read(range).await }.boxed()
         };
-        Self { stream, size, fetch: Box::new(fetch) }
+        Self { stream, size, fetch: Box::new(fetch), part: FilePart::new(decoding.as_ref()) }
     }
 
     /// Opens a byte range of an uncompressed, untranscoded file as if it were a separate file that begins with
@@ -55,12 +73,20 @@ impl FileBytes {
     pub async fn from_object(store: Arc<dyn ObjectStore>, meta: ObjectMeta, location: String) -> object_store::Result<Self> {
         let to_data_error = move |error: object_store::Error| DataError::store("read", &location, error);
         let stream = store.get(&meta.location).await?.into_stream().map_err(to_data_error.clone()).boxed();
-        let size = (!pinned::is_converted(&meta.location)).then_some(meta.size);
+        let decoding = pinned::parse_decoding(&meta.location);
+        let size = (!decoding.as_ref().is_some_and(FileDecoding::converts_bytes)).then_some(meta.size);
         let fetch = move |range: Range<u64>| {
             let (store, path, to_data_error) = (Arc::clone(&store), meta.location.clone(), to_data_error.clone());
             async move { store.get_range(&path, range).await.map_err(to_data_error) }.boxed()
         };
-        Ok(Self { stream, size, fetch: Box::new(fetch) })
+        Ok(Self { stream, size, fetch: Box::new(fetch), part: FilePart::new(decoding.as_ref()) })
+    }
+
+    /// Restricts a file of a splittable format to the stripes that start in a byte range.
+    #[must_use]
+    pub fn with_scan_range(mut self, bytes: Option<Range<u64>>) -> Self {
+        self.part.bytes = bytes;
+        self
     }
 
     /// Returns the stream and, if the file allows it, a blocking reader of ranges, whose errors pass through
@@ -70,14 +96,15 @@ impl FileBytes {
         runtime: Handle,
         to_io_error: impl Fn(DataError) -> io::Error + 'static,
     ) -> (ByteStream, Option<RangeReader>) {
-        let Self { stream, size, fetch } = self;
+        let Self { stream, size, fetch, part } = self;
         let fetch = move |range: Range<u64>| runtime.block_on(fetch(range)).map_err(&to_io_error);
-        (stream, size.map(|size| RangeReader { size, fetch: Box::new(fetch), window_start: 0, window: Bytes::new() }))
+        (stream, size.map(|size| RangeReader { part, size, fetch: Box::new(fetch), window_start: 0, window: Bytes::new() }))
     }
 }
 
 /// Reads ranges of a file on a thread that may block.
 pub struct RangeReader {
+    pub(super) part: FilePart,
     size: u64,
     fetch: Box<dyn Fn(Range<u64>) -> io::Result<Bytes>>,
     /// The bytes that were fetched last. They start at offset `window_start` of the file.

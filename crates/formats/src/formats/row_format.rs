@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use sheaf_job::{JobError, TableFormat, TableSpec};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::read_transform::FileDecoding;
 use sheaf_storage::stores::StoreRegistry;
 
 use super::schema_inference::infer_table;
@@ -20,10 +21,15 @@ impl FileFormat for RowFormatAdapter {
     async fn open(
         &self,
         stores: &StoreRegistry,
-        files: Vec<PinnedFile>,
+        mut files: Vec<PinnedFile>,
         table: &TableSpec,
         job_path: &str,
     ) -> Result<OpenTable, DataError> {
+        // The options are stored with each file, so that every process reads the same sheet.
+        if self.0 == TableFormat::Excel && !table.excel.is_default() {
+            let decoding = FileDecoding { excel: Some(Box::new(table.excel.clone())), ..FileDecoding::default() };
+            files.iter_mut().for_each(|file| file.decoding = Some(decoding.clone()));
+        }
         open_rows(stores, files, table, (self.0, self.1), job_path).await
     }
 

@@ -126,13 +126,16 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     // Select the table's files, each as (location, path relative to the root).
     let (files, mut excluded_files): (Vec<_>, Vec<_>) =
         listed_files.into_iter().filter_map(|l| relative_path(&l).map(|p| (l, p))).partition(|(_, path)| is_selected(path));
-    // If a directory has Parquet or CSV files, ignore files of other formats, which are often metadata such as
-    // `schema.json`.
-    let is_parquet_or_csv =
-        |path: &str| matches!(format_from_extension(path, table.rules), Some(TableFormat::Parquet | TableFormat::Csv));
-    let has_parquet_or_csv = matcher.is_none() && table.format.is_none() && files.iter().any(|(_, path)| is_parquet_or_csv(path));
-    let (mut files, ignored): (Vec<_>, Vec<_>) =
-        files.into_iter().partition(|(_, path)| !has_parquet_or_csv || is_parquet_or_csv(path));
+    // In a directory with several formats, the less likely ones are often metadata, such as `schema.json` or `notes.xlsx`.
+    let rank = |path: &str| match format_from_extension(path, table.rules) {
+        _ if matcher.is_some() || table.format.is_some() => 0,
+        Some(TableFormat::Parquet | TableFormat::Csv) => 0,
+        Some(TableFormat::Orc) => 2,
+        Some(TableFormat::Excel) => 3,
+        _ => 1,
+    };
+    let best_rank = files.iter().map(|(_, path)| rank(path)).min();
+    let (mut files, ignored): (Vec<_>, Vec<_>) = files.into_iter().partition(|(_, path)| Some(rank(path)) == best_rank);
     excluded_files.extend(ignored);
     files.sort_by(|a, b| a.1.as_bytes().cmp(b.1.as_bytes()));
     if files.is_empty() {
@@ -140,8 +143,8 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
         if let Some(error) = find_unsupported(visible, job_path).filter(|_| matcher.is_none()) {
             return Err(error.into());
         }
-        let hint =
-            "the path of a table must be a .parquet, .csv, .json, .arrow or .avro file, a directory of such files, or a glob";
+        let hint = "the path of a table must be a .parquet, .csv, .json, .arrow, .avro, .orc or .xlsx file, a directory of \
+                    such files, or a glob";
         return Err(JobError::at(job_path, format!("no data files found at {}", table.path)).hint(hint).into());
     }
     let names: Vec<_> = files.iter().map(|(_, path)| path.as_str()).collect();
@@ -192,11 +195,12 @@ fn bypassed_log_warning(lakehouse_format: LakehouseFormat) -> String {
 }
 
 /// Returns whether a path has a hidden segment, which begins with `.` or `_`. As in Spark, a directory `_name=value` is
-/// a partition and is not hidden.
+/// a partition and is not hidden. The lock file that Excel keeps next to an open workbook is hidden too.
 fn is_hidden(path: &str, rules: ReadRules) -> bool {
     path.rsplit('/').enumerate().any(|(depth, name)| {
         let is_partition = depth > 0 && name.contains('=') && rules.detects_options();
-        name.starts_with('.') || (name.starts_with('_') && !is_partition)
+        let is_lock_file = name.starts_with("~$") && TableFormat::from_file_name(name) == Some(TableFormat::Excel);
+        is_lock_file || name.starts_with('.') || (name.starts_with('_') && !is_partition)
     })
 }
 

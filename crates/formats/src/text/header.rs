@@ -81,7 +81,7 @@ fn check_width(head: &[u8], options: &CsvOptions, delimiter: u8) -> Result<(), S
 
 /// Replaces an empty name by `column_N` and a repeated one by `NAME_N`, with the lowest `N` that gives an unused name.
 /// Unless `lenient` is set, such names are errors.
-fn make_unique(raw_names: &[String], lenient: bool) -> Result<Vec<String>, String> {
+pub(crate) fn make_unique(raw_names: &[String], lenient: bool) -> Result<Vec<String>, String> {
     let mut used_names: HashSet<String> = raw_names.iter().cloned().collect();
     // The next suffix to try for each name that has occurred. No suffix is tried twice, which keeps the time linear.
     let mut suffixes: HashMap<&str, usize> = HashMap::new();

@@ -8,7 +8,10 @@ const SIGNATURES: [(&[u8], &str); 9] = [
     (b"ARROW1", "an Arrow file; set `format: arrow` for the table, or use the extension .arrow"),
     (b"Obj\x01", "an Avro file; set `format: avro` for the table, or use the extension .avro"),
     (b"7z\xbc\xaf\x27\x1c", "a 7-Zip archive, which is not supported; extract it first"),
-    (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "a legacy Excel workbook; save the sheet as CSV"),
+    (
+        b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1",
+        "a legacy Excel workbook; set `format: excel` for the table, or use the extension .xls",
+    ),
     (b"SQLite format 3\0", "a SQLite database; export the table as CSV or Parquet"),
     (b"%PDF-", "a PDF document"),
     (b"PK\x03\x04", "a ZIP archive; extract it first"),
@@ -18,7 +21,7 @@ const SIGNATURES: [(&[u8], &str); 9] = [
 pub(super) fn describe_non_text_file(text: &[u8]) -> Option<String> {
     let is_workbook = text.starts_with(b"PK\x03\x04") && memchr::memmem::find(text, b"[Content_Types].xml").is_some();
     if is_workbook {
-        return Some("an Excel workbook; save the sheet as CSV".to_owned());
+        return Some("an Excel workbook; set `format: excel` for the table, or use the extension .xlsx".to_owned());
     }
     let text = text.trim_ascii_start();
     let prefix = text[..text.len().min(16)].to_ascii_lowercase();

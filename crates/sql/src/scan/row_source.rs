@@ -26,7 +26,7 @@ use sheaf_formats::formats::{self, FileBytes, RowFormat};
 use sheaf_formats::pinned;
 use sheaf_job::TableFormat;
 
-/// A file source that decodes whole files with a [`RowFormat`].
+/// A file source that decodes files with a [`RowFormat`].
 #[derive(Clone)]
 pub(super) struct RowSource {
     format: TableFormat,
@@ -74,7 +74,7 @@ impl FileSource for RowSource {
     }
 
     fn supports_repartitioning(&self) -> bool {
-        false
+        self.reader.is_splittable()
     }
 
     fn try_pushdown_projection(&self, projection: &ProjectionExprs) -> Result<Option<Arc<dyn FileSource>>> {
@@ -110,7 +110,8 @@ impl FileOpener for RowFileOpener {
         let (store, reader, schema) = (Arc::clone(&self.store), self.reader, Arc::clone(&self.schema));
         let name = pinned::original_location(&self.url, &file.object_meta.location);
         Ok(Box::pin(async move {
-            let bytes = FileBytes::from_object(store, file.object_meta, name.clone()).await?;
+            let range = file.range.as_ref().map(|range| range.start as u64..range.end as u64);
+            let bytes = FileBytes::from_object(store, file.object_meta, name.clone()).await?.with_scan_range(range);
             let rows = formats::read_with_schema(reader, name, bytes, schema);
             Ok(rows.map_err(|error| DataFusionError::External(Box::new(error))).boxed())
         }))

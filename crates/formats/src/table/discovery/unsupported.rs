@@ -3,10 +3,8 @@
 use sheaf_job::JobError;
 
 /// The extensions of a format, a description of such a file, and the fix.
-const UNSUPPORTED: [(&[&str], &str, &str); 7] = [
-    (&["xlsx", "xlsm", "xlsb", "xls"], "an Excel workbook, which is not supported", "save the sheet as CSV"),
+const UNSUPPORTED: [(&[&str], &str, &str); 5] = [
     (&["ods"], "an OpenDocument spreadsheet, which is not supported", "save the sheet as CSV"),
-    (&["orc"], "an ORC file, which is not supported yet", "write the rows out as Parquet"),
     (&["zip", "7z", "tar", "tgz"], "an archive, which is not supported", "extract the files first"),
     (&["sqlite", "sqlite3", "duckdb"], "a database file, which is not supported", "export the table as Parquet or CSV"),
     (&["pkl", "pickle"], "a Python pickle, which is not supported", "save the data frame with `to_parquet`"),

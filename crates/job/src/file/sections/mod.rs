@@ -6,6 +6,7 @@ pub mod checks;
 pub mod columns;
 pub mod csv;
 pub mod evaluate;
+mod excel;
 pub mod features;
 pub mod history;
 mod metric_thresholds;

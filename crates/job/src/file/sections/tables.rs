@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{csv, python};
+use super::{csv, excel, python};
 use crate::{TableFormat, TableSpec};
 
 use crate::file::SourceSpan;
@@ -12,9 +12,7 @@ use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 
 /// Names that Sheaf reserves for its own tables.
 const RESERVED_TABLE_NAMES: &[&str] = &["prepared", "predictions", "features"];
-const UNSUPPORTED_FORMATS: &[&str] = &["orc", "iceberg", "hudi"];
-/// File extensions that are not supported yet.
-const UNSUPPORTED_EXTENSIONS: &[&str] = &[".orc"];
+const UNSUPPORTED_FORMATS: &[&str] = &["iceberg", "hudi"];
 /// The column types that a table's `schema` key accepts.
 const COLUMN_TYPES: &[&str] = &["int64", "float64", "utf8", "bool", "date", "timestamp", "vector", "binary"];
 const UNSUPPORTED_TYPES: &[&str] =
@@ -43,7 +41,7 @@ const TYPE_NAME_HINTS: &[(&str, &str)] = &[
 
 const TABLE: MapGrammar = MapGrammar {
     description: "a table",
-    keys: &["path", "sql", "python", "format", "csv", "schema", "time"],
+    keys: &["path", "sql", "python", "format", "csv", "excel", "schema", "time"],
     hidden: &[],
     reserved: &["partitions"],
     migration_hints: &[
@@ -54,6 +52,7 @@ const TABLE: MapGrammar = MapGrammar {
         ("type", "write `format`"),
         ("dtypes", "write `schema: {column: type}`"),
         ("options", "write `csv: {delimiter: …, header: …, null: …}`"),
+        ("sheet", "write `excel: {sheet: …}`"),
         ("query", "write `sql`"),
         ("view", "write `sql`"),
     ],
@@ -189,12 +188,15 @@ fn read_table_options(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path:
             return None;
         }
     }
+    if let Some(node) = fields.get("excel") {
+        table.excel = excel::read(reader, node, &fields.path_of("excel"), table)?;
+    }
     Some(())
 }
 
 /// Reads a view, which cannot have file options.
 fn read_view(reader: &mut JobFileReader<'_>, node: &YamlNode, fields: &MapFields<'_>, table: &mut TableSpec) -> Option<()> {
-    for key in ["path", "format", "csv", "schema"] {
+    for key in ["path", "format", "csv", "excel", "schema"] {
         if let Some(entry) = fields.entry(key) {
             let message = format!("`{key}` cannot be used with `sql`, because a view has no files");
             reader
@@ -263,12 +265,6 @@ fn check_path(reader: &mut JobFileReader<'_>, span: SourceSpan, key_path: &str, 
             .set_hint("the operator configures credentials per URL prefix; do not put them in a job file");
     }
     let lowercase_path = path.to_ascii_lowercase();
-    let extension = UNSUPPORTED_EXTENSIONS.iter().find(|e| lowercase_path.ends_with(**e));
-    if let (None, Some(extension)) = (table.format, extension) {
-        reader
-            .not_supported_yet(span, key_path, &format!("`*{extension}`"))
-            .set_hint("convert the data to Parquet, or set `format:` if the file extension is misleading");
-    }
     if table.format == Some(TableFormat::Csv) && lowercase_path.ends_with(".parquet") {
         reader.error(span, key_path, "`csv` options do not apply to a `.parquet` file").set_hint("remove `csv` and `format`");
     }
@@ -290,6 +286,7 @@ pub fn schema() -> Value {
                     "path": {"type": "string", "minLength": 1},
                     "format": {"enum": TableFormat::all().map(TableFormat::name).collect::<Vec<_>>()},
                     "csv": csv::schema(),
+                    "excel": excel::schema(),
                     "schema": {"type": "object", "additionalProperties": {"enum": COLUMN_TYPES}},
                     "time": {"type": "string", "description": "The column that holds the time at which each row became known"}
                 }

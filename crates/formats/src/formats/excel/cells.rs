@@ -1,0 +1,171 @@
+//! Worksheet cells: stores those that have a value as strings, and turns them into record batches.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{ArrayBuilder, ArrayRef, RecordBatch, StringBuilder};
+use arrow::datatypes::Schema;
+use calamine::{Data, ExcelDateTime};
+
+use super::{limit_error, read_error};
+use crate::batches::new_batch;
+use crate::formats::{BatchIterator, batch_rows, untyped_field};
+use crate::{text, types};
+
+/// The number of columns in a sheet.
+const SHEET_COLUMNS: u32 = 1 << 14;
+/// The most memory that the cells of a sheet may take.
+const MAX_SHEET_BYTES: u64 = 512 << 20;
+/// The serial number of the first day after the year 9999.
+const END_OF_DATES: f64 = 2_958_466.0;
+
+/// A cell that is not empty. Positions count from 0.
+struct SheetCell {
+    row: u32,
+    column: u16,
+    /// Whether the cell is text in the workbook too.
+    is_text: bool,
+    /// The position of the value in [`SheetCells::values`]. It is empty for an error such as `#DIV/0!`.
+    value: Range<u32>,
+}
+
+/// The cells of one sheet.
+pub(super) struct SheetCells {
+    skip: u32,
+    cells: Vec<SheetCell>,
+    values: String,
+}
+
+impl SheetCells {
+    /// Creates a sheet that ignores its first `skip` rows.
+    pub(super) fn new(skip: u32) -> Self {
+        Self { skip, cells: Vec::new(), values: String::new() }
+    }
+
+    pub(super) fn push(&mut self, (row, column): (u32, u32), value: &Data) -> Result<(), String> {
+        let Some(formatted) = format_value(value).filter(|_| row >= self.skip) else { return Ok(()) };
+        if column >= SHEET_COLUMNS {
+            return Err(read_error("a cell is outside the sheet"));
+        }
+        let (start, end) = (self.values.len(), self.values.len() + formatted.len());
+        if (end + size_of_val(self.cells.as_slice())) as u64 > MAX_SHEET_BYTES {
+            return Err(limit_error("the content of the sheet", MAX_SHEET_BYTES));
+        }
+        self.values.push_str(&formatted);
+        let is_text = matches!(value, Data::String(_));
+        self.cells.push(SheetCell { row, column: column as u16, is_text, value: start as u32..end as u32 });
+        Ok(())
+    }
+
+    /// Returns the table, without empty rows and columns. It has at least one batch.
+    pub(super) fn into_batches(mut self, has_header: bool, projection: Option<&Schema>) -> Result<BatchIterator, String> {
+        self.cells.sort_unstable_by_key(|cell| (cell.row, cell.column));
+        if self.cells.windows(2).any(|pair| (pair[0].row, pair[0].column) == (pair[1].row, pair[1].column)) {
+            return Err(read_error("two cells have the same position"));
+        }
+        let header_cells = self.count_cells(0, usize::from(has_header));
+        let mut columns = self.name_columns(&self.cells[..header_cells])?;
+        if let Some(selected) = projection.map(types::index_by_name) {
+            columns.retain(|(_, name)| selected.contains_key(name.as_str()));
+        }
+        let mut next = Some(header_cells);
+        Ok(Box::new(std::iter::from_fn(move || {
+            let start = next?;
+            let end = start + self.count_cells(start, batch_rows(columns.len()));
+            next = (end < self.cells.len()).then_some(end);
+            Some(self.build_batch(&self.cells[start..end], &columns))
+        })))
+    }
+
+    /// Returns the number of cells in the next `rows` rows, from the cell at `start` on.
+    fn count_cells(&self, start: usize, rows: usize) -> usize {
+        self.cells[start..].chunk_by(|a, b| a.row == b.row).take(rows).map(<[SheetCell]>::len).sum()
+    }
+
+    fn value(&self, cell: &SheetCell) -> &str {
+        &self.values[cell.value.start as usize..cell.value.end as usize]
+    }
+
+    /// Returns the position and a unique name for each column that has a cell, in order.
+    fn name_columns(&self, header: &[SheetCell]) -> Result<Vec<(u16, String)>, String> {
+        let mut positions = BTreeSet::new();
+        positions.extend(self.cells.iter().map(|cell| cell.column));
+        if let ([title], 3..) = (header, positions.len()) {
+            return Err(format!(
+                "row {} names only one of {} columns; if the header is further down, set `skip: ROWS` under `excel`, or --skip ROWS",
+                u64::from(title.row) + 1,
+                positions.len()
+            ));
+        }
+        let mut names = vec![String::new(); positions.last().map_or(0, |last: &u16| usize::from(*last) + 1)];
+        header.iter().for_each(|cell| names[usize::from(cell.column)] = self.value(cell).trim().to_owned());
+        let names = text::make_unique(&names, /* lenient */ true)?;
+        Ok((0_u16..).zip(names).filter(|(position, _)| positions.contains(position)).collect())
+    }
+
+    fn build_batch(&self, cells: &[SheetCell], columns: &[(u16, String)]) -> Result<RecordBatch, String> {
+        // The values of each column, and whether all of them are text.
+        let mut builders: Vec<(StringBuilder, bool)> =
+            columns.iter().map(|_| (StringBuilder::with_capacity(0, 0), true)).collect();
+        let mut rows = 0;
+        for row in cells.chunk_by(|a, b| a.row == b.row) {
+            for cell in row.iter().filter(|cell| !cell.value.is_empty()) {
+                let Ok(index) = columns.binary_search_by_key(&cell.column, |(position, _)| *position) else { continue };
+                let (values, is_text) = &mut builders[index];
+                values.append_nulls(rows - values.len());
+                values.append_value(self.value(cell));
+                *is_text &= cell.is_text;
+            }
+            rows += 1;
+        }
+        let (mut fields, mut arrays) = (Vec::new(), Vec::<ArrayRef>::new());
+        for ((_, name), (mut values, is_text)) in columns.iter().zip(builders) {
+            values.append_nulls(rows - values.len());
+            fields.push(untyped_field(name, is_text));
+            arrays.push(Arc::new(values.finish()));
+        }
+        new_batch(&Arc::new(Schema::new(fields)), arrays, rows).map_err(read_error)
+    }
+}
+
+/// Returns a cell's value as type inference expects it, an empty string for an error, or `None` for an empty cell.
+fn format_value(value: &Data) -> Option<String> {
+    match value {
+        Data::Empty => None,
+        Data::Error(_) => Some(String::new()),
+        Data::String(text) | Data::DateTimeIso(text) | Data::DurationIso(text) => (!text.is_empty()).then(|| text.clone()),
+        Data::Bool(value) => Some(value.to_string()),
+        Data::Int(value) => Some(value.to_string()),
+        Data::Float(value) => Some(format_number(*value)),
+        Data::DateTime(value) => Some(format_time(value)),
+    }
+}
+
+/// Formats a number without loss. Excel stores integers as floats too, so those that are exact get no fraction.
+fn format_number(value: f64) -> String {
+    if value.abs() <= (1_u64 << 53) as f64 && value.fract() == 0.0 { (value as i64).to_string() } else { format!("{value:?}") }
+}
+
+/// Formats a date, a timestamp, a time of day or a duration, to the millisecond.
+fn format_time(value: &ExcelDateTime) -> String {
+    let days = value.as_f64();
+    let format_clock = |milliseconds: u64| {
+        let (seconds, fraction) = (milliseconds / 1000, milliseconds % 1000);
+        let clock = format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
+        if fraction == 0 { clock } else { format!("{clock}.{fraction:03}") }
+    };
+    if value.is_duration() || (0.0..1.0).contains(&days) {
+        let sign = if days < 0.0 { "-" } else { "" };
+        return format!("{sign}{}", format_clock((days.abs() * 86_400_000.0).round() as u64));
+    }
+    // Excel cannot display such a number as a date, and calamine would clamp it.
+    if !(1.0..END_OF_DATES).contains(&days) {
+        return format_number(days);
+    }
+    let (year, month, day, hour, minute, second, fraction) = value.to_ymd_hms_milli();
+    match ((u64::from(hour) * 60 + u64::from(minute)) * 60 + u64::from(second)) * 1000 + u64::from(fraction) {
+        0 => format!("{year}-{month:02}-{day:02}"),
+        milliseconds => format!("{year}-{month:02}-{day:02} {}", format_clock(milliseconds)),
+    }
+}
