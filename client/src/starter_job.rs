@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 
 use serde_json::json;
-use sheaf_job::CsvOptions;
+use sheaf_job::{CsvOptions, ExcelOptions};
 
 use crate::render::escape::is_unprintable;
 
@@ -19,6 +19,8 @@ pub struct TableSummary {
     pub path: String,
     /// CSV options, if the table is delimited text.
     pub csv: CsvOptions,
+    /// The options with which its workbooks were read.
+    pub excel: ExcelOptions,
     /// Number of rows.
     pub rows: u64,
     /// Columns, excluding those with unsupported types.
@@ -206,12 +208,16 @@ pub struct JoinedTable {
     pub join_key: Option<String>,
 }
 
-/// Returns the YAML value of a table: its path, with any non-default CSV options.
+/// Returns the YAML value of a table: its path, with any non-default CSV or Excel options.
 fn table_yaml(table: &TableSummary) -> String {
-    let (path, options, defaults) = (yaml_scalar(&table.path), json!(table.csv), json!(CsvOptions::default()));
+    let path = yaml_scalar(&table.path);
+    let (section, options, defaults) = match table.excel.is_default() {
+        true => ("csv", json!(table.csv), json!(CsvOptions::default())),
+        false => ("excel", json!(table.excel), json!(ExcelOptions::default())),
+    };
     let overrides = options.as_object().into_iter().flatten().filter(|(key, value)| defaults.get(key) != Some(value));
     let overrides: Vec<String> = overrides.map(|(key, value)| format!("{}: {value}", yaml_scalar(key))).collect();
-    if overrides.is_empty() { path } else { format!("{{path: {path}, csv: {{{}}}}}", overrides.join(", ")) }
+    if overrides.is_empty() { path } else { format!("{{path: {path}, {section}: {{{}}}}}", overrides.join(", ")) }
 }
 
 /// Renders the job file as YAML.
@@ -477,7 +483,14 @@ mod tests {
             column("price", "float64", 800),
             column("yes", "utf8", 3),
         ];
-        TableSummary { name: "big_sales".into(), path: "big sales.csv".into(), csv: CsvOptions::default(), rows: 1000, columns }
+        TableSummary {
+            name: "big_sales".into(),
+            path: "big sales.csv".into(),
+            csv: CsvOptions::default(),
+            excel: ExcelOptions::default(),
+            rows: 1000,
+            columns,
+        }
     }
 
     #[test]
@@ -526,6 +539,7 @@ mod tests {
                 name: name.into(),
                 path: name.into(),
                 csv: CsvOptions::default(),
+                excel: ExcelOptions::default(),
                 rows: 9,
                 columns: vec![column("yes", "utf8", 9), column("x y", "int64", 9)],
             },

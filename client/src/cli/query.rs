@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use sheaf_job::{CsvOptions, DateOrder};
+use sheaf_job::{CsvOptions, DateOrder, ExcelOptions, TableFormat};
 use sheaf_runtime::memory::parse_size;
 
 use super::{
@@ -37,9 +37,9 @@ impl RowFormat {
     }
 }
 
-/// CSV options, applied to every delimited text table of the command.
+/// Options that apply to every delimited text table or Excel table of the command.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "CSV options")]
+#[command(next_help_heading = "CSV and Excel options")]
 pub struct CsvArgs {
     /// Field delimiter: one ASCII character, or `\t` for a tab [default: detected]
     #[arg(long, value_parser = parse_delimiter, value_name = "CHAR")]
@@ -62,9 +62,28 @@ pub struct CsvArgs {
     /// Order of day and month in dates such as 5/1/2026 [default: detected if unambiguous]
     #[arg(long, value_parser = ["dmy", "mdy"], value_name = "ORDER")]
     pub dates: Option<String>,
+    /// Sheet of an Excel workbook [default: the first visible one]
+    #[arg(long, value_name = "NAME")]
+    pub sheet: Option<String>,
 }
 
 impl CsvArgs {
+    /// Converts the flags to the Excel options of the table at `path`, unless its extension is that of another format.
+    pub fn excel_options(&self, path: &str) -> ExcelOptions {
+        match TableFormat::from_file_name(path) {
+            None | Some(TableFormat::Excel) => {
+                ExcelOptions { sheet: self.sheet.clone(), header: !self.no_header, skip: self.skip.unwrap_or(0) }
+            }
+            Some(_) => ExcelOptions::default(),
+        }
+    }
+
+    /// Returns whether the flags imply that the table at `path` is delimited text.
+    pub fn implies_csv(&self, path: &str) -> bool {
+        let may_be_excel = self.sheet.is_some() || TableFormat::from_file_name(path) == Some(TableFormat::Excel);
+        self.delimiter.is_some() || (!may_be_excel && self.options() != CsvOptions::default())
+    }
+
     /// Converts the flags to the CSV options of a job's table.
     pub fn options(&self) -> CsvOptions {
         CsvOptions {

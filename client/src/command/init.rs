@@ -10,7 +10,7 @@ use arrow::datatypes::{DataType, UInt64Type};
 use sheaf_dataflow::inspect::{self, ColumnInfo};
 use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
 use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRunner};
-use sheaf_job::{CsvOptions, TableFormat, TableSpec};
+use sheaf_job::{CsvOptions, ExcelOptions, TableFormat, TableSpec};
 use sheaf_records::exit::ExitReason;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 use tokio::sync::watch;
@@ -35,14 +35,19 @@ pub async fn init(args: InitArgs) -> Result<ExitReason, CommandError> {
     }
     let mut tables = Vec::new();
     for path in &args.paths {
-        let mut inspected = InspectedTable::inspect_path(path, args.csv.options(), &tables).await?;
+        let mut inspected = InspectedTable::inspect_path(path, args.csv.options(), args.csv.excel_options(path), &tables).await?;
         // A column name that also occurs as a value suggests that the first line is data, not a header.
         if let Some(name) = starter_job::name_among_values(&inspected.summary).map(|column| column.name.clone()) {
             let evidence = format!("{path}: `{name}` in the first line is also a value of its column");
             let header_has_target = inspected.summary.columns.iter().any(|column| Some(&column.name) == args.target.as_ref());
             if starter_job::first_line_is_data(&inspected.summary) && !header_has_target {
-                inspected =
-                    InspectedTable::inspect_path(path, CsvOptions { header: false, ..args.csv.options() }, &tables).await?;
+                inspected = InspectedTable::inspect_path(
+                    path,
+                    CsvOptions { header: false, ..args.csv.options() },
+                    ExcelOptions::default(),
+                    &tables,
+                )
+                .await?;
                 print_warning(&format!(
                     "{evidence}, so the line is read as data; if it is a header, name a column with --target"
                 ));
@@ -110,11 +115,17 @@ struct InspectedTable {
 
 impl InspectedTable {
     /// Inspects the table at `path`, and gives it a name that differs from those of `earlier_tables`.
-    async fn inspect_path(path: &str, csv: CsvOptions, earlier_tables: &[InspectedTable]) -> Result<Self, CommandError> {
+    async fn inspect_path(
+        path: &str,
+        csv: CsvOptions,
+        excel: ExcelOptions,
+        earlier_tables: &[InspectedTable],
+    ) -> Result<Self, CommandError> {
         let location = setup::absolute_location(path)?;
         let roots: Vec<_> = implicit_root(&location).into_iter().filter(|root| is_remote(&location) || root.is_dir()).collect();
         let stores = setup::open_stores(setup::store_options_for_roots(&roots)?)?;
-        let table = TableSpec { rules: sheaf_job::read_rules::ReadRules::NEWEST, csv, ..TableSpec::from_path("t", location) };
+        let table =
+            TableSpec { rules: sheaf_job::read_rules::ReadRules::NEWEST, csv, excel, ..TableSpec::from_path("t", location) };
         let info = inspect::inspect_table(&stores, &table).await?;
         let used_names: Vec<&str> = earlier_tables.iter().map(|other| other.summary.name.as_str()).collect();
         let csv = if info.format == TableFormat::Csv { table.csv.clone() } else { CsvOptions::default() };
@@ -122,6 +133,7 @@ impl InspectedTable {
             name: table_name(path, &used_names),
             path: path.to_owned(),
             csv,
+            excel: if info.format == TableFormat::Excel { table.excel.clone() } else { ExcelOptions::default() },
             rows: info.rows,
             columns: Vec::new(),
         };

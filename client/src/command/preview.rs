@@ -321,6 +321,9 @@ pub(super) fn is_job_file(path: &str) -> bool {
 /// Loads the job file at `args.path`. Also returns the locations that may be read, which is the file's directory.
 fn job_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), CommandError> {
     let has_default_csv_options = args.csv.options() == CsvOptions::default();
+    if args.csv.sheet.is_some() {
+        return Err(CommandError::usage("--sheet cannot be used with a job file; set `tables.NAME.excel.sheet` instead"));
+    }
     if !has_default_csv_options {
         return Err(CommandError::usage(
             "CSV options such as --delimiter cannot be used with a job file; set them under `tables.NAME.csv` instead",
@@ -340,9 +343,7 @@ fn path_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), Comm
     let path = setup::absolute_location(&args.path)?;
     let roots = implicit_root(&path).into_iter().filter(|root| is_remote(&path) || root.is_dir()).collect();
     let mut table = super::sql::table_from_flag(("data".to_owned(), path), &args.csv);
-    let has_csv_options = args.csv.options() != CsvOptions::default();
-    // CSV options imply the CSV format, whatever the file's extension.
-    table.format = has_csv_options.then_some(FileFormat::Csv);
+    table.format = args.csv.implies_csv(&table.path).then_some(FileFormat::Csv);
     Ok((PreviewSource::Path(Box::new(table)), roots))
 }
 

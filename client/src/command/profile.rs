@@ -10,7 +10,7 @@ use sheaf_dataflow::data_profile::{
 use sheaf_job::checks::PREPARED;
 use sheaf_job::features::schema::suggest_name;
 use sheaf_job::file::parse_query_param;
-use sheaf_job::{CsvOptions, Job, TableFormat as FileFormat, TableSpec};
+use sheaf_job::{Job, TableFormat as FileFormat, TableSpec};
 use sheaf_learn::statistics::profile::{ColumnProfile, NumberProfile, PROBABILITIES, ProfileValue};
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
@@ -147,9 +147,8 @@ async fn job_to_profile(args: &ProfileArgs) -> Result<(Job, Vec<PathBuf>, CodeSn
         return Ok((job, vec![loaded.directory], code));
     }
     let named_paths = if is_query { args.table.clone() } else { vec![("data".to_owned(), args.source.clone())] };
-    let has_csv_options = args.csv.options() != CsvOptions::default();
-    let to_table = |named_paths| TableSpec {
-        format: has_csv_options.then_some(FileFormat::Csv),
+    let to_table = |named_paths: (String, String)| TableSpec {
+        format: args.csv.implies_csv(&named_paths.1).then_some(FileFormat::Csv),
         ..sql::table_from_flag(named_paths, &args.csv)
     };
     let tables: Vec<TableSpec> = setup::absolute_tables(&named_paths)?.into_iter().map(to_table).collect();

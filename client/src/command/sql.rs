@@ -159,7 +159,7 @@ fn list_tables(args: &SqlArgs) -> Result<Vec<TableSpec>, CommandError> {
 
 /// Builds a table from a `--table` flag. The CSV options only affect delimited text files.
 pub fn table_from_flag((name, path): (String, String), csv_args: &CsvArgs) -> TableSpec {
-    TableSpec { csv: csv_args.options(), ..TableSpec::from_path(name, path) }
+    TableSpec { csv: csv_args.options(), excel: csv_args.excel_options(&path), ..TableSpec::from_path(name, path) }
 }
 
 /// Returns the SQL statement from the command line, or reads it from standard input.
