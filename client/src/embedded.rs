@@ -111,6 +111,7 @@ impl EmbeddedCluster {
             namespace_weights: Default::default(),
             namespace_limits: Default::default(),
             admin: None,
+            ui_url: None,
             checkpoint_interval: DEFAULT_CHECKPOINT_INTERVAL,
             background: Default::default(),
         };

@@ -70,6 +70,8 @@ pub struct CoordinatorContext {
     pub checkpoint_interval: Duration,
     /// Whether the Raft log outlives the process. It does not in an embedded cluster.
     pub is_durable: bool,
+    /// The URL of the web UI that this process serves, for links to jobs.
+    pub ui_url: Option<String>,
     /// Triggered when the coordinator steps down or shuts down: new requests are rejected and streams end.
     pub closing: CancellationToken,
     /// The scope of this context, and the stores of the created namespaces.

@@ -284,6 +284,7 @@ impl EventLoop {
             ..Default::default()
         };
         info!(worker = worker.0, pid, threads, kernels = summary.level, "worker joined");
+        self.feeds.timelines.record_join(worker.0, &summary.name);
         let (activity, peer_address) = (Default::default(), hello.peer_address);
         self.workers.insert(worker, WorkerEntry { instance, commands, summary, activity, peer_address, known_peers: None });
         let _ = reply.send(worker);
@@ -429,6 +430,7 @@ impl EventLoop {
             entry.reports.push(report);
         }
         if !entry.launch.is_concurrent {
+            self.feeds.timelines.record_loss(&stage.job, &entry.reports);
             self.feeds.for_job(&stage.job).send(WatchEvent::StepFinished(finished));
         }
     }
@@ -439,6 +441,7 @@ impl EventLoop {
         match command {
             SchedulerCommand::StartJob { job } => {
                 self.metrics.job_started(&job, now());
+                self.feeds.timelines.start(&job);
                 self.send_driver_command(DriverCommand::Start(job));
             }
             SchedulerCommand::FailJob { job, kind, message, shard } => {

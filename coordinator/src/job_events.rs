@@ -14,6 +14,7 @@ use sheaf_proto::v1::{self, watch_job_response::Event};
 use tokio::sync::watch;
 
 use crate::clock::now;
+use crate::timeline::JobTimelines;
 
 /// The number of step events retained for late watchers. Of later steps, only the newest is retained.
 const MAX_RETAINED_STEPS: usize = 20_000;
@@ -324,6 +325,8 @@ fn format_significant_digits(value: f64) -> String {
 /// The feeds of all jobs. It is cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct JobFeeds {
+    /// The worker timelines and learning curves of the running jobs.
+    pub(crate) timelines: JobTimelines,
     feeds: Arc<Mutex<BTreeMap<JobId, Arc<JobFeed>>>>,
     store_lock: Arc<tokio::sync::Mutex<()>>,
     ended_job_count: Arc<AtomicU64>,

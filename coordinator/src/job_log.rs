@@ -22,7 +22,7 @@ use tracing::warn;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::job_events::{describe_end, is_end_line};
-use crate::tenancy;
+use crate::{job_activity, tenancy};
 
 /// The interval at which new lines are stored. It bounds the lines lost in a leader failure.
 const STORE_INTERVAL: Duration = Duration::from_secs(2);
@@ -162,6 +162,10 @@ async fn restore_feed(context: &CoordinatorContext, job: &JobId) {
     match load.await {
         Ok(lines) => feed.restore(lines),
         Err(load_error) => warn!(%job, error = %load_error, "the job's earlier log lines cannot be read"),
+    }
+    match job_activity::read_stored(context, job).await {
+        Ok(activity) => context.feeds.timelines.restore(job, activity),
+        Err(error) => warn!(%job, %error, "the job's earlier timeline cannot be read"),
     }
     let text = "a coordinator has started and is resuming the job".to_owned();
     feed.send(WatchEvent::Log(v1::LogLine { level: "info".to_owned(), text, ..Default::default() }));

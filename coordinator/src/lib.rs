@@ -17,6 +17,7 @@ mod evaluation_view;
 pub mod event_loop;
 mod fencing;
 pub mod health;
+mod job_activity;
 pub mod job_events;
 pub mod job_log;
 pub mod merge_pool;
@@ -31,6 +32,7 @@ pub mod stage_progress;
 mod stage_timings;
 mod submit;
 mod tenancy;
+mod timeline;
 pub mod validate;
 mod wire;
 

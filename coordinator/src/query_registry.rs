@@ -134,6 +134,12 @@ impl QueryRegistry {
         latest.map(|entry| proto::summarize_stages(entry.progress.snapshot())).unwrap_or_default()
     }
 
+    /// Returns the progress of a job's recent queries, oldest first.
+    pub fn list_progress(&self, job: &JobId) -> Vec<sheaf_query::QueryProgressSnapshot> {
+        let is_owned = |entry: &&QueryEntry| matches!(&entry.owner, QueryOwner::Job(owner) if owner == job);
+        self.lock_entries().iter().filter(is_owned).map(|entry| entry.progress.snapshot()).collect()
+    }
+
     /// Returns the number of running query tasks, by worker id.
     pub fn count_running_tasks(&self) -> BTreeMap<u64, u32> {
         let (mut tasks, entries) = (BTreeMap::new(), self.lock_entries());

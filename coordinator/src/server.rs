@@ -85,6 +85,8 @@ pub struct CoordinatorOptions {
     pub namespace_limits: BTreeMap<String, usize>,
     /// The loopback address of the admin port, which serves metrics and readiness. `None` disables it.
     pub admin: Option<SocketAddr>,
+    /// The URL of the web UI that this process serves, for links to jobs.
+    pub ui_url: Option<String>,
     /// The time between checkpoints. A coordinator failure loses at most this much work, or one step if that takes
     /// longer.
     pub checkpoint_interval: Duration,

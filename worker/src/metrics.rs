@@ -8,9 +8,10 @@
 
 use std::sync::Arc;
 
+use sheaf_proto::v1;
 use sheaf_runtime::admin::{AdminEndpoints, ReadinessState};
 use sheaf_runtime::memory::MemoryBudget;
-use sheaf_runtime::metrics::{CounterMetric, FixedLabelFamily, GaugeMetric, MetricsRegistry, SecondsCounter};
+use sheaf_runtime::metrics::{CounterMetric, FixedLabelFamily, GaugeMetric, MetricsRegistry, ProcessUsage, SecondsCounter};
 
 use crate::cache::ShardCache;
 use crate::compute_result::ComputeResult;
@@ -124,6 +125,18 @@ impl WorkerMetrics {
         self.inner.pushes.inc();
         self.inner.pushed_blocks.inc_by(blocks as u64);
         self.inner.pushed_bytes.inc_by(bytes as u64);
+    }
+
+    /// Returns the resource usage that the worker reports to the coordinator.
+    pub(crate) fn build_heartbeat(&self, cache: &ShardCache) -> v1::Heartbeat {
+        let ((cache_bytes, spilled_bytes), usage) = (cache.sizes(), ProcessUsage::for_current_process());
+        v1::Heartbeat {
+            cache_bytes,
+            spilled_bytes,
+            cpu_ms: usage.map(|usage| (usage.cpu_seconds * 1000.0) as u64),
+            resident_bytes: usage.map(|usage| usage.resident_bytes),
+            bytes_sent: self.inner.pushed_bytes.get() + self.inner.peer_bytes.get(),
+        }
     }
 
     /// Counts bytes that another worker has fetched.

@@ -26,6 +26,7 @@ use crate::cache::ShardCache;
 use crate::control_client::{CoordinatorClient, wrap_report};
 use crate::dispatcher::CommandDispatcher;
 use crate::error::WorkerError;
+use crate::metrics::WorkerMetrics;
 use crate::options::WorkerOptions;
 use crate::queries::WorkerQueryService;
 use crate::resources::WorkerResources;
@@ -336,7 +337,8 @@ impl WorkerSession<'_> {
         info!(worker = welcome.worker, coordinator = self.leader.address, term = welcome.term, "joined");
         self.resources.metrics.record_join();
         let interval = Duration::from_millis(welcome.heartbeat_ms.max(10));
-        let heartbeats = send_heartbeats(self.reports.clone(), self.resources.cache.clone(), interval);
+        let heartbeats =
+            send_heartbeats(self.reports.clone(), self.resources.cache.clone(), self.resources.metrics.clone(), interval);
         self.heartbeat = Some(AbortOnDropHandle::new(tokio::spawn(heartbeats)));
         let output = Arc::clone(&self.resources.python).forward_output(self.reports.clone());
         self.python_output = Some(AbortOnDropHandle::new(tokio::spawn(output)));
@@ -375,12 +377,16 @@ async fn wait_for_deadline(deadline: Option<Instant>) {
     }
 }
 
-async fn send_heartbeats(reports: mpsc::Sender<v1::JoinClusterRequest>, cache: ShardCache, interval: Duration) {
+async fn send_heartbeats(
+    reports: mpsc::Sender<v1::JoinClusterRequest>,
+    cache: ShardCache,
+    metrics: WorkerMetrics,
+    interval: Duration,
+) {
     let mut ticks = tokio::time::interval(interval);
     loop {
         ticks.tick().await;
-        let (cache_bytes, spilled_bytes) = cache.sizes();
-        if reports.send(wrap_report(Report::Heartbeat(v1::Heartbeat { cache_bytes, spilled_bytes }))).await.is_err() {
+        if reports.send(wrap_report(Report::Heartbeat(metrics.build_heartbeat(&cache)))).await.is_err() {
             return;
         }
     }

@@ -54,6 +54,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
         namespace_weights: args.namespace_weight.iter().cloned().collect(),
         namespace_limits: args.namespace_limit.iter().cloned().collect(),
         admin: args.admin,
+        ui_url: None,
         checkpoint_interval: args.checkpoint_every,
         background: BackgroundTaskOptions {
             poll_interval: args.poll_every,

@@ -21,7 +21,7 @@ use crate::context::CoordinatorContext;
 use crate::event_loop::{DriverStopReason, LoopInput};
 use crate::job_events::describe_end;
 use crate::job_log::{self, RUNNING_LOGS_DIR};
-use crate::{crash, tenancy};
+use crate::{crash, job_activity, tenancy};
 
 /// Completes a job with the given result. If the term ends before the job's end is committed, the next leader resumes
 /// the job.
@@ -44,6 +44,7 @@ pub async fn complete_job(context: &CoordinatorContext, job: &JobId, result: Res
             // Release the job's slot and its watchers, but keep its files, because the log still lists it as
             // unfinished.
             error!(%job, error = %failure, "could not record the job's end in the log");
+            context.feeds.timelines.remove(job);
             context.events.send(scheduler_event);
             context.feeds.for_job(job).send(WatchEvent::Ended(failure_outcome(failure.context("record the job's end")).1));
         }
@@ -54,6 +55,7 @@ pub async fn complete_job(context: &CoordinatorContext, job: &JobId, result: Res
     info!(%job, state = end_event.state, "job ended");
     delete_temporary_files(context, job).await;
     context.events.send(scheduler_event);
+    job_activity::store_final(context, job).await;
     job_log::end_log(context, job, end_event).await;
 }
 

@@ -21,11 +21,21 @@ const MAX_ENDED_JOBS: usize = 100;
 pub(super) struct WorkerActivity {
     totals: WorkerStageTimings,
     last_heartbeat: v1::Heartbeat,
+    last_heartbeat_at: Option<Instant>,
+    /// The mean number of cores in use between the last two heartbeats.
+    cpu_cores: Option<f64>,
     /// Recent row counts, each with the time at which it was reported.
     recent_row_counts: VecDeque<(Instant, u64)>,
 }
 
 impl WorkerActivity {
+    fn record_heartbeat(&mut self, heartbeat: &v1::Heartbeat, now: Instant) {
+        let elapsed_ms = self.last_heartbeat_at.replace(now).map(|last| now.saturating_duration_since(last).as_millis().max(1));
+        let used_ms = heartbeat.cpu_ms.zip(self.last_heartbeat.cpu_ms).map(|(total, earlier)| total.saturating_sub(earlier));
+        self.cpu_cores = used_ms.zip(elapsed_ms).map(|(used, elapsed)| used as f64 / elapsed as f64);
+        self.last_heartbeat = *heartbeat;
+    }
+
     fn record_times(&mut self, times: &v1::Spent, now: Instant) {
         self.totals.read_ns += times.read_ns;
         self.totals.compute_ns += times.compute_ns;
@@ -81,6 +91,7 @@ impl EventLoop {
             clock.record_worker_times(worker.0, times);
         }
         self.metrics.record_worker_times(times);
+        self.feeds.timelines.record_work(&stage.job, worker.0, times);
         if let Some(worker) = self.workers.get_mut(&worker) {
             worker.activity.record_times(times, Instant::now());
         }
@@ -93,6 +104,7 @@ impl EventLoop {
             return;
         };
         self.metrics.record_step(&step_timings.totals);
+        self.feeds.timelines.record_waits(&stage.job, &step_timings.idle_ns);
         for (worker, ns) in step_timings.idle_ns {
             if let Some(worker) = self.workers.get_mut(&WorkerId(worker)) {
                 worker.activity.totals.wait_ns += ns;
@@ -103,6 +115,7 @@ impl EventLoop {
     /// Records that a worker has left, so that it is no longer counted as idle.
     pub(super) fn record_worker_left(&mut self, worker: WorkerId, reason: &str) {
         self.metrics.worker_left(reason);
+        self.feeds.timelines.record_departure(worker.0, reason == "drained");
         for clock in self.stages.values_mut().filter_map(|entry| entry.clock.as_mut()) {
             clock.record_worker_loss(worker.0);
         }
@@ -111,7 +124,7 @@ impl EventLoop {
     /// Records a worker's heartbeat.
     pub(super) fn record_heartbeat(&mut self, worker: WorkerId, heartbeat: &v1::Heartbeat) {
         if let Some(entry) = self.workers.get_mut(&worker) {
-            entry.activity.last_heartbeat = *heartbeat;
+            entry.activity.record_heartbeat(heartbeat, Instant::now());
         }
         self.dispatch(SchedulerEvent::Heartbeat { worker });
     }
@@ -154,6 +167,10 @@ impl EventLoop {
             let mut summary = entry.summary.clone();
             summary.cache_bytes = heartbeat.cache_bytes;
             summary.spilled_bytes = heartbeat.spilled_bytes;
+            summary.cpu_cores = entry.activity.cpu_cores;
+            summary.resident_bytes = heartbeat.resident_bytes;
+            summary.bytes_sent = heartbeat.bytes_sent;
+            summary.bytes_read = totals.bytes_read;
             summary.rows = totals.rows;
             summary.read_ns = totals.read_ns;
             summary.compute_ns = totals.compute_ns;

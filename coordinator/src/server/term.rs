@@ -56,7 +56,7 @@ use crate::service::schema_pool::SchemaPool;
 use crate::service::transfers::UploadSlots;
 use crate::service::triggers::TriggerServiceImpl;
 use crate::service::workers::WorkerServiceImpl;
-use crate::{driver, job_log};
+use crate::{driver, job_activity, job_log};
 
 /// The maximum size of a request to the node service.
 const MAX_NODE_MESSAGE_BYTES: usize = 16 << 10;
@@ -273,6 +273,7 @@ async fn start_leading(
         metrics,
         checkpoint_interval: options.checkpoint_interval,
         is_durable: !options.state_is_scratch,
+        ui_url: options.ui_url.clone(),
         closing: Default::default(),
         scopes: Default::default(),
     };
@@ -339,6 +340,7 @@ async fn resume_jobs(
             never = Box::pin(background_tasks::run(&context, &background, &triggers)) => match never {},
             never = audit_log::archive_periodically(&context) => match never {},
             () = job_log::store_periodically(context.clone()) => {}
+            () = job_activity::store_periodically(&context) => {}
             () = async { driver::clean_up_ended_jobs(context.clone(), ended_jobs).await; std::future::pending().await } => {}
         }
     });

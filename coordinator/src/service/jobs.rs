@@ -6,6 +6,7 @@
 //! Some protobuf names are kept for compatibility: `order` is the job request, `fresh` means newly created, a
 //! `question` is an ad-hoc SQL query, and `trouble` describes a problem with a worker.
 
+mod history;
 mod lookup;
 mod summary;
 mod timings;
@@ -26,6 +27,7 @@ use crate::access::{ALL_NAMESPACES, AuditAction, Caller, NamespaceRole};
 use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
+use crate::job_activity::state_name;
 use crate::job_events::{JobFeed, TRACE, describe_end, is_end_line};
 use crate::job_log;
 use crate::query_registry::is_query_id;
@@ -33,13 +35,14 @@ use crate::submit::list_workers;
 use crate::tenancy::{self, can_view, end_on_revocation};
 use crate::wire::{fail_kind_to_proto, internal_status, unavailable_status};
 
-use self::summary::{JobSummarizer, state_name};
+use self::summary::JobSummarizer;
 use crate::submit::{self, SubmitLocks, SubmitOptions};
 
 /// Implements [`JobService`] using the Raft log and the event loop.
 pub struct JobServiceImpl {
     context: CoordinatorContext,
     summaries: JobSummarizer,
+    index: history::JobIndex,
     submit_locks: SubmitLocks,
     started_ms: u64,
 }
@@ -77,6 +80,17 @@ impl JobService for JobServiceImpl {
         self.context.serve_as_leader(self.handle_list_jobs(request)).await
     }
 
+    async fn search_jobs(&self, request: Request<v1::SearchJobsRequest>) -> Result<Response<v1::SearchJobsResponse>, Status> {
+        self.context.serve_as_leader(self.index.search(&self.context, request)).await
+    }
+
+    async fn get_job_activity(
+        &self,
+        request: Request<v1::GetJobActivityRequest>,
+    ) -> Result<Response<v1::GetJobActivityResponse>, Status> {
+        self.context.serve_as_leader(history::get_activity(&self.context, request)).await
+    }
+
     async fn cancel_job(&self, request: Request<v1::CancelJobRequest>) -> Result<Response<v1::CancelJobResponse>, Status> {
         self.context.serve_as_leader(self.handle_cancel_job(request)).await
     }
@@ -93,7 +107,13 @@ impl JobService for JobServiceImpl {
 impl JobServiceImpl {
     /// Creates the service for a leader that has just started.
     pub fn new(context: CoordinatorContext) -> Self {
-        Self { context, summaries: JobSummarizer::default(), submit_locks: SubmitLocks::default(), started_ms: now().0 }
+        Self {
+            context,
+            summaries: JobSummarizer::default(),
+            index: Default::default(),
+            submit_locks: SubmitLocks::default(),
+            started_ms: now().0,
+        }
     }
 
     async fn handle_submit_job(&self, request: Request<v1::SubmitJobRequest>) -> Result<Response<v1::SubmitJobResponse>, Status> {
@@ -111,6 +131,7 @@ impl JobServiceImpl {
             fresh: outcome.is_new,
             errors: outcome.errors,
             estimate: outcome.estimate,
+            ui_url: self.context.ui_url.clone(),
         }))
     }
 

@@ -35,7 +35,9 @@ impl ModelService for ModelServiceImpl {
     async fn list_models(&self, request: Request<v1::ListModelsRequest>) -> Result<Response<Self::ListModelsStream>, Status> {
         let (caller, request) = (Caller::from_request(&request)?, request.get_ref());
         serve_in_namespace(&self.context, &caller, &request.namespace, Viewer, |context| async move {
-            let records = context.registry.list().await.map_err(registry_status)?;
+            let (name, limit) = (request.name.as_deref(), request.max_versions.map_or(usize::MAX, |limit| limit as usize));
+            name.map(check_model_name).transpose()?;
+            let records = context.registry.list_newest(name, request.below_version, limit).await.map_err(registry_status)?;
             Ok(futures::stream::iter(records).map(|record| Ok(v1::ListModelsResponse { record: to_json(&record)? })).boxed())
         })
         .await

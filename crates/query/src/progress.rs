@@ -5,6 +5,7 @@
 mod describe;
 pub(crate) mod graph;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -46,6 +47,21 @@ pub struct QueryStageProgress {
     pub task_rows: Option<TaskMetricSummary>,
     /// The distribution of task run times. A running task is included once it has outlasted all finished ones.
     pub task_ms: Option<TaskMetricSummary>,
+    /// The bytes that the operators of the finished tasks spilled to disk.
+    pub spilled_bytes: u64,
+    /// The period in which each executor had tasks, by executor ID.
+    pub executors: BTreeMap<String, ExecutorSpan>,
+}
+
+/// The period in which one executor ran tasks of a stage, in milliseconds on the scheduler's clock.
+#[derive(Debug, Clone, Copy)]
+pub struct ExecutorSpan {
+    /// The Unix time at which its first task was scheduled.
+    pub start_ms: u64,
+    /// The Unix time at which its last task ended, or the current time.
+    pub end_ms: u64,
+    /// The total duration of its tasks.
+    pub busy_ms: u64,
 }
 
 /// The state of a query stage.

@@ -14,6 +14,7 @@ pub mod exit;
 pub mod gc;
 pub mod gc_roots;
 pub mod inspection_task;
+pub mod job_history;
 pub mod job_request;
 pub mod job_result;
 pub mod json_store;

@@ -9,6 +9,7 @@
 
 mod aliases;
 mod latest;
+mod paging;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -59,6 +59,8 @@ const CASES: &[(&str, Requirement)] = &[
     ("/sheaf.v1.JobService/WatchJob", RoleForObject(Viewer)),
     ("/sheaf.v1.JobService/GetJob", RoleForObject(Viewer)),
     ("/sheaf.v1.JobService/ListJobs", AnyRole),
+    ("/sheaf.v1.JobService/SearchJobs", AnyRole),
+    ("/sheaf.v1.JobService/GetJobActivity", RoleForObject(Viewer)),
     ("/sheaf.v1.JobService/CancelJob", RoleForObject(Editor)),
     ("/sheaf.v1.JobService/RetryJob", RoleForObject(Editor)),
     ("/sheaf.v1.JobService/GetJobLog", RoleForObject(Viewer)),
@@ -238,6 +240,8 @@ impl RequestFixture {
             "WatchJob" => client.watch_job(v1::WatchJobRequest { job }).await.map(drop),
             "GetJob" => client.get_job(v1::GetJobRequest { job }).await.map(drop),
             "ListJobs" => client.list_jobs(v1::ListJobsRequest::default()).await.map(drop),
+            "SearchJobs" => client.search_jobs(v1::SearchJobsRequest { search: "{}".to_owned() }).await.map(drop),
+            "GetJobActivity" => client.get_job_activity(v1::GetJobActivityRequest { job }).await.map(drop),
             "CancelJob" => client.cancel_job(v1::CancelJobRequest { job }).await.map(drop),
             "RetryJob" => client.retry_job(v1::RetryJobRequest { job, idempotency_key: "retry".to_owned() }).await.map(drop),
             "GetJobLog" => client.get_job_log(v1::GetJobLogRequest { job, ..Default::default() }).await.map(drop),
@@ -263,7 +267,7 @@ impl RequestFixture {
         let (mut client, namespace, name) = (ModelServiceClient::new(channel), "red".to_owned(), "absent".to_owned());
         let not_found = "model `absent";
         match method {
-            "ListModels" => client.list_models(v1::ListModelsRequest { namespace }).await.map(drop),
+            "ListModels" => client.list_models(v1::ListModelsRequest { namespace, ..Default::default() }).await.map(drop),
             "GetModel" => accept_error(client.get_model(v1::GetModelRequest { namespace, reference: name }).await, not_found),
             "ReadModelDocument" => {
                 let request = v1::ReadModelDocumentRequest { namespace, reference: name, ..Default::default() };

@@ -50,6 +50,7 @@ pub fn options(dir: &Path, trust: ClusterCredentials) -> CoordinatorOptions {
         speculation: true,
         reduce_scatter: Default::default(),
         admin: None,
+        ui_url: None,
         background: Default::default(),
         checkpoint_interval: Duration::from_secs(5),
     }

@@ -23,7 +23,7 @@ impl RemoteCluster {
 
     /// Returns every version of every model.
     pub async fn list_models(&self) -> Result<Vec<ModelRecord>, CommandError> {
-        let request = v1::ListModelsRequest { namespace: self.namespace.clone() };
+        let request = v1::ListModelsRequest { namespace: self.namespace.clone(), ..Default::default() };
         let (mut responses, mut records) = (self.model_client().list_models(request).await?.into_inner(), Vec::new());
         while let Some(response) = responses.message().await? {
             records.push(parse_response(response.record)?);

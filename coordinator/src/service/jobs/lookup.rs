@@ -5,13 +5,14 @@
 use std::cmp::Reverse;
 
 use sheaf_cluster::id::{JobId, Millis};
-use sheaf_cluster::replicated_state::{JobOutcome, JobRecord, JobState};
+use sheaf_cluster::replicated_state::JobRecord;
 use sheaf_proto::v1;
 use tonic::Status;
 
 use super::unavailable_status;
 use crate::access::Caller;
 use crate::context::CoordinatorContext;
+use crate::job_activity::state_name;
 use crate::query_registry::is_query_id;
 use crate::tenancy::can_view;
 
@@ -73,7 +74,7 @@ pub async fn list_jobs(
     let limit = if limit == 0 { usize::MAX } else { limit as usize };
     let read = context.log.read(move |jobs| {
         let is_match = |record: &JobRecord| {
-            (state.is_empty() || name(&record.state) == state)
+            (state.is_empty() || state_name(&record.state) == state)
                 && (namespace.is_empty() || record.namespace == namespace)
                 && can_view(caller, &record.namespace)
         };
@@ -103,15 +104,4 @@ pub fn list_queries(context: &CoordinatorContext, caller: &Caller, request: &v1:
         queries.truncate(request.limit as usize);
     }
     queries
-}
-
-/// Returns the name of a job state, as shown in the API.
-pub fn name(state: &JobState) -> &'static str {
-    match state {
-        JobState::Queued => "queued",
-        JobState::Running => "running",
-        JobState::Ended(JobOutcome::Succeeded { .. }) => "succeeded",
-        JobState::Ended(JobOutcome::Failed { .. }) => "failed",
-        JobState::Ended(JobOutcome::Cancelled) => "cancelled",
-    }
 }

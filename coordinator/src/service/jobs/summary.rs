@@ -9,9 +9,9 @@ use sheaf_cluster::replicated_state::{JobOutcome, JobRecord, JobState};
 use sheaf_proto::v1;
 use tonic::Status;
 
-pub use super::lookup::name as state_name;
 use super::{fail_kind_to_proto, internal_status, waiting_reason};
 use crate::context::CoordinatorContext;
+use crate::job_activity::state_name;
 use crate::tenancy;
 use crate::wire::serialize_result;
 

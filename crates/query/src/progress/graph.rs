@@ -1,5 +1,6 @@
 //! Converts Ballista's execution graph into per-stage progress.
 
+use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ballista_core::serde::protobuf::task_status::Status;
@@ -7,7 +8,7 @@ use ballista_core::serde::protobuf::{PartitionStats, task_status};
 use ballista_scheduler::state::execution_graph::ExecutionGraphBox;
 use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
 
-use super::{QueryStageProgress, StageState, TaskMetricSummary, describe};
+use super::{ExecutorSpan, QueryStageProgress, StageState, TaskMetricSummary, describe};
 
 /// Returns the progress of a query's stages, sorted by stage number.
 pub(crate) fn collect_stage_progress(graph: &ExecutionGraphBox) -> Vec<QueryStageProgress> {
@@ -59,7 +60,37 @@ fn stage_progress(stage_number: usize, stage: &ExecutionStage, now_ms: u128) -> 
         busy_ms,
         task_rows: TaskMetricSummary::from_values(rows),
         task_ms: TaskMetricSummary::from_values(durations_ms),
+        spilled_bytes: count_spilled_bytes(stage),
+        executors: collect_executor_spans(stage, now_ms),
     }
+}
+
+fn count_spilled_bytes(stage: &ExecutionStage) -> u64 {
+    let operators = match stage {
+        ExecutionStage::Running(stage) => stage.stage_metrics.as_deref().unwrap_or_default(),
+        ExecutionStage::Failed(stage) => stage.stage_metrics.as_deref().unwrap_or_default(),
+        ExecutionStage::Successful(stage) => stage.stage_metrics.as_slice(),
+        ExecutionStage::UnResolved(_) | ExecutionStage::Resolved(_) => return 0,
+    };
+    // DataFusion's operators use the first name, and Ballista's shuffle writer the second.
+    let values = operators.iter().flat_map(|metrics| metrics.iter()).map(|metric| metric.value());
+    values.filter(|value| matches!(value.name(), "spilled_bytes" | "spill_bytes")).map(|value| value.as_usize() as u64).sum()
+}
+
+fn collect_executor_spans(stage: &ExecutionStage, now_ms: u128) -> BTreeMap<String, ExecutorSpan> {
+    let mut spans = BTreeMap::new();
+    for task in stage.task_infos().unwrap_or_default() {
+        let (executor, end_ms) = match &task.task_status {
+            Status::Successful(status) => (&status.executor_id, task.finish_time as u64),
+            Status::Running(status) => (&status.executor_id, now_ms as u64),
+            Status::Failed(_) => continue,
+        };
+        let start_ms = task.scheduled_time as u64;
+        let span = spans.entry(executor.clone()).or_insert(ExecutorSpan { start_ms, end_ms, busy_ms: 0 });
+        (span.start_ms, span.end_ms) = (span.start_ms.min(start_ms), span.end_ms.max(end_ms));
+        span.busy_ms += end_ms.saturating_sub(start_ms);
+    }
+    spans
 }
 
 /// Returns the number of rows that earlier stages shuffled to a task.

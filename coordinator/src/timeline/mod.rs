@@ -1,0 +1,189 @@
+//! Worker timelines and learning curves of running jobs, recorded from the reports that workers send anyway.
+
+mod histogram;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use sheaf_cluster::id::JobId;
+use sheaf_learn::algorithm::ProgressMetric;
+use sheaf_proto::v1;
+use sheaf_query::{QueryProgressSnapshot, QueryWorker, TaskMetricSummary};
+use sheaf_records::job_history::{JobActivity, SqlStageSummary, WorkerLane, WorkerTimeline, abbreviate, thin_curve};
+
+use self::histogram::{ActivityHistogram, LaneKey};
+use crate::clock::now;
+
+const MAX_WORKER_NAME_CHARS: usize = 64;
+const MAX_DESCRIPTION_CHARS: usize = 300;
+
+/// The recordings of all running jobs. It is cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct JobTimelines(Arc<Mutex<TimelineState>>);
+
+#[derive(Debug, Default)]
+struct TimelineState {
+    jobs: BTreeMap<JobId, JobRecording>,
+    /// The names of the connected workers.
+    worker_names: BTreeMap<u64, String>,
+}
+
+#[derive(Debug, Clone)]
+struct JobRecording {
+    histogram: ActivityHistogram,
+    /// The workers that left during the job, without their intervals.
+    departed: BTreeMap<LaneKey, WorkerLane>,
+    /// The learning curve, and the SQL stages that ran under earlier leaders.
+    activity: JobActivity,
+}
+
+impl JobRecording {
+    fn new(start_ms: u64) -> Self {
+        Self { histogram: ActivityHistogram::new(start_ms), departed: BTreeMap::new(), activity: JobActivity::default() }
+    }
+
+    fn add_query(&mut self, progress: QueryProgressSnapshot) {
+        let query = self.activity.stages.last().map_or(1, |stage| stage.query + 1);
+        let to_array = |TaskMetricSummary { min, median, max }| [min, median, max];
+        for stage in progress.stages {
+            for (executor, span) in &stage.executors {
+                let Some(worker) = QueryWorker::parse_worker_id(executor) else { continue };
+                let span_us = span.end_ms.saturating_sub(span.start_ms) * 1000;
+                self.histogram.add(LaneKey::Worker(worker), span.end_ms, span_us, [0, 0, 0, 0, span_us.min(span.busy_ms * 1000)]);
+            }
+            self.activity.stages.push(SqlStageSummary {
+                query,
+                stage: stage.stage,
+                description: abbreviate(&stage.description, MAX_DESCRIPTION_CHARS),
+                state: stage.state.name().to_owned(),
+                tasks: stage.tasks,
+                tasks_done: stage.tasks_done,
+                rows: stage.rows,
+                spilled_bytes: stage.spilled_bytes,
+                task_rows: stage.task_rows.map(to_array),
+                task_ms: stage.task_ms.map(to_array),
+            });
+        }
+    }
+}
+
+impl JobTimelines {
+    fn lock(&self) -> MutexGuard<'_, TimelineState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts to record a job, unless its recording was restored.
+    pub fn start(&self, job: &JobId) {
+        self.lock().jobs.entry(job.clone()).or_insert_with(|| JobRecording::new(now().0));
+    }
+
+    /// Continues the recording that an earlier leader stored.
+    pub fn restore(&self, job: &JobId, mut activity: JobActivity) {
+        let WorkerTimeline { start_ms, interval_ms, lanes, truncated } = std::mem::take(&mut activity.timeline);
+        if lanes.is_empty() {
+            return;
+        }
+        let mut recording = JobRecording::new(start_ms);
+        recording.histogram.is_truncated = truncated;
+        for (position, mut lane) in lanes.into_iter().enumerate() {
+            for (percentages, count) in std::mem::take(&mut lane.intervals).into_iter().zip(1u64..) {
+                let times = percentages.map(|percentage| u64::from(percentage) * interval_ms * 10);
+                recording.histogram.add(LaneKey::Restored(position), start_ms + count * interval_ms, interval_ms * 1000, times);
+            }
+            if lane.left_ms.is_none() {
+                (lane.left_ms, lane.left_reason) = (Some(activity.updated_ms), Some("failover".to_owned()));
+            }
+            recording.departed.insert(LaneKey::Restored(position), lane);
+        }
+        activity.stages.retain(|stage| stage.state == "done");
+        self.lock().jobs.insert(job.clone(), JobRecording { activity, ..recording });
+    }
+
+    /// Drops the recording of a job that has ended.
+    pub fn remove(&self, job: &JobId) {
+        self.lock().jobs.remove(job);
+    }
+
+    /// Returns the jobs that are being recorded.
+    pub fn list_jobs(&self) -> Vec<JobId> {
+        self.lock().jobs.keys().cloned().collect()
+    }
+
+    /// Records the name of a new worker.
+    pub fn record_join(&self, worker: u64, name: &str) {
+        self.lock().worker_names.insert(worker, abbreviate(name, MAX_WORKER_NAME_CHARS));
+    }
+
+    /// Marks a worker's departure in every running job, because it may have had work that it never reported.
+    pub fn record_departure(&self, worker: u64, is_drained: bool) {
+        let (mut state, key, now_ms) = (self.lock(), LaneKey::Worker(worker), now().0);
+        let Some(name) = state.worker_names.remove(&worker) else { return };
+        let left_reason = Some(if is_drained { "drained" } else { "lost" }.to_owned());
+        let lane = WorkerLane { worker, name, left_ms: Some(now_ms), left_reason, intervals: Vec::new() };
+        for recording in state.jobs.values_mut() {
+            recording.histogram.add(key, now_ms, 0, [0; 5]);
+            if recording.histogram.lanes.contains_key(&key) {
+                recording.departed.insert(key, lane.clone());
+            }
+        }
+    }
+
+    /// Records work that a worker has just finished.
+    pub fn record_work(&self, job: &JobId, worker: u64, spent: &v1::Spent) {
+        if let Some(recording) = self.lock().jobs.get_mut(job) {
+            let times = [spent.read_ns, spent.compute_ns, spent.merge_ns + spent.fetch_ns, 0, 0].map(|ns| ns / 1000);
+            recording.histogram.add(LaneKey::Worker(worker), now().0, times.iter().sum(), times);
+        }
+    }
+
+    /// Records the idle time of each worker in a step that has just ended.
+    pub fn record_waits(&self, job: &JobId, idle_ns: &BTreeMap<u64, u64>) {
+        if let Some(recording) = self.lock().jobs.get_mut(job) {
+            let now_ms = now().0;
+            for (worker, ns) in idle_ns {
+                recording.histogram.add(LaneKey::Worker(*worker), now_ms, ns / 1000, [0, 0, 0, ns / 1000, 0]);
+            }
+        }
+    }
+
+    /// Adds the last of a stage's reports to the learning curve.
+    pub fn record_loss(&self, job: &JobId, reports: &[Vec<ProgressMetric>]) {
+        let find = |name: &str| reports.last()?.iter().find(|metric| metric.name == name).map(|metric| metric.value);
+        let Some(loss) = find("loss") else { return };
+        let iteration = find("trees").or_else(|| find("epochs")).map_or(reports.len() as u64, |rounds| rounds as u64);
+        if let Some(recording) = self.lock().jobs.get_mut(job) {
+            let curve = &mut recording.activity.curve;
+            // A round can take several steps, and a new stage or a resumed one goes back to an earlier iteration.
+            curve.truncate(curve.partition_point(|point| point.0 < iteration));
+            curve.push((iteration, Some(loss as f32), find("validation_loss").map(|loss| loss as f32)));
+            thin_curve(curve);
+        }
+    }
+
+    /// Returns the curve, timeline and SQL stages of a job that is being recorded, given the progress of its queries.
+    pub fn snapshot(&self, job: &JobId, queries: Vec<QueryProgressSnapshot>) -> Option<JobActivity> {
+        // Work on a copy, because the event loop needs the lock.
+        let (mut recording, mut names) = {
+            let state = self.lock();
+            (state.jobs.get(job)?.clone(), state.worker_names.clone())
+        };
+        queries.into_iter().for_each(|query| recording.add_query(query));
+        let JobRecording { mut histogram, mut departed, activity } = recording;
+        histogram.limit_size();
+        let mut lanes = Vec::new();
+        for (key, cells) in &histogram.lanes {
+            let lane = match (departed.remove(key), *key) {
+                (None, LaneKey::Worker(worker)) => {
+                    WorkerLane { worker, name: names.remove(&worker).unwrap_or_default(), ..WorkerLane::default() }
+                }
+                (lane, _) => lane.unwrap_or_default(),
+            };
+            lanes.push(WorkerLane { intervals: cells.iter().map(|cell| histogram.to_percentages(*cell)).collect(), ..lane });
+        }
+        let (start_ms, interval_ms) = (histogram.start_ms, histogram.interval_us / 1000);
+        Some(JobActivity {
+            timeline: WorkerTimeline { start_ms, interval_ms, lanes, truncated: histogram.is_truncated },
+            ..activity
+        })
+    }
+}
