@@ -4,7 +4,6 @@
 
 mod admission;
 mod body;
-mod connections;
 mod http_error;
 mod inference;
 mod json_response;
@@ -21,6 +20,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use sheaf_records::registry::ModelRegistry;
+use sheaf_runtime::http_server;
 use sheaf_runtime::tls::ServerTls;
 use sheaf_runtime::webhook::AlertWebhook;
 use tokio::net::TcpListener;
@@ -126,7 +126,7 @@ impl ModelServer {
             let (state, drained) = (Arc::clone(&self.state), drained.clone());
             tasks.spawn(async move { state.models[index].run_background_tasks(&state, &drained).await });
         }
-        let serving = connections::serve(self.listener, self.tls, routes::router(Arc::clone(&self.state)), shutdown);
+        let serving = http_server::serve(self.listener, self.tls, routes::router(Arc::clone(&self.state)), shutdown);
         tokio::select! {
             () = serving => drained.cancel(),
             never = self.state.admission.reload_tokens(&self.state.options) => match never {},
