@@ -30,6 +30,7 @@ use sheaf_sql::workarounds::window_ignore_nulls::{self, FlaggedWindowFunc};
 use super::bucket::{BucketExec, BucketSpec};
 use super::shard_writer::{ShardWriterOptions, ShardsExec};
 use crate::workarounds::deep_plans::PieceConverter;
+use crate::workarounds::join_barrier::JoinBarrierExec;
 use crate::workarounds::plan_roundtrip_check;
 
 /// The magic prefix of Sheaf's payloads. No protobuf message starts with these bytes.
@@ -50,6 +51,8 @@ enum EncodedOperator {
     /// reports.
     #[serde(rename = "beyond")]
     ResetEquivalences,
+    /// A [`JoinBarrierExec`], which hides the row order and the constant columns of hash joins.
+    JoinBarrier,
     /// A [`SequentialUnionExec`], which reads its inputs one after another into one partition.
     #[serde(rename = "in_turn")]
     SequentialUnion,
@@ -153,6 +156,7 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::PythonTable(spec) => Arc::new(PythonTableExec::try_new(input, *spec, self.host.clone())?),
             EncodedOperator::ReadFiles(spec) => Arc::new(ReadFilesExec::try_new(input, spec)?),
             EncodedOperator::RequireSinglePartition => input,
+            EncodedOperator::JoinBarrier => Arc::new(JoinBarrierExec::new(input)?),
             EncodedOperator::ResetEquivalences => Arc::new(ResetEquivalencesExec::new(input)?),
             EncodedOperator::RowFormatScan(_) | EncodedOperator::SequentialUnion => {
                 return Err(DataFusionError::Internal("a scan or union was decoded as a unary operator".to_owned()));
@@ -182,6 +186,8 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::RequireSinglePartition
         } else if node.is::<ResetEquivalencesExec>() {
             EncodedOperator::ResetEquivalences
+        } else if node.is::<JoinBarrierExec>() {
+            EncodedOperator::JoinBarrier
         } else if node.is::<SequentialUnionExec>() {
             EncodedOperator::SequentialUnion
         } else if let Some((format, scan)) = to_serializable_scan(node.as_ref()) {

@@ -17,10 +17,10 @@ use sheaf_sql::session::{SKIP_AGGREGATE_SCHEMA_CHECK, create_session};
 use sheaf_storage::stores::StoreRegistry;
 
 use super::codec::SheafPhysicalCodec;
-use super::task_memory::{MemoryMode, task_bytes};
+use super::task_memory::{MIN_TASK_BYTES, MemoryMode, task_bytes};
 use crate::shuffle::partition_count;
 use crate::tuning::QueryTuning;
-use crate::workarounds::broadcast_join_fallback::BroadcastJoinFallback;
+use crate::workarounds::stage_replanning::GuardStageReplanning;
 
 /// Maximum size in bytes of the build side of a broadcast join.
 const BROADCAST_BYTES: usize = 10 << 20;
@@ -28,7 +28,7 @@ const BROADCAST_BYTES: usize = 10 << 20;
 /// Maximum number of bytes of shuffle output that a task buffers before writing. Below this, it buffers 2 MiB per
 /// partition.
 const MAX_SHUFFLE_BUFFER_BYTES: usize = 32 << 20;
-/// Minimum task memory in bytes for hash joins and large shuffle batches. Below it, rows that the memory pool does not
+/// Minimum task memory in bytes for large hash tables and shuffle batches. Below it, rows that the memory pool does not
 /// track are significant.
 const LARGE_TASK_BYTES: usize = 256 << 20;
 
@@ -73,7 +73,7 @@ pub(super) fn base_config() -> SessionConfig {
 
 /// Returns the session configuration for one query.
 pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
-    let use_hash_joins = tuning.mode == MemoryMode::HashJoins && tuning.task_bytes >= LARGE_TASK_BYTES;
+    let use_hash_joins = tuning.mode != MemoryMode::Exclusive && tuning.task_bytes as u64 >= MIN_TASK_BYTES;
     let broadcast_bytes = BROADCAST_BYTES.min(tuning.task_bytes / 16);
     let shuffle_buffer_bytes = MAX_SHUFFLE_BUFFER_BYTES.min(tuning.partitions.saturating_mul(2 << 20));
     let mut config = base_config()
@@ -97,8 +97,10 @@ pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
     config.options_mut().execution.perfect_hash_join_small_build_threshold = (tuning.task_bytes / 1024).min(1 << 20);
     if let Some(settings) = config.options_mut().extensions.get_mut::<QuerySettings>() {
         settings.replica_dir = tuning.replica_dir.clone().unwrap_or_default();
-        // The build side of a hash join may take a quarter of the task's memory.
-        settings.build_bytes = if use_hash_joins { tuning.task_bytes / 4 } else { 0 };
+        // The build side of a hash join may take this part of the task's memory, as long as estimates are trusted.
+        let divisor = if tuning.task_bytes >= LARGE_TASK_BYTES { 4 } else { 8 };
+        settings.build_bytes =
+            if use_hash_joins && tuning.mode == MemoryMode::HashJoins { tuning.task_bytes / divisor } else { 0 };
         // A shuffle block (one task's output for one partition) varies around its planned size, so allow twice that.
         settings.block_bytes = 2 * partition_count::block_bytes(tuning.task_bytes);
         settings.exclusive = tuning.mode == MemoryMode::Exclusive;
@@ -141,7 +143,7 @@ pub(super) fn session_state(stores: &StoreRegistry, config: SessionConfig, now_n
     SessionStateBuilder::new_from_existing(create_session(stores, now_ns).state())
         .with_config(config.with_extension(Arc::new(stores.user_code().clone())))
         .with_optimizer_rules(optimizer::guard_rules(ballista_core::optimizer::ballista_default_optimizer_rules()))
-        .with_physical_optimizer_rules(vec![Arc::new(BroadcastJoinFallback(joins::distributed_rules()))])
+        .with_physical_optimizer_rules(vec![Arc::new(GuardStageReplanning(joins::distributed_rules()))])
         .build()
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A hash join is several times cheaper than sorting, but DataFusion's cannot spill, so its build side must fit in a
 //! task's memory. Joins whose build side is estimated to be larger become sort-merge joins. If an estimate is wrong and
-//! the query runs out of memory, it is replanned with only sort-merge joins.
+//! the query runs out of memory, it is replanned, and hashes only the build sides that are certain to be small.
 
 use std::sync::Arc;
 
@@ -11,9 +11,11 @@ use arrow::datatypes::{Field, Schema};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DataFusionError, JoinSide, Result};
+use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode, SortMergeJoinExec};
 use datafusion::physical_plan::projection::ProjectionExec;
@@ -25,8 +27,14 @@ use sheaf_sql::physical::{
 };
 
 use super::semi_join_reduction::SemiJoinReduction;
-use crate::workarounds::broadcast_join_fallback::is_probe_driven;
+use crate::workarounds::join_barrier::insert_join_barriers;
 use crate::workarounds::reset_properties_after_shuffle::ResetPropertiesAfterShuffle;
+use crate::workarounds::stage_replanning::{is_probe_driven, scheduler_size_estimate};
+
+/// The most bytes that a hash table needs for each row, in addition to the row itself.
+const HASH_ENTRY_BYTES: usize = 48;
+/// The rows of the smallest batch. Every operator holds that many, so they count as small however long their strings are.
+const SMALL_TABLE_ROWS: usize = 1024;
 
 /// Returns the physical optimizer rules for a distributed query.
 pub(super) fn distributed_rules() -> PhysicalRules {
@@ -52,6 +60,8 @@ impl PhysicalOptimizerRule for ChooseJoins {
         let max_build_bytes = config.extensions.get::<QuerySettings>().map_or(0, |settings| settings.build_bytes);
         let partitions = config.execution.target_partitions.max(1);
         let broadcast_threshold = config.optimizer.hash_join_single_partition_threshold;
+        // The memory for all hash tables that do not rely on an estimate. One task may hold them at the same time.
+        let mut small_table_budget = if config.optimizer.prefer_hash_join { 2 * broadcast_threshold } else { 0 };
         let transformed = plan.transform_up(|node| {
             let Some(join) = node.downcast_ref::<HashJoinExec>() else { return Ok(Transformed::no(node)) };
             // A null-aware join is only implemented as a hash join in a single task.
@@ -65,14 +75,23 @@ impl PhysicalOptimizerRule for ChooseJoins {
             .then(|| join.builder().with_partition_mode(PartitionMode::Partitioned).build())
             .transpose()?;
             let join = partitioned_join.as_ref().unwrap_or(join);
-            // Match on whether the build side fits in memory, and whether the partition mode was changed above.
-            Ok(match (build_side_fits(join, partitions, max_build_bytes)?, partitioned_join.is_some()) {
-                (false, _) => Transformed::yes(Arc::new(to_sort_merge_join(join)?)),
-                (true, true) => Transformed::yes(Arc::new(join.builder().build()?)),
-                (true, false) => Transformed::no(node),
+            if !build_side_fits(join, partitions, max_build_bytes)? {
+                // DataFusion keeps the written order of the sides if one of them has no statistics.
+                let can_swap = max_build_bytes > 0 && join.join_type().supports_swap();
+                if can_swap && max_hash_table_bytes(join.right())?.is_some_and(|bytes| bytes / partitions <= max_build_bytes) {
+                    return Ok(Transformed::yes(join.swap_inputs(PartitionMode::Partitioned)?));
+                }
+                match max_hash_table_bytes(join.left())?.filter(|bytes| *bytes < small_table_budget) {
+                    Some(bytes) => small_table_budget -= bytes,
+                    None => return Ok(Transformed::yes(Arc::new(to_sort_merge_join(join)?) as Arc<dyn ExecutionPlan>)),
+                }
+            }
+            Ok(match partitioned_join {
+                Some(join) => Transformed::yes(Arc::new(join) as Arc<dyn ExecutionPlan>),
+                None => Transformed::no(node),
             })
         });
-        Ok(transformed?.data.transform_up(fix_sort_merge_join_filter)?.data)
+        insert_join_barriers(transformed?.data.transform_up(fix_sort_merge_join_filter)?.data)
     }
 
     fn name(&self) -> &str {
@@ -91,7 +110,9 @@ impl PhysicalOptimizerRule for ChooseJoins {
 /// partitioned correctly.
 fn can_broadcast(join: &HashJoinExec, broadcast_threshold: usize) -> Result<bool> {
     // An estimate of 0 means that the size is unknown.
-    Ok(is_probe_driven(join) && (1..broadcast_threshold).contains(&broadcast_bytes(join.left().as_ref())?))
+    Ok(is_probe_driven(join)
+        && scheduler_size_estimate(join.left()).is_some_and(|bytes| bytes < broadcast_threshold)
+        && (1..broadcast_threshold).contains(&broadcast_bytes(join.left().as_ref())?))
 }
 
 /// Returns the largest available size estimate of a build side in bytes, or 0 if there is none.
@@ -116,6 +137,21 @@ fn build_side_fits(join: &HashJoinExec, partitions: usize, limit: usize) -> Resu
         PartitionMode::Partitioned | PartitionMode::Auto => partitions,
     };
     Ok(limit > 0 && estimate_output_bytes(join.left().as_ref())? / task_count <= limit)
+}
+
+/// Returns a bound on the size of a hash table of `side`, if it only filters and projects a table whose size is known.
+fn max_hash_table_bytes(side: &Arc<dyn ExecutionPlan>) -> Result<Option<usize>> {
+    let mut scan = side;
+    while scan.is::<FilterExec>() || scan.is::<ProjectionExec>() {
+        scan = scan.children()[0];
+    }
+    if !scan.is::<DataSourceExec>() {
+        return Ok(None);
+    }
+    let rows = StatisticsContext::new().compute(scan.as_ref(), &StatisticsArgs::new())?.num_rows.get_value().copied();
+    let has_fixed_width = side.schema().fields().iter().all(|field| field.data_type().is_primitive());
+    let row_bytes = estimate_row_bytes(side.as_ref()) + HASH_ENTRY_BYTES;
+    Ok(rows.filter(|rows| has_fixed_width || *rows <= SMALL_TABLE_ROWS).map(|rows| rows.saturating_mul(row_bytes)))
 }
 
 fn to_sort_merge_join(join: &HashJoinExec) -> Result<SortMergeJoinExec> {

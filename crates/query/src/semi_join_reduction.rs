@@ -23,7 +23,7 @@ use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions, StatisticsArgs};
-use sheaf_sql::physical::estimate_output_bytes;
+use sheaf_sql::physical::{QuerySettings, estimate_output_bytes};
 
 type PlanRef = Arc<dyn ExecutionPlan>;
 
@@ -38,6 +38,10 @@ pub(super) struct SemiJoinReduction;
 
 impl PhysicalOptimizerRule for SemiJoinReduction {
     fn optimize(&self, plan: PlanRef, config: &ConfigOptions) -> Result<PlanRef> {
+        // As a sort-merge join, a reduction would cost more than it saves.
+        if config.extensions.get::<QuerySettings>().is_none_or(|settings| settings.build_bytes == 0) {
+            return Ok(plan);
+        }
         let broadcast_threshold = config.optimizer.hash_join_single_partition_threshold;
         // Traverse top-down, so that a table that has been reduced can in turn reduce others.
         let transformed = plan.transform_down(|node| {

@@ -27,7 +27,7 @@ pub trait QueryMemory: Send + Sync {
 const QUERY_MEMORY_DIVISOR: u64 = 2;
 /// The minimum memory of a task that runs concurrently with others. Each task also holds decoded row groups and shuffle
 /// blocks that its memory pool does not count.
-const MIN_TASK_BYTES: u64 = 48 << 20;
+pub(super) const MIN_TASK_BYTES: u64 = 48 << 20;
 /// The task memory, in bytes, per spill file that a sort may merge at once.
 ///
 /// Without a limit on the number of files, DataFusion's merge takes all free memory, and the other sort of a sort-merge
@@ -59,9 +59,9 @@ pub(super) fn task_bytes(workers: &[QueryWorker]) -> usize {
 pub(super) enum MemoryMode {
     /// Joins build hash tables where they are estimated to fit. Hash tables cannot spill.
     HashJoins,
-    /// All joins are sort-merge joins.
+    /// Joins are sort-merge joins, unless their build side is certain to be small.
     SortMergeJoins,
-    /// In addition, each worker runs one task at a time and gives it all its query memory.
+    /// All joins are sort-merge joins, and each worker runs one task at a time and gives it all its query memory.
     Exclusive,
 }
 

@@ -38,7 +38,7 @@ FROM l AS a LEFT JOIN l AS b ON a.g = b.g;
 
 -- case: merge_limit_lost_in_replanning
 -- Replanning a stage removes a merge together with its limit.
--- workaround: crates/query/src/workarounds/broadcast_join_fallback.rs
+-- workaround: crates/query/src/workarounds/stage_replanning.rs
 -- engine: ballista
 -- set: datafusion.optimizer.prefer_existing_sort = true
 -- actual: 1; 2; 3
@@ -48,7 +48,7 @@ WHERE r > 0 GROUP BY g;
 
 -- case: demoted_broadcast_join
 -- A broadcast join becomes a shuffle join, and the sort above it reads only one partition.
--- workaround: crates/query/src/workarounds/broadcast_join_fallback.rs
+-- workaround: crates/query/src/workarounds/stage_replanning.rs
 -- engine: ballista
 -- set: datafusion.optimizer.prefer_hash_join = true
 -- ordered
@@ -58,7 +58,7 @@ SELECT x, y FROM items LEFT JOIN events ON items.k = events.k ORDER BY x, y;
 
 -- case: swapped_join_loses_order
 -- The sides of a hash join are swapped although a parent relies on its output order.
--- workaround: crates/query/src/workarounds/broadcast_join_fallback.rs
+-- workaround: crates/query/src/workarounds/join_barrier.rs
 -- engine: ballista
 -- set: datafusion.optimizer.prefer_hash_join = true
 -- set: datafusion.execution.target_partitions = 1
@@ -69,7 +69,7 @@ SELECT a.y FROM events AS a JOIN events AS b USING (k) ORDER BY a.y DESC;
 
 -- case: constant_lost_in_replanned_join
 -- A window relies on a constant that is no longer known after a join is replanned.
--- workaround: crates/query/src/workarounds/broadcast_join_fallback.rs
+-- workaround: crates/query/src/workarounds/join_barrier.rs
 -- engine: ballista
 -- set: datafusion.optimizer.prefer_hash_join = true
 -- actual: error: All partition by columns should have an ordering
@@ -78,7 +78,7 @@ SELECT sum(c) OVER (PARTITION BY c) FROM (SELECT 1 AS c FROM items) WHERE NOT EX
 
 -- case: swapped_join_in_union
 -- After the sides of a join without keys are swapped, every task of a union runs that branch.
--- workaround: crates/query/src/workarounds/broadcast_join_fallback.rs
+-- workaround: crates/query/src/workarounds/stage_replanning.rs
 -- engine: ballista
 -- set: datafusion.optimizer.prefer_hash_join = true
 -- actual: false

@@ -1,61 +1,45 @@
-//! Falls back to sort-merge joins when Ballista could invalidate a broadcast join.
+//! Guards against stage replanning: the changes that Ballista's scheduler makes to a finished plan.
 //!
 //! Ballista 55 converts a broadcast join to a shuffle join unless it knows that the build side is small. It does not
 //! replan the operators above the join. A sort that expects one input partition then reads only the first of several
-//! and loses rows.
+//! and loses rows. It also removes merges and swaps the sides of joins without keys.
 //!
-//! This rule detects such plans and replans them with sort-merge joins, which Ballista does not rewrite.
+//! Each guard changes the plan only around the affected operator. `join_barrier` protects the order of rows.
 
 use std::sync::Arc;
 
-use datafusion::common::Result;
+use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{JoinType, Result};
+use datafusion::physical_expr::expressions::UnKnownColumn;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, PartitionMode};
 use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
-use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::union::UnionExec;
-use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning, StatisticsArgs};
-use sheaf_sql::physical::{PhysicalRules, QuerySettings, RequireSinglePartitionExec};
-
-use datafusion::common::JoinType;
+use sheaf_sql::physical::{PhysicalRules, RequireSinglePartitionExec};
 
 type PlanRef = Arc<dyn ExecutionPlan>;
 
-/// The largest size in bytes that Ballista's scheduler assumes for one value.
-const MAX_VALUE_BYTES: usize = 32;
-
-/// Runs all wrapped rules, and runs them again without hash joins if Ballista could invalidate the result.
+/// Runs all wrapped rules, and adds the guards to their result.
 #[derive(Debug)]
-pub(crate) struct BroadcastJoinFallback(pub(crate) PhysicalRules);
+pub(crate) struct GuardStageReplanning(pub(crate) PhysicalRules);
 
-impl PhysicalOptimizerRule for BroadcastJoinFallback {
+impl PhysicalOptimizerRule for GuardStageReplanning {
     fn optimize(&self, plan: PlanRef, config: &ConfigOptions) -> Result<PlanRef> {
-        let run_rules =
-            |config: &ConfigOptions| self.0.iter().try_fold(Arc::clone(&plan), |plan, rule| rule.optimize(plan, config));
-        let optimized = isolate_union_branches(protect_merge_limits(run_rules(config)?, /* is_below_shuffle */ false)?)?;
-        // Keep this plan unless it relies on properties that Ballista may invalidate.
-        if !may_lose_ordering(&optimized, /* is_order_required */ true)
-            && !optimized.exists(|node| Ok(may_lose_partitioning(node, config) || may_lose_constants(node)?))?
-        {
-            return Ok(optimized);
-        }
-        // A build-side limit of zero turns hash joins into sort-merge joins.
-        let mut fallback_config = config.clone();
-        if let Some(settings) = fallback_config.extensions.get_mut::<QuerySettings>() {
-            settings.build_bytes = 0;
-        }
-        isolate_union_branches(protect_merge_limits(run_rules(&fallback_config)?, /* is_below_shuffle */ false)?)
+        let plan = self.0.iter().try_fold(plan, |plan, rule| rule.optimize(plan, config))?;
+        let plan = isolate_union_branches(protect_merge_limits(plan, /* is_below_shuffle */ false)?)?;
+        // This guard comes last and works upward, because every guard can change the size estimates above it.
+        Ok(plan.transform_up(|node| restore_partitioning(node, config))?.data)
     }
 
     fn name(&self) -> &str {
-        "broadcast_join_fallback"
+        "guard_stage_replanning"
     }
 
     fn schema_check(&self) -> bool {
@@ -98,45 +82,42 @@ fn as_broadcast_join(node: &PlanRef) -> Option<&HashJoinExec> {
     node.downcast_ref::<HashJoinExec>().filter(|join| *join.partition_mode() == PartitionMode::CollectLeft && !join.null_aware)
 }
 
-/// Returns whether a required ordering passes through a hash join, whose sides Ballista may swap once their sizes are
-/// known.
-///
-/// `is_order_required` is whether the parent relies on this node's output order.
-fn may_lose_ordering(node: &PlanRef, is_order_required: bool) -> bool {
-    let propagates_order = is_order_required && node.output_ordering().is_some() && !node.is::<SortExec>();
-    let mut inputs = node.children().into_iter().zip(node.required_input_ordering());
-    (propagates_order && node.is::<HashJoinExec>())
-        || inputs.any(|(input, order)| may_lose_ordering(input, propagates_order || order.is_some()))
-}
-
-/// Returns whether `node` is a broadcast join that Ballista may convert to a shuffle join, although it advertises a
-/// specific output partitioning.
-fn may_lose_partitioning(node: &PlanRef, config: &ConfigOptions) -> bool {
-    let Some(join) = as_broadcast_join(node) else { return false };
-    let partitioning = node.output_partitioning();
-    let has_known_partitioning = config.execution.target_partitions > 1
-        && (partitioning.partition_count() == 1 || matches!(partitioning, Partitioning::Hash(..)));
-    let is_small = || {
-        scheduler_size_estimate(join.left()).is_some_and(|bytes| bytes < config.optimizer.hash_join_single_partition_threshold)
+/// Adds a shuffle above a broadcast join that Ballista will convert to a shuffle join, so that its output still has the
+/// partitioning that the operators above it were planned for.
+fn restore_partitioning(node: PlanRef, config: &ConfigOptions) -> Result<Transformed<PlanRef>> {
+    let threshold = config.optimizer.hash_join_single_partition_threshold;
+    let is_converted = |join: &HashJoinExec| {
+        !is_probe_driven(join) || scheduler_size_estimate(join.left()).is_none_or(|bytes| bytes >= threshold)
     };
-    has_known_partitioning && !(is_probe_driven(join) && is_small())
-}
-
-/// Returns whether `node` is a window above a broadcast join with constant columns.
-///
-/// The planner may have omitted the window's sort on those columns, but a stage does not know that columns from another
-/// stage are constant.
-fn may_lose_constants(node: &PlanRef) -> Result<bool> {
-    let has_constants = |node: &PlanRef| !node.equivalence_properties().constants().is_empty();
-    let is_window = node.is::<WindowAggExec>() || node.is::<BoundedWindowAggExec>();
-    Ok(is_window && node.exists(|descendant| Ok(as_broadcast_join(descendant).is_some() && has_constants(descendant)))?)
+    if config.execution.target_partitions == 1 || !as_broadcast_join(&node).is_some_and(is_converted) {
+        return Ok(Transformed::no(node));
+    }
+    let partitioning = node.output_partitioning().clone();
+    // No operator can rely on a key that the join does not output.
+    let has_keys = matches!(&partitioning, Partitioning::Hash(keys, _) if keys.iter().all(|key| !key.is::<UnKnownColumn>()));
+    let restored: PlanRef = if partitioning.partition_count() == 1 {
+        Arc::new(RequireSinglePartitionExec::new(Arc::new(CoalescePartitionsExec::new(node)), None))
+    } else if has_keys {
+        Arc::new(RepartitionExec::try_new(node, partitioning)?)
+    } else {
+        return Ok(Transformed::no(node));
+    };
+    Ok(Transformed::yes(restored))
 }
 
 /// Returns an upper bound on the Ballista scheduler's size estimate for a join side, or `None` if it has no estimate.
-fn scheduler_size_estimate(side: &PlanRef) -> Option<usize> {
+pub(crate) fn scheduler_size_estimate(side: &PlanRef) -> Option<usize> {
     let statistics = StatisticsContext::new().compute(side.as_ref(), &StatisticsArgs::new()).ok()?;
     let [bytes, rows] = [&statistics.total_byte_size, &statistics.num_rows].map(|n| n.get_value().copied().filter(|n| *n > 0));
-    bytes.or(rows.map(|rows| rows.saturating_mul(MAX_VALUE_BYTES * side.schema().fields().len().max(1))))
+    // The scheduler assumes 32 bytes for most types other than numbers, including timestamps.
+    let width = |data_type: &DataType| match data_type {
+        DataType::Decimal128(_, _) => 16,
+        DataType::Boolean | DataType::Int32 | DataType::Float32 | DataType::Date32 => 4,
+        _ if data_type.is_integer() || *data_type == DataType::Float64 => 8,
+        _ => 32_usize,
+    };
+    let row_bytes: usize = side.schema().fields().iter().map(|field| width(field.data_type())).sum();
+    bytes.or(rows.map(|rows| rows.saturating_mul(row_bytes.max(8))))
 }
 
 /// Returns whether the join's output can be computed per probe row, so that the build side can be broadcast.
