@@ -6,12 +6,10 @@ import json
 import random
 import re
 import subprocess
-import zipfile
 
 import duckdb
 import polars as pl
 import pyarrow as pa
-import pyarrow.orc
 import pyarrow.parquet as pq
 from program import PROGRAM, Case
 
@@ -152,12 +150,9 @@ class PartitionFolders(FormatCase):
 
 class UnsupportedFormats(FormatCase):
     def test_error_names_the_format(self):
-        (self.folder / "orc").mkdir()
-        pyarrow.orc.write_table(pa.table({"a": [1]}), self.folder / "orc/part-0.orc")
-        self.put("orc/_SUCCESS", "")
-        with zipfile.ZipFile(self.folder / "Book.XLSX", "w") as book:
-            book.writestr("xl/workbook.xml", "<workbook/>")
-        for path, words in [("orc", "ORC"), ("orc/part-0.orc", "ORC"), ("orc/*.orc", "ORC"), ("Book.XLSX", "Excel")]:
+        for name in ["sas/part-0.sas7bdat", "sas/_SUCCESS", "Book.ODS"]:
+            self.put(name, b"\0")
+        for path, words in [("sas", "SAS"), ("sas/part-0.sas7bdat", "SAS"), ("sas/p*", "SAS"), ("Book.ODS", "Open")]:
             with self.subTest(path):
                 self.assertRegex(self.error(f"data schema {path}"), f"{words}.*not supported")
 

@@ -1,0 +1,44 @@
+"""The strategy is chosen for each join, and joins that Ballista replans give DuckDB's rows in DuckDB's order."""
+
+import duckdb
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+from program import Case
+from query_cluster import start_cluster
+
+SMALL_JOINS = [
+    # The order of the probe side, which is lost if the sides are swapped.
+    "SELECT a.x FROM facts a JOIN facts b USING (id) ORDER BY a.x NULLS LAST",
+    "SELECT f.id, count(*) OVER (PARTITION BY f.x) FROM facts f JOIN shops s USING (k) ORDER BY 1, 2",
+    # A constant of the build side, which the stage of the join does not know.
+    "SELECT f.id, rank() OVER (PARTITION BY s.x ORDER BY f.id) FROM facts f JOIN shops s USING (k) "
+    "WHERE s.x = 1 ORDER BY 1, 2",
+    # Build sides without statistics.
+    "SELECT f.id, s.id AS shop FROM (SELECT * FROM shops ORDER BY id LIMIT 9) s JOIN facts f USING (k) ORDER BY 1, 2",
+    "SELECT f.x, sum(n) FROM (SELECT * FROM shops ORDER BY id LIMIT 9) s "
+    "JOIN (SELECT x, count(*) AS n FROM facts GROUP BY x) f ON s.k = f.x GROUP BY f.x ORDER BY 1",
+    "SELECT s.id, count(f.id) FROM shops s LEFT JOIN facts f ON s.k = f.k AND s.x < f.x GROUP BY 1 ORDER BY 1",
+]
+
+
+class JoinStrategy(Case):
+    def test_small_build_sides_are_hashed(self):
+        rng, peer, flags = np.random.default_rng(49), self.enterContext(duckdb.connect()), []
+        for name, rows in [("shops", 30), ("facts", 2000), ("large", 3_000_000)]:
+            k, x = (pa.array(rng.integers(0, top, rows), mask=rng.random(rows) < 0.1) for top in (20, 4))
+            table = pa.table({"id": np.arange(rows), "k": k, "x": x})
+            pq.write_table(table, self.folder / f"{name}.parquet")
+            peer.register(name, table)
+            flags.append(f"--table={name}={name}.parquet")
+        for workers, threads in [(1, 1), (2, 2)]:
+            with start_cluster(self.folder, workers, threads, "256MiB") as cluster:
+                for query in SMALL_JOINS:
+                    with self.subTest(query, workers=workers):
+                        rows = [tuple(row.values()) for row in cluster.query(query, *flags).to_pylist()]
+                        self.assertEqual(rows, peer.sql(query).fetchall())
+                        self.assertNotIn(b"SortMergeJoin", cluster.run_sql(query, *flags, "--explain"))
+                with self.subTest("a large and a small join", workers=workers):
+                    query = "SELECT a.x, b.k + b.x FROM large a JOIN large b USING (id) JOIN shops s ON s.k = a.k"
+                    plan = cluster.run_sql(query, *flags, "--explain")
+                    self.assertEqual((plan.count(b"SortMergeJoin"), plan.count(b"HashJoin")), (1, 1), plan.decode())
