@@ -43,6 +43,8 @@ const NOTEBOOK_ENVIRONMENT: PythonEnvironment = PythonEnvironment {
         "statsmodels",
         "clarabel",
         "lifelines",
+        "openpyxl",
+        "xlwt",
         if cfg!(target_os = "linux") { "xgboost-cpu" } else { "xgboost" },
     ],
     modules: &[
@@ -64,6 +66,8 @@ const NOTEBOOK_ENVIRONMENT: PythonEnvironment = PythonEnvironment {
         "statsmodels",
         "clarabel",
         "lifelines",
+        "openpyxl",
+        "xlwt",
         "xgboost",
     ],
 };
@@ -82,8 +86,21 @@ const SPARK_ENVIRONMENT: PythonEnvironment = PythonEnvironment {
         "clarabel",
         "networkx",
         "gensim",
+        "duckdb",
     ],
-    modules: &["pyspark", "implicit", "pyarrow", "pandas", "polars", "sklearn", "statsmodels", "clarabel", "networkx", "gensim"],
+    modules: &[
+        "pyspark",
+        "implicit",
+        "pyarrow",
+        "pandas",
+        "polars",
+        "sklearn",
+        "statsmodels",
+        "clarabel",
+        "networkx",
+        "gensim",
+        "duckdb",
+    ],
 };
 
 /// Returns a Python interpreter that has ONNX Runtime and DuckDB. It is `SHEAF_PYTHON` if that is set, and otherwise a

@@ -110,6 +110,33 @@ fn file_formats_match_their_writers() {
 }
 
 #[test]
+fn orc_files_match_pyarrow() {
+    passes("test_orc");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn orc_files_from_spark_and_damaged_ones() {
+    passes_with(spark_python(), "test_orc_full");
+}
+
+#[test]
+fn workbooks_match_their_writers() {
+    passes("test_excel");
+}
+
+#[test]
+fn join_strategy_is_chosen_per_join() {
+    passes("test_join_strategy");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn tpcds_matches_duckdb() {
+    passes("test_tpcds_full");
+}
+
+#[test]
 fn data_frames_convert_without_loss() {
     passes("test_frames");
 }
