@@ -7,6 +7,7 @@ signature DuckDB verifies. It needs an older DuckDB than the tests use, so the t
 import decimal
 import json
 import math
+import re
 import subprocess
 import sys
 
@@ -34,6 +35,9 @@ def prepare(directory, scale):
     queries = dict(json.loads(subprocess.check_output([sys.executable, "-c", LIST_QUERIES, extension], cwd=tools)))
     # Names are case-sensitive in the default dialect, and this query spells one alias in two ways.
     queries[49] = queries[49].replace("CATALOG", "catalog")
+    # DuckDB rounds a tie such as 3 / 40 down, because it is not exact as a float. Six digits avoid such ties.
+    queries[78], count = re.subn(r",\s*2\) ratio", ", 6) ratio", queries[78])
+    assert count == 1, queries[78]
     return {path.stem: path for path in sorted(data.glob("*.parquet"))}, queries
 
 
