@@ -3,4 +3,15 @@
 //! The semantics are Spark 4's defaults, with ANSI mode on and UTC as the session time zone. The translator is an
 //! allow-list: whatever it cannot give Spark's meaning is rejected by name.
 
+pub mod aggregates;
+pub mod cast;
+mod collections;
+mod datum;
 pub mod dialect;
+mod json;
+mod lambdas;
+mod lists;
+mod polymorphic;
+pub mod registry;
+mod sort_keys;
+pub mod types;

@@ -1,0 +1,131 @@
+//! Date and timestamp strings as Spark's casts read and write them.
+
+use std::ops::RangeInclusive;
+
+use arrow::array::timezone::Tz;
+use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, Offset, TimeDelta, TimeZone};
+
+use super::{split_sign, trim};
+use crate::datum::MICROS_PER_SECOND;
+
+/// The Gregorian calendar repeats every 400 years. Reducing dates to one such era avoids chrono's narrower range.
+const DAYS_PER_ERA: i64 = 146_097;
+
+/// The time zone abbreviations that Java defines.
+const ZONE_ABBREVIATIONS: &str = "ACT=Australia/Darwin AET=Australia/Sydney AGT=America/Argentina/Buenos_Aires ART=Africa/Cairo \
+    AST=America/Anchorage BET=America/Sao_Paulo BST=Asia/Dhaka CAT=Africa/Harare CNT=America/St_Johns CST=America/Chicago \
+    CTT=Asia/Shanghai EAT=Africa/Addis_Ababa ECT=Europe/Paris IET=America/Indiana/Indianapolis IST=Asia/Kolkata JST=Asia/Tokyo \
+    MIT=Pacific/Apia NET=Asia/Yerevan NST=Pacific/Auckland PLT=Asia/Karachi PNT=America/Phoenix PRT=America/Puerto_Rico \
+    PST=America/Los_Angeles SST=Pacific/Guadalcanal VST=Asia/Ho_Chi_Minh EST=-05:00 MST=-07:00 HST=-10:00";
+
+pub(crate) fn to_epoch_days(year: i64, month: i64, day: i64) -> Option<i64> {
+    let date = NaiveDate::from_ymd_opt(year.rem_euclid(400) as i32, month as u32, day as u32)?;
+    Some((date - NaiveDate::default()).num_days() + year.div_euclid(400) * DAYS_PER_ERA)
+}
+
+pub(crate) fn to_year_month_day(days: i64) -> (i64, i64, i64) {
+    let date = NaiveDate::default() + TimeDelta::days(days.rem_euclid(DAYS_PER_ERA));
+    (i64::from(date.year()) + days.div_euclid(DAYS_PER_ERA) * 400, date.month().into(), date.day().into())
+}
+
+/// Adds months to a date, and clamps the day to the end of the month.
+pub(crate) fn add_months(days: i64, months: i64) -> Option<i64> {
+    let (year, month, day) = to_year_month_day(days);
+    let month = year * 12 + month - 1 + i64::from(i32::try_from(months).ok()?);
+    (1..=day).rev().find_map(|day| to_epoch_days(month.div_euclid(12), month.rem_euclid(12) + 1, day))
+}
+
+/// Formats a number of days since 1970.
+pub(crate) fn format_date(days: i64) -> String {
+    match to_year_month_day(days) {
+        (year @ 0..=9999, month, day) => format!("{year:04}-{month:02}-{day:02}"),
+        (year, month, day) => format!("{year:+05}-{month:02}-{day:02}"),
+    }
+}
+
+/// Parses `yyyy[-m[-d[ anything]]]` as days since 1970.
+pub fn parse_date(text: &str) -> Option<i32> {
+    split_date(trim(text), 7)?.0.try_into().ok()
+}
+
+/// Parses `yyyy[-m[-d[ h[:m[:s[.fraction][zone]]]]]]` as microseconds since 1970. The zone applies only `with_zone`.
+pub fn parse_timestamp(text: &str, with_zone: bool) -> Option<i64> {
+    let (days, time) = split_date(trim(text), 6)?;
+    let (seconds, micros, zone) = time.map_or(Some((0, 0, "")), split_time)?;
+    let local = days * 86_400 + seconds;
+    let offset = find_zone_offset(zone.trim(), local)?;
+    (if with_zone { local - offset } else { local }).checked_mul(MICROS_PER_SECOND)?.checked_add(micros)
+}
+
+/// Returns whether a string is a time without a date.
+pub(super) fn is_time_of_day(text: &str) -> bool {
+    let time = text.strip_prefix('T').or(text.contains(':').then_some(text));
+    time.and_then(split_time).is_some_and(|(.., zone)| find_zone_offset(zone.trim(), 0).is_some())
+}
+
+fn split_digits(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
+}
+
+/// Reads up to three numbers between separators. Only if all three are present may other text follow, which is returned.
+fn split_fields(mut text: &str, first_width: RangeInclusive<usize>, separator: char, default: i64) -> Option<([i64; 3], &str)> {
+    let mut fields = [default; 3];
+    for (index, width) in [first_width, 1..=2, 1..=2].into_iter().enumerate() {
+        let (digits, rest) = split_digits(if index == 0 { text } else { text.strip_prefix(separator)? });
+        fields[index] = digits.parse().ok().filter(|_| width.contains(&digits.len()))?;
+        text = rest;
+        if text.is_empty() {
+            break;
+        }
+    }
+    Some((fields, text))
+}
+
+/// Returns the date at the start of a string, and the text after the space or `T` that follows it.
+fn split_date(text: &str, max_year_digits: usize) -> Option<(i64, Option<&str>)> {
+    let (negative, text) = split_sign(text);
+    let ([year, month, day], rest) = split_fields(text, 4..=max_year_digits, '-', 1)?;
+    let time = if rest.is_empty() { None } else { Some(rest.strip_prefix([' ', 'T'])?) };
+    Some((to_epoch_days(if negative { -year } else { year }, month, day)?, time))
+}
+
+/// Returns the seconds since midnight, the microseconds and the zone of a time.
+fn split_time(text: &str) -> Option<(i64, i64, &str)> {
+    let ([hour, minute, second], rest) = split_fields(text, 1..=2, ':', 0)?;
+    let (fraction, zone) = rest.strip_prefix('.').map_or(("", rest), split_digits);
+    let micros = fraction.bytes().chain([b'0'; 6]).take(6).fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0'));
+    (hour < 24 && minute < 60 && second < 60).then_some((hour * 3600 + minute * 60 + second, micros, zone))
+}
+
+/// Returns a zone's offset from UTC in seconds at a local time.
+pub(crate) fn find_zone_offset(zone: &str, local_seconds: i64) -> Option<i64> {
+    let offset = ["UTC", "GMT", "UT"].into_iter().find_map(|prefix| zone.strip_prefix(prefix)).unwrap_or(zone);
+    if offset.is_empty() || zone == "Z" {
+        return Some(0);
+    }
+    if offset.starts_with(['+', '-']) {
+        return parse_offset(offset);
+    }
+    let name = ZONE_ABBREVIATIONS.split(' ').find_map(|entry| entry.strip_prefix(zone)?.strip_prefix('=')).unwrap_or(zone);
+    let zone: Tz = name.parse().ok()?;
+    let local: NaiveDateTime = DateTime::from_timestamp(local_seconds, 0)?.naive_utc();
+    // A local time that is skipped or repeated takes the offset from before the transition.
+    let offset = match zone.offset_from_local_datetime(&local).earliest() {
+        Some(offset) => offset,
+        None => zone.offset_from_utc_datetime(&local.checked_sub_signed(TimeDelta::days(1))?),
+    };
+    Some(offset.fix().local_minus_utc().into())
+}
+
+fn parse_offset(text: &str) -> Option<i64> {
+    let (negative, text) = split_sign(text);
+    let [hours, minutes, seconds] = match split_digits(text) {
+        (digits, "") if matches!(digits.len(), 4 | 6) => {
+            let packed: i64 = format!("{digits:0<6}").parse().ok()?;
+            [packed / 10_000, packed / 100 % 100, packed % 100]
+        }
+        _ => split_fields(text, 1..=2, ':', 0).filter(|(_, rest)| rest.is_empty())?.0,
+    };
+    let offset = hours * 3600 + minutes * 60 + seconds;
+    (minutes < 60 && seconds < 60 && offset <= 18 * 3600).then_some(if negative { -offset } else { offset })
+}

@@ -1,0 +1,108 @@
+//! JSON functions over strings. As in Spark, a malformed document gives null and is never an error.
+
+mod convert;
+mod document;
+mod path;
+
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::datatypes::DataType;
+use datafusion::common::{Result, plan_err};
+
+use crate::datum::{Datum, build_array};
+use crate::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, scalar};
+use crate::types::{contains_type, list_of, map_types, parse_schema, type_name};
+use document::{JsonSyntax, JsonValue};
+
+#[rustfmt::skip]
+pub(crate) const FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
+    scalar("get_json_object(json, path)", 2..=2, |call| resolve_strings(call, DataType::Utf8), get_json_object,
+        "The part of a JSON document at a path such as '$.items[0].id', as a string."),
+    scalar("json_array_length(json)", 1..=1, |call| resolve_strings(call, DataType::Int32), array_length,
+        "The number of elements of a JSON array."),
+    scalar("json_object_keys(json)", 1..=1, |call| resolve_strings(call, list_of(DataType::Utf8)), object_keys,
+        "The keys of a JSON object."),
+    scalar("from_json(json, schema)", 2..=2, resolve_from_json, from_json,
+        "Parses a JSON document with a schema such as 'id BIGINT, tags ARRAY<STRING>'."),
+    scalar("to_json(x)", 1..=1, resolve_to_json, to_json, "Writes a struct, an array or a map as JSON, without null struct fields."),
+];
+
+fn resolve_strings(call: &mut CallTypes<'_>, result: DataType) -> Result<DataType> {
+    (0..2).try_for_each(|index| call.coerce(index, DataType::Utf8))?;
+    Ok(result)
+}
+
+/// Applies `convert` to the row number and text of each document that is not null.
+fn map_documents<'a>(
+    documents: &'a ArrayRef,
+    result: &DataType,
+    convert: &mut dyn FnMut(usize, &'a str) -> Option<Datum<'a>>,
+) -> Result<ArrayRef> {
+    let rows = documents.as_string::<i32>().iter().enumerate();
+    build_array(rows.map(|(row, text)| text.and_then(|text| convert(row, text)).unwrap_or(Datum::Null)).collect(), result)
+}
+
+fn get_json_object(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let paths = args[1].as_string::<i32>();
+    let (mut current_path, mut steps) = ("", None);
+    map_documents(&args[0], result, &mut |row, text| {
+        let path = paths.is_valid(row).then(|| paths.value(row))?;
+        if path != current_path {
+            (current_path, steps) = (path, path::parse(path));
+        }
+        let found = path::extract(&JsonValue::parse(text, JsonSyntax::ControlCharacters)?, steps.as_deref()?)?;
+        Some(Datum::String(found.into()))
+    })
+}
+
+fn array_length(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    map_documents(&args[0], result, &mut |_, text| match JsonValue::parse(text, JsonSyntax::ControlCharacters)? {
+        JsonValue::Array(items) => Some(Datum::Integer(items.len() as i64)),
+        _ => None,
+    })
+}
+
+fn object_keys(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    map_documents(&args[0], result, &mut |_, text| match JsonValue::parse(text, JsonSyntax::ControlCharacters)? {
+        JsonValue::Object(members) => Some(Datum::Nested(members.into_iter().map(|(key, _)| Datum::String(key)).collect())),
+        _ => None,
+    })
+}
+
+fn is_interval(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Interval(_) | DataType::Duration(_))
+}
+
+fn resolve_from_json(call: &mut CallTypes<'_>) -> Result<DataType> {
+    let schema = parse_schema(call.string_literal(1)?)?;
+    let is_unsupported = |part: &DataType| is_interval(part) || map_types(part).is_some_and(|(key, _)| *key != DataType::Utf8);
+    if !schema.is_nested() || contains_type(&schema, is_unsupported) {
+        let name = type_name(&schema);
+        return plan_err!("from_json cannot read {name}; it reads structs, arrays and maps with string keys, without intervals");
+    }
+    resolve_strings(call, schema)
+}
+
+fn from_json(args: &[ArrayRef], schema: &DataType) -> Result<ArrayRef> {
+    map_documents(&args[0], schema, &mut |_, text| convert::read_document(text, schema))
+}
+
+fn resolve_to_json(call: &mut CallTypes<'_>) -> Result<DataType> {
+    let is_unsupported = |part: &DataType| {
+        is_interval(part)
+            || map_types(part).is_some_and(|(key, _)| key.is_nested() || key.is_temporal() || *key == DataType::Binary)
+    };
+    if !call.types[0].is_nested() || contains_type(&call.types[0], is_unsupported) {
+        return call.reject(0, "a struct, an array or a map with strings or numbers as keys, without intervals");
+    }
+    Ok(DataType::Utf8)
+}
+
+fn to_json(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let mut rows = vec![Datum::Null; args[0].len()];
+    for (row, document) in rows.iter_mut().enumerate().filter(|(row, _)| args[0].is_valid(*row)) {
+        let mut text = String::new();
+        convert::write_value(&Datum::read(&args[0], row)?, args[0].data_type(), &mut text)?;
+        *document = Datum::String(text.into());
+    }
+    build_array(rows, result)
+}

@@ -1,0 +1,128 @@
+//! Conversion between JSON and typed values, with the default options of `from_json` and `to_json`.
+
+use arrow::datatypes::DataType;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use datafusion::common::Result;
+
+use super::document::{JsonSyntax, JsonValue, NON_FINITE_NUMBERS, write_key, write_separator, write_string};
+use crate::cast::{fit_integer, format_date, format_value, parse_date, parse_number, parse_timestamp};
+use crate::datum::{Datum, MICROS_PER_DAY, MICROS_PER_SECOND};
+use crate::types::map_types;
+
+/// Reads a document. A malformed one gives a struct of nulls, or no array or map.
+pub(super) fn read_document<'a>(text: &'a str, schema: &DataType) -> Option<Datum<'a>> {
+    match (JsonValue::parse(text, JsonSyntax::NonFiniteNumbers), schema) {
+        (Some(object @ JsonValue::Object(_)), DataType::List(item)) if matches!(item.data_type(), DataType::Struct(_)) => {
+            read_value(JsonValue::Array(vec![object]), schema)
+        }
+        (Some(object @ JsonValue::Object(_)), _) => read_value(object, schema),
+        (_, DataType::Struct(fields)) => (!text.trim_ascii().is_empty()).then(|| Datum::Nested(vec![Datum::Null; fields.len()])),
+        (value, _) => read_value(value?, schema),
+    }
+}
+
+/// Converts a value, or returns `None` if it has another type. The nearest enclosing struct field then becomes null.
+fn read_value<'a>(value: JsonValue<'a>, to: &DataType) -> Option<Datum<'a>> {
+    use DataType as T;
+    Some(match (value, to) {
+        (JsonValue::Null, _) => Datum::Null,
+        (JsonValue::String(text), T::Utf8) => Datum::String(text),
+        (other, T::Utf8) => Datum::String(other.print().into()),
+        (JsonValue::Boolean(value), T::Boolean) => Datum::Boolean(value),
+        // Spark also accepts unsigned bytes.
+        (JsonValue::Integer(text), T::Int8) => match text.parse::<i64>().ok()? {
+            unsigned @ 128..=255 => Datum::Integer(unsigned - 256),
+            other => fit_integer(other, to)?,
+        },
+        (JsonValue::Integer(text) | JsonValue::Float(text, _), _) if to.is_numeric() => parse_number(text, to)?,
+        (JsonValue::Integer(text), T::Timestamp(_, Some(_))) => {
+            Datum::Integer(text.parse::<i64>().ok()?.checked_mul(MICROS_PER_SECOND)?)
+        }
+        (JsonValue::String(text), T::Float32 | T::Float64) if NON_FINITE_NUMBERS.contains(&&*text) => parse_number(&text, to)?,
+        (JsonValue::String(text), T::Decimal128(..)) => parse_number(&text.replace(',', ""), to)?,
+        (JsonValue::String(text), T::Date32) => Datum::Integer(parse_date(&text)?.into()),
+        (JsonValue::String(text), T::Timestamp(_, None)) if has_zone(&text) => return None,
+        (JsonValue::String(text), T::Timestamp(_, zone)) => Datum::Integer(parse_timestamp(&text, zone.is_some())?),
+        (JsonValue::String(text), T::Binary) => Datum::Binary(BASE64_STANDARD.decode(text.as_bytes()).ok()?.into()),
+        (JsonValue::Array(items), T::List(item)) => {
+            Datum::Nested(items.into_iter().map(|value| read_value(value, item.data_type())).collect::<Option<_>>()?)
+        }
+        (JsonValue::Object(members), T::Struct(fields)) => {
+            let mut values = vec![Datum::Null; fields.len()];
+            for (key, member) in members {
+                if let Some((index, field)) = fields.find(&key)
+                    && let Some(value) = read_value(member, field.data_type())
+                {
+                    values[index] = value;
+                }
+            }
+            Datum::Nested(values)
+        }
+        (JsonValue::Object(members), _) => {
+            let (_, value_type) = map_types(to)?;
+            let entries = members
+                .into_iter()
+                .map(|(key, value)| Some(Datum::Nested(vec![Datum::String(key), read_value(value, value_type)?])));
+            Datum::Nested(entries.collect::<Option<_>>()?)
+        }
+        _ => return None,
+    })
+}
+
+fn has_zone(timestamp: &str) -> bool {
+    timestamp.split_once(':').is_some_and(|(_, rest)| rest.contains(|c: char| c.is_alphabetic() || c == '+' || c == '-'))
+}
+
+pub(super) fn write_value(value: &Datum<'_>, data_type: &DataType, out: &mut String) -> Result<()> {
+    match (value, data_type, map_types(data_type)) {
+        (Datum::Nested(items), DataType::List(item), _) => {
+            out.push('[');
+            for value in items {
+                write_separator(out);
+                write_value(value, item.data_type(), out)?;
+            }
+            out.push(']');
+        }
+        (Datum::Nested(values), DataType::Struct(fields), _) => {
+            out.push('{');
+            for (value, field) in values.iter().zip(fields).filter(|(value, _)| !value.is_null()) {
+                write_key(field.name(), out);
+                write_value(value, field.data_type(), out)?;
+            }
+            out.push('}');
+        }
+        (Datum::Nested(entries), _, Some((key_type, value_type))) => {
+            out.push('{');
+            for entry in entries.iter().map(Datum::children) {
+                write_key(&format_value(&entry[0], key_type)?, out);
+                write_value(&entry[1], value_type, out)?;
+            }
+            out.push('}');
+        }
+        (Datum::String(text), ..) => write_string(text, out),
+        (Datum::Binary(bytes), ..) => write_string(&BASE64_STANDARD.encode(bytes), out),
+        (Datum::Integer(days), DataType::Date32, _) => write_string(&format_date(*days), out),
+        (Datum::Integer(micros), DataType::Timestamp(_, zone), _) => {
+            let (date, millis) = (format_date(micros.div_euclid(MICROS_PER_DAY)), micros.rem_euclid(MICROS_PER_DAY) / 1000);
+            let (hour, minute, second) = (millis / 3_600_000, millis / 60_000 % 60, millis / 1000 % 60);
+            let zone = if zone.is_some() { "Z" } else { "" };
+            write_string(&format!("{date}T{hour:02}:{minute:02}:{second:02}.{:03}{zone}", millis % 1000), out);
+        }
+        (Datum::Float(x), ..) if !x.is_finite() => write_string(&format_value(value, data_type)?, out),
+        (Datum::Decimal(unscaled), DataType::Decimal128(_, scale), _) => match format_tiny_decimal(*unscaled, *scale) {
+            Some(text) => out.push_str(&text),
+            None => out.push_str(&format_value(value, data_type)?),
+        },
+        _ => out.push_str(&format_value(value, data_type)?),
+    }
+    Ok(())
+}
+
+/// Formats a decimal below one millionth in scientific notation, like Java's `BigDecimal`.
+fn format_tiny_decimal(unscaled: i128, scale: i8) -> Option<String> {
+    let digits = unscaled.unsigned_abs().to_string();
+    let (first, rest) = digits.split_at(1);
+    let exponent = rest.len() as i32 - i32::from(scale);
+    let (sign, point) = (if unscaled < 0 { "-" } else { "" }, if rest.is_empty() { "" } else { "." });
+    (exponent < -6).then(|| format!("{sign}{first}{point}{rest}E{exponent}"))
+}

@@ -1,0 +1,209 @@
+//! A JSON parser and printer with the extensions that Spark accepts.
+//!
+//! serde_json does not fit: Spark reads single-quoted strings, keeps the order and duplicates of keys, and ignores the text
+//! after the first value.
+
+use std::borrow::Cow;
+
+use crate::cast::format_double;
+
+/// The nesting depth beyond which a document is malformed, as in Spark.
+const MAX_DEPTH: usize = 1000;
+
+/// The spellings of infinities and NaN.
+pub(super) const NON_FINITE_NUMBERS: [&str; 6] = ["NaN", "Infinity", "+Infinity", "-Infinity", "+INF", "-INF"];
+
+/// The extension of JSON that a function accepts besides single quotes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum JsonSyntax {
+    /// Unescaped control characters in strings.
+    ControlCharacters,
+    /// Unquoted [`NON_FINITE_NUMBERS`].
+    NonFiniteNumbers,
+}
+
+pub(super) enum JsonValue<'a> {
+    Null,
+    Boolean(bool),
+    Integer(&'a str),
+    /// A number with a fraction or an exponent: its text and its value.
+    Float(&'a str, f64),
+    String(Cow<'a, str>),
+    Array(Vec<JsonValue<'a>>),
+    Object(Vec<(Cow<'a, str>, JsonValue<'a>)>),
+}
+
+/// Runs one level of a recursion over a document, on a new stack segment if necessary.
+pub(super) fn descend<T>(level: impl FnOnce() -> T) -> T {
+    stacker::maybe_grow(256 << 10, 2 << 20, level)
+}
+
+impl<'a> JsonValue<'a> {
+    /// Parses the first value of `text`, or returns `None` if it is malformed.
+    pub(super) fn parse(text: &'a str, syntax: JsonSyntax) -> Option<Self> {
+        JsonParser { rest: text, syntax }.parse_value(0)
+    }
+
+    /// Returns the value as JSON without whitespace.
+    pub(super) fn print(&self) -> String {
+        let mut text = String::new();
+        self.write(&mut text);
+        text
+    }
+
+    fn write(&self, out: &mut String) {
+        match self {
+            Self::Null => out.push_str("null"),
+            Self::Boolean(value) => out.push_str(if *value { "true" } else { "false" }),
+            Self::Integer("-0") => out.push('0'),
+            Self::Integer(digits) => out.push_str(digits),
+            Self::Float(_, value) if value.is_finite() => out.push_str(&format_double(*value)),
+            Self::Float(_, value) => write_string(&format_double(*value), out),
+            Self::String(text) => write_string(text, out),
+            Self::Array(items) => {
+                out.push('[');
+                for item in items {
+                    write_separator(out);
+                    descend(|| item.write(out));
+                }
+                out.push(']');
+            }
+            Self::Object(members) => {
+                out.push('{');
+                for (key, value) in members {
+                    write_key(key, out);
+                    descend(|| value.write(out));
+                }
+                out.push('}');
+            }
+        }
+    }
+}
+
+/// Writes a comma, except at the start of an array or object.
+pub(super) fn write_separator(out: &mut String) {
+    if !out.ends_with(['[', '{']) {
+        out.push(',');
+    }
+}
+
+pub(super) fn write_key(key: &str, out: &mut String) {
+    write_separator(out);
+    write_string(key, out);
+    out.push(':');
+}
+
+pub(super) fn write_string(text: &str, out: &mut String) {
+    out.push('"');
+    for character in text.chars() {
+        match character {
+            '"' | '\\' => out.extend(['\\', character]),
+            ' '.. => out.push(character),
+            '\u{8}' => out.push_str("\\b"),
+            '\u{c}' => out.push_str("\\f"),
+            '\n' | '\r' | '\t' => out.extend(character.escape_default()),
+            _ => out.push_str(&format!("\\u{:04X}", u32::from(character))),
+        }
+    }
+    out.push('"');
+}
+
+struct JsonParser<'a> {
+    rest: &'a str,
+    syntax: JsonSyntax,
+}
+
+impl<'a> JsonParser<'a> {
+    fn consume(&mut self, symbol: char) -> bool {
+        self.rest = self.rest.trim_start_matches([' ', '\t', '\n', '\r']);
+        let Some(rest) = self.rest.strip_prefix(symbol) else { return false };
+        self.rest = rest;
+        true
+    }
+
+    fn take(&mut self, length: usize) -> Option<&'a str> {
+        let (taken, rest) = self.rest.split_at_checked(length)?;
+        self.rest = rest;
+        Some(taken)
+    }
+
+    fn parse_value(&mut self, depth: usize) -> Option<JsonValue<'a>> {
+        if self.consume('[') {
+            let mut items = Vec::new();
+            while !self.consume(']') {
+                (depth < MAX_DEPTH && (items.is_empty() || self.consume(','))).then_some(())?;
+                items.push(descend(|| self.parse_value(depth + 1))?);
+            }
+            return Some(JsonValue::Array(items));
+        }
+        if self.consume('{') {
+            let mut members = Vec::new();
+            while !self.consume('}') {
+                (depth < MAX_DEPTH && (members.is_empty() || self.consume(','))).then_some(())?;
+                let key = self.parse_string().filter(|_| self.consume(':'))?;
+                members.push((key, descend(|| self.parse_value(depth + 1))?));
+            }
+            return Some(JsonValue::Object(members));
+        }
+        if self.rest.starts_with(['"', '\'']) {
+            return self.parse_string().map(JsonValue::String);
+        }
+        let length = self.rest.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte)).count();
+        match self.take(length)? {
+            "null" => Some(JsonValue::Null),
+            word @ ("true" | "false") => Some(JsonValue::Boolean(word == "true")),
+            word if self.syntax == JsonSyntax::NonFiniteNumbers && NON_FINITE_NUMBERS.contains(&word) => {
+                Some(JsonValue::Float(word, word.parse().ok()?))
+            }
+            word => parse_number(word),
+        }
+    }
+
+    fn parse_string(&mut self) -> Option<Cow<'a, str>> {
+        let quote = ['"', '\''].into_iter().find(|&quote| self.consume(quote))?;
+        let lowest = if self.syntax == JsonSyntax::ControlCharacters { 0 } else { b' ' };
+        let mut text = Cow::Borrowed("");
+        loop {
+            let length = self.rest.bytes().position(|byte| byte == quote as u8 || byte == b'\\' || byte < lowest)?;
+            text += self.take(length)?;
+            if self.rest.starts_with("\\u") {
+                self.parse_code_units(text.to_mut())?;
+                continue;
+            }
+            let symbol = self.take(1)?;
+            if symbol != "\\" {
+                return symbol.starts_with(quote).then_some(text);
+            }
+            text += match self.take(1)? {
+                "b" => "\u{8}",
+                "f" => "\u{c}",
+                "n" => "\n",
+                "r" => "\r",
+                "t" => "\t",
+                literal @ ("\"" | "'" | "\\" | "/") => literal,
+                _ => return None,
+            };
+        }
+    }
+
+    /// Decodes a run of `\uXXXX` escapes. An unpaired surrogate becomes a question mark, as in Java.
+    fn parse_code_units(&mut self, out: &mut String) -> Option<()> {
+        let mut units = Vec::new();
+        while self.rest.starts_with("\\u") {
+            let digits = self.take(6)?.get(2..).filter(|digits| !digits.starts_with('+'))?;
+            units.push(u16::from_str_radix(digits, 16).ok()?);
+        }
+        out.extend(char::decode_utf16(units).map(|decoded| decoded.unwrap_or('?')));
+        Some(())
+    }
+}
+
+fn parse_number(word: &str) -> Option<JsonValue<'_>> {
+    let magnitude = word.strip_prefix('-').unwrap_or(word);
+    let (whole, rest) = magnitude.split_at(magnitude.bytes().take_while(u8::is_ascii_digit).count());
+    let has_bare_point = rest.strip_prefix('.').is_some_and(|fraction| !fraction.starts_with(|c: char| c.is_ascii_digit()));
+    if whole.is_empty() || (whole.len() > 1 && whole.starts_with('0')) || has_bare_point {
+        return None;
+    }
+    Some(if rest.is_empty() { JsonValue::Integer(word) } else { JsonValue::Float(word, word.parse().ok()?) })
+}
