@@ -6,6 +6,7 @@ pub mod blocking;
 pub mod bundle_schema;
 pub mod deadline;
 pub mod functions;
+mod lambda_syntax;
 pub mod local;
 mod logical_rule;
 pub mod nesting_limit;

@@ -3,12 +3,12 @@
 //! A predicate is later inserted into a query in parentheses. It must be exactly one expression, so that it cannot
 //! change the structure of that query.
 
-use datafusion::sql::parser::DFParserBuilder;
 use sheaf_job::JobError;
 
 use crate::nesting_limit;
-use crate::nesting_limit::{MAX_SQL_BYTES, MAX_SQL_DEPTH};
+use crate::nesting_limit::MAX_SQL_BYTES;
 use crate::sql::message;
+use crate::workarounds::distinct_from_precedence;
 
 /// Checks that `sql` is a single SQL expression. `path` is the job file key that errors point to. Column and function
 /// names are resolved later, when the query is planned.
@@ -22,7 +22,7 @@ pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
     nesting_limit::check(sql, path)?;
     let to_job_error =
         |e| JobError::at(path, message(&e)).hint("write a single condition, for example `amount > 0 AND city = 'bern'`");
-    let mut parser = DFParserBuilder::new(sql).with_recursion_limit(MAX_SQL_DEPTH).build().map_err(to_job_error)?;
+    let mut parser = distinct_from_precedence::parser(sql).map_err(to_job_error)?;
     match parser.parse_into_expr().map_err(to_job_error)?.alias {
         None => Ok(()),
         Some(alias) => Err(JobError::at(path, format!("a condition cannot have an alias; remove `AS {alias}`"))),

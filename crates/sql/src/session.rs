@@ -57,6 +57,7 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
     for function in functions::aggregates().into_iter().chain(custom_aggregates).chain(functions::hypothesis_tests::all()) {
         context.register_udaf(Arc::unwrap_or_clone(function));
     }
+    sheaf_spark::registry::register_functions(&context, crate::sql::dialect_aliases::is_alias);
     context
 }
 

@@ -109,6 +109,10 @@ pub(crate) fn describe_functions(state: &SessionState) -> Vec<SqlFunctionInfo> {
     let syntax_forms = ["if", "year"].into_iter().map(|name| describe(name, "scalar", &[], None));
     let mut functions: Vec<SqlFunctionInfo> = scalar.chain(aggregate).chain(window).chain(syntax_forms).collect();
     functions.retain(|function| !HIDDEN.contains(&function.name.as_str()) && !RANDOM_FUNCTIONS.contains(&function.name.as_str()));
+    let higher_order = state.higher_order_functions().values();
+    functions.extend(higher_order.map(|f| describe(f.name(), "scalar", f.aliases(), f.documentation())));
+    // The translator of Spark's dialect calls these.
+    functions.retain(|function| !function.name.starts_with("spark_"));
     // A name can be registered more than once: as an alias, or as both an aggregate and a window function.
     functions.sort();
     functions.dedup_by(|a, b| a.name == b.name);

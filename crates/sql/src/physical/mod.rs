@@ -15,6 +15,7 @@ use crate::deadline::DeadlineRule;
 pub use crate::settings::QuerySettings;
 pub use crate::size_estimate::{estimate_output_bytes, estimate_row_bytes, estimate_row_width};
 use crate::workarounds::distribution_requirements::DeclareRequirementsRule;
+use crate::workarounds::lambda_variables::RenumberLambdaVariablesRule;
 use crate::workarounds::pushdown_guards::guard_pushdown;
 pub use crate::workarounds::require_single_partition::RequireSinglePartitionExec;
 pub use crate::workarounds::reset_equivalence_properties::ENSURE_REQUIREMENTS_RULE;
@@ -41,6 +42,7 @@ pub fn rules() -> PhysicalRules {
     rules.retain(|rule| rule.name() != SORT_PUSHDOWN_RULE);
     rules.insert(position_after_join_selection(&rules), Arc::new(SequentialUnionRule));
     rules.insert(position_after_join_selection(&rules), Arc::new(DeclareRequirementsRule));
+    rules.insert(0, Arc::new(RenumberLambdaVariablesRule));
     rules.into_iter().map(|rule| Arc::new(DeadlineRule(rule)) as _).collect()
 }
 

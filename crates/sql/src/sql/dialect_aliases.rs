@@ -27,7 +27,7 @@ const DATE_PART_FUNCTIONS: &[(&str, &str)] = &[
 const UNITS: &[&str] = &["year", "quarter", "month", "week", "day", "hour", "minute", "second", "millisecond", "microsecond"];
 
 /// Returns whether calls of `name` are rewritten although no function has that name.
-pub(super) fn is_alias(name: &str) -> bool {
+pub(crate) fn is_alias(name: &str) -> bool {
     ["if", "iff", "iif", "datediff", "timestampdiff", "timestamp_diff", "datetime_diff"].contains(&name)
         || DATE_PART_FUNCTIONS.iter().any(|(function, _)| *function == name)
 }

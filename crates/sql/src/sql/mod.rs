@@ -8,7 +8,7 @@
 
 pub mod bundles;
 pub(crate) mod catalog;
-mod dialect_aliases;
+pub(crate) mod dialect_aliases;
 mod division;
 mod error_messages;
 pub mod history;

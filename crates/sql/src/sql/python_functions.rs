@@ -50,6 +50,7 @@ pub fn with_python_functions(
 fn is_built_in(state: &SessionState, name: &str) -> bool {
     state.scalar_functions().contains_key(name)
         || state.aggregate_functions().contains_key(name)
+        || state.higher_order_functions().contains_key(name)
         || state.window_functions().contains_key(name)
         || dialect_aliases::is_alias(name)
         || RESERVED_NAMES.split(' ').any(|reserved| reserved == name)

@@ -13,6 +13,7 @@ pub(crate) mod empty_grouping_sets;
 pub(crate) mod functional_dependencies;
 pub(crate) mod ignore_nulls_placement;
 pub(crate) mod keep_cast;
+pub(crate) mod lambda_variables;
 pub(crate) mod null_fields;
 pub(crate) mod null_struct_fields;
 pub(crate) mod percentile_cont;

@@ -43,10 +43,11 @@ use statistic::AggregateStatistic;
 
 /// Returns the reproducible aggregates, each with the name and aliases of the built-in that it overrides.
 pub(crate) fn aggregates() -> Vec<Arc<AggregateUDF>> {
+    let var_samp = Arc::unwrap_or_clone(variance::var_samp_udaf()).with_aliases(["variance"]);
     let functions = [
         (sum::sum_udaf(), AggregateStatistic::Sum),
         (average::avg_udaf(), AggregateStatistic::Mean),
-        (variance::var_samp_udaf(), AggregateStatistic::Variance { sample: true }),
+        (Arc::new(var_samp), AggregateStatistic::Variance { sample: true }),
         (variance::var_pop_udaf(), AggregateStatistic::Variance { sample: false }),
         (stddev::stddev_udaf(), AggregateStatistic::StdDev { sample: true }),
         (stddev::stddev_pop_udaf(), AggregateStatistic::StdDev { sample: false }),

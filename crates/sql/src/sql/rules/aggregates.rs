@@ -74,6 +74,7 @@ pub(super) fn classify_aggregate(name: &str) -> Result<AggregateClass> {
         _ if ORDERED.contains(&name) => Ok(AggregateClass::Ordered),
         _ if COMMUTATIVE.contains(&name) => Ok(AggregateClass::Commutative),
         _ if functions::hypothesis_tests::names().any(|test| test == name) => Ok(AggregateClass::Commutative),
+        _ if sheaf_spark::aggregates::is_spark_aggregate(name) => Ok(AggregateClass::Commutative),
         "any_value" => Ok(AggregateClass::Exact(functions::min_max_total_order::min(), 1)),
         "approx_median" => Ok(AggregateClass::Exact(median::median_udaf(), 1)),
         "approx_percentile_cont" => Ok(AggregateClass::Exact(crate::workarounds::percentile_cont::percentile_cont(), 2)),
@@ -108,6 +109,7 @@ fn rewrite_call(expr: Expr, node: &Aggregate) -> Result<Expr> {
         other => return Ok(other),
     };
     intervals::rewrite_aggregate(&mut call, node.input.schema())?;
+    sheaf_spark::aggregates::inline_aggregate_order(&mut call, &node.aggr_expr)?;
     match classify_aggregate(call.func.name())? {
         AggregateClass::Commutative if call.func.name() == "avg" => {
             // Give an untyped `NULL` argument a type, because `avg` cannot accumulate it otherwise.

@@ -73,6 +73,7 @@ fn rewrite_call(expr: Expr, node: &Window, required: &RequiredColumns) -> Result
         make_order_total(&mut call, node, required)?;
     }
     adapt_for_sliding_frame(&mut call)?;
+    sheaf_spark::aggregates::inline_window_options(&mut call, &node.window_expr)?;
     inline_call_options(&mut call)?;
     // The DISTINCT forms are replaced by variants that sort their values, so that the result is deterministic.
     match (call.fun.name(), call.params.distinct) {
