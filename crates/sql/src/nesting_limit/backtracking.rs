@@ -11,7 +11,7 @@ use std::cell::Cell;
 use datafusion::sql::sqlparser::ast::Expr;
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
-use datafusion::sql::sqlparser::tokenizer::Token;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::MAX_SQL_DEPTH;
 
@@ -23,7 +23,8 @@ const BUDGET_PER_TOKEN: usize = 10;
 /// Returns whether parsing the tokens, as statements or as one expression, exceeds the budget.
 pub(super) fn is_excessive(tokens: &[Token]) -> bool {
     let dialect = CountingDialect { remaining: Cell::new(BASE_BUDGET + BUDGET_PER_TOKEN * tokens.len()) };
-    let parser = || Parser::new(&dialect).with_recursion_limit(MAX_SQL_DEPTH).with_tokens(tokens.to_vec());
+    let tokens = crate::lambda_syntax::rewrite_tokens(tokens.iter().cloned().map(TokenWithSpan::wrap).collect());
+    let parser = || Parser::new(&dialect).with_recursion_limit(MAX_SQL_DEPTH).with_tokens_with_locations(tokens.clone());
     // Syntax errors are ignored here; the real parse reports them.
     if parser().parse_statements().is_err() {
         drop(parser().parse_expr());
