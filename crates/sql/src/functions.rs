@@ -17,6 +17,7 @@ mod hash_random;
 mod history;
 pub(crate) mod hypothesis_tests;
 pub(crate) mod interval_length;
+pub(crate) mod interval_product;
 mod mathematics;
 pub mod min_max_total_order;
 pub(crate) mod scalar_subquery;
@@ -57,6 +58,7 @@ pub(crate) fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
         ScalarUDF::from(hash_random::HashRandomFunc),
         ScalarUDF::from(time_in_range::TimeInRange),
         ScalarUDF::from(interval_length::IntervalLength),
+        ScalarUDF::from(interval_product::IntervalProduct),
         ScalarUDF::from(crate::workarounds::keep_cast::KeepCast),
         ScalarUDF::from(crate::workarounds::null_fields::NullFields),
         ScalarUDF::from(scalar_subquery::OnlyValue),

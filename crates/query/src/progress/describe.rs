@@ -27,6 +27,7 @@ const OPERATOR_LABELS: &[(&str, &str)] = &[
     ("Union", "union"),
     ("Interleave", "union"),
     ("Unnest", "unnest"),
+    ("Recursion", "recursion"),
 ];
 
 /// Returns the labels of a plan's operators in data flow order.

@@ -19,6 +19,7 @@ use sheaf_job::JobError;
 use super::bundles::{self, ColumnBundles};
 use super::{PlannedStatement, SqlTable, SqlView, message};
 use crate::python::apply_python_table;
+use crate::relations::OperatorPlanner;
 use crate::workarounds::functional_dependencies::TrueDependencyPlanner;
 
 /// A session state in which only the given tables and views are visible.
@@ -89,7 +90,7 @@ fn state_with_catalog(session: &SessionContext, schema: Arc<MemorySchemaProvider
     catalog.register_schema(&catalog_options.default_schema, schema)?;
     catalog_list.register_catalog(catalog_options.default_catalog, Arc::new(catalog));
     let builder = SessionStateBuilder::new_from_existing(state).with_catalog_list(Arc::new(catalog_list));
-    Ok(builder.with_relation_planners(vec![Arc::new(TrueDependencyPlanner)]).build())
+    Ok(builder.with_relation_planners(vec![Arc::new(OperatorPlanner), Arc::new(TrueDependencyPlanner)]).build())
 }
 
 /// Metadata about the views planned so far, by name.

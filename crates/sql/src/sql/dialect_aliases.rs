@@ -38,6 +38,9 @@ pub(super) fn rewrite_dialect_alias(expr: &mut Expr) {
         let op = if *negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
         *expr = Expr::Nested(Box::new(Expr::BinaryOp { left: value.clone(), op, right: pattern.clone() }));
     }
+    if let Expr::Cast { data_type, .. } = expr {
+        rewrite_type_alias(data_type);
+    }
     let Expr::Function(call) = expr else { return };
     if let Some(WindowType::WindowSpec(window)) = &mut call.over {
         quote_frame_intervals(window);
@@ -77,6 +80,7 @@ pub(super) fn rewrite_dialect_alias(expr: &mut Expr) {
             let right = Box::new(args.remove(1));
             Expr::Nested(Box::new(Expr::BinaryOp { left: Box::new(args.remove(0)), op, right }))
         }
+        ("to_date", 2) if is_java_pattern(&args[1]) => function_call("spark_to_date", args),
         (name, 1) => {
             let Some((_, part)) = DATE_PART_FUNCTIONS.iter().find(|(function, _)| *function == name) else { return };
             args.insert(0, string_literal(part));
@@ -86,6 +90,24 @@ pub(super) fn rewrite_dialect_alias(expr: &mut Expr) {
         _ => return,
     };
     *expr = rewritten;
+}
+
+/// Rewrites Spark's names of the integer types.
+fn rewrite_type_alias(data_type: &mut DataType) {
+    if matches!(data_type, DataType::Custom(..)) {
+        match data_type.to_string().to_ascii_lowercase().as_str() {
+            "long" => *data_type = DataType::BigInt(None),
+            "short" => *data_type = DataType::SmallInt(None),
+            "byte" => *data_type = DataType::TinyInt(None),
+            _ => {}
+        }
+    }
+}
+
+/// Returns whether an argument is a date pattern such as 'yyyy-MM-dd', which `strftime` would take literally.
+fn is_java_pattern(expr: &Expr) -> bool {
+    let Expr::Value(literal) = expr else { return false };
+    matches!(&literal.value, Value::SingleQuotedString(pattern) if pattern.contains("yy") && !pattern.contains('%'))
 }
 
 /// Rewrites Spark's `INTERVAL 7 DAYS PRECEDING` as `INTERVAL '7' DAYS PRECEDING`.
@@ -149,7 +171,7 @@ fn string_literal(value: &str) -> Expr {
     Expr::Value(Value::SingleQuotedString(value.to_owned()).into())
 }
 
-fn function_call(name: &str, args: Vec<Expr>) -> Expr {
+pub(super) fn function_call(name: &str, args: Vec<Expr>) -> Expr {
     let mut call = Function {
         name: ObjectName::from(vec![Ident::new(name)]),
         uses_odbc_syntax: false,

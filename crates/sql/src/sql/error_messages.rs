@@ -13,6 +13,7 @@ use sheaf_learn::suggest::closest_name;
 use super::catalog::QueryScope;
 use crate::functions::catalog::describe_functions;
 use crate::nesting_limit::MAX_SQL_DEPTH;
+use crate::rejection::RejectedSqlError;
 use crate::workarounds::aggregate_name_collisions;
 
 /// The path that errors use in place of a job file key to refer to an ad-hoc statement.
@@ -20,6 +21,11 @@ pub const JOB_PATH: &str = "sql";
 
 /// Converts an error from planning `sql` into a [`JobError`] with a location and a hint.
 pub(super) fn planning_error(error: &DataFusionError, scope: &QueryScope, sql: &str, path: &str) -> JobError {
+    if let DataFusionError::External(inner) = error.find_root()
+        && let Some(rejection) = inner.downcast_ref::<RejectedSqlError>()
+    {
+        return JobError::at(path, &rejection.problem).hint(&rejection.remedy);
+    }
     let text = message(error);
     if let DataFusionError::SchemaError(inner, _) = error.find_root()
         && let SchemaError::FieldNotFound { field, .. } = inner.as_ref()

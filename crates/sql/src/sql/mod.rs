@@ -376,7 +376,9 @@ impl PlannedQuery {
 fn base_tables(plan: &LogicalPlan) -> Result<BTreeSet<String>, datafusion::common::DataFusionError> {
     let mut tables = BTreeSet::new();
     plan.apply_with_subqueries(|node| {
-        if let LogicalPlan::TableScan(scan) = node {
+        if let LogicalPlan::TableScan(scan) = node
+            && !crate::recursion::is_work_table(scan)
+        {
             tables.insert(scan.table_name.table().to_owned());
         }
         Ok(TreeNodeRecursion::Continue)

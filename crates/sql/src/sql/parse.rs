@@ -12,12 +12,14 @@ use datafusion::logical_expr::Expr;
 use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    self, GroupByExpr, LimitClause, ObjectName, SetExpr, SetOperator, SetQuantifier, TableFactor, VisitorMut,
+    self, LimitClause, ObjectName, SetExpr, SetOperator, SetQuantifier, TableFactor, VisitorMut,
 };
 use sheaf_job::JobError;
 
 use super::catalog::ViewRegistry;
+use super::syntax::{generators, grouping};
 use crate::nesting_limit::MAX_SQL_BYTES;
+use crate::relations::series;
 use crate::walk::walk;
 use crate::workarounds::{distinct_from_precedence, ignore_nulls_placement};
 use crate::{functions, nesting_limit};
@@ -146,6 +148,10 @@ impl VisitorMut for StatementInspector<'_> {
                 dialect_aliases::quote_frame_intervals(window);
             }
         }
+        if !grouping::expand_modifier(&mut select.group_by) {
+            return ControlFlow::Break(unsupported::GROUP_BY_MODIFIER);
+        }
+        generators::expand_lateral_views(select);
         unsupported::unsupported_select_clause(select).map_or(ControlFlow::Continue(()), ControlFlow::Break)
     }
 
@@ -188,12 +194,15 @@ impl VisitorMut for StatementInspector<'_> {
     }
 
     fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<Self::Break> {
+        if let Some(unnest) = generators::as_unnest(factor) {
+            *factor = unnest;
+        }
         match factor {
-            TableFactor::Table { args: Some(_), .. } | TableFactor::Function { .. } | TableFactor::TableFunction { .. } => {
-                ControlFlow::Break("a table function")
+            TableFactor::Table { name, args: Some(_), with_ordinality: false, .. } if series::function_name(name).is_some() => {
+                ControlFlow::Continue(())
             }
-            TableFactor::Table { sample: Some(_), .. } | TableFactor::Derived { sample: Some(_), .. } => {
-                ControlFlow::Break(unsupported::TABLESAMPLE)
+            TableFactor::Table { args: Some(_), .. } | TableFactor::Function { .. } | TableFactor::TableFunction { .. } => {
+                ControlFlow::Break(unsupported::TABLE_FUNCTION)
             }
             TableFactor::Table { version, partitions, with_hints, index_hints, .. }
                 if version.is_some() || !partitions.is_empty() || !with_hints.is_empty() || !index_hints.is_empty() =>
@@ -213,7 +222,7 @@ impl StatementInspector<'_> {
     }
 }
 
-/// Returns the name of a clause that DataFusion would parse and then ignore, or that might not terminate.
+/// Returns the name of a clause that DataFusion would parse and then ignore.
 fn unsupported_clause(query: &ast::Query) -> Option<&'static str> {
     let select = query.body.as_select();
     let clauses = [
@@ -221,34 +230,28 @@ fn unsupported_clause(query: &ast::Query) -> Option<&'static str> {
         (query.for_clause.is_some(), "FOR XML, JSON or BROWSE"),
         (query.settings.is_some(), "SETTINGS"),
         (query.format_clause.is_some(), "FORMAT"),
-        (query.with.as_ref().is_some_and(|w| w.recursive), "WITH RECURSIVE"),
-        (has_except_or_intersect_all(&query.body), "EXCEPT ALL or INTERSECT ALL"),
+        (
+            query.with.as_ref().is_some_and(|w| w.recursive && w.cte_tables.iter().any(is_union_with_clause)),
+            unsupported::RECURSIVE_CLAUSE,
+        ),
         (select.is_some_and(|s| s.prewhere.is_some()), "PREWHERE"),
         (select.is_some_and(|s| !s.connect_by.is_empty()), "CONNECT BY"),
         (select.is_some_and(|s| !s.distribute_by.is_empty()), "DISTRIBUTE BY"),
         (select.is_some_and(|s| s.value_table_mode.is_some()), "SELECT AS STRUCT or VALUE"),
-        (select.is_some_and(|s| has_group_by_modifier(&s.group_by)), unsupported::GROUP_BY_MODIFIER),
     ];
     clauses.into_iter().find(|(is_present, _)| *is_present).map(|(_, clause)| clause)
 }
 
-/// Returns whether `body` contains EXCEPT ALL or INTERSECT ALL. DataFusion would not preserve their duplicate counts.
-fn has_except_or_intersect_all(body: &SetExpr) -> bool {
-    match body {
-        SetExpr::SetOperation { op, set_quantifier: SetQuantifier::All | SetQuantifier::AllByName, .. }
-            if *op != SetOperator::Union =>
-        {
-            true
-        }
-        SetExpr::SetOperation { left, right, .. } => has_except_or_intersect_all(left) || has_except_or_intersect_all(right),
-        _ => false,
-    }
-}
-
-fn has_group_by_modifier(group_by: &GroupByExpr) -> bool {
-    match group_by {
-        GroupByExpr::All(modifiers) | GroupByExpr::Expressions(_, modifiers) => !modifiers.is_empty(),
-    }
+/// Returns whether a CTE is a UNION with a clause that DataFusion would ignore in WITH RECURSIVE.
+fn is_union_with_clause(cte: &ast::Cte) -> bool {
+    let query = &cte.query;
+    let SetExpr::SetOperation { op: SetOperator::Union, set_quantifier, .. } = query.body.as_ref() else { return false };
+    !matches!(set_quantifier, SetQuantifier::All | SetQuantifier::Distinct | SetQuantifier::None)
+        || query.with.is_some()
+        || query.order_by.is_some()
+        || query.limit_clause.is_some()
+        || query.fetch.is_some()
+        || !query.pipe_operators.is_empty()
 }
 
 /// Rewrites the standard `FETCH FIRST n ROWS ONLY` to `LIMIT n`.

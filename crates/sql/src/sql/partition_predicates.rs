@@ -14,6 +14,7 @@ use sheaf_formats::types::ColumnSpec;
 
 use super::{SqlView, parse};
 use crate::walk::walk;
+use crate::workarounds::asof_syntax::is_asof;
 
 /// The name of the file index column that a probe query selects. The slashes make a collision with a real column
 /// unlikely.
@@ -125,6 +126,10 @@ fn directly_filtered_tables(from: &TableWithJoins) -> Vec<&TableFactor> {
     let mut tables = vec![&from.relation];
     for join in &from.joins {
         match &join.join_operator {
+            // Without some right rows, an ASOF join would find other partners.
+            JoinOperator::Join(JoinConstraint::On(_)) | JoinOperator::Inner(JoinConstraint::On(_))
+                if is_asof(&join.join_operator) => {}
+            JoinOperator::CrossJoin(_) if matches!(join.relation, TableFactor::UNNEST { .. }) => {}
             JoinOperator::Join(JoinConstraint::On(_)) | JoinOperator::Inner(JoinConstraint::On(_)) => tables.push(&join.relation),
             JoinOperator::Left(JoinConstraint::On(_)) | JoinOperator::LeftOuter(JoinConstraint::On(_)) => {}
             _ => return Vec::new(),

@@ -3,18 +3,15 @@
 
 use datafusion::sql::sqlparser::ast::{Expr, Select, TableFactor};
 
-const PIVOT: &str = "PIVOT";
-const UNPIVOT: &str = "UNPIVOT";
-const LATERAL_VIEW: &str = "LATERAL VIEW";
+const LATERAL_VIEW: &str = "this LATERAL VIEW";
 const JSON_PATH: &str = "the JSON path operator `:`";
-pub(super) const TABLESAMPLE: &str = "TABLESAMPLE";
+pub(super) const TABLE_FUNCTION: &str = "a table function";
+pub(super) const RECURSIVE_CLAUSE: &str = "WITH, ORDER BY, LIMIT or BY NAME on a UNION in WITH RECURSIVE";
 pub(super) const GROUP_BY_MODIFIER: &str = "a modifier after GROUP BY";
 
 /// Returns the name of an unsupported kind of table.
 pub(super) fn unsupported_table(factor: &TableFactor) -> Option<&'static str> {
     match factor {
-        TableFactor::Pivot { .. } => Some(PIVOT),
-        TableFactor::Unpivot { .. } => Some(UNPIVOT),
         TableFactor::MatchRecognize { .. } => Some("MATCH_RECOGNIZE"),
         TableFactor::JsonTable { .. } => Some("JSON_TABLE"),
         TableFactor::OpenJsonTable { .. } => Some("OPENJSON"),
@@ -46,11 +43,10 @@ pub(super) fn unsupported_expression(expr: &Expr) -> Option<&'static str> {
 /// Returns the hint for the unsupported syntax with this name.
 pub(super) fn hint(name: &str) -> &'static str {
     match name {
-        PIVOT => "write one aggregate per value with GROUP BY: sum(x) FILTER (WHERE c = 'a') AS a",
-        UNPIVOT => "write one SELECT per column, and combine them with UNION ALL",
-        LATERAL_VIEW => "write unnest(list) in the SELECT list",
+        LATERAL_VIEW => "write CROSS JOIN unnest(list) WITH ORDINALITY AS u(x, n), or use the Spark dialect",
         JSON_PATH => "read a field of a struct as `column['field']`",
-        TABLESAMPLE => "for a reproducible sample of 10%, write WHERE hash_random(7, id) < 0.1",
+        TABLE_FUNCTION => "FROM can call only range, generate_series and unnest",
+        RECURSIVE_CLAUSE => "end the recursion with WHERE, and sort or limit its rows in the query that reads them",
         GROUP_BY_MODIFIER => "write GROUP BY ROLLUP (a, b) or GROUP BY CUBE (a, b)",
         _ => "remove it; the SQL must be a single SELECT over the job's tables",
     }

@@ -22,11 +22,12 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use sheaf_formats::types;
 
 use crate::workarounds::keep_cast::{keep_cast, unwrap_keep_cast};
+use crate::workarounds::simplifier_guards::{match_both_zeros, separate_in_lists};
 
 /// The name of the rule that unwraps casts.
 pub(crate) const SIMPLIFIER: &str = "simplify_expressions";
 
-/// Runs the [`SIMPLIFIER`] with the inexact casts hidden from it.
+/// Runs the [`SIMPLIFIER`] with the inexact casts hidden from it, and with the guards for IN lists.
 #[derive(Debug)]
 pub(crate) struct ExactCastUnwrapping(pub(crate) crate::logical_rule::Rule);
 
@@ -40,7 +41,8 @@ impl OptimizerRule for ExactCastUnwrapping {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        let simplified = rewrite_casts(plan, hide_inexact_casts)?.transform_data(|plan| self.0.rewrite(plan, config))?;
+        let guarded = rewrite_casts(plan, hide_inexact_casts)?.transform_data(separate_in_lists)?;
+        let simplified = guarded.transform_data(|plan| self.0.rewrite(plan, config))?.transform_data(match_both_zeros)?;
         simplified.transform_data(|plan| rewrite_casts(plan, unwrap_timestamp_casts))
     }
 }

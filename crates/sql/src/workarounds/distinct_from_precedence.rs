@@ -32,6 +32,7 @@ const OPERATORS: [(&str, &[Keyword]); 2] = [
 pub(crate) fn parser(sql: &str) -> Result<DFParser<'static>> {
     let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().map_err(ParserError::from)?;
     let tokens = crate::lambda_syntax::rewrite_tokens(tokens);
+    let tokens = super::asof_syntax::mark_joins(tokens);
     let mut rewritten_tokens = Vec::with_capacity(tokens.len());
     let mut rest = &tokens[..];
     while let Some(first) = rest.first() {

@@ -70,7 +70,7 @@ impl RelationPlanner for TrueDependencyPlanner {
 }
 
 /// Returns the plan without the dependencies of operators that get them wrong, and without those derived from them.
-fn remove_false_dependencies(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn remove_false_dependencies(plan: LogicalPlan) -> Result<LogicalPlan> {
     let search = plan.apply_with_subqueries(|node| {
         Ok(if may_derive_false_dependency(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;

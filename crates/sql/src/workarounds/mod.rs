@@ -4,11 +4,13 @@
 //! `tests/upstream` that fails once DataFusion has fixed it.
 
 pub(crate) mod aggregate_name_collisions;
+pub(crate) mod asof_syntax;
 pub(crate) mod cast_unwrapping;
 pub(crate) mod correlated_aggregates;
 pub(crate) mod decorrelation;
 pub(crate) mod distinct_from_precedence;
 pub(crate) mod distribution_requirements;
+pub(crate) mod domain_join;
 pub(crate) mod empty_grouping_sets;
 pub(crate) mod functional_dependencies;
 pub(crate) mod ignore_nulls_placement;
@@ -20,5 +22,6 @@ pub(crate) mod percentile_cont;
 pub(crate) mod pushdown_guards;
 pub(crate) mod require_single_partition;
 pub(crate) mod reset_equivalence_properties;
+pub(crate) mod simplifier_guards;
 pub(crate) mod to_timestamp;
 pub mod window_ignore_nulls;

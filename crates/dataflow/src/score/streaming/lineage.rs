@@ -22,6 +22,7 @@ use futures::future::BoxFuture;
 use sheaf_sql::functions::min_max_total_order;
 use sheaf_sql::physical;
 use sheaf_sql::python::is_python_table;
+use sheaf_sql::recursion::is_work_table;
 use sheaf_sql::sql::bundles;
 
 /// Prefix of the names of row number columns.
@@ -49,7 +50,9 @@ pub(super) fn run_traced<'a>(
         // Point every scan at the input, including those in subquery expressions. The tracer then replaces the scans
         // outside subquery expressions again, to add row numbers.
         let plan = plan.transform_up_with_subqueries(|node| match node {
-            LogicalPlan::TableScan(scan) => scan_batch(&scan, bundled_input.clone()).map(Transformed::yes),
+            LogicalPlan::TableScan(scan) if !is_work_table(&scan) => {
+                scan_batch(&scan, bundled_input.clone()).map(Transformed::yes)
+            }
             other => Ok(Transformed::no(other)),
         })?;
         let mut tracer = RowTracer { input: &bundled_input, name_count: 0 };
@@ -86,7 +89,7 @@ impl RowTracer<'_> {
     /// Rewrites one node so that it produces or passes on the row number columns.
     fn rewrite(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
         match node {
-            LogicalPlan::TableScan(scan) => {
+            LogicalPlan::TableScan(scan) if !is_work_table(&scan) => {
                 let mut fields = self.input.schema_ref().fields().to_vec();
                 fields.push(Arc::new(Field::new(self.next_name(), DataType::UInt64, true)));
                 let mut columns = self.input.columns().to_vec();
@@ -110,8 +113,8 @@ impl RowTracer<'_> {
                 LogicalPlan::Distinct(Distinct::On(distinct)).recompute_schema()
             }
             LogicalPlan::Union(union) => self.union(union),
-            // The function must not see the row numbers, and its rows have none.
-            table if is_python_table(&table) => {
+            // A Python function or a recursion must not see the row numbers, and its rows have none.
+            table if is_python_table(&table) || matches!(table, LogicalPlan::RecursiveQuery(_)) => {
                 Ok(table.map_children(|input| project(split_columns(&input).1, Arc::new(input)).map(Transformed::yes))?.data)
             }
             other => other.recompute_schema(),

@@ -18,6 +18,7 @@ use super::has_bundles;
 use crate::bundle_schema::expand_bundle;
 use crate::deadline;
 use crate::python::PythonTablePlanner;
+use crate::recursion::{RecursionPlanner, isolate_steps};
 
 /// Returns the plan with each bundle of its result replaced by its columns. The returned plan must stay the root.
 ///
@@ -100,7 +101,7 @@ impl UserDefinedLogicalNodeCore for BundleExpansion {
     }
 }
 
-/// DataFusion's physical planner, with support for [`expand`] and Python tables, and with a deadline.
+/// DataFusion's physical planner, with support for [`expand`], Python tables and recursive CTEs, and with a deadline.
 #[derive(Debug)]
 pub(crate) struct BundlePlanner;
 
@@ -109,7 +110,10 @@ impl QueryPlanner for BundlePlanner {
     async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
         let expansion = as_expansion(plan);
         let input = expansion.map_or(plan, |expansion| &expansion.input);
-        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(PythonTablePlanner)]);
+        let isolated = isolate_steps(input)?;
+        let input = isolated.as_ref().unwrap_or(input);
+        let planner =
+            DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(PythonTablePlanner), Arc::new(RecursionPlanner)]);
         let physical_plan = deadline::with_deadline(planner.create_physical_plan(input, session)).await?;
         match expansion {
             Some(expansion) => Ok(Arc::new(BundleExec::try_new(physical_plan, layout(expansion.prepared))?)),

@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Distinct, Expr, GroupByExpr, Ident, OrderByKind, Query, Select, SelectItem, Value, VisitorMut,
+    Distinct, Expr, GroupByExpr, Ident, OrderByKind, Query, Select, SelectItem, TableFactor, Value, VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -52,7 +52,9 @@ impl NameUsage {
                 return None;
             }
             let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize().ok()?;
-            let has_window = tokens.iter().any(|token| matches!(token, Token::Word(word) if word.keyword == Keyword::OVER));
+            let has_window = tokens
+                .iter()
+                .any(|token| matches!(token, Token::Word(word) if [Keyword::OVER, Keyword::ASOF].contains(&word.keyword)));
             for token in tokens {
                 let name = match token {
                     // A NATURAL join matches columns by name without mentioning them.
@@ -78,6 +80,9 @@ impl NameUsage {
         while let Expr::Nested(inner) | Expr::UnaryOp { expr: inner, .. } = key {
             key = inner;
         }
+        if let Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) = key {
+            return sets.iter().flatten().try_for_each(|key| self.record_key(key));
+        }
         let Expr::Value(value) = key else { return ControlFlow::Continue(()) };
         match &value.value {
             Value::Number(digits, _) => self.highest_position = self.highest_position.max(digits.parse().unwrap_or(0)),
@@ -92,13 +97,23 @@ impl VisitorMut for NameUsage {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
-        if !query.pipe_operators.is_empty() {
+        if !query.pipe_operators.is_empty() || query.with.as_ref().is_some_and(|with| with.recursive) {
             return ControlFlow::Break(());
         }
         match query.order_by.as_ref().map(|order| &order.kind) {
             Some(OrderByKind::Expressions(keys)) => keys.iter().try_for_each(|key| self.record_key(&key.expr)),
             Some(OrderByKind::All(_)) => ControlFlow::Break(()),
             None => ControlFlow::Continue(()),
+        }
+    }
+
+    /// PIVOT and TABLESAMPLE read the columns that the query does not name.
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        match table {
+            TableFactor::Pivot { .. }
+            | TableFactor::Table { sample: Some(_), .. }
+            | TableFactor::Derived { sample: Some(_), .. } => ControlFlow::Break(()),
+            _ => ControlFlow::Continue(()),
         }
     }
 

@@ -74,7 +74,8 @@ pub(super) fn enforce_sql_semantics(plan: LogicalPlan, path: &str) -> Result<Log
             .transform_data(crate::workarounds::empty_grouping_sets::rewrite)?
             .transform_data(crate::workarounds::null_struct_fields::guard_unnest)?;
         node.transform_data(|node| crate::workarounds::correlated_aggregates::rewrite_lateral(node, subqueries::rewrite))?
-            .transform_data(subqueries::rewrite)
+            .transform_data(subqueries::rewrite)?
+            .transform_data(crate::workarounds::domain_join::rewrite)
     });
     rewritten.map(|plan| plan.data).map_err(|e| to_job_error(&e, path))
 }
@@ -87,6 +88,7 @@ fn rewrite_expr_semantics(expr: Expr, schema: &DFSchema) -> Result<Transformed<E
     let expr = expr.transform_data(|expr| timestamps::cast_numbers_as_seconds(expr, schema))?;
     expr.transform_data(|expr| arithmetic::rewrite_checked_arithmetic(expr, schema))?
         .transform_data(crate::workarounds::null_struct_fields::guard_accesses)?
+        .transform_data(|expr| crate::workarounds::simplifier_guards::guard_expression(expr, schema))?
         .transform_data(crate::python::keep_case_lazy)
 }
 

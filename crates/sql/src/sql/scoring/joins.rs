@@ -11,6 +11,7 @@ use datafusion::sql::sqlparser::ast::{JoinConstraint, JoinOperator, Select, Tabl
 
 use super::printing::rewrite_text;
 use crate::walk::walk;
+use crate::workarounds::asof_syntax::is_asof;
 
 /// An input of a join.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,7 +59,10 @@ impl JoinVisitor<'_> {
             if !is_independent || matches!(constraint, JoinConstraint::None) {
                 continue;
             }
-            if let Some(side) = self.optional_sides.get(&*self.count) {
+            // There is no ASOF RIGHT JOIN.
+            if let Some(side) = self.optional_sides.get(&*self.count)
+                && (*side == JoinSide::Right || !is_asof(&join.join_operator))
+            {
                 join.join_operator = match side {
                     JoinSide::Left => JoinOperator::Right(constraint.clone()),
                     JoinSide::Right => JoinOperator::Left(constraint.clone()),

@@ -264,7 +264,7 @@ impl ColumnLineage {
                 let sources = self.trace_all(&plan.expressions(), scope);
                 self.key_origins.extend(sources.transitive);
             }
-            LogicalPlan::Distinct(Distinct::All(_)) => {
+            LogicalPlan::Distinct(Distinct::All(_)) | LogicalPlan::RecursiveQuery(_) => {
                 self.key_origins.extend(inputs.iter().flatten().flat_map(|sources| &sources.transitive))
             }
             // A union casts its inputs to a common type.
@@ -282,6 +282,9 @@ impl ColumnLineage {
             merged
         };
         match plan {
+            LogicalPlan::TableScan(scan) if crate::recursion::is_work_table(scan) => {
+                (0..width).map(|_| self.new_origin(None, OriginSet::new())).collect()
+            }
             LogicalPlan::TableScan(scan) => {
                 scan.projected_schema.fields().iter().map(|field| self.new_scan_origin(scan.table_name.table(), field)).collect()
             }
@@ -301,8 +304,8 @@ impl ColumnLineage {
             }
             LogicalPlan::Unnest(unnest) => unnest.dependency_indices.iter().copied().map(by_position).collect(),
             LogicalPlan::Join(_) => plan.schema().columns().iter().map(|column| scope.find(column)).collect(),
-            // The function may compute any output from any input, and sees the types of the inputs.
-            _ if is_python_table(plan) => {
+            // A Python function or a recursion may compute any output from any input, and sees the types of the inputs.
+            _ if is_python_table(plan) || matches!(plan, LogicalPlan::RecursiveQuery(_)) => {
                 let origins: OriginSet = inputs.iter().flatten().flat_map(|sources| &sources.transitive).copied().collect();
                 self.computed.extend(&origins);
                 self.integer_sensitive.extend(&origins);

@@ -6,12 +6,15 @@ use arrow::datatypes::Field;
 use datafusion::common::TableReference;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
-use datafusion::sql::sqlparser::ast::{self, Cte, Query, SelectItem, SetExpr, TableWithJoins, WildcardAdditionalOptions, With};
+use datafusion::sql::sqlparser::ast::{
+    self, Cte, Query, SelectItem, SetExpr, SetOperator, TableWithJoins, WildcardAdditionalOptions, With,
+};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use futures::FutureExt;
 
 use super::super::catalog::QueryScope;
+use crate::relations::join_groups::group_joins;
 
 /// A column with its optional table qualifier.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,8 +45,8 @@ pub(super) struct ColumnResolver<'a> {
     scope: &'a QueryScope,
     /// The CTEs of each enclosing query, outermost first. They have already been rewritten.
     cte_scopes: Vec<Vec<Cte>>,
-    /// The CTEs that have not been visited yet, each with the address of its query.
-    pending_ctes: Vec<(*const Query, Cte)>,
+    /// The CTEs that have not been visited yet, each with the address of its query and whether it may be recursive.
+    pending_ctes: Vec<(*const Query, Cte, bool)>,
 }
 
 impl<'a> ColumnResolver<'a> {
@@ -53,9 +56,13 @@ impl<'a> ColumnResolver<'a> {
 
     /// Starts a query whose CTEs will be visited and rewritten in order.
     pub(super) fn begin(&mut self, query: &Query) {
-        self.cte_scopes.push(Vec::new());
-        for cte in query.with.iter().flat_map(|w| &w.cte_tables) {
-            self.pending_ctes.push((std::ptr::from_ref(cte.query.as_ref()), cte.clone()));
+        // A recursive CTE is in scope in its own query.
+        let own_cte =
+            self.pending_ctes.iter().filter(|(address, _, is_recursive)| *is_recursive && std::ptr::eq(*address, query));
+        self.cte_scopes.push(own_cte.filter_map(|(_, cte, _)| anchor_only(cte)).collect());
+        let Some(with) = &query.with else { return };
+        for cte in &with.cte_tables {
+            self.pending_ctes.push((std::ptr::from_ref(cte.query.as_ref()), cte.clone(), with.recursive));
         }
     }
 
@@ -63,16 +70,19 @@ impl<'a> ColumnResolver<'a> {
     pub(super) fn end(&mut self, query: &Query) {
         self.cte_scopes.pop();
         let address = std::ptr::from_ref(query);
-        if let Some(i) = self.pending_ctes.iter().rposition(|(pending, _)| std::ptr::eq(*pending, address)) {
-            let (_, mut cte) = self.pending_ctes.swap_remove(i);
+        if let Some(i) = self.pending_ctes.iter().rposition(|(pending, ..)| std::ptr::eq(*pending, address)) {
+            let (_, mut cte, is_recursive) = self.pending_ctes.swap_remove(i);
             *cte.query = query.clone();
+            let cte = without_recursion(cte, is_recursive);
             self.cte_scopes.last_mut().into_iter().for_each(|cte_scope| cte_scope.push(cte.clone()));
         }
     }
 
     /// Enters a query that has already been rewritten, and brings its CTEs into scope.
     pub(super) fn enter(&mut self, query: &Query) {
-        self.cte_scopes.push(query.with.iter().flat_map(|w| w.cte_tables.iter().cloned()).collect());
+        self.cte_scopes.push(
+            query.with.iter().flat_map(|w| w.cte_tables.iter().map(|cte| without_recursion(cte.clone(), w.recursive))).collect(),
+        );
     }
 
     /// Leaves the query that was entered last.
@@ -106,6 +116,19 @@ impl<'a> ColumnResolver<'a> {
     }
 }
 
+/// Returns a CTE that has the same columns and does not read itself.
+fn without_recursion(cte: Cte, is_recursive: bool) -> Cte {
+    if is_recursive { anchor_only(&cte).unwrap_or(cte) } else { cte }
+}
+
+/// Returns a CTE without the term after its UNION, or `None` if it has no UNION.
+fn anchor_only(cte: &Cte) -> Option<Cte> {
+    let SetExpr::SetOperation { op: SetOperator::Union, left, .. } = cte.query.body.as_ref() else { return None };
+    let mut anchor = cte.clone();
+    anchor.query.body = left.clone();
+    Some(anchor)
+}
+
 /// Builds the query `SELECT items FROM from`.
 pub(super) fn build_select(items: Vec<SelectItem>, from: &[TableWithJoins]) -> Option<Box<Query>> {
     let parsed = Parser::parse_sql(&GenericDialect {}, "SELECT 1").ok()?;
@@ -113,5 +136,6 @@ pub(super) fn build_select(items: Vec<SelectItem>, from: &[TableWithJoins]) -> O
     let SetExpr::Select(select) = query.body.as_mut() else { return None };
     select.projection = items;
     select.from = from.to_vec();
+    group_joins(&mut select.from);
     Some(query)
 }

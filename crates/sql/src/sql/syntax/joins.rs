@@ -19,6 +19,7 @@ pub(super) fn normalize_join_types(from: &mut [TableWithJoins]) -> Result<(), Sy
 fn normalize_nested_join(table: &mut TableFactor) -> Result<(), SyntaxRejection> {
     match table {
         TableFactor::NestedJoin { table_with_joins, .. } => normalize_join_types(std::slice::from_mut(table_with_joins)),
+        TableFactor::Pivot { table, .. } | TableFactor::Unpivot { table, .. } => normalize_nested_join(table),
         _ => Ok(()),
     }
 }
@@ -32,7 +33,6 @@ fn normalize_join_operator(operator: &mut JoinOperator) -> Result<(), SyntaxReje
         J::CrossJoin(on) if *on != JoinConstraint::None => return reject("CROSS JOIN with ON or USING", "write JOIN"),
         J::CrossApply => return reject("CROSS APPLY", "write JOIN LATERAL (…) AS name ON true"),
         J::OuterApply => return reject("OUTER APPLY", "write LEFT JOIN LATERAL (…) AS name ON true"),
-        J::AsOf { .. } => return reject("ASOF JOIN", "join on the key and the time, and keep one row with DISTINCT ON"),
         J::StraightJoin(_) => return reject("STRAIGHT_JOIN", "write JOIN"),
         J::ArrayJoin | J::LeftArrayJoin | J::InnerArrayJoin => return reject("ARRAY JOIN", "write CROSS JOIN UNNEST(…)"),
         _ => {}

@@ -8,13 +8,23 @@
 //! | `*` over such joins, or with REPLACE or ILIKE | an explicit column list | `wildcard` |
 //! | windows that extend a named window | complete window specifications | `named_windows` |
 //! | SEMI JOIN, ANTI JOIN | LEFT SEMI JOIN, LEFT ANTI JOIN | `joins` |
+//! | an alias of an earlier SELECT item | its expression | `lateral_aliases` |
+//! | `(a, b) IN (SELECT …)`, `count(DISTINCT a, b)` | EXISTS, a count of structs | `row_values` |
+//! | WITH ROLLUP, `ROLLUP (1, 2)` | `ROLLUP (a, b)` | `grouping` |
+//! | LATERAL VIEW, lateral table functions | `unnest` | `generators` |
+//! | ASOF JOIN, lateral `unnest`, EXCEPT ALL, INTERSECT ALL | one table in FROM, for `crate::relations` | |
 //! | `FROM t` | `SELECT * FROM t` | |
 //! | `SELECT *` of a wide table | the table, without a projection | `wide_table` |
 
 mod columns;
+mod copies;
+pub(super) mod generators;
+pub(super) mod grouping;
 mod joins;
+mod lateral_aliases;
 mod merged_columns;
 mod named_windows;
+mod row_values;
 mod using;
 pub(super) mod wide_table;
 mod wildcard;
@@ -23,12 +33,13 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use columns::ColumnResolver;
+use copies::{CopyBudget, to_control_flow};
 use datafusion::common::JoinConstraint;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::ast::{
-    self, Distinct, Expr, OrderBy, Query, Select, SelectFlavor, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, VisitorMut,
-    WildcardAdditionalOptions,
+    self, Distinct, Expr, OrderBy, Query, Select, SelectFlavor, SelectItem, SelectItemQualifiedWildcardKind, SetExpr,
+    TableFactor, TableWithJoins, VisitorMut, WildcardAdditionalOptions,
 };
 use merged_columns::MergedColumns;
 use sheaf_job::JobError;
@@ -36,6 +47,7 @@ use using::FromClauseColumns;
 
 use super::catalog::QueryScope;
 use super::message;
+use crate::relations::{join_groups, multiset};
 use crate::walk::walk;
 
 /// The message and hint for syntax that cannot be rewritten.
@@ -43,7 +55,11 @@ type SyntaxRejection = (String, String);
 
 /// Rewrites a statement whose parameters are bound.
 pub(super) fn rewrite(statement: &mut ast::Statement, scope: &QueryScope, path: &str) -> Result<(), JobError> {
-    match walk(statement, &mut SyntaxRewriter { resolver: ColumnResolver::new(scope) }) {
+    let resolver = ColumnResolver::new(scope);
+    match walk(
+        statement,
+        &mut SyntaxRewriter { resolver, budget: CopyBudget::default(), outer_depth: 0, filter_terms: Vec::new() },
+    ) {
         ControlFlow::Continue(()) => Ok(()),
         ControlFlow::Break((problem, hint)) => Err(JobError::at(path, problem).hint(hint)),
     }
@@ -66,6 +82,11 @@ pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
 
 struct SyntaxRewriter<'a> {
     resolver: ColumnResolver<'a>,
+    budget: CopyBudget,
+    /// The number of enclosing expressions and lateral subqueries. Inside one, a name may belong to an outer query.
+    outer_depth: usize,
+    /// The addresses of the unvisited IN subqueries that are terms of a WHERE clause.
+    filter_terms: Vec<*const Expr>,
 }
 
 impl VisitorMut for SyntaxRewriter<'_> {
@@ -82,10 +103,36 @@ impl VisitorMut for SyntaxRewriter<'_> {
             body => self.rewrite_set_expr(body),
         };
         self.resolver.end(query);
-        match result {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(rejection) => ControlFlow::Break(rejection),
+        to_control_flow(result)
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<SyntaxRejection> {
+        if let Some(predicate) = &select.selection {
+            row_values::collect_filter_terms(predicate, &mut self.filter_terms);
         }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, _: &mut Expr) -> ControlFlow<SyntaxRejection> {
+        self.outer_depth += 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SyntaxRejection> {
+        self.outer_depth -= 1;
+        let position = self.filter_terms.iter().position(|term| std::ptr::eq(*term, &*expr));
+        let is_filter_term = position.map(|index| self.filter_terms.swap_remove(index)).is_some();
+        to_control_flow(row_values::rewrite(expr, is_filter_term, &mut self.budget))
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SyntaxRejection> {
+        self.outer_depth += usize::from(matches!(table, TableFactor::Derived { lateral: true, .. }));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SyntaxRejection> {
+        self.outer_depth -= usize::from(matches!(table, TableFactor::Derived { lateral: true, .. }));
+        ControlFlow::Continue(())
     }
 }
 
@@ -96,7 +143,13 @@ impl SyntaxRewriter<'_> {
             SetExpr::Select(select) => self.rewrite_select(select, None),
             SetExpr::SetOperation { left, right, .. } => {
                 self.rewrite_set_expr(left)?;
-                self.rewrite_set_expr(right)
+                self.rewrite_set_expr(right)?;
+                if multiset::is_multiset_operation(body) {
+                    let from = [TableWithJoins { relation: multiset::take_as_table(body), joins: Vec::new() }];
+                    let query = columns::build_select(vec![SelectItem::Wildcard(WildcardAdditionalOptions::default())], &from);
+                    *body = *query.expect("a constant SELECT parses").body;
+                }
+                Ok(())
             }
             _ => Ok(()),
         }
@@ -108,6 +161,16 @@ impl SyntaxRewriter<'_> {
         }
         joins::normalize_join_types(&mut select.from)?;
         named_windows::expand_named_windows(select)?;
+        if self.outer_depth == 0 {
+            lateral_aliases::inline(select, &self.resolver, &mut self.budget)?;
+        }
+        self.expand_using_and_wildcards(select, order_by)?;
+        grouping::resolve_positions(select, &mut self.budget)?;
+        join_groups::group_joins(&mut select.from);
+        Ok(())
+    }
+
+    fn expand_using_and_wildcards(&mut self, select: &mut Select, order_by: Option<&mut OrderBy>) -> Result<(), SyntaxRejection> {
         let has_using = select.from.iter().any(using::has_using_or_natural);
         if !has_using && !select.projection.iter().any(wildcard::is_modified_wildcard) {
             return Ok(());

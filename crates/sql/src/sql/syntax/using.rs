@@ -10,6 +10,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::columns::{self, ColumnResolver, QualifiedColumn};
 use super::{SyntaxRejection, merged_columns, wildcard};
+use crate::workarounds::asof_syntax;
 
 /// A column in the expansion of `*`.
 #[derive(Debug, Clone)]
@@ -186,7 +187,14 @@ fn rewrite_join(
     };
     // Merge each pair of common columns into the position of the left one, and collect the equalities for ON.
     let mut equalities = Vec::with_capacity(names.len());
+    let asof_time = names.last().filter(|_| names[0] == asof_syntax::MARKER).cloned();
     for name in names {
+        if name == asof_syntax::MARKER {
+            equalities.push(Expr::Identifier(Ident::new(name)));
+            continue;
+        }
+        // An ASOF join compares its last column by `>=`.
+        let op = if asof_time.as_ref() == Some(&name) { BinaryOperator::GtEq } else { BinaryOperator::Eq };
         let (left_index, right_index) = (left.position(&name)?, right.position(&name)?);
         let (left_expr, right_expr) = (left.visible[left_index].expr.clone(), right.visible.remove(right_index).expr);
         let expr = match merged_side {
@@ -195,7 +203,7 @@ fn rewrite_join(
             MergedValueSide::Either => coalesce(left_expr.clone(), right_expr.clone()),
         };
         left.visible[left_index] = VisibleColumn { name, expr, merged: true };
-        equalities.push(Expr::BinaryOp { left: Box::new(left_expr), op: BinaryOperator::Eq, right: Box::new(right_expr) });
+        equalities.push(Expr::BinaryOp { left: Box::new(left_expr), op, right: Box::new(right_expr) });
     }
     if matches!(constraint, JoinConstraint::Using(_) | JoinConstraint::Natural) {
         *constraint = JoinConstraint::On(balanced_conjunction(equalities));

@@ -1,0 +1,76 @@
+//! The product of an interval and an integer, as in `t + n * INTERVAL '1 hour'`.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::{AsArray, IntervalMonthDayNanoArray};
+use arrow::datatypes::{DataType, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit};
+use datafusion::common::utils::take_function_args;
+use datafusion::common::{DFSchema, DataFusionError, Result};
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{
+    ColumnarValue, ExprSchemable, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, cast,
+};
+use datafusion::sql::sqlparser::ast::BinaryOperator;
+
+use crate::rejection::reject;
+
+const NAME: &str = "interval_product";
+const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+
+/// The function `interval_product(interval, n)`, and the planner that calls it for `*`.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct IntervalProduct;
+
+impl ExprPlanner for IntervalProduct {
+    fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        if expr.op != BinaryOperator::Multiply {
+            return Ok(PlannerResult::Original(expr));
+        }
+        let (interval, factor, factor_type) = match (expr.left.get_type(schema), expr.right.get_type(schema)) {
+            (Ok(DataType::Interval(_)), Ok(other)) => (expr.left, expr.right, other),
+            (Ok(other), Ok(DataType::Interval(_))) => (expr.right, expr.left, other),
+            _ => return Ok(PlannerResult::Original(expr)),
+        };
+        // A sum of integers is a decimal without a fraction.
+        if !factor_type.is_integer() && !matches!(factor_type, DataType::Null | DataType::Decimal128(_, 0)) {
+            return reject(
+                format!("an interval can only be multiplied by an integer, but `{}` is a {factor_type}", factor.human_display()),
+                "use a smaller unit, as in CAST(hours * 3600 AS BIGINT) * INTERVAL '1 second'",
+            );
+        }
+        Ok(PlannerResult::Planned(ScalarUDF::from(Self).call(vec![cast(interval, INTERVAL), cast(factor, DataType::Int64)])))
+    }
+}
+
+impl ScalarUDFImpl for IntervalProduct {
+    fn name(&self) -> &str {
+        NAME
+    }
+
+    fn signature(&self) -> &Signature {
+        static SIGNATURE: LazyLock<Signature> =
+            LazyLock::new(|| Signature::exact(vec![INTERVAL, DataType::Int64], Volatility::Immutable));
+        &SIGNATURE
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(INTERVAL)
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let [intervals, factors] = take_function_args(NAME, &args.args)?;
+        let (intervals, factors) = (intervals.to_array(args.number_rows)?, factors.to_array(args.number_rows)?);
+        let product = |(interval, factor): (IntervalMonthDayNano, i64)| {
+            multiply(interval, factor)
+                .ok_or_else(|| DataFusionError::Execution(format!("overflow in an interval times {factor}")))
+        };
+        let pairs = intervals.as_primitive::<IntervalMonthDayNanoType>().iter().zip(factors.as_primitive::<Int64Type>());
+        let products = pairs.map(|(interval, factor)| interval.zip(factor).map(product).transpose());
+        Ok(ColumnarValue::Array(Arc::new(products.collect::<Result<IntervalMonthDayNanoArray>>()?)))
+    }
+}
+
+fn multiply(interval: IntervalMonthDayNano, factor: i64) -> Option<IntervalMonthDayNano> {
+    let scale = |part: i32| i32::try_from(i64::from(part).checked_mul(factor)?).ok();
+    Some(IntervalMonthDayNano::new(scale(interval.months)?, scale(interval.days)?, interval.nanoseconds.checked_mul(factor)?))
+}

@@ -1,0 +1,172 @@
+//! The fixed-point iteration of a recursive CTE, and its limits.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow::array::{BooleanArray, RecordBatch, RecordBatchOptions};
+use arrow::compute::filter_record_batch;
+use arrow::datatypes::SchemaRef;
+use arrow::row::{RowConverter, SortField};
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::utils::memory::get_record_batch_memory_size;
+use datafusion::common::{Result, exec_err};
+use datafusion::datasource::memory::MemorySourceConfig;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::execution_plan::reset_plan_states;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{ExecutionPlan, execute_stream};
+use futures::{TryStreamExt, stream};
+use sheaf_formats::batches::cast_strict;
+
+use super::exec::RecursionExec;
+
+/// The maximum number of iterations that add rows.
+const MAX_ITERATIONS: usize = 1_000;
+/// The maximum number of rows that the step returns in all iterations together.
+const MAX_ROWS: usize = 50_000_000;
+/// The estimated bytes for a row in a hash set, apart from its values.
+const SET_ENTRY_BYTES: usize = 48;
+
+/// Returns the rows of a recursive CTE.
+pub(super) fn iterate(operator: RecursionExec, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+    let schema = operator.schema();
+    let memory = MemoryConsumer::new(format!("WITH RECURSIVE {}", operator.spec().name)).register(context.memory_pool());
+    let sort_fields = schema.fields().iter().map(|field| SortField::new(field.data_type().clone()));
+    let state = IterationState {
+        running: execute_stream(Arc::clone(&operator.inputs[0]), Arc::clone(&context))?,
+        converter: operator.spec().is_distinct.then(|| RowConverter::new(sort_fields.collect())).transpose()?,
+        seen: HashSet::new(),
+        tables: vec![BufferedRows::new(&memory)],
+        new_rows: BufferedRows::new(&memory),
+        iteration: 0,
+        step_rows: 0,
+        memory,
+        operator,
+        context,
+    };
+    Ok(Box::pin(RecordBatchStreamAdapter::new(schema, stream::try_unfold(state, IterationState::advance))))
+}
+
+/// Batches that count against the task's memory.
+struct BufferedRows {
+    batches: Vec<RecordBatch>,
+    memory: MemoryReservation,
+}
+
+impl BufferedRows {
+    fn new(memory: &MemoryReservation) -> Self {
+        Self { batches: Vec::new(), memory: memory.new_empty() }
+    }
+
+    fn push(&mut self, batch: RecordBatch) -> Result<()> {
+        self.memory.try_grow(get_record_batch_memory_size(&batch))?;
+        self.batches.push(batch);
+        Ok(())
+    }
+}
+
+struct IterationState {
+    operator: RecursionExec,
+    context: Arc<TaskContext>,
+    /// The output of the anchor in iteration 0, and of the step afterwards.
+    running: SendableRecordBatchStream,
+    /// The rows of the previous iteration, followed by the loop invariants.
+    tables: Vec<BufferedRows>,
+    new_rows: BufferedRows,
+    /// Encodes rows for `seen`. It is `None` for UNION ALL.
+    converter: Option<RowConverter>,
+    seen: HashSet<Box<[u8]>>,
+    /// The memory of `seen`.
+    memory: MemoryReservation,
+    iteration: usize,
+    step_rows: usize,
+}
+
+impl IterationState {
+    /// Returns the next batch, or `None` after an iteration without new rows.
+    async fn advance(mut self) -> Result<Option<(RecordBatch, Self)>> {
+        loop {
+            // The step reads from memory and never waits, so give the task a chance to be cancelled.
+            tokio::task::yield_now().await;
+            if let Some(batch) = self.running.try_next().await? {
+                let batch = self.accept(&batch)?;
+                if batch.num_rows() > 0 {
+                    self.new_rows.push(batch.clone())?;
+                    return Ok(Some((batch, self)));
+                }
+            } else if self.new_rows.batches.is_empty() {
+                return Ok(None);
+            } else {
+                self.load_invariants().await?;
+                self.start_iteration()?;
+            }
+        }
+    }
+
+    /// Returns the new rows of a batch, or an error if it exceeds a limit.
+    fn accept(&mut self, batch: &RecordBatch) -> Result<RecordBatch> {
+        let mut batch = with_schema(batch, &self.operator.schema())?;
+        self.step_rows += if self.iteration > 0 { batch.num_rows() } else { 0 };
+        if let Some(converter) = &self.converter {
+            let (mut is_new, mut bytes) = (Vec::with_capacity(batch.num_rows()), 0);
+            for row in converter.convert_columns(batch.columns())?.iter() {
+                let inserted = self.seen.insert(Box::from(row.data()));
+                bytes += if inserted { row.data().len() + SET_ENTRY_BYTES } else { 0 };
+                is_new.push(inserted);
+            }
+            self.memory.try_grow(bytes)?;
+            batch = filter_record_batch(&batch, &BooleanArray::from(is_new))?;
+        }
+        let limit = match () {
+            () if self.step_rows > MAX_ROWS => format!("{MAX_ROWS} rows"),
+            () if self.iteration > MAX_ITERATIONS && batch.num_rows() > 0 => format!("{MAX_ITERATIONS} iterations"),
+            () => return Ok(batch),
+        };
+        let name = &self.operator.spec().name;
+        exec_err!(
+            "the recursive query `{name}` exceeds the limit of {limit}; end it with WHERE, write UNION without ALL if the \
+             data has cycles, or use range() for a series"
+        )
+    }
+
+    /// Reads the loop invariants, unless they have been read.
+    async fn load_invariants(&mut self) -> Result<()> {
+        for index in self.tables.len()..self.operator.inputs.len() {
+            let mut batches = execute_stream(Arc::clone(&self.operator.inputs[index]), Arc::clone(&self.context))?;
+            let mut rows = BufferedRows::new(&self.memory);
+            while let Some(batch) = batches.try_next().await? {
+                rows.push(batch)?;
+            }
+            self.tables.push(rows);
+        }
+        Ok(())
+    }
+
+    /// Starts the step on the rows of the iteration that has ended.
+    fn start_iteration(&mut self) -> Result<()> {
+        self.iteration += 1;
+        self.tables[0] = std::mem::replace(&mut self.new_rows, BufferedRows::new(&self.memory));
+        let mut sources = self.operator.spec().sources.iter();
+        let step = Arc::clone(self.operator.step()).transform_up(|node| {
+            let source = if node.is::<EmptyExec>() { sources.next() } else { None };
+            let Some(Some(source)) = source else { return Ok(Transformed::no(node)) };
+            let (schema, mut batches) = (node.schema(), Vec::new());
+            for batch in &self.tables[source.input].batches {
+                batches.push(with_schema(&batch.project(&source.columns)?, &schema)?);
+            }
+            let scan: Arc<dyn ExecutionPlan> = MemorySourceConfig::try_new_exec(&[batches], schema, None)?;
+            Ok(Transformed::yes(scan))
+        })?;
+        self.running = execute_stream(reset_plan_states(step.data)?, Arc::clone(&self.context))?;
+        Ok(())
+    }
+}
+
+/// Returns a batch with the names and types of `schema`.
+fn with_schema(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+    let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| cast_strict(column, field.data_type()));
+    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+    Ok(RecordBatch::try_new_with_options(Arc::clone(schema), columns.collect::<Result<_>>()?, &options)?)
+}
