@@ -9,7 +9,7 @@ use datafusion::common::{HashSet, Result};
 use super::arrays::resolve_with_element;
 use crate::lists::{ListColumn, NULL_POSITION, is_null_at, take_positions};
 use crate::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, scalar};
-use crate::sort_keys::encode_sort_keys;
+use crate::sort_keys::{encode_sort_keys, normalize_floats};
 use crate::types::list_of;
 
 #[rustfmt::skip]
@@ -101,7 +101,7 @@ fn find_extreme(array: &ArrayRef, greatest: bool) -> Result<ArrayRef> {
 pub(crate) fn deduplicate(lists: &ListColumn) -> Result<ListColumn> {
     let keys = encode_sort_keys(&lists.values)?;
     let mut seen = HashSet::new();
-    lists.rearrange(&mut |_, range, positions| {
+    lists.with_values(normalize_floats(&lists.values)?).rearrange(&mut |_, range, positions| {
         seen.clear();
         positions.extend(range.filter(|&at| seen.insert(keys.row(at))));
     })
@@ -115,7 +115,7 @@ fn union(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
 fn select_members(args: &[ArrayRef], in_both: bool) -> Result<ListColumn> {
     let (left, right) = (ListColumn::new(&args[0])?, ListColumn::new(&args[1])?);
     let (left_keys, right_keys) = (encode_sort_keys(&left.values)?, encode_sort_keys(&right.values)?);
-    ListColumn::gather(&left.values, left.row_count(), &mut |row, positions| {
+    ListColumn::gather(&normalize_floats(&left.values)?, left.row_count(), &mut |row, positions| {
         let (Some(range), Some(other)) = (left.range(row), right.range(row)) else { return Ok(false) };
         let mut set: HashSet<_> = other.map(|at| right_keys.row(at)).collect();
         positions

@@ -40,7 +40,8 @@ fn read_value<'a>(value: JsonValue<'a>, to: &DataType) -> Option<Datum<'a>> {
         }
         (JsonValue::String(text), T::Float32 | T::Float64) if NON_FINITE_NUMBERS.contains(&&*text) => parse_number(&text, to)?,
         (JsonValue::String(text), T::Decimal128(..)) => parse_number(&text.replace(',', ""), to)?,
-        (JsonValue::String(text), T::Date32) => Datum::Integer(parse_date(&text)?.into()),
+        // Spark reads a string of digits that is not a year as days since 1970.
+        (JsonValue::String(text), T::Date32) => Datum::Integer(parse_date(&text).or_else(|| text.parse().ok())?.into()),
         (JsonValue::String(text), T::Timestamp(_, None)) if has_zone(&text) => return None,
         (JsonValue::String(text), T::Timestamp(_, zone)) => Datum::Integer(parse_timestamp(&text, zone.is_some())?),
         (JsonValue::String(text), T::Binary) => Datum::Binary(BASE64_STANDARD.decode(text.as_bytes()).ok()?.into()),

@@ -1,0 +1,41 @@
+-- Arrays, maps and structs.
+each: {size|cardinality|array_size|array_min|array_max|array_distinct|array_compact|sort_array|array_sort}({a|words})
+each: {array_contains|array_position|array_remove|array_append|array_prepend|get}(a, n)
+each: {array_union|array_intersect|array_except|arrays_overlap}(a, array(n, 1, k))
+each: {array_distinct|sort_array|array_max}({array(x, 0e0, -x, double('NaN'))|array(a, array(n))|array(st, NULL, st)})
+each: array_insert(a, {2|7|-1|-2|-7}, n)
+each: slice(a, {1|3|-2|-9}, {0|2})
+each: {size|map_keys|map_values|map_entries}(mp)
+each: {element_at|try_element_at|map_contains_key}(mp, {'a'|s})
+array(i, l, NULL)
+array_contains(a, 1.0e0)
+sort_array(a, false)
+array_repeat(s, n)
+array_join(words, '-')
+array_join(a, '', s)
+arrays_zip(a, sort_array(words))
+flatten(array(a, array(n)))
+try_element_at(a, nullif(n, 0))
+element_at(array(i, n), -1)
+array(i, n)[1]
+array(st, NULL).y
+mp['a']
+named_struct('p', a, 'q', st)
+map('p', i, 'q', n)
+map(1, 'one', 2, 'two')[n]
+map('1', 'one', '02', 'two')[n]
+map_from_arrays(map_keys(mp), map_values(mp))
+map_from_entries(map_entries(mp))
+map_from_entries(array(struct(id, s), NULL))
+map_concat(mp, map('zz', l))
+str_to_map('a:1,b,c:2:3,')
+str_to_map('a=1; b=2', ';\\s*', '=')
+sequence(1, n)
+sequence(n, 9L, 4)
+sequence(n, n, 0)
+sequence(d, date_add(d, n))
+each: sequence({DATE '2024-01-31'|TIMESTAMP '2024-01-31 12:00:00'}, DATE '2024-04-30', {INTERVAL 1 MONTH|INTERVAL 30 DAYS})
+sequence(DATE '2024-03-31', DATE '2023-12-31', INTERVAL -1 MONTH)
+each: error: {a[9]|element_at(a, 0)|slice(a, 0, 1)|map(1, 2, 1, 3)|map(s, 1)|sequence(1, 5, -1)|sort_array(array(mp))}
+rejected elements: sequence(1, 2000000000)
+rejected elements: array_repeat(id, 2000000000)
