@@ -59,8 +59,8 @@ async fn unsupported_queries_are_rejected() {
     for (sql, what) in [
         ("SELECT 1 AS one", "reads no table"),
         ("VALUES (1)", "reads no table"),
-        ("SELECT * FROM generate_series(1, 3)", "a table function is not supported yet"),
-        ("SELECT * FROM t TABLESAMPLE (10 PERCENT)", "TABLESAMPLE is not supported yet"),
+        ("SELECT * FROM read_csv('t.csv')", "a table function is not supported yet"),
+        ("SELECT * FROM t TABLESAMPLE (10)", "TABLESAMPLE has no unit"),
         ("SELECT id FROM t FOR UPDATE", "FOR UPDATE is not supported yet"),
     ] {
         let error = query_error(sql).await;

@@ -51,8 +51,8 @@ SELECT * ILIKE 'x' FROM items WHERE k = 1;
 SELECT * REPLACE (0 AS missing) FROM items WHERE k = 1;
 
 -- case: except_all
--- EXCEPT ALL and INTERSECT ALL do not count duplicates. Sheaf rejects them.
--- workaround: crates/sql/src/sql/parse.rs
+-- EXCEPT ALL and INTERSECT ALL do not count duplicates. Sheaf plans them itself.
+-- workaround: crates/sql/src/relations/multiset.rs
 -- actual: no rows
 -- correct: 2
 SELECT k FROM events EXCEPT ALL SELECT k FROM items;

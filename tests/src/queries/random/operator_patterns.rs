@@ -1,0 +1,52 @@
+//! Patterns for the operators that Sheaf adds to DataFusion, such as PIVOT, ASOF JOIN and recursive CTEs.
+
+use super::QueryGenerator;
+use super::fragment::{FragmentKind, SqlFragment};
+use super::patterns::fill;
+use super::sql_types::GeneratedType::Bool;
+
+impl QueryGenerator {
+    /// Returns a statement over a randomly filtered table `a`. Consecutive numbers take the operators in turn.
+    pub(super) fn operator_pattern(&mut self, number: u64) -> SqlFragment {
+        let ((t, scope), (u, _)) = (self.table_with_prefix(""), self.table_with_prefix(""));
+        let column = self.one_of(&["n", "p", "s", "d", "t"]);
+        let (left, right) = (format!("a.{column}_{t}"), format!("b.{column}_{u}"));
+        let (join, inequality) = (self.one_of(&["JOIN", "LEFT JOIN"]), self.one_of(&["<", "<=", ">", ">="]));
+        let keys = self.one_of(&["", "a.k = b.k AND", "b.g = a.g AND", "a.k = b.k AND a.g = b.g AND"]);
+        let size = self.rng.below(6);
+        // Clusters are also taken in turn, so the order shifts after each round.
+        let query = match (number + number / 10) % 10 {
+            0 => format!(
+                "SELECT id_{t}, v, i FROM a {join} unnest(CASE WHEN b_{t} THEN [k, n_{t}, NULL] ELSE range(k % 4) END) \
+                 WITH ORDINALITY AS e(v, i) ON true"
+            ),
+            1 => format!(
+                "SELECT * FROM (SELECT g, k, {left} AS v FROM a) PIVOT ({}(v) AS m, count(*) AS c FOR k IN ({size}, 7, NULL))",
+                self.one_of(&["min", "max", "count"])
+            ),
+            2 => format!("SELECT g, c, v FROM a UNPIVOT {} (v FOR c IN (k, n_{t}, id_{t}))", self.one_of(&["", "INCLUDE NULLS"])),
+            // Partners that tie have the same time, so only that is selected.
+            3 => format!("SELECT a.id_{t}, {right} AS v FROM a ASOF {join} {u} AS b ON {keys} {left} {inequality} {right}"),
+            4 => format!("SELECT k, b_{t} FROM a {} ALL SELECT k, b_{u} FROM {u}", self.one_of(&["EXCEPT", "INTERSECT"])),
+            5 => format!(
+                "SELECT * FROM (WITH RECURSIVE r(k, depth) AS (SELECT k, 0 FROM a {} SELECT b.k, depth + 1 FROM r {join} \
+                 {u} AS b ON b.id_{u} = r.k WHERE depth < {size}) SELECT k, depth FROM r) AS q",
+                self.one_of(&["UNION", "UNION ALL"])
+            ),
+            6 => format!(
+                "SELECT g, count(*) AS c, max(i) AS m FROM {}(-3, {}, {size} + 1) AS r(i) {join} a ON i = k GROUP BY g",
+                self.one_of(&["range", "generate_series"]),
+                self.rng.below(20_000)
+            ),
+            // Engines sample different rows, but the same number.
+            7 => format!("SELECT count(*) AS c, count(DISTINCT id_{t}) AS d FROM a TABLESAMPLE ({size} ROWS)"),
+            8 => format!("SELECT id_{t}, (SELECT count(*) FROM {u} AS b WHERE {keys} {left} {inequality} {right}) AS c FROM a"),
+            _ => format!(
+                "SELECT k, g, count(*) AS c, c + 1 AS d FROM a WHERE k IS NOT NULL AND g IS NOT NULL AND \
+                 (k, g) IN (SELECT k, g FROM {u}) GROUP BY ROLLUP (1, 2)"
+            ),
+        };
+        let predicate = self.expression(&scope, Bool, 1);
+        fill(FragmentKind::Query, &format!("WITH a AS (SELECT * FROM {t} WHERE id_{t} % 2 = 0 OR ($)) {query}"), [predicate])
+    }
+}
