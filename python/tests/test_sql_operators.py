@@ -55,6 +55,7 @@ RECURSION = [
 SPELLINGS = [
     "SELECT id, CAST(TIMESTAMP '2024-01-31' + n * INTERVAL '1 month' - INTERVAL '9 hours' * k AS DATE) FROM a",
     ("SELECT count(DISTINCT k, g) FROM a", "SELECT count(DISTINCT k || '/' || g) FROM a"),
+    ("SELECT count(DISTINCT id >= 0, x) FROM a", "SELECT count(DISTINCT x) FROM a"),
     "SELECT n + 1 AS m, m * 2 AS k, k + CAST(m AS LONG) AS z FROM a",
     "SELECT k, g, count(*) FROM a GROUP BY ROLLUP (1, 2)",
     ("SELECT k, g, count(*) FROM a GROUP BY k, g WITH CUBE", "SELECT k, g, count(*) FROM a GROUP BY CUBE (k, g)"),

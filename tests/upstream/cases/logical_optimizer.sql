@@ -15,6 +15,34 @@ SELECT * FROM (SELECT 1 AS c, min(k) AS m FROM items) WHERE c = 3;
 -- correct: 2
 SELECT count(DISTINCT k) FROM (SELECT k, CAST(y AS DECIMAL(12, 3)) AS p FROM events) HAVING sum(p) <> max(p);
 
+-- case: eager_boolean_case
+-- A boolean CASE evaluates a branch for rows that its condition excludes.
+-- workaround: crates/sql/src/workarounds/simplifier_guards.rs
+-- actual: error: Divide by zero
+-- correct: false; true
+SELECT CASE WHEN n > 0 THEN 10 / n > 1 ELSE false END FROM (VALUES (0), (1)) AS t (n);
+
+-- case: xor_of_null
+-- `x ^ x` is 0 for a null `x`.
+-- workaround: crates/sql/src/workarounds/simplifier_guards.rs
+-- actual: 0
+-- correct: NULL
+SELECT n ^ n FROM (VALUES (CAST(NULL AS INT))) AS t (n);
+
+-- case: intersected_in_lists
+-- Two IN lists are combined as sets, which ignores nulls.
+-- workaround: crates/sql/src/workarounds/simplifier_guards.rs
+-- actual: false
+-- correct: NULL
+SELECT n IN (1, 2, 3, 4) AND n IN (5, 6, 7, 8) FROM (VALUES (CAST(NULL AS BIGINT))) AS t (n);
+
+-- case: negative_zero_in_list
+-- 0.0 in a long IN list does not match -0.0.
+-- workaround: crates/sql/src/workarounds/simplifier_guards.rs
+-- actual: false
+-- correct: true
+SELECT x IN (0.0, 1.0, 2.0, 3.0, 4.0) FROM (VALUES (CAST('-0.0' AS DOUBLE))) AS t (x);
+
 -- case: unwrapped_decimal_cast
 -- A cast that drops decimal digits is removed from a comparison.
 -- workaround: crates/sql/src/workarounds/cast_unwrapping.rs

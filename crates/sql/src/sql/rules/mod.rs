@@ -6,6 +6,7 @@
 mod aggregates;
 mod arithmetic;
 mod distinct_on;
+pub(crate) mod distinct_rows;
 mod intervals;
 mod limit;
 mod pitfalls;
@@ -86,6 +87,7 @@ fn rewrite_expr_semantics(expr: Expr, schema: &DFSchema) -> Result<Transformed<E
     let expr =
         intervals::rewrite_comparisons(expr, schema)?.transform_data(|expr| timestamps::rewrite_comparisons(expr, schema))?;
     let expr = expr.transform_data(|expr| timestamps::cast_numbers_as_seconds(expr, schema))?;
+    let expr = expr.transform_data(|expr| distinct_rows::normalize_floats(expr, schema))?;
     expr.transform_data(|expr| arithmetic::rewrite_checked_arithmetic(expr, schema))?
         .transform_data(crate::workarounds::null_struct_fields::guard_accesses)?
         .transform_data(|expr| crate::workarounds::simplifier_guards::guard_expression(expr, schema))?

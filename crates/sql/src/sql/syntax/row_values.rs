@@ -7,6 +7,7 @@ use datafusion::sql::sqlparser::ast::{
 use super::SyntaxRejection;
 use super::copies::CopyBudget;
 use crate::relations::series::positional_arguments;
+use crate::sql::rules::distinct_rows::FIELD_PREFIX;
 
 /// The maximum number of values in a row.
 const MAX_WIDTH: usize = 100;
@@ -31,6 +32,11 @@ pub(super) fn rewrite(expr: &mut Expr, is_filter_term: bool, budget: &mut CopyBu
     match expr {
         Expr::InSubquery { expr: row, subquery, negated } => {
             let Expr::Tuple(values) = row.as_ref() else { return Ok(()) };
+            // A subquery with one column returns structs, which DataFusion compares itself.
+            let items = subquery.body.as_select().map(|select| select.projection.as_slice());
+            if matches!(items, Some([SelectItem::UnnamedExpr(_) | SelectItem::ExprWithAlias { .. }])) {
+                return Ok(());
+            }
             let template = membership_template(checked_width(values)?, *negated, is_filter_term);
             *expr = budget.fill(&template, values, Some(&**subquery))?;
         }
@@ -44,7 +50,8 @@ pub(super) fn rewrite(expr: &mut Expr, is_filter_term: bool, budget: &mut CopyBu
             {
                 let width = checked_width(&values)?;
                 let is_complete = join(width, " AND ", &|i| format!("${i} IS NOT NULL"));
-                let template = format!("CASE WHEN {is_complete} THEN row({}) END", join(width, ", ", &|i| format!("${i}")));
+                let fields = join(width, ", ", &|i| format!("'{FIELD_PREFIX}{i}', ${i}"));
+                let template = format!("CASE WHEN {is_complete} THEN named_struct({fields}) END");
                 list.args = vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(budget.fill(&template, &values, None)?))];
             }
         }
