@@ -105,6 +105,8 @@ pub struct ProposedTarget {
     pub classes: Vec<String>,
 }
 
+/// The type name of all lists, maps and structs. Their own names contain those of scalar types, which the heuristics match.
+pub const NESTED_TYPE: &str = "nested";
 /// A target with more distinct values than this is not treated as a classification target.
 pub const MAX_TARGET_CLASSES: usize = 20;
 /// An integer target with more distinct values than this is treated as a regression target.
@@ -178,7 +180,10 @@ pub fn likely_target(table: &TableSummary) -> Option<&str> {
     let find_by_name = |name: &str| table.columns.iter().find(|column| column.name.to_lowercase() == name);
     let is_unsuitable = |column: &&ColumnSummary| {
         let is_temporal = column.is_date_or_timestamp() || DATE_PART_NAMES.contains(&column.name.to_lowercase().as_str());
-        is_temporal || column.is_named_id() || (column.is_string() && column.distinct_ratio(table.rows) > 0.1)
+        is_temporal
+            || column.data_type == NESTED_TYPE
+            || column.is_named_id()
+            || (column.is_string() && column.distinct_ratio(table.rows) > 0.1)
     };
     let last_suitable = || table.columns.iter().rev().find(|column| !is_unsuitable(column));
     COMMON_TARGET_NAMES.iter().find_map(|name| find_by_name(name)).or_else(last_suitable).map(|column| column.name.as_str())
@@ -332,7 +337,9 @@ fn prepare_section(table: &TableSummary, joined: &[JoinedTable], target: &Propos
     let mut selected: Vec<&str> = table.columns.iter().map(|column| column.name.as_str()).collect();
     for (other, join_key) in joins {
         let (name, join_key) = (quote_identifier(&other.name), quote_identifier(join_key));
-        for column in other.columns.iter().filter(|column| !selected.contains(&column.name.as_str())) {
+        for column in
+            other.columns.iter().filter(|column| column.data_type != NESTED_TYPE && !selected.contains(&column.name.as_str()))
+        {
             let _ = write!(select, ", {name}.{}", quote_identifier(&column.name));
         }
         selected.extend(other.columns.iter().map(|column| column.name.as_str()));
@@ -365,11 +372,15 @@ fn columns_section(rows: u64, columns: &[&ColumnSummary], target: &ProposedTarge
     if let Some(group) = likely_group(rows, columns, target, key) {
         write_role("group", yaml_scalar(&group.name), "a guess: rows with the same value stay in the same split");
     }
-    let is_ignored = |column: &&&ColumnSummary| column.is_mostly_unique(rows);
+    let is_ignored = |column: &&&ColumnSummary| column.is_mostly_unique(rows) || column.data_type == NESTED_TYPE;
     let ignored: Vec<String> =
         columns.iter().filter(has_no_role).filter(is_ignored).map(|column| yaml_scalar(&column.name)).collect();
     if !ignored.is_empty() {
-        write_role("ignore", format!("[{}]", ignored.join(", ")), "a guess: identifiers or free text, as most values are unique");
+        let comment = match columns.iter().any(|column| column.data_type == NESTED_TYPE) {
+            true => "a guess: identifiers, free text or nested data; select nested fields in `prepare` to use them",
+            false => "a guess: identifiers or free text, as most values are unique",
+        };
+        write_role("ignore", format!("[{}]", ignored.join(", ")), comment);
     }
     // The time role is commented out: it requires a different split, and only the user knows whether the task is a
     // forecast.

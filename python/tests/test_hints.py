@@ -31,9 +31,9 @@ class Hints(Case):
         shown = self.sheaf("models show baskets@1").stdout.decode()
         self.assertRegex(shown, "(?s)fp_growth.*itemsets, rules.*sheaf models table baskets@1 itemsets")
 
-    def test_a_list_of_items_must_be_stored_as_a_string(self):
+    def test_a_list_of_items_must_be_converted_to_a_string(self):
         self.write_job({"basket": [["bread", "jam"]]}, columns={"items": "basket"}, train={"algorithm": "fp_growth"})
-        self.assert_fails("plan job.yaml", "as a string, such as `bread,jam` for `columns.items`")
+        self.assert_fails("plan job.yaml", "use array_to_string")
 
     def test_a_preview_reports_that_no_feature_is_left(self):
         self.write_job({"x": [1, 2]}, features=[{"sql": {"x": "CAST(x AS VARCHAR)"}}])

@@ -110,6 +110,11 @@ fn file_formats_match_their_writers() {
 }
 
 #[test]
+fn nested_data_matches_duckdb_and_scikit_learn() {
+    passes("test_nested");
+}
+
+#[test]
 fn orc_files_match_pyarrow() {
     passes("test_orc");
 }

@@ -180,7 +180,10 @@ impl InspectedTable {
     }
 
     /// Computes the non-null count and approximate distinct count of the columns in one pass.
-    async fn collect_column_statistics(&mut self, columns: Vec<ColumnInfo>, has_header: bool) -> Result<(), CommandError> {
+    async fn collect_column_statistics(&mut self, mut columns: Vec<ColumnInfo>, has_header: bool) -> Result<(), CommandError> {
+        for column in columns.iter_mut().filter(|column| column.is_composite()) {
+            column.data_type = starter_job::NESTED_TYPE.to_owned();
+        }
         // A string column is searched for its own name, to detect a first line that is data rather than a header.
         let may_repeat_name = |data_type: &str| has_header && data_type.contains("utf8");
         let is_timestamp = |data_type: &str| data_type.starts_with("timestamp");

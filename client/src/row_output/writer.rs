@@ -17,6 +17,7 @@ use arrow::json::writer::{LineDelimited, Writer as JsonWriter};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
+use sheaf_dataflow::inspect::with_string_keys;
 
 use super::{cast_columns, convert_to_utc, write_error};
 use crate::cli::RowFormat;
@@ -60,7 +61,7 @@ impl<W: Write + Send> RowWriter<W> {
     /// Writes a record batch.
     pub fn write(&mut self, rows: &RecordBatch) -> Result<(), CommandError> {
         match self {
-            Self::Json(writer) => convert_to_utc(rows).and_then(|rows| writer.write(&rows)).map_err(write_error),
+            Self::Json(writer) => convert_for_json(rows).and_then(|rows| writer.write(&rows)).map_err(write_error),
             Self::Csv(writer) => flatten_for_csv(rows).and_then(|rows| writer.write(&rows)).map_err(write_error),
             Self::Parquet(writer) => writer.write(rows).map_err(write_error),
             Self::Arrow(writer) => writer.write(rows).map_err(write_error),
@@ -77,6 +78,11 @@ impl<W: Write + Send> RowWriter<W> {
             Self::Arrow(writer) => writer.into_inner().map_err(write_error),
         }
     }
+}
+
+/// Prepares rows for JSON: converts timestamps to UTC, and the keys of maps to strings.
+fn convert_for_json(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+    cast_columns(&convert_to_utc(rows)?, |field| Some(with_string_keys(field.data_type())).filter(|to| to != field.data_type()))
 }
 
 /// Prepares rows for CSV: converts timestamps to UTC, and nested, dictionary and interval columns to strings.

@@ -113,5 +113,9 @@ pub(super) fn check_slice_column(path: String, column: &str, dataset_plan: &Data
         JobError::at(path, format!("cannot slice by column `{column}` because it is not a scalar column"))
             .hint("derive a grouping column from it in `prepare`")
     };
-    matches!(FeatureType::from_arrow(field.data_type()), None | Some(FeatureType::Vector | FeatureType::Binary)).then(error)
+    matches!(
+        FeatureType::from_arrow(field.data_type()),
+        None | Some(FeatureType::Vector | FeatureType::Binary | FeatureType::TextList)
+    )
+    .then(error)
 }

@@ -367,7 +367,9 @@ impl<'a> PlannedChecks<'a> {
             inputs.iter().map(|(name, ty)| (name, *ty)).filter(|(_, ty)| !self.is_change_report || *ty != FeatureType::Text);
         let column_names = checked_columns.into_iter().chain(key).chain(other_columns.map(|(name, _)| name));
         // Add each printable column once. The first `tests.len()` outputs are the indicator columns.
-        for name in column_names.filter(|name| inputs.iter().any(|(input, ty)| input == *name && *ty != FeatureType::Binary)) {
+        for name in column_names.filter(|name| {
+            inputs.iter().any(|(input, ty)| input == *name && !matches!(ty, FeatureType::Binary | FeatureType::TextList))
+        }) {
             if outputs[tests.len()..].iter().all(|output| output.name != *name) {
                 outputs.push(EncodedOutput { name: name.clone(), source: OutputSource::AbbreviatedText(name.clone()) });
             }

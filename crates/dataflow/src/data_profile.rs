@@ -5,6 +5,7 @@
 //! same rows in the same order always give the same statistics.
 
 mod extra_pass;
+mod nested_columns;
 
 pub use extra_pass::{ColumnHistogram, WeightedSummary};
 use sheaf_sql::session::create_session;
@@ -19,6 +20,7 @@ use futures::{StreamExt, stream};
 use serde::Serialize;
 use serde_json::json;
 use sheaf_formats::rowid::RowValues;
+use sheaf_formats::types::is_composite;
 use sheaf_job::Job;
 use sheaf_learn::algorithm::AlgorithmProgress;
 use sheaf_learn::hash::ValueHasher;
@@ -32,6 +34,7 @@ use sheaf_storage::stores::StoreRegistry;
 use crate::encoding::{CompiledEncoding, EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::FeatureType;
 use crate::prepared::PreparedShard;
+use crate::query::QueryRows;
 use crate::query::local::LocalQueryRunner;
 use crate::target::{TargetKind, TargetSpec};
 
@@ -128,6 +131,7 @@ impl DataProfiler<'_> {
         let typed_columns: Vec<(String, FeatureType)> = schema
             .fields()
             .iter()
+            .filter(|field| !is_composite(field.data_type()))
             .filter_map(|field| Some((field.name().clone(), FeatureType::from_arrow(field.data_type())?)))
             .collect();
         let (skipped, typed_columns): (Vec<_>, Vec<_>) =
@@ -166,9 +170,14 @@ impl DataProfiler<'_> {
         Ok(report)
     }
 
+    /// Starts a pass over the prepared rows, with the scalar columns that are derived from nested ones.
+    async fn read_rows(&self) -> Result<QueryRows, DataError> {
+        nested_columns::expand(self.runner.prepared_rows(self.job, self.now_ns, None).await?)
+    }
+
     /// Returns the number of rows and their schema.
     async fn count_rows(&self) -> Result<(u64, SchemaRef), DataError> {
-        let mut reader = self.runner.prepared_rows(self.job, self.now_ns, None).await?;
+        let mut reader = self.read_rows().await?;
         let (schema, mut rows) = (Arc::clone(&reader.schema), 0);
         while let Some(batch) = reader.next().await? {
             rows += batch.num_rows() as u64;
@@ -190,7 +199,7 @@ impl DataProfiler<'_> {
         // Each iteration runs one step of the algorithm, which is one pass over the rows.
         loop {
             let step_input = Arc::new(program.step_input(&state).map_err(to_data_error)?);
-            let reader = self.runner.prepared_rows(self.job, self.now_ns, None).await?;
+            let reader = self.read_rows().await?;
             let compiled = Arc::new(encoding.compile(Arc::clone(&reader.schema), &create_session(self.stores, self.now_ns))?);
             let (schema, threads) = (Arc::clone(&reader.schema), std::thread::available_parallelism().map_or(1, usize::from));
             let partials = into_shards(reader.rows, schema).map(|shard| {
@@ -317,7 +326,7 @@ impl DataProfiler<'_> {
         let other_columns: Vec<usize> =
             (0..schema.fields().len()).filter(|index| Some(schema.field(*index).name().as_str()) != target).collect();
         let target_index = target.and_then(|target| schema.index_of(target).ok());
-        let mut reader = self.runner.prepared_rows(self.job, self.now_ns, None).await?;
+        let mut reader = self.read_rows().await?;
         // For each row, the hash of its other columns and the hash of its target.
         let mut row_hashes: Vec<(u128, u64)> = Vec::new();
         while let Some(batch) = reader.next().await? {

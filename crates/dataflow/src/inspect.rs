@@ -10,6 +10,7 @@ use datafusion::logical_expr::Expr;
 use datafusion::prelude::SessionContext;
 use futures::TryStreamExt;
 use serde::Serialize;
+pub use sheaf_formats::nested::with_string_keys;
 use sheaf_formats::source::DatasetSource;
 use sheaf_formats::table::OpenTable;
 use sheaf_formats::types;
@@ -63,6 +64,13 @@ pub struct TablePreview {
     pub rows: QueryRows,
     /// The columns that were left out.
     pub unreadable: Vec<ColumnInfo>,
+}
+
+impl ColumnInfo {
+    /// Returns whether the column is a struct, a map, or a list that is not a vector.
+    pub fn is_composite(&self) -> bool {
+        types::is_composite_name(&self.data_type)
+    }
 }
 
 /// Finds and opens the files of a table, and returns its schema and size.

@@ -4,7 +4,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, AsArray, ListArray, PrimitiveArray, RecordBatch, RecordBatchOptions, StringArray, TimestampNanosecondArray,
+    Array, ArrayRef, AsArray, ListArray, MapArray, PrimitiveArray, RecordBatch, RecordBatchOptions, StringArray, StructArray,
+    TimestampNanosecondArray,
 };
 use arrow::compute::{CastOptions, cast, cast_with_options};
 use arrow::datatypes::{DataType, Date32Type, Field, Float32Type, Float64Type, Int64Type, Schema, SchemaRef, TimeUnit};
@@ -12,7 +13,7 @@ use datafusion::common::DataFusionError;
 use sheaf_job::JobError;
 use sheaf_learn::hash;
 
-use crate::{rowid, types, vectors};
+use crate::{nested, rowid, types, vectors};
 
 /// Number of rows in a source batch. Batch boundaries are multiples of this from the start of the load unit (the
 /// Parquet row group that a worker loads), regardless of which part is read, so every worker evaluates identical
@@ -34,11 +35,15 @@ pub fn cast_strict(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, DataFusi
     if let (DataType::Utf8, Some(uuids)) = (to, array.as_fixed_size_binary_opt().filter(|uuids| uuids.value_length() == 16)) {
         return Ok(Arc::new(uuids.iter().map(|key| key.map(format_uuid)).collect::<StringArray>()));
     }
+    let options = CastOptions { safe: false, ..Default::default() };
+    if types::is_composite(to) {
+        return Ok(nested::cast_by_name(array, to, &|values, to| cast_with_options(values, to, &options))?);
+    }
     // A struct that is cast to a list is a Spark ML vector.
     if let (DataType::List(_), Some(vectors)) = (to, array.as_struct_opt()) {
         return vectors::to_dense(vectors).map_err(DataFusionError::Execution);
     }
-    Ok(cast_with_options(array, to, &CastOptions { safe: false, ..Default::default() })?)
+    Ok(cast_with_options(array, to, &options)?)
 }
 
 /// Builds a batch with an explicit row count, so that it may have no columns.
@@ -77,6 +82,11 @@ pub fn canonical_values(array: &ArrayRef) -> ArrayRef {
             let (_, offsets, numbers, nulls) = array.as_list::<i32>().clone().into_parts();
             Arc::new(ListArray::new(Arc::clone(item), offsets, canonical_values(&numbers), nulls))
         }
+        DataType::Struct(fields) if !fields.is_empty() => Arc::new(canonical_fields(array.as_struct())),
+        DataType::Map(..) => {
+            let (field, offsets, entries, nulls, is_sorted) = array.as_map().clone().into_parts();
+            Arc::new(MapArray::new(field, offsets, canonical_fields(&entries), nulls, is_sorted))
+        }
         DataType::Float64 => Arc::new(array.as_primitive::<Float64Type>().unary::<_, Float64Type>(hash::canonical_f64)),
         DataType::Float32 => {
             // `0x7fc0_0000` is the standard quiet NaN, and adding 0.0 turns -0.0 into 0.0.
@@ -87,16 +97,23 @@ pub fn canonical_values(array: &ArrayRef) -> ArrayRef {
     }
 }
 
+fn canonical_fields(structs: &StructArray) -> StructArray {
+    let columns = structs.columns().iter().map(canonical_values).collect();
+    StructArray::new(structs.fields().clone(), columns, structs.nulls().cloned())
+}
+
 /// Returns the schema of a job's prepared rows, given the output schema of its `prepare` query. Rejects unsupported
 /// types and reserved or duplicate names. `path` is the job-file key that errors point to.
 pub fn prepared_schema(output_schema: &Schema, path: &str) -> Result<SchemaRef, JobError> {
-    let field = |field: &Arc<Field>| match types::prepared_type(field.data_type()) {
+    let field = |field: &Arc<Field>| {
+        match types::prepared_type(field.data_type()) {
         Some(data_type) => Ok(Field::new(field.name(), data_type, true)),
         None => Err(JobError::at(
             path,
             format!("column `{}` has the type {}, which is not supported", field.name(), field.data_type()),
         )
-        .hint("leave it out of the SELECT or CAST it to a number, text, boolean, date, timestamp or list of numbers")),
+        .hint("leave it out of the SELECT or CAST it to a number, text, boolean, date or timestamp, or a list, map or struct of those")),
+    }
     };
     let fields = output_schema.fields().iter().map(field).collect::<Result<Vec<_>, _>>()?;
     let mut names = HashSet::new();

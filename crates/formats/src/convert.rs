@@ -3,6 +3,8 @@
 //! Files, Arrow streams and HTTP requests all pass through [`convert`], so they accept the same values and give the
 //! same predictions. A value that would have to be guessed, such as a number for a timestamp, is an error.
 
+mod composite;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -18,6 +20,7 @@ use sheaf_learn::suggest::closest_name;
 
 use crate::batches::{cast_strict, saturating_to_nanos};
 use crate::{text, types};
+pub use composite::convert_json_values;
 
 /// 2^53. Every integer up to this magnitude is exactly representable as an f64. A larger float may be a rounded
 /// identifier.
@@ -47,6 +50,7 @@ fn describe_expected(expected: &DataType) -> String {
         DataType::Int64 => "integers".to_owned(),
         DataType::Date32 => "dates, so pass a date without a time of day, such as \"2026-04-01\"".to_owned(),
         DataType::Timestamp(..) => "timestamps, so pass a string such as \"2026-04-01T09:30:00Z\"".to_owned(),
+        nested if types::is_composite(nested) => format!("values of type {name}"),
         DataType::List(_) => "lists of numbers".to_owned(),
         integer if integer.is_integer() => format!("integers of type {name}"),
         _ => format!("numbers of type {name}"),
@@ -65,6 +69,14 @@ pub fn default_parse_options() -> CsvOptions {
 /// # Errors
 /// Returns the first value that has no equivalent in `to`.
 pub fn convert(column: &str, array: &ArrayRef, to: &DataType, options: &CsvOptions) -> Result<ArrayRef, ConversionError> {
+    match types::is_composite(to) && array.data_type().is_nested() && array.data_type() != to {
+        true => composite::convert_nested(column, array, to),
+        false => convert_values(column, array, to, options),
+    }
+}
+
+/// Converts scalars, vectors and strings of JSON.
+fn convert_values(column: &str, array: &ArrayRef, to: &DataType, options: &CsvOptions) -> Result<ArrayRef, ConversionError> {
     if array.data_type() == to {
         return Ok(Arc::clone(array));
     }
@@ -167,7 +179,7 @@ fn cast_or_null(array: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
         (T::Time32(_) | T::Time64(_) | T::FixedSizeBinary(16) | T::Binary | T::LargeBinary | T::BinaryView, T::Utf8) => {
             cast_strict(array, to).ok()
         }
-        (T::LargeBinary | T::BinaryView, T::Binary) => cast_strict(array, to).ok(),
+        (T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_), T::Binary) => cast_strict(array, to).ok(),
         (T::Utf8, T::Binary) => {
             let decoded: BinaryArray = array.as_string::<i32>().iter().map(|text| BASE64.decode(text?).ok()).collect();
             Some(Arc::new(decoded))

@@ -31,7 +31,7 @@ use sheaf_storage::pin::{PinnedFile, PinnedObject};
 use sheaf_storage::stores::StoreRegistry;
 
 use crate::batches::{BATCH_ROWS, cast_strict};
-use crate::types;
+use crate::{nested, types};
 pub(crate) use footer_task::FooterTask;
 pub(crate) use large_footer::LargeFooterTask;
 pub use segments::SegmentedFile;
@@ -258,25 +258,28 @@ fn is_boolean_dictionary(data_type: &DataType) -> bool {
 /// INT96 timestamps are read as microseconds, because as nanoseconds, years outside 1677 to 2262 would silently wrap
 /// around. The later cast to the table's type reports values that do not fit.
 fn override_decoded_types(footer: ArrowReaderMetadata) -> Result<ArrowReaderMetadata, ParquetError> {
-    let descriptor = footer.parquet_schema();
-    let is_int96 = |i: usize| {
-        let root = descriptor.root_schema().get_fields().get(i);
-        root.is_some_and(|t| t.is_primitive() && t.get_physical_type() == PhysicalType::INT96)
-    };
-    let field = |(i, field): (usize, &Arc<Field>)| match field.data_type() {
-        DataType::Timestamp(TimeUnit::Nanosecond, time_zone) if is_int96(i) => {
-            Arc::new(field.as_ref().clone().with_data_type(DataType::Timestamp(TimeUnit::Microsecond, time_zone.clone())))
-        }
-        data_type if is_boolean_dictionary(data_type) => Arc::new(field.as_ref().clone().with_data_type(DataType::Boolean)),
-        _ => Arc::clone(field),
-    };
     let schema = footer.schema();
-    let fields: Vec<_> = schema.fields().iter().enumerate().map(field).collect();
+    let fields: Vec<Arc<Field>> = {
+        let mut leaves = footer.parquet_schema().columns().iter().map(|leaf| leaf.physical_type());
+        schema.fields().iter().map(|field| Arc::new(override_leaf_types(field, &mut leaves))).collect()
+    };
     if fields.iter().zip(schema.fields().iter()).all(|(new, old)| new == old) {
         return Ok(footer);
     }
     let schema = Schema::new_with_metadata(fields, schema.metadata().clone());
     ArrowReaderMetadata::try_new(Arc::clone(footer.metadata()), ArrowReaderOptions::new().with_schema(Arc::new(schema)))
+}
+
+/// Overrides the types in one field. `leaves` yields the physical types of the file's leaf columns, from the field's first.
+fn override_leaf_types(field: &Field, leaves: &mut dyn Iterator<Item = PhysicalType>) -> Field {
+    let physical_type = if field.data_type().is_nested() { None } else { leaves.next() };
+    field.clone().with_data_type(match field.data_type() {
+        DataType::Timestamp(TimeUnit::Nanosecond, time_zone) if physical_type == Some(PhysicalType::INT96) => {
+            DataType::Timestamp(TimeUnit::Microsecond, time_zone.clone())
+        }
+        data_type if is_boolean_dictionary(data_type) => DataType::Boolean,
+        other => nested::rewrite_children(other, &mut |child| override_leaf_types(child, leaves)),
+    })
 }
 
 fn corrupt_file_error(file: &PinnedFile, message: &str) -> DataError {

@@ -5,9 +5,10 @@
 //! result of its `prepare` query.
 
 use arrow::array::{Array, ArrayRef, AsArray, FixedSizeBinaryArray, RecordBatch};
+use arrow::compute::cast;
 use arrow::datatypes::{
-    DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type,
-    TimestampMicrosecondType, TimestampNanosecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
+    DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, TimeUnit,
+    TimestampNanosecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
 };
 use sheaf_learn::hash::ValueHasher;
 use sheaf_storage::error::DataError;
@@ -96,15 +97,23 @@ fn column_appender(array: &ArrayRef) -> Result<ColumnAppender<'_>, DataError> {
         T::Float32 => primitive!(array, Float32Type, f64, f64),
         T::Float64 => primitive!(array, Float64Type, f64, f64),
         T::Date32 => primitive!(array, Date32Type, date, i64),
-        T::Timestamp(arrow::datatypes::TimeUnit::Nanosecond, _) => {
+        T::Timestamp(TimeUnit::Nanosecond, _) => {
             primitive!(array, TimestampNanosecondType, timestamp_ns, i64)
         }
-        T::Timestamp(arrow::datatypes::TimeUnit::Microsecond, _) => {
-            let array = array.as_primitive::<TimestampMicrosecondType>();
+        T::Timestamp(unit, _) => {
+            let nanos_per_unit = match unit {
+                TimeUnit::Second => 1_000_000_000,
+                TimeUnit::Millisecond => 1_000_000,
+                TimeUnit::Microsecond => 1_000,
+                TimeUnit::Nanosecond => 1,
+            };
+            // This cast changes only the type.
+            let ticks = cast(array, &T::Int64).map_err(|error| DataError::internal("row id", error))?;
+            let array = ticks.as_primitive::<Int64Type>().clone();
             for_each_row(move |hasher, row| match array.is_null(row) {
                 true => hasher.null(),
                 // Hash as the same instant in nanoseconds. Outside the nanosecond range the value wraps.
-                false => hasher.timestamp_ns(array.value(row).wrapping_mul(1000)),
+                false => hasher.timestamp_ns(array.value(row).wrapping_mul(nanos_per_unit)),
             })
         }
         T::Boolean => {
@@ -126,6 +135,31 @@ fn column_appender(array: &ArrayRef) -> Result<ColumnAppender<'_>, DataError> {
                 }
             })
         }
+        T::Map(..) => {
+            let map = array.as_map();
+            let entries = RowValues::new(map.entries().columns())?;
+            for_each_row(move |hasher, row| match map.is_null(row) {
+                true => hasher.null(),
+                false => {
+                    let rows = map.value_offsets()[row]..map.value_offsets()[row + 1];
+                    hasher.i64(i64::from(rows.end - rows.start));
+                    rows.for_each(|row| entries.append(hasher, row as usize));
+                }
+            })
+        }
+        T::Struct(_) => {
+            let structs = array.as_struct();
+            let fields = RowValues::new(structs.columns())?;
+            for_each_row(move |hasher, row| match structs.is_null(row) {
+                true => hasher.null(),
+                false => {
+                    // The marker distinguishes a null struct from a struct of nulls.
+                    hasher.bool(true);
+                    fields.append(hasher, row);
+                }
+            })
+        }
+        T::Null => for_each_row(|hasher, _| hasher.null()),
         T::Utf8 => {
             let array = array.as_string::<i32>();
             for_each_row(move |hasher, row| match array.is_null(row) {

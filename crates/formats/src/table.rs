@@ -104,8 +104,10 @@ pub fn check_readable(columns: &[ColumnSpec], column_indices: &[usize], path: &s
         if types::parse(&column.kind).is_none_or(|t| t == DataType::Null) {
             let message = format!("column `{}` has the type {}, which is not supported", column.name, column.kind);
             let mut hint = format!("exclude the column: SELECT * EXCLUDE ({}) FROM …", column.name);
-            if column.kind.split_once('(').is_some_and(|(outer, _)| outer.contains("list")) {
-                hint.insert_str(0, "store each list in the input as a string, such as `bread,jam` for `columns.items`, or ");
+            if column.kind.split_once('(').is_some_and(|(outer, _)| outer.contains("list") || ["map", "struct"].contains(&outer))
+            {
+                let depth = types::MAX_NESTING_DEPTH;
+                hint = format!("a nested column needs supported types, distinct field names and at most {depth} levels; {hint}");
             }
             return Err(JobError::at(path, message).hint(hint));
         }

@@ -17,6 +17,7 @@ mod float_parser;
 mod header;
 mod inference_tasks;
 mod magic_bytes;
+mod nested_json;
 mod sniff;
 mod type_inference;
 pub(crate) mod value;
@@ -96,6 +97,17 @@ impl SchemaHints {
         self.is_declared(name)
             || self.training_types.contains_key(name)
             || self.removed_columns.iter().any(|removed| removed == name)
+    }
+
+    /// Returns the type of a column if it is declared as a list, map or struct, or was one in training.
+    pub(crate) fn composite_type(&self, name: &str) -> Option<&DataType> {
+        self.declared.get(name).or_else(|| self.training_types.get(name)).filter(|data_type| types::is_composite(data_type))
+    }
+
+    /// Returns the names of the columns that have a [composite type](Self::composite_type).
+    pub(crate) fn composite_columns(&self) -> Vec<String> {
+        let names = self.declared.keys().chain(self.training_types.keys());
+        names.filter(|name| self.composite_type(name).is_some()).cloned().collect()
     }
 
     /// Returns the type of a column: the declared type, else the training type if all values fit it, else the inferred

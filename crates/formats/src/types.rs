@@ -3,11 +3,16 @@
 //!
 //! An unsupported source type is *opaque*: a file may contain such a column as long as no query reads it.
 
+mod nested;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use serde::{Deserialize, Serialize};
+
+pub use nested::{MAX_NESTING_DEPTH, is_composite};
+pub(crate) use nested::{contains_type, entry_types, map};
 
 /// The time zone of all zoned timestamps.
 pub const UTC: &str = "UTC";
@@ -58,19 +63,16 @@ pub fn source_type(data_type: &DataType) -> Option<DataType> {
         T::Binary | T::LargeBinary | T::BinaryView => T::Binary,
         T::Timestamp(unit, Some(_)) => T::Timestamp(*unit, Some(UTC.into())),
         T::Decimal32(p, s) | T::Decimal64(p, s) => T::Decimal128(*p, *s),
-        T::List(item) | T::LargeList(item) | T::FixedSizeList(item, _) => list(match item.data_type() {
-            T::Float16 | T::Float32 => T::Float32,
-            T::Float64 => T::Float64,
-            integer if integer.is_integer() && *integer != T::UInt64 => T::Int64,
-            _ => return None,
-        }),
+        T::List(_) | T::LargeList(_) | T::FixedSizeList(..) | T::Struct(_) | T::Map(..) => {
+            nested::canonicalize(data_type, /* is_prepared */ false, 0)?
+        }
         t if is_supported_scalar(t) => t.clone(),
         _ => return None,
     })
 }
 
 /// Returns the type of a list of `item`.
-fn list(item: DataType) -> DataType {
+pub(crate) fn list(item: DataType) -> DataType {
     DataType::List(Arc::new(Field::new_list_field(item, true)))
 }
 
@@ -147,6 +149,7 @@ pub fn prepared_type(data_type: &DataType) -> Option<DataType> {
         T::Timestamp(TimeUnit::Nanosecond, _) => Some(timestamp_utc()),
         // Microseconds cover the years 1 to 9999, and other tools can read them.
         T::Timestamp(_, _) => Some(T::Timestamp(TimeUnit::Microsecond, Some(UTC.into()))),
+        other if other.is_nested() => nested::canonicalize(&other, /* is_prepared */ true, 0),
         other => Some(other),
     }
 }
@@ -166,6 +169,7 @@ fn is_supported_scalar(data_type: &DataType) -> bool {
 pub fn numeric_values_per_row(data_type: &DataType) -> u64 {
     match data_type {
         DataType::Utf8 | DataType::Binary => 0,
+        composite if is_composite(composite) => 0,
         DataType::List(_) => ASSUMED_VECTOR_LENGTH,
         _ => 1,
     }
@@ -182,13 +186,22 @@ pub fn name(data_type: &DataType) -> String {
             format!("timestamp_{}{}", unit_name(*unit), if zone.is_some() { "_utc" } else { "" })
         }
         T::Decimal128(precision, scale) => format!("decimal({precision},{scale})"),
-        T::List(item) if source_type(data_type).is_some() => format!("list({})", name(item.data_type())),
-        other => other.to_string().to_ascii_lowercase(),
+        other => nested::format_name(other).unwrap_or_else(|| other.to_string().to_ascii_lowercase()),
     }
 }
 
 /// Parses a type name from [`name`], or one of the aliases accepted in job files.
 pub fn parse(name: &str) -> Option<DataType> {
+    parse_scalar(name).or_else(|| nested::parse_name(name))
+}
+
+/// Returns whether a type name stands for a [composite](is_composite) type.
+pub fn is_composite_name(name: &str) -> bool {
+    parse(name).is_some_and(|data_type| is_composite(&data_type))
+}
+
+/// Parses a type name that contains no other type name.
+fn parse_scalar(name: &str) -> Option<DataType> {
     use DataType as T;
     Some(match name.trim().to_ascii_lowercase().as_str() {
         "bool" | "boolean" => T::Boolean,
@@ -206,16 +219,14 @@ pub fn parse(name: &str) -> Option<DataType> {
         "binary" | "largebinary" | "binaryview" => T::Binary,
         "date" | "date32" => T::Date32,
         "timestamp" => timestamp_utc(),
-        "list(int64)" => list(T::Int64),
-        "list(float32)" => list(T::Float32),
-        "list(float64)" | VECTOR => list(T::Float64),
+        VECTOR => list(T::Float64),
         other => return parse_decimal(other).or_else(|| parse_timestamp(other)),
     })
 }
 
 /// The type names that a job file may declare, for error messages.
-pub const DECLARABLE_TYPES: &str =
-    "bool, int8 … int64, uint8 … uint64, float32, float64, utf8, date, timestamp, decimal(precision,scale), vector";
+pub const DECLARABLE_TYPES: &str = "bool, int8 … int64, uint8 … uint64, float32, float64, utf8, date, timestamp, decimal(precision,scale), vector, \
+     list(TYPE), map(TYPE, TYPE), struct(NAME TYPE, …)";
 
 fn parse_decimal(name: &str) -> Option<DataType> {
     let (precision, scale) = name.strip_prefix("decimal(")?.strip_suffix(')')?.split_once(',')?;

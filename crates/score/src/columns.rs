@@ -2,7 +2,7 @@
 //!
 //! Each column is converted by [`sheaf_formats::convert`] to the type that it had when the model was trained.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use arrow::array::{
@@ -11,7 +11,9 @@ use arrow::array::{
 use arrow::compute::{CastOptions, cast_with_options, interleave};
 use arrow::datatypes::{DataType, Field, Float64Type, Int64Type};
 use serde_json::Value;
-use sheaf_formats::convert::{ConversionError, convert};
+use sheaf_dataflow::score::flatten_structs;
+use sheaf_formats::convert::{ConversionError, convert, convert_json_values};
+use sheaf_formats::{nested, types};
 use sheaf_job::CsvOptions;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 
@@ -22,7 +24,7 @@ pub enum RequestRows {
     Json(BTreeMap<String, Vec<Value>>),
     /// The fields of a CSV body by column, as strings.
     Csv(BTreeMap<String, Vec<Value>>),
-    /// An Arrow batch without struct columns.
+    /// An Arrow batch. The fields of its structs are columns too.
     Arrow(RecordBatch),
 }
 
@@ -33,6 +35,8 @@ pub(crate) struct TrainingFormat {
     /// Whether the table was JSON. In JSON, a null field may be left out, and a string column may hold numbers and
     /// booleans.
     pub is_json: bool,
+    /// The columns that were lists, maps or structs. Their fields are not columns of their own.
+    pub unflattened: HashSet<String>,
 }
 
 impl RequestRows {
@@ -44,10 +48,26 @@ impl RequestRows {
         }
     }
 
-    pub(crate) fn has_column(&self, name: &str) -> bool {
+    /// Returns Arrow rows with their structs flattened as in training, or `None` if there is nothing to flatten.
+    pub(crate) fn flatten(&self, format: &TrainingFormat) -> Result<Option<Self>, ExecutionError> {
+        let RequestRows::Arrow(batch) = self else { return Ok(None) };
+        if batch.columns().iter().all(|column| column.as_struct_opt().is_none()) {
+            return Ok(None);
+        }
+        let batch = flatten_structs(batch, &format.unflattened)?;
+        let (schema, mut names) = (batch.schema(), HashSet::new());
+        for field in schema.fields() {
+            if !names.insert(field.name().clone()) {
+                return Err(ExecutionError::new(ExecutionErrorKind::Data, format!("duplicate column `{}`", field.name())));
+            }
+        }
+        Ok(Some(RequestRows::Arrow(batch)))
+    }
+
+    pub(crate) fn has_column(&self, name: &str, format: &TrainingFormat) -> bool {
         match self {
             RequestRows::Json(columns) | RequestRows::Csv(columns) => {
-                columns.contains_key(name) || !column_sources(columns, name).is_empty()
+                columns.contains_key(name) || !column_sources(columns, name, format).is_empty()
             }
             RequestRows::Arrow(batch) => batch.column_by_name(name).is_some(),
         }
@@ -66,7 +86,7 @@ impl RequestRows {
         let (name, target_type) = (field.name(), field.data_type());
         let converted = match self {
             RequestRows::Json(columns) => {
-                let Some(values) = merge_sources(name, column_sources(columns, name))? else { return Ok(None) };
+                let Some(values) = merge_sources(name, column_sources(columns, name, format))? else { return Ok(None) };
                 return convert_json(field, &values, format).map(Some);
             }
             RequestRows::Csv(columns) => {
@@ -100,8 +120,9 @@ fn nested_value<'a>(record: &'a Value, name: &str) -> Option<&'a Value> {
 }
 
 /// Returns the values of each request column that provides the column `name`, either directly or as a nested field.
-fn column_sources<'a>(columns: &'a BTreeMap<String, Vec<Value>>, name: &str) -> Vec<Vec<&'a Value>> {
-    let nested = underscore_splits(name).filter_map(|(outer, inner)| {
+fn column_sources<'a>(columns: &'a BTreeMap<String, Vec<Value>>, name: &str, format: &TrainingFormat) -> Vec<Vec<&'a Value>> {
+    let paths = underscore_splits(name).filter(|(outer, _)| !format.unflattened.contains(*outer));
+    let nested = paths.filter_map(|(outer, inner)| {
         let values: Vec<Option<&Value>> = columns.get(outer)?.iter().map(|record| nested_value(record, inner)).collect();
         values.iter().any(Option::is_some).then(|| values.into_iter().map(|value| value.unwrap_or(&Value::Null)).collect())
     });
@@ -182,6 +203,9 @@ fn parse_number(item: &Value) -> Option<f64> {
 /// Converts JSON values, whose types may differ from row to row.
 fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Result<ArrayRef, ExecutionError> {
     let (name, target_type) = (field.name(), field.data_type());
+    if types::is_composite(target_type) {
+        return convert_json_values(name, values, target_type).map_err(|error| conversion_error(&error));
+    }
     // The JSON reader gives a string column the JSON text of numbers and booleans, so do the same here.
     if format.is_json && *target_type == DataType::Utf8 && values.iter().all(|value| !value.is_object() && !value.is_array()) {
         let text = |value: &&Value| (!value.is_null()).then(|| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
@@ -225,6 +249,12 @@ pub fn to_json_values(array: &ArrayRef) -> Result<Vec<Value>, ExecutionError> {
         DataType::List(_) => {
             let convert = |list: Option<ArrayRef>| list.map(|list| to_json_values(&list)).transpose().map(Value::from);
             array.as_list::<i32>().iter().map(convert).collect::<Result<_, _>>()?
+        }
+        DataType::Struct(_) | DataType::Map(..) => {
+            let texts = nested::to_json_strings(array, /* explicit_nulls */ true).map_err(ExecutionError::internal)?;
+            let values: Result<Vec<Value>, _> =
+                texts.iter().map(|text| serde_json::from_str::<Value>(text.unwrap_or("null"))).collect();
+            values.map_err(ExecutionError::internal)?
         }
         DataType::UInt64 => array.as_primitive::<arrow::datatypes::UInt64Type>().iter().map(Value::from).collect(),
         data_type if data_type.is_integer() => {

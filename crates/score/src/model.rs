@@ -221,7 +221,9 @@ fn imported_columns(record: &ModelRecord) -> &[String] {
 
 fn training_format(record: &ModelRecord) -> TrainingFormat {
     let is_json = matches!(&record.tables[..], [table] if table.format == TableFormat::Json);
-    TrainingFormat { parse_options: training_parse_options(&record.tables), is_json }
+    let columns = record.tables.iter().flat_map(|table| &table.columns);
+    let unflattened = columns.filter(|column| types::is_composite_name(&column.kind)).map(|column| column.name.clone()).collect();
+    TrainingFormat { parse_options: training_parse_options(&record.tables), is_json, unflattened }
 }
 
 /// Returns the schema of prepared input rows: the feature inputs, the offset, and the monitoring slice columns.
@@ -296,9 +298,15 @@ impl ScoringPlan {
         if row_count == 0 {
             return Ok(RecordBatch::new_empty(self.output_schema()));
         }
+        let flattened = input.flatten(&self.format)?;
+        let input = flattened.as_ref().unwrap_or(input);
         let (schema, read_mask) = &self.columns;
-        let mut missing: Vec<&str> =
-            self.required_columns.iter().map(|field| field.name().as_str()).filter(|name| !input.has_column(name)).collect();
+        let mut missing: Vec<&str> = self
+            .required_columns
+            .iter()
+            .map(|field| field.name().as_str())
+            .filter(|name| !input.has_column(name, &self.format))
+            .collect();
         // A JSON request may omit null fields if the model was trained on JSON.
         if !missing.is_empty() && self.format.is_json && matches!(input, RequestRows::Json(_)) {
             let (names, training_columns) =

@@ -25,7 +25,7 @@ use crate::json_response;
 pub fn metadata(model: &LoadedModel, plan: &Arc<ScoringPlan>) -> Value {
     let describe = |field: &FieldRef| {
         // Every dimension is dynamic. A list column has a second one.
-        let shape = vec![-1; 1 + usize::from(field.data_type().is_nested())];
+        let shape = vec![-1; 1 + usize::from(is_list_column(field))];
         json!({"name": field.name(), "datatype": tensor_datatype(field.data_type()), "shape": shape, "parameters": {"type": types::name(field.data_type())}})
     };
     // Report whether the model takes raw table rows, or rows to which its SQL has already been applied.
@@ -40,13 +40,18 @@ pub fn metadata(model: &LoadedModel, plan: &Arc<ScoringPlan>) -> Value {
     })
 }
 
+/// Returns whether a column has a second dimension. Maps, structs and inner lists are sent as strings of JSON.
+fn is_list_column(field: &FieldRef) -> bool {
+    matches!(field.data_type(), DataType::List(_))
+}
+
 /// Returns the protocol's name for the element type of a column.
 fn tensor_datatype(data_type: &DataType) -> String {
     match data_type {
         DataType::Boolean => "BOOL".into(),
         DataType::Float32 => "FP32".into(),
         DataType::Float64 => "FP64".into(),
-        DataType::List(item) => tensor_datatype(item.data_type()),
+        DataType::List(item) if !item.data_type().is_nested() => tensor_datatype(item.data_type()),
         integer if integer.is_integer() => types::name(integer).to_uppercase(),
         _ => "BYTES".into(),
     }
@@ -118,7 +123,7 @@ pub fn parse_rows(request: &mut Value, mut binary_data: &[u8], columns: &[FieldR
         );
     }
     from_columns(tensors.into_iter().map(|Tensor { name, width, data }| {
-        let is_list = width > 1 || field(&name).is_some_and(|field| field.data_type().is_nested());
+        let is_list = width > 1 || field(&name).is_some_and(is_list_column);
         (name, if is_list { data.chunks(width).map(Value::from).collect() } else { data })
     }))
 }

@@ -189,6 +189,9 @@ pub struct ParquetRewrite {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[serde(rename = "hidden")]
     pub excluded_columns: BTreeSet<String>,
+    /// For each column of the file with renamed struct fields, the names of all its nested fields in depth-first order.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub nested_names: BTreeMap<String, Vec<String>>,
 }
 
 /// Decodes a UTF-8 string from hexadecimal.

@@ -203,7 +203,7 @@ impl DataProfiler<'_> {
             });
         }
         let mut class_indices = BTreeMap::new();
-        let mut reader = self.runner.prepared_rows(self.job, self.now_ns, None).await?;
+        let mut reader = self.read_rows().await?;
         while let Some(batch) = reader.next().await? {
             let attributes = RowAttributes {
                 classes: target.map(|target| read_classes(&batch, target, &mut class_indices)).transpose()?.unwrap_or_default(),

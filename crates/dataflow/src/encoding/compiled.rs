@@ -466,6 +466,18 @@ fn hash_column(array: &ArrayRef, ty: FeatureType, hashers: &mut [ValueHasher]) {
         FeatureType::Decimal(_, scale) => {
             hashers.iter_mut().zip(array.as_primitive::<Decimal128Type>().values()).for_each(|(h, v)| h.decimal(*v, scale));
         }
+        // The canonical string of a list omits its null elements.
+        FeatureType::TextList => {
+            for (hasher, list) in hashers.iter_mut().zip(array.as_list::<i32>().iter()) {
+                hasher.i64(list.as_ref().map_or(-1, |list| list.len() as i64));
+                for element in list.iter().flat_map(|list| list.as_string::<i32>().iter()) {
+                    match element {
+                        Some(text) => hasher.bytes(text.as_bytes()),
+                        None => hasher.null(),
+                    }
+                }
+            }
+        }
         // Distinct values have distinct canonical strings.
         _ => for_each_string(array, ty, |row, text| match text {
             Some(text) => hashers[row].bytes(text.as_bytes()),

@@ -2,13 +2,14 @@
 //!
 //! Integers are decimal, booleans are `true` and `false`, and dates are `YYYY-MM-DD`. Timestamps are
 //! `YYYY-MM-DDTHH:MM:SS` with as many fractional digits as needed. Floats use the shortest string that round-trips,
-//! with no decimal point for integral values. Bytes are hexadecimal.
+//! with no decimal point for integral values. Bytes are hexadecimal. The non-null elements of a list of strings are
+//! joined with [`FeatureType::LIST_SEPARATOR`].
 
 use std::borrow::Cow;
 use std::fmt::Write;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, PrimitiveArray, StringArray};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, PrimitiveArray, StringArray};
 use arrow::datatypes::{
     Date32Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, TimestampNanosecondType, UInt8Type,
     UInt16Type, UInt32Type, UInt64Type,
@@ -81,6 +82,11 @@ pub(crate) fn for_each_string<'a>(array: &'a ArrayRef, ty: FeatureType, mut visi
                 visit(i, v.map(|bytes| Cow::Owned(bytes.iter().flat_map(digits).collect::<String>())));
             }
         }
+        FeatureType::TextList => {
+            for row in 0..array.len() {
+                visit(row, array.is_valid(row).then(|| Cow::Owned(join_list(array, row))));
+            }
+        }
         FeatureType::Vector => {
             for (i, vector) in array.as_list::<i32>().iter().enumerate() {
                 let join_elements = |vector: ArrayRef| {
@@ -91,6 +97,25 @@ pub(crate) fn for_each_string<'a>(array: &'a ArrayRef, ty: FeatureType, mut visi
             }
         }
     }
+}
+
+/// Returns the non-null elements in one row of a column of string lists. A null list has none.
+pub(crate) fn list_elements(array: &ArrayRef, row: usize) -> impl Iterator<Item = &str> {
+    let lists = array.as_list::<i32>();
+    let (offsets, strings) = (lists.value_offsets(), lists.values().as_string::<i32>());
+    let elements = if lists.is_valid(row) { offsets[row] as usize..offsets[row + 1] as usize } else { 0..0 };
+    elements.filter(move |element| strings.is_valid(*element)).map(move |element| strings.value(element))
+}
+
+/// Returns the canonical string of one row of a column of string lists.
+pub(crate) fn join_list(array: &ArrayRef, row: usize) -> String {
+    let mut joined = String::new();
+    for (index, element) in list_elements(array, row).enumerate() {
+        joined.extend((index > 0).then_some(FeatureType::LIST_SEPARATOR));
+        // A separator inside an element becomes its Unicode control picture, so that the element stays one token.
+        joined.extend(element.chars().map(|c| if c == FeatureType::LIST_SEPARATOR { '\u{241f}' } else { c }));
+    }
+    joined
 }
 
 /// Formats days since the Unix epoch as `YYYY-MM-DD`.
@@ -139,7 +164,7 @@ pub(crate) fn parse_scalar(text: &str, ty: FeatureType) -> Option<ArrayRef> {
             Arc::new(PrimitiveArray::<Float32Type>::from_value(as_f32, 1))
         }
         FeatureType::Float64 => number!(Float64Type, f64),
-        FeatureType::Decimal(..) | FeatureType::Vector | FeatureType::Binary => return None,
+        FeatureType::Decimal(..) | FeatureType::Vector | FeatureType::Binary | FeatureType::TextList => return None,
         FeatureType::Date => {
             let days = text.parse::<NaiveDate>().ok()?.signed_duration_since(NaiveDate::default()).num_days();
             Arc::new(PrimitiveArray::<Date32Type>::from_value(i32::try_from(days).ok()?, 1))

@@ -55,7 +55,7 @@ pub(crate) fn to_f64(array: &ArrayRef, ty: FeatureType) -> Vec<f64> {
         FeatureType::Decimal(_, scale) => decimals_to_f64(array, scale),
         FeatureType::Date => primitive!(Date32Type),
         FeatureType::Timestamp => primitive!(TimestampNanosecondType),
-        FeatureType::Text | FeatureType::Vector | FeatureType::Binary => vec![f64::NAN; array.len()],
+        FeatureType::Text | FeatureType::TextList | FeatureType::Vector | FeatureType::Binary => vec![f64::NAN; array.len()],
     }
 }
 

@@ -10,7 +10,7 @@ use sheaf_learn::interner::StringInterner;
 use sheaf_learn::shard::NULL;
 
 use crate::features::FitError;
-use crate::features::canonical_string::for_each_string;
+use crate::features::canonical_string::{for_each_string, join_list};
 use crate::features::column_types::FeatureType;
 
 /// The dictionary code of every row, and the string of every code.
@@ -81,6 +81,10 @@ pub(crate) fn map_strings<T: Copy>(array: &ArrayRef, ty: FeatureType, missing: T
 fn encode_rows(array: &ArrayRef, ty: FeatureType) -> RowCodes {
     match ty {
         FeatureType::Text => encode_strings(array),
+        FeatureType::TextList => {
+            let joined: Vec<String> = (0..array.len()).map(|row| join_list(array, row)).collect();
+            assign_codes(array, |row| joined[row].as_bytes())
+        }
         FeatureType::Bool => {
             let values = array.as_boolean();
             assign_codes(array, |row| if values.value(row) { &[1] } else { &[0] })

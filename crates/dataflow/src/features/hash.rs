@@ -4,7 +4,7 @@ use arrow::array::ArrayRef;
 use sheaf_job::features::op::HashOp;
 use sheaf_learn::murmur3::Murmur3Prefix;
 
-use crate::features::canonical_string::for_each_string;
+use crate::features::canonical_string::{for_each_string, list_elements};
 use crate::features::column_types::FeatureType;
 
 /// Number of rows hashed per block, chosen so that the block's entries stay in the CPU cache across columns.
@@ -22,10 +22,12 @@ pub(crate) fn apply(step: &HashOp, columns: &[(ArrayRef, FeatureType)], rows: us
         step.columns.iter().map(|name| Murmur3Prefix::new(format!("{name}=").as_bytes())).collect();
     let mut offsets = Vec::with_capacity(rows + 1);
     let mut entries = Vec::with_capacity(columns.iter().map(|(array, _)| array.len() - array.null_count()).sum());
+    let (lists, scalars): (Vec<_>, Vec<_>) = prefixes.iter().zip(columns).partition(|(_, (_, ty))| *ty == FeatureType::TextList);
+    let mut row_entries: Vec<(u32, f32)> = Vec::new();
     offsets.push(0);
     for block_start in (0..rows).step_by(BLOCK_ROWS) {
         let mut entry_counts = vec![0_usize; BLOCK_ROWS.min(rows - block_start)];
-        for (prefix, (array, ty)) in prefixes.iter().zip(columns) {
+        for (prefix, (array, ty)) in &scalars {
             let block = array.slice(block_start, entry_counts.len());
             for_each_string(&block, *ty, |row, text| {
                 if let Some(text) = text {
@@ -35,7 +37,18 @@ pub(crate) fn apply(step: &HashOp, columns: &[(ArrayRef, FeatureType)], rows: us
             });
         }
         for (row, entry_count) in entry_counts.into_iter().enumerate() {
-            append_row(&mut scratch[row * stride..row * stride + entry_count], &mut entries);
+            let scalar_entries = &mut scratch[row * stride..row * stride + entry_count];
+            if lists.is_empty() {
+                append_row(scalar_entries, &mut entries);
+            } else {
+                row_entries.clear();
+                row_entries.extend_from_slice(scalar_entries);
+                for (prefix, (array, _)) in &lists {
+                    row_entries
+                        .extend(list_elements(array, block_start + row).map(|text| prefix.bucket(text.as_bytes(), step.size)));
+                }
+                append_row(&mut row_entries, &mut entries);
+            }
             offsets.push(entries.len() as u32);
         }
     }

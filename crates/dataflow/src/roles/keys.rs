@@ -37,11 +37,11 @@ pub(super) fn apply(job: &Job, schema: &mut FeatureSchema, errors: &mut Vec<JobE
             );
             continue;
         };
-        if let Some(column) =
-            schema.get(column).filter(|column| matches!(column.ty(), None | Some(FeatureType::Vector | FeatureType::Binary)))
-        {
+        if let Some(column) = schema.get(column).filter(|column| {
+            matches!(column.ty(), None | Some(FeatureType::Vector | FeatureType::Binary | FeatureType::TextList))
+        }) {
             let error = JobError::at(path, format!("column `{}` is {}, which cannot be a key", column.name, column.kind.name()));
-            errors.push(error.hint("convert it to text in `prepare`"));
+            errors.push(error.hint("convert it to text in `prepare`; for a list, use array_to_string(column, ',')"));
         }
     }
     let unsupported = [

@@ -24,7 +24,7 @@ use sheaf_sql::sql::{self, QueryShape, SqlTable, bundles};
 use sheaf_storage::error::DataError;
 
 pub use self::input_columns::flatten_structs;
-use self::input_columns::{InputColumns, flat_schema, sql_type};
+use self::input_columns::{InputColumns, flat_schema, sql_type, unflattened_prepared_columns, unflattened_table_columns};
 pub use self::whole_table::WholeTable;
 use super::{CompiledScorer, ScorerSpec, pipeline_features};
 use crate::features::FitError;
@@ -52,7 +52,8 @@ impl StreamingScorer {
         parse_options: &CsvOptions,
         session: &SessionContext,
     ) -> Result<Self, FitError> {
-        let rows = flat_schema(rows)?;
+        let unflattened = unflattened_prepared_columns(rows, &scorer.inputs());
+        let rows = flat_schema(rows, &unflattened)?;
         let scorer = restrict_to_columns(scorer, &rows);
         let inputs = scorer.inputs();
         let features = pipeline_features(&scorer.pipeline);
@@ -74,6 +75,7 @@ impl StreamingScorer {
             positions,
             schema: prepared_schema(&Schema::new(fields), "input")?,
             parse_options: parse_options.clone(),
+            unflattened,
         };
         let compiled = scorer.compile(Arc::clone(&input.schema), session)?;
         Ok(Self {
@@ -130,6 +132,7 @@ impl StreamingScorer {
             positions: prepare.source_columns.clone(),
             schema: Arc::new(Schema::new(fields)),
             parse_options: default_parse_options(),
+            unflattened: unflattened_table_columns(job),
         };
         Ok(Self { scorer: compiled, input, prepare: Some(prepare), required_columns, read_columns, drift_counts: None })
     }
@@ -217,7 +220,8 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
         let training_type = table.types.get(field.name()).and_then(|kind| types::parse(kind));
         Field::new(field.name(), sql_type(field, training_type).unwrap_or(DataType::Null), true)
     };
-    let table_schema = Arc::new(Schema::new(flat_schema(rows)?.fields().iter().map(field).collect::<Vec<_>>()));
+    let rows = flat_schema(rows, &unflattened_table_columns(job))?;
+    let table_schema = Arc::new(Schema::new(rows.fields().iter().map(field).collect::<Vec<_>>()));
     let sql_tables = [SqlTable { name: table.name.clone(), schema: Arc::clone(&table_schema), provider: None }];
     let session = &sql::with_python_functions(session, &job.functions)?;
     let mut job_query = JobQuery::new(job)?;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, StringArray};
+use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, ListBuilder, StringArray, StringBuilder};
 use arrow::record_batch::RecordBatch;
 use sheaf_dataflow::encoding::{CompiledEncoding, EncodingSpec};
 use sheaf_dataflow::features::FitError;
@@ -39,6 +39,7 @@ fn job_for_step(step: &str) -> Job {
         "rename" => ("a", "a: c"),
         "count_encode" | "one_hot" | "ordinal" | "target_encode" | "woe" | "count_words" | "tf_idf" => ("city", "columns: city"),
         "hash" | "hash_words" => ("city", "columns: city, size: 16"),
+        "multi_hot" => ("tags", "columns: tags"),
         "word2vec" => ("city", "columns: city, vector_size: 3, sample: 0, epochs: 1"),
         "sparse_vector" => ("pairs", "columns: pairs, size: 16"),
         "categorize" => ("a, b", "columns: [a, b], max_categories: 6"),
@@ -68,7 +69,10 @@ train: {{algorithm: {algorithm}}}
 fn table(rows: usize, values: usize, training: usize) -> RecordBatch {
     let value = || (0..rows).map(move |row| row % values);
     let part = (0..rows).map(|row| if row < training { "train" } else { "test" });
-    let columns: [(&str, ArrayRef); 7] = [
+    let mut tags = ListBuilder::new(StringBuilder::new());
+    value().for_each(|v| tags.append_value([Some(format!("tag {v}")), None, Some(format!("tag {}", v / 2))]));
+    let columns: [(&str, ArrayRef); 8] = [
+        ("tags", Arc::new(tags.finish())),
         ("a", Arc::new(Float64Array::from_iter_values(value().map(|v| 0.3 + v as f64)))),
         ("b", Arc::new(Float64Array::from_iter_values(value().map(|v| (v * v % 11) as f64 - 2.5)))),
         ("city", Arc::new(StringArray::from_iter_values(value().map(|v| format!("new town{v}"))))),

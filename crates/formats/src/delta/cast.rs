@@ -12,7 +12,7 @@ use arrow::datatypes::{DataType, TimeUnit, TimestampMicrosecondType};
 use arrow::error::ArrowError;
 use arrow::util::display::array_value_to_string;
 use delta_kernel::engine::arrow_conversion::TryIntoArrow;
-use delta_kernel::schema::{ArrayType, DataType as DeltaType, StructField};
+use delta_kernel::schema::{ArrayType, DataType as DeltaType, MapType, StructField};
 use sheaf_job::JobError;
 
 use crate::types;
@@ -37,6 +37,10 @@ pub(super) fn delta_type(data_type: &DataType) -> Option<DeltaType> {
         T::Dictionary(_, values) => delta_type(values)?,
         T::List(item) | T::LargeList(item) | T::FixedSizeList(item, _) => {
             ArrayType::new(delta_type(item.data_type())?, /* contains_null */ true).into()
+        }
+        T::Map(entries, _) => {
+            let (key, value) = types::entry_types(entries)?;
+            MapType::new(delta_type(key)?, delta_type(value)?, /* value_contains_null */ true).into()
         }
         T::Struct(fields) => {
             let fields = fields.iter().map(|field| Some(StructField::nullable(field.name(), delta_type(field.data_type())?)));

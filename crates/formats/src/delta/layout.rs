@@ -7,19 +7,19 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, StructArray, new_empty_array, new_null_array};
+use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, RecordBatch, StructArray, new_empty_array, new_null_array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use delta_kernel::Snapshot;
 use delta_kernel::engine::arrow_conversion::TryIntoArrow;
-use delta_kernel::schema::{ArrayType, DataType as DeltaType, StructField, StructType};
+use delta_kernel::schema::{ArrayType, DataType as DeltaType, MapType, StructField, StructType};
 use delta_kernel::table_features::{ColumnMappingMode, TableFeature};
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use serde::{Deserialize, Serialize};
 use sheaf_job::JobError;
 
 use super::cast::{arrow_error, cast_primitive, delta_type, type_mismatch};
-use crate::types;
+use crate::{nested, types};
 
 /// The hint for a column that the table requires and the rows lack. `keep` and `prepare` are keys of the job file.
 const ADD_COLUMN_HINT: &str = "list the column in `keep`, or compute it in `prepare`";
@@ -112,8 +112,14 @@ impl DeltaLayout {
     /// Converts result rows to the rows of a data file. Partition columns stay in the file, which the protocol allows.
     pub fn convert(&self, rows: &RecordBatch) -> Result<RecordBatch, JobError> {
         self.check_partition_columns(rows)?;
-        let (fields, columns) =
-            self.convert_fields(&self.schema, rows.schema_ref().fields(), rows.columns(), rows.num_rows(), "")?;
+        let (fields, columns) = self.convert_fields(
+            &self.schema,
+            rows.schema_ref().fields(),
+            rows.columns(),
+            rows.num_rows(),
+            /* null_rows */ 0,
+            "",
+        )?;
         RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)
             .map_err(|error| JobError::at("", format!("the rows cannot be written to the Delta table: {error}")))
     }
@@ -153,6 +159,7 @@ impl DeltaLayout {
         fields: &Fields,
         arrays: &[ArrayRef],
         rows: usize,
+        null_rows: usize,
         prefix: &str,
     ) -> Result<(Fields, Vec<ArrayRef>), JobError> {
         let mut arrays_by_column = HashMap::new();
@@ -169,7 +176,8 @@ impl DeltaLayout {
                     None => continue,
                 },
             };
-            if !column.is_nullable() && values.null_count() > 0 {
+            // The fields of a null struct are null, which NOT NULL allows.
+            if !column.is_nullable() && values.null_count() > null_rows {
                 return Err(null_error(&name));
             }
             let field = Field::new(column.physical_name(self.mapping), values.data_type().clone(), column.is_nullable());
@@ -213,8 +221,9 @@ impl DeltaLayout {
         value.to_array(rows).map(Some).map_err(|e| arrow_error(name, &e))
     }
 
-    /// Converts the values of column `name` to the Delta type `to`, recursing into lists and structs.
+    /// Converts the values of column `name` to the Delta type `to`, recursing into lists, maps and structs.
     fn convert_values(&self, values: &ArrayRef, to: &DeltaType, name: &str) -> Result<ArrayRef, JobError> {
+        let drop_hidden_values = |values: &ArrayRef| nested::drop_hidden_values(values).map_err(|e| arrow_error(name, &e));
         match (values.data_type(), to) {
             (DataType::Null, _) => {
                 let target: DataType = to.try_into_arrow().map_err(|e| arrow_error(name, &e))?;
@@ -223,16 +232,38 @@ impl DeltaLayout {
             (_, DeltaType::Primitive(_)) => cast_primitive(values, to, name),
             (DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _), DeltaType::Array(array)) => {
                 let lists = cast(values, &DataType::List(Arc::clone(item))).map_err(|e| arrow_error(name, &e))?;
-                self.convert_lists(lists.as_list(), array, name)
+                self.convert_lists(drop_hidden_values(&lists)?.as_list(), array, name)
             }
+            (DataType::Map(..), DeltaType::Map(map)) => self.convert_maps(drop_hidden_values(values)?.as_map(), map, name),
             (DataType::Struct(fields), DeltaType::Struct(table)) => {
+                let values = drop_hidden_values(values)?;
                 let structs = values.as_struct();
-                let (fields, arrays) =
-                    self.convert_fields(table, fields, structs.columns(), structs.len(), &format!("{name}."))?;
+                let (fields, arrays) = self.convert_fields(
+                    table,
+                    fields,
+                    structs.columns(),
+                    structs.len(),
+                    structs.null_count(),
+                    &format!("{name}."),
+                )?;
                 Ok(Arc::new(StructArray::try_new(fields, arrays, structs.nulls().cloned()).map_err(|e| arrow_error(name, &e))?))
             }
             (from, _) => Err(type_mismatch(name, from, to)),
         }
+    }
+
+    fn convert_maps(&self, maps: &MapArray, map: &MapType, name: &str) -> Result<ArrayRef, JobError> {
+        let keys = self.convert_values(maps.keys(), &map.key_type, &format!("{name}.key"))?;
+        let path = format!("{name}.value");
+        let values = self.convert_values(maps.values(), &map.value_type, &path)?;
+        if !map.value_contains_null && values.null_count() > 0 {
+            return Err(null_error(&path));
+        }
+        let key_field = Field::new("key", keys.data_type().clone(), false);
+        let value_field = Field::new("value", values.data_type().clone(), map.value_contains_null);
+        let entries = Arc::new(Field::new("key_value", DataType::Struct(vec![key_field, value_field].into()), false));
+        nested::new_map(&entries, maps.offsets().clone(), vec![keys, values], maps.nulls().cloned())
+            .map_err(|e| arrow_error(name, &e))
     }
 
     fn convert_lists(&self, lists: &ListArray, array: &ArrayType, name: &str) -> Result<ArrayRef, JobError> {

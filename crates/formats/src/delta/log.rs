@@ -9,6 +9,7 @@ use arrow::datatypes::{DataType, Schema, TimeUnit};
 use arrow::json::LineDelimitedWriter;
 use delta_kernel::engine::arrow_conversion::TryIntoArrow;
 use delta_kernel::engine::arrow_data::ArrowEngineData;
+use delta_kernel::schema::DataType as DeltaType;
 use delta_kernel::table_features::ColumnMappingMode;
 use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
 use serde::Deserialize;
@@ -42,6 +43,12 @@ pub struct DeltaColumn {
     pub physical_name: String,
     /// The Parquet field id, if the table maps its columns by id.
     pub(super) field_id: Option<i64>,
+    /// The type in the log, with the physical names of nested fields.
+    pub(super) delta_type: DeltaType,
+    /// The kernel's Arrow equivalent of that type.
+    pub(crate) arrow_type: DataType,
+    /// The table's column mapping mode.
+    pub(super) mapping: ColumnMappingMode,
 }
 
 /// An active data file: one that was added to the table and has not been removed.
@@ -110,7 +117,8 @@ pub(super) fn read_table_state(engine: &KernelEngine, table: &Url) -> KernelResu
         let field_id = field.column_mapping_id().filter(|_| mapping == ColumnMappingMode::Id);
         let spec = ColumnSpec { name: field.name().clone(), kind: source_type_name(arrow_field.data_type()) };
         let destination = if partition_names.iter().any(|name| name == field.name()) { &mut partitions } else { &mut columns };
-        destination.push(DeltaColumn { spec, physical_name, field_id });
+        let (delta_type, arrow_type) = (field.data_type().clone(), arrow_field.data_type().clone());
+        destination.push(DeltaColumn { spec, physical_name, field_id, delta_type, arrow_type, mapping });
     }
     Ok(DeltaTableState { url: table.clone(), columns, partitions, files: active_files(&snapshot, engine)? })
 }

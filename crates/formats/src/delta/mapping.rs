@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::log::{DeltaColumn, DeltaTableState};
+use super::nested_mapping::map_fields;
 use crate::parquet_file::ParquetFile;
 use crate::types::ColumnSpec;
 
@@ -25,12 +26,14 @@ pub(crate) struct FileMapping {
     /// Columns of the file that share a name with a table column but are a different column, such as a dropped one.
     /// They must not be read.
     pub(super) excluded: BTreeSet<String>,
+    /// The logical names of nested fields, for each column of the file in which any differs.
+    pub(super) nested_names: BTreeMap<String, Vec<String>>,
 }
 
 impl FileMapping {
     /// Returns whether matching the file's columns by name gives the right result.
     pub(crate) fn is_identity(&self) -> bool {
-        self.renamed.is_empty() && self.excluded.is_empty()
+        self.renamed.is_empty() && self.excluded.is_empty() && self.nested_names.is_empty()
     }
 }
 
@@ -56,8 +59,11 @@ impl<'l> ColumnMapper<'l> {
                         table and write its rows again");
         }
         let mut mapping = FileMapping::default();
-        for (name, id) in names.into_iter().zip(ids) {
+        for ((name, id), field) in names.into_iter().zip(ids).zip(file.schema().fields()) {
             let column = if uses_ids { id.and_then(|id| self.by_id.get(&id)) } else { self.by_physical_name.get(name.as_str()) };
+            if let Some(names) = column.and_then(|column| map_fields(field.data_type(), &column.delta_type, column.mapping)) {
+                mapping.nested_names.insert(name.clone(), names);
+            }
             match column.map(|column| &column.spec) {
                 Some(ColumnSpec { name: logical, .. }) if *logical != name => {
                     mapping.renamed.insert(name, logical.clone());

@@ -13,6 +13,7 @@ mod features;
 mod layout;
 mod log;
 mod mapping;
+mod nested_mapping;
 mod partitioning;
 mod rewrite;
 mod skipping;

@@ -24,6 +24,7 @@ use url::Url;
 use super::engine::KernelEngine;
 use super::log::DeltaDataFile;
 use super::mapping::FileMapping;
+use super::nested_mapping::rename_fields;
 use crate::parquet_file::ParquetFile;
 
 /// Returns the deletion vector and column mapping to apply when reading a data file of the table at the given URL.
@@ -34,6 +35,7 @@ pub(crate) fn describe_file(table: &Url, file: &DeltaDataFile, mapping: FileMapp
         column_mapping: mapping.renamed,
         deletion_vector: deleted,
         excluded_columns: mapping.excluded,
+        nested_names: mapping.nested_names,
     }
 }
 
@@ -78,13 +80,19 @@ async fn encode_ipc_stream(
     let visible_columns: Arc<[usize]> =
         (0..names.len()).filter(|index| !rewrite.excluded_columns.contains(&names[*index])).collect();
     let name = |name: &String| rewrite.column_mapping.get(name).unwrap_or(name).clone();
-    let fields = visible_columns.iter().map(|index| file.schema().field(*index).clone().with_name(name(&names[*index])));
+    let fields = visible_columns.iter().map(|index| {
+        let field = file.schema().field(*index);
+        let nested_names: &[String] = rewrite.nested_names.get(&names[*index]).map(Vec::as_slice).unwrap_or_default();
+        let data_type = rename_fields(field.data_type(), &mut nested_names.iter());
+        field.clone().with_name(name(&names[*index])).with_data_type(data_type)
+    });
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
     let to_data_error = move |error: arrow::error::ArrowError| DataError::internal(&location, error);
     let encoder = StreamEncoder::try_new(&schema).map_err(&to_data_error)?;
     let rows = rows.map_ok(move |batch| {
         let columns = visible_columns.iter().map(|index| Arc::clone(batch.column(*index))).collect();
-        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+        // The arrays keep the file's names for nested fields. An IPC stream has names only in its schema.
+        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows())).with_match_field_names(false);
         RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)
     });
     // The encoder becomes `None` once it has written the end of the stream.

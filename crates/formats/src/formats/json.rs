@@ -2,7 +2,7 @@
 //!
 //! Nested objects are flattened, so `user: {age: 3}` becomes the column `user_age`. Arrays of numbers become vectors,
 //! and other arrays stay strings of JSON. All values are decoded as strings, and the type of a column is inferred from
-//! all of them.
+//! all of them. A field that is declared as a list, map or struct is not flattened, and is parsed from its JSON text.
 
 mod single_object;
 
@@ -19,6 +19,7 @@ use serde_json::value::RawValue;
 
 use super::{BatchIterator, FileInput, MAX_RECORD_BYTES, RowFormat, batch_rows, untyped_field};
 use crate::text::MAX_COLUMNS;
+use crate::types;
 
 /// The minimum number of bytes to buffer in one refill.
 const READ_CHUNK_BYTES: usize = 1 << 20;
@@ -34,6 +35,15 @@ pub(super) const OBJECT_MARKER: &str = "json object";
 /// The field metadata key that is present if any of the column's values is a JSON string.
 pub(super) const HAS_STRINGS_KEY: &str = "json strings";
 
+/// The schema metadata key that marks the result of [`inference_projection`].
+const INFERENCE_KEY: &str = "json inference";
+
+/// Returns a projection that reads all fields, and does not flatten those with the given names.
+pub(super) fn inference_projection(unflattened: &[String]) -> Schema {
+    let fields: Vec<_> = unflattened.iter().map(|name| untyped_field(name, /* quoted */ false)).collect();
+    Schema::new_with_metadata(fields, HashMap::from([(INFERENCE_KEY.to_owned(), String::new())]))
+}
+
 /// The JSON format.
 pub(super) struct JsonFormat;
 
@@ -43,10 +53,7 @@ impl RowFormat for JsonFormat {
     }
 
     fn read_batches(&self, file: FileInput, projection: Option<&Schema>) -> Result<BatchIterator, String> {
-        let builder = match projection {
-            Some(schema) => JsonBatchBuilder::with_columns(schema.fields().iter().map(|field| field.name().clone())),
-            None => JsonBatchBuilder::default(),
-        };
+        let builder = projection.map(JsonBatchBuilder::with_projection).unwrap_or_default();
         Ok(Box::new(JsonBatchReader {
             file,
             buffer: Vec::new(),
@@ -69,8 +76,8 @@ impl RowFormat for JsonRangeFormat {
         true
     }
 
-    fn read_batches(&self, file: FileInput, _: Option<&Schema>) -> Result<BatchIterator, String> {
-        let builder = JsonBatchBuilder::default();
+    fn read_batches(&self, file: FileInput, projection: Option<&Schema>) -> Result<BatchIterator, String> {
+        let builder = projection.map(JsonBatchBuilder::with_projection).unwrap_or_default();
         Ok(Box::new(JsonBatchReader {
             file,
             buffer: Vec::new(),
@@ -278,6 +285,8 @@ struct JsonBatchBuilder {
     columns: Vec<JsonColumnBuilder>,
     /// Flattened names of the fields that held an object in this batch.
     object_fields: HashSet<String>,
+    /// Names of the fields whose objects are collected as JSON text.
+    unflattened: HashSet<String>,
     /// Whether the set of columns is fixed, so that other fields are ignored.
     is_projected: bool,
     rows: usize,
@@ -294,11 +303,17 @@ struct JsonColumnBuilder {
 }
 
 impl JsonBatchBuilder {
-    /// Creates a builder that collects only the named columns.
-    fn with_columns(names: impl Iterator<Item = String>) -> Self {
+    /// Creates a builder that collects only the columns of `schema`, or all of them for an [`inference_projection`].
+    fn with_projection(schema: &Schema) -> Self {
+        if schema.metadata().contains_key(INFERENCE_KEY) {
+            return Self { unflattened: schema.fields().iter().map(|field| field.name().clone()).collect(), ..Self::default() };
+        }
         let mut builder = Self::default();
-        for name in names {
-            builder.column_index(&name);
+        for field in schema.fields() {
+            builder.column_index(field.name());
+            if types::is_composite(field.data_type()) {
+                builder.unflattened.insert(field.name().clone());
+            }
         }
         builder.is_projected = true;
         builder
@@ -341,7 +356,7 @@ impl JsonBatchBuilder {
             check_name_length(&name)?;
             let text = value.get();
             match text.as_bytes().first() {
-                Some(b'{') => {
+                Some(b'{') if !self.unflattened.contains(name.as_ref()) => {
                     let nested: JsonObject<'_> = serde_json::from_str(text).map_err(|error| error.to_string())?;
                     self.append_fields(&name, &nested, depth + 1)?;
                     // Record the object's name, so that schema inference can tell a missing object from a null column.

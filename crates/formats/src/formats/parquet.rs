@@ -65,7 +65,9 @@ async fn open_parquet(
     let has_overrides = apply_binary_types(&mut columns, table, job_path)?;
     let duplicate_warnings = footers.first().map(duplicate_column_warnings).unwrap_or_default();
     let warnings = duplicate_warnings.into_iter().chain(warnings).map(|warning| format!("{job_path}: {warning}")).collect();
-    let (units, rows, is_retyped) = (footers.units.clone(), footers.rows(), footers.is_retyped);
+    let is_container = |data_type: &DataType| matches!(data_type, DataType::List(_) | DataType::Map(..));
+    let is_retyped = footers.is_retyped || footers.has_evolved_structs(&columns, is_container);
+    let (units, rows) = (footers.units.clone(), footers.rows());
     // Footer statistics are indexed by column position, so they are usable only if all files match the table's schema.
     let stats =
         if is_mixed || is_retyped || has_overrides { TableFileStats::Rows { rows } } else { TableFileStats::Parquet(footers) };

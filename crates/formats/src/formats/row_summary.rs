@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Field};
@@ -30,7 +31,11 @@ const AVRO_HEADER_WINDOWS: [u64; 2] = [64 << 10, 4 << 20];
 
 /// Infers the columns of a table whose files are read row by row.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct RowSchemaPass(pub(super) TableFormat);
+pub(crate) struct RowSchemaPass {
+    pub(super) format: TableFormat,
+    /// The JSON fields that are not flattened. It is empty for other formats.
+    pub(super) unflattened: Vec<String>,
+}
 
 /// The summary of a file or a range.
 #[derive(Default, Serialize, Deserialize)]
@@ -139,9 +144,15 @@ impl RowColumnSummary {
 
 impl RowSummary {
     /// Summarizes a file. An error in its content is stored in the summary instead of being returned.
-    async fn read(format: &'static dyn RowFormat, location: &str, bytes: FileBytes) -> Result<Self, DataError> {
+    async fn read(
+        format: &'static dyn RowFormat,
+        location: &str,
+        bytes: FileBytes,
+        unflattened: &[String],
+    ) -> Result<Self, DataError> {
         let (mut summary, mut positions) = (Self::default(), HashMap::new());
-        let mut batches = read_raw_batches(format, location.to_owned(), bytes, None);
+        let projection = (!unflattened.is_empty()).then(|| Arc::new(json::inference_projection(unflattened)));
+        let mut batches = read_raw_batches(format, location.to_owned(), bytes, projection);
         loop {
             match InputError::capture(batches.try_next().await)? {
                 Ok(Some(batch)) => summary.add(&batch, &mut positions),
@@ -188,12 +199,14 @@ fn is_list_of_records(values: &ArrayRef) -> bool {
 
 impl RowSchemaPass {
     fn row_format(&self) -> Result<&'static dyn RowFormat, DataError> {
-        file_format(self.0).as_row_format().ok_or_else(|| DataError::internal(self.0.name(), "the format is not read row by row"))
+        file_format(self.format)
+            .as_row_format()
+            .ok_or_else(|| DataError::internal(self.format.name(), "the format is not read row by row"))
     }
 
     /// Returns the header that a decoder needs before a range, and the bytes that end a record or a block of records.
     async fn find_framing(&self, object: &PinnedObject) -> Result<Option<(Bytes, Bytes)>, DataError> {
-        if self.0 != TableFormat::Avro {
+        if self.format != TableFormat::Avro {
             return Ok(Some((Bytes::new(), Bytes::from_static(b"\n"))));
         }
         for length in AVRO_HEADER_WINDOWS {
@@ -218,13 +231,14 @@ impl FilePass for RowSchemaPass {
             decoding = DetectedDecoding::detect(stores, &file).await?;
             file.decoding = decoding.to_decoding();
         }
-        let summary = RowSummary::read(format, &file.location, FileBytes::from_pinned(file.open(stores)?)).await?;
+        let summary =
+            RowSummary::read(format, &file.location, FileBytes::from_pinned(file.open(stores)?), &self.unflattened).await?;
         Ok(RowSummary { decoding, ..summary })
     }
 
     fn can_split(&self, file: &PinnedFile) -> bool {
         let location = file.location.to_ascii_lowercase();
-        matches!(self.0, TableFormat::Json | TableFormat::Libsvm | TableFormat::Avro)
+        matches!(self.format, TableFormat::Json | TableFormat::Libsvm | TableFormat::Avro)
             && !COMPRESSED_EXTENSIONS.iter().any(|extension| location.ends_with(extension))
     }
 
@@ -235,7 +249,7 @@ impl FilePass for RowSchemaPass {
         range: Range<u64>,
     ) -> Result<Option<RangeSummary<RowSummary>>, DataError> {
         let format: &'static dyn RowFormat =
-            if self.0 == TableFormat::Json { &json::JsonRangeFormat } else { self.row_format()? };
+            if self.format == TableFormat::Json { &json::JsonRangeFormat } else { self.row_format()? };
         // A file that must be decompressed or transcoded cannot be read in ranges.
         if range.start == 0 && format.is_text() && DetectedDecoding::detect(stores, file).await?.to_decoding().is_some() {
             return Ok(None);
@@ -253,7 +267,9 @@ impl FilePass for RowSchemaPass {
         }
         // A line break within a JSON record cuts the record, which is an error in the range before it.
         let header = if bytes.start == 0 { Bytes::new() } else { header };
-        let summary = RowSummary::read(format, &file.location, FileBytes::from_range(object, header, bytes.clone())).await?;
+        let summary =
+            RowSummary::read(format, &file.location, FileBytes::from_range(object, header, bytes.clone()), &self.unflattened)
+                .await?;
         Ok(summary.error.is_none().then_some(RangeSummary { bytes, summary }))
     }
 
@@ -263,7 +279,7 @@ impl FilePass for RowSchemaPass {
             match positions.get(&column.name) {
                 Some(position) => summary.columns[*position].merge(column),
                 // New LIBSVM features are sorted within each batch, so their order depends on where the batches end.
-                None if self.0 == TableFormat::Libsvm => return None,
+                None if self.format == TableFormat::Libsvm => return None,
                 None => summary.columns.push(column),
             }
         }

@@ -57,10 +57,12 @@ pub(crate) async fn infer_table(
     mut files: Vec<PinnedFile>,
     hints: &SchemaHints,
 ) -> Result<InferredTable, DataError> {
-    let key = inference_cache::cache_key(&files, &format);
+    let unflattened = if format == TableFormat::Json { hints.composite_columns() } else { Vec::new() };
+    let pass = RowSchemaPass { format, unflattened };
+    let key = inference_cache::cache_key(&files, &pass);
     let table = match SUMMARIES.get(key.as_deref()) {
         Some(table) => table,
-        None => SUMMARIES.put(key, summarize(format, reader.is_text(), stores, &files).await?),
+        None => SUMMARIES.put(key, summarize(pass, reader.is_text(), stores, &files).await?),
     };
     if reader.is_text() {
         files.iter_mut().zip(&table.decodings).for_each(|(file, decoding)| file.decoding.clone_from(decoding));
@@ -95,12 +97,12 @@ pub(crate) async fn infer_table(
 
 /// Reads all files and merges their summaries in file order.
 async fn summarize(
-    format: TableFormat,
+    pass: RowSchemaPass,
     is_text: bool,
     stores: &StoreRegistry,
     files: &[PinnedFile],
 ) -> Result<TableSummary, DataError> {
-    let mut summaries = TaskRunner::for_contents(stores, files).await.read_files(RowSchemaPass(format), files);
+    let mut summaries = TaskRunner::for_contents(stores, files).await.read_files(pass, files);
     let (mut table, mut positions) = (TableSummary::default(), HashMap::<String, usize>::new());
     while let Some(summary) = summaries.try_next().await? {
         let file = &files[table.rows.len()];
@@ -156,6 +158,9 @@ fn merge_column_types(earlier_type: &str, file_type: &str, column: &str, file: &
 /// Decides the type of a column, and adds a warning if it was probably meant as a number.
 fn choose_type(column: &RowColumnSummary, hints: &SchemaHints, warnings: &mut Vec<String>) -> ColumnSpec {
     let (name, is_declared_in_job) = (&column.name, hints.is_declared(&column.name));
+    if let (TypeEvidence::Inferred(_), Some(data_type)) = (&column.evidence, hints.composite_type(name)) {
+        return ColumnSpec { name: name.clone(), kind: types::name(data_type) };
+    }
     let kind = match &column.evidence {
         TypeEvidence::Declared(type_names) => type_names.first().cloned().unwrap_or_default(),
         TypeEvidence::Inferred(values) if values.are_vectors() && !is_declared_in_job => VECTOR_TYPE_NAME.to_owned(),

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use futures::{StreamExt, TryStreamExt};
 use parquet::file::metadata::ParquetMetaData;
 use serde::{Deserialize, Serialize};
@@ -168,6 +169,20 @@ impl FooterSummary {
     /// Returns the number of rows in all files.
     pub fn rows(&self) -> u64 {
         self.units.iter().fold(0, |rows, unit| u64::saturating_add(rows, unit.source_rows))
+    }
+
+    /// Returns whether a file's type differs from the table's, in a column that has a struct inside a type that
+    /// satisfies `is_container`. DataFusion cannot add missing fields to the structs in maps or in large lists.
+    pub(crate) fn has_evolved_structs(&self, columns: &[ColumnSpec], is_container: fn(&DataType) -> bool) -> bool {
+        let is_affected = |data_type: DataType| {
+            types::contains_type(&data_type, &|outer| {
+                is_container(outer) && types::contains_type(outer, &|inner| matches!(inner, DataType::Struct(_)))
+            })
+        };
+        columns.iter().filter(|column| types::parse(&column.kind).is_some_and(is_affected)).any(|column| {
+            let mut file_columns = self.file_columns.chunk_by(Arc::ptr_eq).flat_map(|run| run[0].iter());
+            file_columns.any(|other| other.name == column.name && other.kind != column.kind)
+        })
     }
 
     /// Adds the statistics of the next file.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use sheaf_job::{JobError, TableFormat, TableSpec};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
@@ -14,7 +15,7 @@ use super::{OpenTable, TableFileStats};
 use crate::delta::{self, ColumnMapper};
 use crate::parquet_file::{FooterSummary, ParquetFile};
 use crate::source::DatasetSource;
-use crate::types::ColumnSpec;
+use crate::types::{self, ColumnSpec};
 
 /// Reads the log of the latest version of the table in a directory.
 pub async fn read_log(
@@ -50,12 +51,13 @@ pub async fn open_delta_table(
     };
     let locations = log.files.iter().map(location_and_path).collect::<Result<_, DataError>>()?;
     let mut files = pin_files(stores, locations, listing).await?;
-    let (source, footers) = read_footers(stores, &log, &mut files).await?;
+    let (source, footers, has_declared_layout) = read_footers(stores, &log, &mut files).await?;
     let (units, partitions) = (footers.units.clone(), partition_values(&log.partitions, &log.files));
     let mut columns: Vec<ColumnSpec> = log.columns.into_iter().map(|column| column.spec).collect();
 
     // If every file has exactly the table's columns, the files can be read without DataFusion.
     let is_plain = source == DatasetSource::Parquet
+        && has_declared_layout
         && partitions.is_empty()
         && !files.is_empty()
         && footers.file_columns.iter().all(|file_columns| file_columns[..] == columns[..]);
@@ -78,14 +80,19 @@ pub async fn open_delta_table(
 }
 
 /// Reads the footers and decides how the files are read. If any has deleted rows or mapped columns, all are read as
-/// rewritten Arrow streams.
+/// rewritten Arrow streams. Also returns whether [`matches_declared_layout`] holds for all files.
 async fn read_footers(
     stores: &StoreRegistry,
     log: &delta::DeltaTableState,
     files: &mut [PinnedFile],
-) -> Result<(DatasetSource, FooterSummary), DataError> {
+) -> Result<(DatasetSource, FooterSummary, bool), DataError> {
     let (mapper, mut mappings) = (ColumnMapper::new(log), Vec::with_capacity(files.len()));
+    let composite_columns: Vec<&delta::DeltaColumn> =
+        log.columns.iter().filter(|column| types::is_composite_name(&column.spec.kind)).collect();
+    let specs: Vec<ColumnSpec> = composite_columns.iter().map(|column| column.spec.clone()).collect();
+    let mut has_declared_layout = true;
     let map = |file: &PinnedFile, footer: &ParquetFile| -> Result<(), DataError> {
+        has_declared_layout = has_declared_layout && matches_declared_layout(footer, &composite_columns);
         mappings.push(mapper.map_file(footer).map_err(|reason| DataError::input(&file.location, reason))?);
         Ok(())
     };
@@ -93,8 +100,9 @@ async fn read_footers(
     if mappings.iter().all(|mapping| mapping.is_identity())
         && log.files.iter().all(|file| file.deletion_vector.is_none())
         && !footers.is_retyped
+        && !footers.has_evolved_structs(&specs, |data_type| matches!(data_type, DataType::Map(..)))
     {
-        return Ok((DatasetSource::Parquet, footers));
+        return Ok((DatasetSource::Parquet, footers, has_declared_layout));
     }
     for ((file, log_entry), mapping) in files.iter_mut().zip(&log.files).zip(mappings) {
         if stores.is_narrowed() {
@@ -105,7 +113,18 @@ async fn read_footers(
             ..FileDecoding::default()
         });
     }
-    Ok((DatasetSource::Rows(TableFormat::Arrow), footers))
+    Ok((DatasetSource::Rows(TableFormat::Arrow), footers, has_declared_layout))
+}
+
+/// Returns whether a file's nested columns have exactly the Arrow types of the log, including the names of list elements.
+///
+/// Other tables are materialized, although the shard reader could cast their columns. The choice determines the order of
+/// the rows, so changing it would change the models of existing jobs.
+fn matches_declared_layout(file: &ParquetFile, columns: &[&delta::DeltaColumn]) -> bool {
+    columns.iter().all(|column| {
+        let field = file.schema().column_with_name(&column.spec.name);
+        field.is_some_and(|(_, field)| field.data_type().to_string().eq_ignore_ascii_case(&column.arrow_type.to_string()))
+    })
 }
 
 /// Returns the partition values of each file, as the log records them.

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Field};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 
@@ -80,6 +80,9 @@ pub(crate) fn common_type(a: &str, b: &str) -> Option<String> {
         return Some(types::name(&DataType::Binary));
     }
     let (a, b) = (types::parse(a)?, types::parse(b)?);
+    if types::is_composite(&a) || types::is_composite(&b) {
+        return merge_nested(&a, &b).as_ref().map(types::name);
+    }
     // Different names for the same Arrow type: one of them is a Parquet binary column that holds text without a UTF-8
     // annotation.
     if a == b {
@@ -109,6 +112,33 @@ pub(crate) fn common_type(a: &str, b: &str) -> Option<String> {
     Some(types::name(&common))
 }
 
+/// Merges two types recursively. Struct fields are matched by name, and ordered by their first occurrence.
+fn merge_nested(a: &DataType, b: &DataType) -> Option<DataType> {
+    use DataType as T;
+    match (a, b) {
+        (T::Null, other) | (other, T::Null) => Some(other.clone()),
+        (T::List(a), T::List(b)) => merge_nested(a.data_type(), b.data_type()).map(types::list),
+        (T::Map(a, _), T::Map(b, _)) => {
+            let ((a_key, a_value), (b_key, b_value)) = (types::entry_types(a)?, types::entry_types(b)?);
+            Some(types::map(merge_nested(a_key, b_key)?, merge_nested(a_value, b_value)?))
+        }
+        (T::Struct(a), T::Struct(b)) => {
+            let mut fields: Vec<Field> = a.iter().map(|field| field.as_ref().clone()).collect();
+            for field in b {
+                match a.find(field.name()) {
+                    Some((index, earlier)) => {
+                        fields[index] = Field::new(field.name(), merge_nested(earlier.data_type(), field.data_type())?, true);
+                    }
+                    None => fields.push(field.as_ref().clone()),
+                }
+            }
+            Some(T::Struct(fields.into()))
+        }
+        _ if a.is_nested() || b.is_nested() => None,
+        _ => types::parse(&common_type(&types::name(a), &types::name(b))?),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -132,6 +162,10 @@ mod tests {
             ("uuid", "utf8", None),
             ("list(float32)", "list(int64)", Some("list(float64)")),
             ("list(float32)", "float32", None),
+            ("list(null)", "list(int64)", Some("list(int64)")),
+            ("list(utf8)", "list(int64)", None),
+            ("map(utf8, struct(a int8))", "map(utf8, struct(a int32, b utf8))", Some("map(utf8, struct(a int32, b utf8))")),
+            ("struct(a int8)", "list(int64)", None),
             ("vector", "list(float64)", None),
         ] {
             assert_eq!((common_type(a, b).as_deref(), common_type(b, a).as_deref()), (expected, expected), "{a} {b}");

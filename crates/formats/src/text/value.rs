@@ -12,6 +12,8 @@ use arrow::error::ArrowError;
 use sheaf_job::{CsvOptions, DateOrder};
 
 use super::float_parser::parse_floats;
+use super::nested_json::{NestedJsonError, parse_documents};
+use crate::types::is_composite;
 use crate::vectors;
 
 /// Common missing-value markers, in lower case.
@@ -286,6 +288,16 @@ pub(super) fn parse_strings(
     let strings = apply_null_markers(strings, &options.null);
     if *target_type == DataType::Utf8 {
         return Ok(Ok(strings));
+    }
+    if is_composite(target_type) {
+        let documents = strings.as_string::<i32>();
+        return match parse_documents(documents, target_type) {
+            Ok(values) => Ok(Ok(values)),
+            Err(NestedJsonError::InvalidRow(row)) => {
+                Ok(Err(InvalidValue { row, value: format!("{:.200}", documents.value(row)) }))
+            }
+            Err(NestedJsonError::Arrow(error)) => Err(error),
+        };
     }
     let has_separators =
         target_type.is_numeric() && (options.decimal.is_some_and(|point| point != '.') || options.thousands.is_some());

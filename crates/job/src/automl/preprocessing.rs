@@ -57,7 +57,7 @@ impl ColumnGroups {
                     groups.encoded += 1;
                     continue;
                 }
-                (_, ty) if ty.is_none() || values < MIN_VALUES => &mut groups.unused,
+                (_, ty) if matches!(ty, None | Some(FeatureType::TextList)) || values < MIN_VALUES => &mut groups.unused,
                 (_, Some(ty @ (FeatureType::Date | FeatureType::Timestamp))) => {
                     let parts = ["year", "month", "day", "day_of_week"].into_iter();
                     let parts: Vec<&str> =

@@ -386,10 +386,13 @@ fn unsupported_feature_error(col: &FeatureColumn, algorithm: &str) -> Option<Job
         FeatureColumnKind::Plain(FeatureType::Date | FeatureType::Timestamp) => {
             "extract features from it with date_parts, list it in columns.ignore, or drop it"
         }
+        FeatureColumnKind::Plain(FeatureType::TextList) => {
+            "encode it with multi_hot, hash or tf_idf, list it in columns.ignore, or drop it"
+        }
         FeatureColumnKind::Plain(_) if col.categorical => {
             "its integers are category codes: encode it with one_hot or hash, or drop it"
         }
-        FeatureColumnKind::Unsupported(_) => "list it in columns.ignore, or cast it in `prepare`",
+        FeatureColumnKind::Unsupported(_) => "list it in columns.ignore, or select its fields or elements in `prepare`",
         _ => return None,
     };
     let kind_name = if col.categorical { "categorical".to_string() } else { col.kind.name() };

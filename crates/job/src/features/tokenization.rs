@@ -98,21 +98,56 @@ pub(super) struct TextStepArgs {
 }
 
 impl TextStepArgs {
+    /// Returns the arguments that give one indicator for each distinct element of a list.
+    pub fn for_indicators(columns: Vec<String>, min_rows: u64, max_terms: u64) -> Self {
+        Self {
+            columns,
+            lowercase: false,
+            pattern: None,
+            stop_words: None,
+            ngrams: OneOrMany::One(1),
+            binary: true,
+            sublinear: false,
+            norm: None,
+            min_texts: Some(min_rows),
+            max_share: None,
+            max_terms: Some(max_terms),
+            idf: None,
+            size: None,
+            signed: false,
+        }
+    }
+
+    /// Returns the token pattern for the selected columns. The tokens of a list are its elements. Records any errors.
+    fn choose_pattern(&self, planner: &mut FeaturePlanner<'_>, columns: &[String]) -> Option<String> {
+        let (lists, texts): (Vec<&String>, Vec<&String>) =
+            columns.iter().partition(|name| planner.schema.get(name).is_some_and(is_text_list));
+        let Some(list) = lists.first() else { return self.pattern.clone() };
+        if let Some(text) = texts.first() {
+            let message = format!("column `{list}` is a list of strings, but `{text}` is text");
+            planner.error("columns", message, "use one step for the lists and another for the texts");
+        } else if self.pattern.is_some() {
+            planner.error("pattern", format!("column `{list}` is a list, whose elements are the tokens"), "remove `pattern`");
+        }
+        Some(format!("[^{}]+", FeatureType::LIST_SEPARATOR))
+    }
+
     /// Returns the text columns, an unfitted operation for each, and the tokenization settings. Records any errors.
     pub fn operations(
         &self,
         planner: &mut FeaturePlanner<'_>,
         terms: &TermIndex,
     ) -> (Vec<String>, Vec<FeatureOp>, AnalyzerConfig) {
-        let columns = select_text_columns(planner, &self.columns);
+        let is_supported = |column: &FeatureColumn| column.ty() == Some(FeatureType::Text) || is_text_list(column);
+        let columns = planner.select(&self.columns, is_free_text, is_supported, "text columns", /* allow_roles */ false);
+        let pattern = self.choose_pattern(planner, &columns);
         let ngrams = match self.ngrams.clone().into_vec()[..] {
             [n] => (n, n),
             [min_n, max_n] => (min_n, max_n),
             // An invalid range, which `build_analyzer_config` reports.
             _ => (0, 0),
         };
-        let analyzer_config =
-            build_analyzer_config(planner, self.lowercase, self.pattern.clone(), self.stop_words.clone(), ngrams);
+        let analyzer_config = build_analyzer_config(planner, self.lowercase, pattern, self.stop_words.clone(), ngrams);
         let frequency_mode = match (self.binary, self.sublinear) {
             (true, _) => TermFrequencyMode::Binary,
             (false, true) => TermFrequencyMode::Sublinear,
@@ -139,12 +174,20 @@ impl TextStepArgs {
     }
 }
 
+/// Returns whether a column holds lists of strings.
+pub(super) fn is_text_list(column: &FeatureColumn) -> bool {
+    column.ty() == Some(FeatureType::TextList)
+}
+
+fn is_free_text(column: &FeatureColumn) -> bool {
+    column.ty() == Some(FeatureType::Text) && !column.categorical
+}
+
 /// Resolves patterns to string columns. Records any errors.
 pub(super) fn select_text_columns(planner: &mut FeaturePlanner<'_>, columns: &[String]) -> Vec<String> {
-    let is_text = |column: &FeatureColumn| column.ty() == Some(FeatureType::Text) && !column.categorical;
     planner.select(
         columns,
-        is_text,
+        is_free_text,
         |column| column.ty() == Some(FeatureType::Text),
         "text columns",
         /* allow_roles */ false,

@@ -32,10 +32,15 @@ pub enum FeatureType {
     Vector,
     /// Bytes, such as the content of an image file. Steps can read them, but they are not a feature.
     Binary,
+    /// A list of strings, such as tags or tokens.
+    TextList,
 }
 
 impl FeatureType {
-    /// Converts an Arrow type. Returns `None` for unsupported types, such as nested types other than numeric lists.
+    /// The character between the elements in the canonical string of a [`FeatureType::TextList`]: ASCII's unit separator.
+    pub const LIST_SEPARATOR: char = '\u{1f}';
+
+    /// Converts an Arrow type. Returns `None` for unsupported types, such as structs and maps.
     pub fn from_arrow(data_type: &DataType) -> Option<FeatureType> {
         Some(match data_type {
             DataType::Boolean => FeatureType::Bool,
@@ -58,6 +63,7 @@ impl FeatureType {
             DataType::List(item) if FeatureType::from_arrow(item.data_type()).is_some_and(FeatureType::is_number) => {
                 FeatureType::Vector
             }
+            DataType::List(item) if FeatureType::from_arrow(item.data_type()) == Some(FeatureType::Text) => FeatureType::TextList,
             _ => return None,
         })
     }
@@ -78,6 +84,7 @@ impl FeatureType {
             FeatureType::Float64 => DataType::Float64,
             FeatureType::Decimal(p, s) => DataType::Decimal128(p, s),
             FeatureType::Text => DataType::Utf8,
+            FeatureType::TextList => DataType::new_list(DataType::Utf8, true),
             FeatureType::Binary => DataType::Binary,
             FeatureType::Date => DataType::Date32,
             FeatureType::Timestamp => DataType::Timestamp(TimeUnit::Nanosecond, Some("UTC".into())),
@@ -99,6 +106,7 @@ impl FeatureType {
             FeatureType::Timestamp => "timestamp".into(),
             FeatureType::Vector => "vector".into(),
             FeatureType::Binary => "binary".into(),
+            FeatureType::TextList => "list(utf8)".into(),
         }
     }
 
@@ -113,6 +121,7 @@ impl FeatureType {
             FeatureType::Timestamp,
             FeatureType::Vector,
             FeatureType::Binary,
+            FeatureType::TextList,
         ];
         let integer_types = [8, 16, 32, 64].into_iter().flat_map(|b| [FeatureType::Int(b), FeatureType::UInt(b)]);
         if let Some(feature_type) = simple_types.into_iter().chain(integer_types).find(|t| t.name() == name) {
@@ -159,7 +168,7 @@ impl FeatureType {
             FeatureType::UInt(_) => text.parse::<u64>().is_ok(),
             FeatureType::Float32 => text.parse::<f64>().is_ok_and(|value| f64::from(value as f32) == value),
             FeatureType::Float64 => text.parse::<f64>().is_ok(),
-            FeatureType::Decimal(..) | FeatureType::Vector | FeatureType::Binary => false,
+            FeatureType::Decimal(..) | FeatureType::Vector | FeatureType::Binary | FeatureType::TextList => false,
             FeatureType::Date => text.parse::<NaiveDate>().is_ok(),
             FeatureType::Timestamp => {
                 text.parse::<NaiveDateTime>().is_ok_and(|time| time.and_utc().timestamp_nanos_opt().is_some())

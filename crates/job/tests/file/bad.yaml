@@ -1059,7 +1059,7 @@ error: `features[23]` has no step
    |
 28 |   - {id: two}
    |     ^
-   = help: one of: sql, python, impute, standardize, min_max, max_abs, robust, quantile_transform, power, normalize, binarize, bucketize, quantile_bins, one_hot, ordinal, index_to_string, categorize, count_encode, target_encode, woe, hash, count_words, tf_idf, hash_words, word2vec, embed_text, embed_image, sparse_vector, date_parts, cyclical, interaction, polynomial, pca, select, drop, keep, rename
+   = help: one of: sql, python, impute, standardize, min_max, max_abs, robust, quantile_transform, power, normalize, binarize, bucketize, quantile_bins, one_hot, ordinal, index_to_string, categorize, count_encode, target_encode, woe, hash, multi_hot, count_words, tf_idf, hash_words, word2vec, embed_text, embed_image, sparse_vector, date_parts, cyclical, interaction, polynomial, pca, select, drop, keep, rename
 
 error: `range` must be two numbers in increasing order
   --> job.yaml:29:31

@@ -8,7 +8,6 @@ use arrow::ipc::root_as_message;
 use arrow::ipc::writer::StreamWriter;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use sheaf_dataflow::score::flatten_structs;
 use sheaf_records::error::ExecutionError;
 use sheaf_score::columns::RequestRows;
 
@@ -46,7 +45,6 @@ pub fn from_arrow(bytes: &[u8], max_bytes: usize) -> Result<RequestRows, HttpErr
     };
     // The Arrow reader panics on some malformed input.
     let batch = std::panic::catch_unwind(read).map_err(|_| invalid(""))?.map_err(|e| invalid(&format!(": {e}")))?;
-    let batch = flatten_structs(&batch).map_err(ExecutionError::from)?;
     let mut names = std::collections::BTreeSet::new();
     match batch.schema_ref().fields().iter().find(|field| !names.insert(field.name())) {
         Some(field) => Err(bad_request(format!("duplicate column `{}`", field.name()))),

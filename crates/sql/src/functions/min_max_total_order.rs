@@ -1,7 +1,9 @@
-//! `min` and `max` with a total order for floats.
+//! `min` and `max` with a total order for floats and for nested types.
 //!
 //! NaN is greater than every other value, and `-0.0` is less than `0.0`. DataFusion's grouped accumulators treat NaN as
-//! incomparable, so their result depends on row order. Other types are delegated to DataFusion.
+//! incomparable, so their result depends on row order. Other scalar types are delegated to DataFusion.
+
+pub(crate) mod nested;
 
 use std::sync::{Arc, LazyLock};
 
@@ -14,6 +16,8 @@ use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, ReversedUDAF, Signature, StatisticsArgs,
 };
+
+use self::nested::NestedMinMax;
 
 /// Wraps DataFusion's `min` or `max`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -52,6 +56,9 @@ impl AggregateUDFImpl for TotalOrderMinMax {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        if args.return_field.data_type().is_nested() {
+            return NestedMinMax::create(args.return_field.data_type(), self.name() == "max", /* is_sliding */ false);
+        }
         self.builtin.accumulator(args)
     }
 
@@ -60,8 +67,9 @@ impl AggregateUDFImpl for TotalOrderMinMax {
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
-        // `Float16` is rare, so it falls back to one accumulator per group.
-        *args.return_field.data_type() != DataType::Float16 && self.builtin.groups_accumulator_supported(args)
+        // `Float16` and nested types are rare, so they fall back to one accumulator per group.
+        let data_type = args.return_field.data_type();
+        *data_type != DataType::Float16 && !data_type.is_nested() && self.builtin.groups_accumulator_supported(args)
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
@@ -76,6 +84,9 @@ impl AggregateUDFImpl for TotalOrderMinMax {
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        if args.return_field.data_type().is_nested() {
+            return NestedMinMax::create(args.return_field.data_type(), self.name() == "max", /* is_sliding */ true);
+        }
         self.builtin.create_sliding_accumulator(args)
     }
 

@@ -9,7 +9,7 @@ use sheaf_job::{Job, JobError};
 use sheaf_sql::python::PythonQueryError;
 use sheaf_sql::sql::{self, QueryShape};
 
-use super::input_columns::{InputColumns, flatten_structs, sql_type};
+use super::input_columns::{InputColumns, flatten_structs, sql_type, unflattened_table_columns};
 use super::lineage::run_traced;
 use super::{PlannedTable, StreamingScorer, plan_table, read_error, take_rows};
 use crate::features::FitError;
@@ -33,8 +33,9 @@ impl WholeTable {
     /// Returns an error if the query fails, or if it merges or repeats rows so that its output cannot be matched with
     /// the input rows.
     pub async fn prepare(job: &Job, rows: &RecordBatch, session: &SessionContext, now_ns: i64) -> Result<Self, FitError> {
+        let unflattened = unflattened_table_columns(job);
         // Columns of unsupported types are left out. The planner reports them as missing if the query reads them.
-        let rows = flatten_structs(rows)?;
+        let rows = flatten_structs(rows, &unflattened)?;
         let is_readable = |index: &usize| sql_type(rows.schema_ref().field(*index), None).is_some();
         let readable_columns: Vec<usize> = (0..rows.num_columns()).filter(is_readable).collect();
         let rows = rows.project(&readable_columns).map_err(|e| read_error(&e.into()))?;
@@ -43,6 +44,7 @@ impl WholeTable {
             positions: (0..rows.num_columns()).collect(),
             schema: table_schema,
             parse_options: default_parse_options(),
+            unflattened,
         }
         .read(&rows)?;
         let traced = run_traced(session, query.plan, &input).await.map_err(|e| match PythonQueryError::find(&e) {

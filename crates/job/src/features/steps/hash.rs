@@ -1,7 +1,7 @@
 //! The `hash` step: feature hashing of `column=value` strings into one sparse column (Weinberger et al. 2009).
 //!
 //! The bucket and the sign come from 32-bit MurmurHash3, as in scikit-learn's `FeatureHasher`. The step needs no
-//! fitting. The input columns are removed from the feature set.
+//! fitting. The input columns are removed from the feature set. A list of strings gives one string per element.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -57,7 +57,15 @@ impl StepArguments for HashArgs {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let HashArgs { columns, size, output } = self;
         // Role columns, such as the key, are allowed because the step only reads its input.
-        let columns = planner.select_categorical(&columns, /* allow_roles */ true);
+        let columns = planner.select(
+            &columns,
+            |column| {
+                column.categorical || matches!(column.ty(), Some(FeatureType::Text | FeatureType::Bool | FeatureType::TextList))
+            },
+            |column| column.ty().is_some_and(|ty| ty.is_category() || ty == FeatureType::TextList),
+            "string, boolean, integer or date columns",
+            /* allow_roles */ true,
+        );
         if size == 0 || size > 1 << 24 {
             planner.error(
                 "size",

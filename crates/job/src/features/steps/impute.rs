@@ -164,7 +164,7 @@ impl Impute {
 fn supports_type(strategy: ImputeStrategy, constant: Option<&str>, value: Option<&Value>, ty: FeatureType) -> bool {
     match (strategy, constant, value) {
         (ImputeStrategy::Mean | ImputeStrategy::Median, _, _) => ty.is_numeric_feature(),
-        (ImputeStrategy::MostFrequent, _, _) => ty != FeatureType::Binary,
+        (ImputeStrategy::MostFrequent, _, _) => !matches!(ty, FeatureType::Binary | FeatureType::TextList),
         (_, _, Some(Value::Number(_))) => ty.is_number(),
         (_, _, Some(Value::Bool(_))) => ty == FeatureType::Bool,
         (_, Some(text), _) => {

@@ -18,6 +18,7 @@ mod interaction;
 mod keep;
 mod max_abs;
 mod min_max;
+mod multi_hot;
 mod normalize;
 pub(crate) mod one_hot;
 mod ordinal;
@@ -63,6 +64,7 @@ pub const STEPS: &[StepDefinition] = &[
     target_encode::STEP,
     woe::STEP,
     hash::STEP,
+    multi_hot::STEP,
     count_words::STEP,
     tf_idf::STEP,
     hash_words::STEP,

@@ -15,8 +15,7 @@ use crate::file::suggest::{did_you_mean, normalize_name};
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 
 /// Reserved steps, which are not supported yet.
-const RESERVED_STEPS: &[&str] =
-    &["bin", "multi_hot", "frequency_encode", "spline", "random_projection", "lsh", "formula", "clip", "cast"];
+const RESERVED_STEPS: &[&str] = &["bin", "frequency_encode", "spline", "random_projection", "lsh", "formula", "clip", "cast"];
 
 const TEXT_STEPS_HINT: &str =
     "use `tf_idf`, `count_words` or `hash_words`, which have the keys `pattern`, `stop_words` and `ngrams`";

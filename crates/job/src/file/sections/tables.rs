@@ -15,6 +15,8 @@ const RESERVED_TABLE_NAMES: &[&str] = &["prepared", "predictions", "features"];
 const UNSUPPORTED_FORMATS: &[&str] = &["iceberg", "hudi"];
 /// The column types that a table's `schema` key accepts.
 const COLUMN_TYPES: &[&str] = &["int64", "float64", "utf8", "bool", "date", "timestamp", "vector", "binary"];
+/// The beginnings of the names of nested types. The rest is parsed when the table is opened.
+const NESTED_TYPE_PREFIXES: [&str; 3] = ["list(", "map(", "struct("];
 const UNSUPPORTED_TYPES: &[&str] =
     &["int8", "int16", "int32", "uint8", "uint16", "uint32", "uint64", "float16", "float32", "decimal", "time", "duration"];
 /// Type names from other tools, each with the name to suggest.
@@ -228,7 +230,11 @@ fn read_csv_options(reader: &mut JobFileReader<'_>, node: &YamlNode, table_field
 fn read_column_types(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str, table: &mut TableSpec) {
     let Some(entries) = reader.entries(node, key_path) else { return };
     for entry in entries.iter().filter(|e| !e.value.is_null()) {
-        if let Some(type_name) = read_type_name(reader, &entry.value, &join(key_path, &entry.key), COLUMN_TYPES) {
+        if let YamlValue::Scalar { text, .. } = &entry.value.value
+            && NESTED_TYPE_PREFIXES.iter().any(|prefix| text.starts_with(prefix))
+        {
+            table.schema.insert(entry.key.clone(), text.trim_end().to_owned());
+        } else if let Some(type_name) = read_type_name(reader, &entry.value, &join(key_path, &entry.key), COLUMN_TYPES) {
             table.schema.insert(entry.key.clone(), type_name.to_owned());
         }
     }
@@ -287,7 +293,10 @@ pub fn schema() -> Value {
                     "format": {"enum": TableFormat::all().map(TableFormat::name).collect::<Vec<_>>()},
                     "csv": csv::schema(),
                     "excel": excel::schema(),
-                    "schema": {"type": "object", "additionalProperties": {"enum": COLUMN_TYPES}},
+                    "schema": {"type": "object", "additionalProperties": {"oneOf": [
+                        {"enum": COLUMN_TYPES},
+                        {"type": "string", "pattern": "^(list|map|struct)[(]"}
+                    ]}},
                     "time": {"type": "string", "description": "The column that holds the time at which each row became known"}
                 }
             },

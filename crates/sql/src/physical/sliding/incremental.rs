@@ -19,6 +19,7 @@ use sheaf_formats::batches::canonical_values;
 use sheaf_learn::reproducible::ExactAccumulator;
 
 use super::frames::FrameBounds;
+use crate::functions::min_max_total_order::nested::comparison_field;
 use crate::functions::min_max_total_order::to_sort_key;
 
 /// A window function call.
@@ -469,7 +470,7 @@ impl ComparisonKeys {
         if let Some(numbers) = integer_sort_keys(column)? {
             return Ok(ComparisonKeys::Numbers(numbers));
         }
-        let rows = RowConverter::new(vec![SortField::new(column.data_type().clone())])?;
+        let rows = RowConverter::new(vec![comparison_field(column.data_type())])?;
         Ok(ComparisonKeys::Rows(rows.convert_columns(std::slice::from_ref(column))?))
     }
 }
