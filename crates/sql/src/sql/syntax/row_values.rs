@@ -1,7 +1,7 @@
 //! Row values: `(a, b) IN (SELECT …)` and `count(DISTINCT a, b)`.
 
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, DuplicateTreatment, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
+    BinaryOperator, DuplicateTreatment, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, SelectItem,
 };
 
 use super::SyntaxRejection;
