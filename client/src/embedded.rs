@@ -163,7 +163,8 @@ impl EmbeddedCluster {
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 
-    async fn channel(&self) -> anyhow::Result<ClusterChannel> {
+    /// Connects to the coordinator.
+    pub async fn channel(&self) -> anyhow::Result<ClusterChannel> {
         let credentials = ClusterCredentials::Secret(self.secret.for_role(PeerRole::Client));
         let target = ConnectionTarget { address: self.coordinator.address.to_string(), credentials };
         Ok(connect(&target).await?)

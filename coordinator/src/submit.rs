@@ -11,6 +11,7 @@ use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_proto::v1;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use sheaf_records::gc_roots::ROOTS_FILE;
+use sheaf_score::sql_models::pin_job_models;
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard, oneshot};
 use tonic::Status;
 
@@ -152,9 +153,10 @@ async fn validate_request(
 ) -> Result<AcceptedJobSpec, ExecutionError> {
     // A time of 0 means that none has been fixed yet.
     let now_ns = if spec.now_ns == 0 { accepted_at.0 as i64 * 1_000_000 } else { spec.now_ns };
-    let request = spec.request.with_now(now_ns);
+    let mut request = spec.request.with_now(now_ns);
     tenancy::check_job_outputs(context, &request)?;
     user_code::check_job_code(context, request.job()).await?;
+    Box::pin(pin_job_models(&context.registry, request.job_mut())).await?;
     let pinned_models = PinnedModels { existing_model: spec.existing, warm_start_model: spec.warm_start_model };
     let ValidatedRequest { data_fingerprint, mut estimate, existing_model: existing, warm_start_model, scoring_fingerprint } =
         validate(context, &request, pinned_models, now_ns).await?;

@@ -31,6 +31,7 @@ use sheaf_records::error::ExecutionError;
 use sheaf_records::job_request::{ExistingModelJob, JobRequest, ModelId, PredictRequest};
 use sheaf_records::registry::ModelRegistry;
 use sheaf_score::drift_monitor::DriftMonitor;
+use sheaf_score::sql_models::pin_job_models;
 use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
@@ -157,7 +158,9 @@ pub async fn validate(
 
 /// Plans and validates a job.
 pub async fn plan_job(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) -> Result<ValidatedJobPlan, ExecutionError> {
-    plan_with_pinned_models(sources, job, PinnedModels::default(), now_ns).await
+    let mut job = job.clone();
+    Box::pin(pin_job_models(sources.registry, &mut job)).await?;
+    plan_with_pinned_models(sources, &job, PinnedModels::default(), now_ns).await
 }
 
 /// Plans the job according to its kind (existing model, warm start or plain training), and then checks its outputs.

@@ -18,9 +18,15 @@ from ._results import AttributeDict
 
 
 def sql(
-    statement: str, /, *, on: Cluster | None = None, params: Mapping[str, Any] | None = None, **tables: Any
+    statement: str,
+    /,
+    *,
+    on: Cluster | None = None,
+    params: Mapping[str, Any] | None = None,
+    dialect: str = "default",
+    **tables: Any,
 ) -> pa.Table:
-    """Runs a SELECT statement, and returns the result as an Arrow table.
+    """Runs a SELECT or CREATE MODEL statement, and returns the result as an Arrow table.
 
     >>> sheaf.sql("SELECT count(*) FROM t", t=frame)
 
@@ -32,6 +38,8 @@ def sql(
         The cluster to run on. The default is the one of `set_default_cluster`, or else the local cluster.
     params : mapping, optional
         Values for the `$name` placeholders. They are bound as parameters, never inserted into the SQL text.
+    dialect : {"default", "spark"}
+        The SQL dialect of the statement.
     **tables : DataFrame, path or URL
         The tables, under the names that the statement uses.
     """
@@ -39,6 +47,7 @@ def sql(
     names, folders, frames = _table_arguments(tables)
     try:
         options = [f"--set={name}={value}" for name, value in (params or {}).items()]
+        options += [f"--dialect={dialect}"]
         options += [] if cluster.is_local else ["--upload=on"]
         command = ["sql", statement, "-o", "arrow", *names, *options]
         return call(command, env=cluster.env(folders), read=read_stream)

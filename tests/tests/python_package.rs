@@ -50,6 +50,11 @@ fn commands_and_the_package_work_against_a_remote_cluster() {
 }
 
 #[test]
+fn models_in_sql_match_scikit_learn() {
+    passes("test_sql_models");
+}
+
+#[test]
 fn mlflow_integration() {
     passes("test_mlflow");
 }

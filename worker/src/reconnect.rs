@@ -16,6 +16,7 @@ use sheaf_records::retry::ExponentialBackoff;
 use sheaf_runtime::admin::{AdminServer, check_address};
 use sheaf_runtime::memory::MemoryBudget;
 use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
+use sheaf_score::sql_models::StoredModelLoader;
 use sheaf_storage::scratch::ScratchDir;
 use sheaf_storage::stores::StoreRegistry;
 use tracing::{debug, info, warn};
@@ -79,8 +80,9 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<WorkerExit> {
     let budget = MemoryBudget::for_process(options.memory_bytes);
     let stores = StoreRegistry::new(options.stores.clone())?;
     let python = WorkerPython::new(&options, stores.clone(), io_runtime.handle().clone());
+    let models = StoredModelLoader::new(stores.clone(), io_runtime.handle().clone()).into_source("");
     let resources = WorkerResources {
-        stores: stores.with_user_code_host(python.clone()),
+        stores: stores.with_user_code_host(python.clone()).with_model_source(models),
         python,
         cache: ShardCache::new(budget.clone(), spill_dir.path()),
         pool: Arc::new(pool),

@@ -102,9 +102,12 @@ impl CsvArgs {
 /// Arguments of `sheaf sql`.
 #[derive(Debug, Args)]
 pub struct SqlArgs {
-    /// A SELECT statement; read from standard input if omitted or `-`
+    /// A SELECT or CREATE MODEL statement; read from standard input if omitted or `-`
     #[arg(allow_hyphen_values = true)]
     pub statement: Option<String>,
+    /// SQL dialect of the statement
+    #[arg(long, value_name = "NAME", default_value = "default", value_parser = sheaf_job::SqlDialect::NAMES)]
+    pub dialect: String,
     /// Registers a table from a file, directory, glob or URL; can be repeated
     #[arg(long, value_name = "NAME=PATH", value_parser = parse_name_value)]
     pub table: Vec<(String, String)>,

@@ -144,7 +144,7 @@ pub async fn compare(args: CompareArgs) -> Result<ExitReason, CommandError> {
             let stores = setup::open_stores(setup::store_options(target.local_store(), &roots)?)?;
             let options = target.authorize_models(&records, &args.python).await?.to_options(0);
             let python = LocalPython::new(options, &stores, create_scope(target.local_store(), request.python_timeout_seconds()));
-            let stores = python.attach(&stores);
+            let stores = python.attach(&sheaf_score::sql_models::attach_models(&stores, target.local_store()));
             let store_and_scratch = Some((target.local_store(), scratch.path()));
             request
                 .run(&InspectionContext { stores, store_and_scratch, query_memory_bytes: None, style: OutputStyle::stdout() })

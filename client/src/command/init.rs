@@ -155,6 +155,7 @@ impl InspectedTable {
             tables: vec![self.table.clone()],
             params: BTreeMap::new(),
             now_ns: setup::now_ns(),
+            sql_models: BTreeMap::new(),
             row_limit: None,
             partitions: None,
         };

@@ -38,6 +38,7 @@ mod serve;
 mod setup;
 mod shell;
 mod sql;
+mod sql_models;
 mod start;
 mod streaming;
 mod submit;

@@ -27,6 +27,7 @@ use sheaf_records::output::StagedFile;
 use sheaf_records::registry::{ModelRecord, ModelRegistry};
 use sheaf_score::chunk::{ChunkDestination, write_chunk};
 use sheaf_score::drift_monitor::{self, DriftMonitor};
+use sheaf_score::sql_models::attach_models;
 use sheaf_sql::session::create_session;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 
@@ -94,7 +95,8 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
     }
     let scratch = setup::create_scratch_dir("sheaf-predict-")?;
     options.local_roots.push(scratch.path().to_owned());
-    let (stores, is_interrupted) = (python.attach(&setup::open_stores(options)?), python.stop_on_interrupt());
+    let (stores, is_interrupted) =
+        (python.attach(&attach_models(&setup::open_stores(options)?, store)), python.stop_on_interrupt());
     let (result, violations) = tokio::select! {
         result = predict_in_process(&request, artifact, &target.local_registry, &stores, scratch.path(), &progress) => {
             if result.is_err() && is_interrupted.load(Ordering::SeqCst) {
@@ -165,7 +167,8 @@ async fn predict_streaming(
     record: &ModelRecord,
     artifact: ModelArtifact,
 ) -> Result<ExitReason, CommandError> {
-    let (stores, csv_options) = (target.local_registry.json_store().stores.clone(), training_parse_options(&record.tables));
+    let (stores, csv_options) =
+        (attach_models(&target.local_registry.json_store().stores, target.local_store()), training_parse_options(&record.tables));
     target.fetch_documents(record, &record.blobs).await?;
     let mut monitor = None;
     if request.monitored_model.is_some() {

@@ -94,6 +94,14 @@ impl PreviewRequest {
         }
     }
 
+    /// Returns the same job for changing it.
+    pub fn job_mut(&mut self) -> Option<&mut Job> {
+        match &mut self.subject {
+            PreviewSubject::Table { .. } => None,
+            PreviewSubject::Prepared(job) | PreviewSubject::Features { job, .. } => Some(job),
+        }
+    }
+
     /// Computes the preview.
     pub async fn run(self, context: &InspectionContext<'_>) -> Result<InspectionReport, InspectionError> {
         let (stores, runner, mut report) = (&context.stores, context.create_query_runner(), InspectionReport::default());

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 use sheaf_dataflow::query::wire::QueryResultDecoder;
 use sheaf_job::file::parse_query_param;
-use sheaf_job::{JobParam, TableSpec};
+use sheaf_job::{JobParam, SqlDialect, TableSpec};
 use sheaf_proto::v1::{self, run_query_response::Part};
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
-use sheaf_runtime::connect::split_addresses;
+use sheaf_runtime::connect::{ClusterChannel, split_addresses};
 use sheaf_runtime::leader::is_not_leader;
 use sheaf_sql::functions::catalog::SqlFunctionInfo;
 use sheaf_sql::session::list_functions;
@@ -23,6 +23,7 @@ use super::remote::{RemoteCluster, UploadSources};
 use super::result_writer::{ResultSummary, ResultWriter};
 use super::run::job_error_from_proto;
 use super::scoring_input::implicit_root;
+use super::sql_models::ModelStatement;
 use super::upload::PendingUpload;
 use super::{print, print_json, print_warning, setup};
 use crate::cli::{CsvArgs, OnOff, RowFormat, SqlArgs};
@@ -139,7 +140,7 @@ fn build_request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryReques
         |e: serde_json::Error| CommandError::new(ExitReason::Failed, format!("failed to serialize the request: {e}"));
     let default_limit = if format == RowFormat::Table { DEFAULT_TABLE_ROWS } else { 0 };
     Ok(v1::RunQueryRequest {
-        sql: read_statement(args.statement.as_deref())?,
+        sql: SqlDialect::from_name(&args.dialect).unwrap_or_default().mark(&read_statement(args.statement.as_deref())?),
         tables: serde_json::to_string(&tables).map_err(serialization_error)?,
         params: serde_json::to_string(&params).map_err(serialization_error)?,
         max_rows: args.limit.unwrap_or(default_limit),
@@ -220,20 +221,33 @@ async fn execute_query(
             request.tables = json!(tables).to_string();
         }
         let client = connect_query_service(&connection).await?;
+        if let Some(statement) = ModelStatement::parse(&request, args.quiet)? {
+            let cluster = RemoteCluster::connect(&connection, Some(&request.namespace)).await?;
+            request = Box::pin(statement.run(&cluster, &client)).await?;
+        }
         let is_replicated = split_addresses(&connection.target.address)?.len() > 1;
         return tokio::select! {
             outcome = run_query(client, request, is_replicated, writer, progress) => outcome,
             () = interrupted() => Err(cancelled()),
         };
     };
+    let statement = ModelStatement::parse(&request, args.quiet)?;
     let store = setup::store_location(&args.store)?;
     let store_options = setup::store_options(&store, &allowed_roots(args)?)?;
     let mut cluster = EmbeddedCluster::start(setup::embedded_options(&args.cluster, workers, store, store_options)).await?;
-    let query_result = match cluster.query_client().await {
+    let run_statement = async |client: QueryClient, channel: ClusterChannel| {
+        let request = match statement {
+            Some(statement) => Box::pin(statement.run(&RemoteCluster::for_embedded(channel), &client)).await?,
+            None => request,
+        };
+        run_query(client, request, /* is_replicated */ false, writer, progress).await
+    };
+    let connections = tokio::try_join!(cluster.query_client(), cluster.channel());
+    let query_result = match connections {
         Err(error) => Err(error.into()),
-        Ok(client) => tokio::select! {
+        Ok((client, channel)) => tokio::select! {
             biased;
-            outcome = run_query(client, request, /* is_replicated */ false, writer, progress) => outcome,
+            outcome = run_statement(client, channel) => outcome,
             reason = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, reason)),
             // Do not return early: the cluster is stopped below, so that no process is left behind.
             () = interrupted() => Err(cancelled()),

@@ -23,6 +23,7 @@ use sheaf_query::DistributedQueryRunner;
 use sheaf_records::documents::DocumentStore;
 use sheaf_records::registry::ModelRegistry;
 use sheaf_runtime::connect::ClusterPeers;
+use sheaf_score::sql_models::attach_models;
 use sheaf_storage::stores::StoreRegistry;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::mpsc;
@@ -248,6 +249,7 @@ async fn start_leading(
     let epoch = log.read(|jobs| jobs.0.term.0).await?;
     let schema_pool = Arc::new(SchemaPool::new(metrics.schemas()));
     let stores = fence_stores(stores, log.leadership()).with_schema_workers(schema_pool.clone());
+    let stores = attach_models(&stores, &options.store);
     let connector = ClusterPeers::for_coordinator(options.credentials.clone());
     // The query engine uses this to connect to workers and read their shuffle data.
     let connect_to_peer = Arc::new(move |address: String| {

@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sheaf_dataflow::query::wire::{QueryResultEncoder, split_batch};
-use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRows, QueryRunner};
+use sheaf_dataflow::query::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, QueryRunner};
 use sheaf_job::JobError;
+use sheaf_job::sql_models::{ModelCallScope, SqlModels};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::{self, query_service_server::QueryService, run_query_response::Part};
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_records::registry::ModelRegistry;
+use sheaf_score::sql_models::pin_models;
 use sheaf_storage::error::DataError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_stream::Stream;
@@ -101,7 +104,7 @@ impl DecodedQuery {
         // Compute one extra row, to detect whether the result was truncated.
         let row_limit = (max_rows > 0).then(|| max_rows.saturating_add(1));
         let partitions = (partitions > 0).then(|| (partitions as usize).min(MAX_PARTITIONS));
-        let request = QueryRequest { sql, tables, params, now_ns, row_limit, partitions };
+        let request = QueryRequest { sql, tables, params, sql_models: SqlModels::new(), now_ns, row_limit, partitions };
         let zero_to_unlimited = |limit: u64| if limit == 0 { u64::MAX } else { limit };
         Ok(Self { request, max_rows: zero_to_unlimited(max_rows), max_bytes: zero_to_unlimited(max_bytes), explain })
     }
@@ -126,7 +129,7 @@ async fn serve_query(
         () = registration.cancel.cancelled() => {
             Err(Status::cancelled(format!("query {} was cancelled with `sheaf jobs cancel` or in `sheaf top`", registration.id)))
         }
-        outcome = execute_query(&runner, query, &responses) => match outcome {
+        outcome = execute_query(&runner, &context.registry, query, &responses) => match outcome {
             // Workers leave a deposed leader, which can fail the query before the term is closed.
             Err(status) => Err(if context.has_term_ended().await { context.step_down_status() } else { status }),
             Ok(end_state) => Ok(end_state),
@@ -146,13 +149,17 @@ async fn serve_query(
 /// An error in the query text is sent in the final message of the stream. Any other error is returned as a gRPC status.
 async fn execute_query(
     runner: &dyn QueryRunner,
-    query: DecodedQuery,
+    registry: &ModelRegistry,
+    mut query: DecodedQuery,
     responses: &ResponseSender,
 ) -> Result<QueryEndState, Status> {
     let start_time = Instant::now();
-    let end = match query.explain {
-        true => runner.explain(query.request).await.map(|plan| (Some(Part::Plan(plan)), v1::QueryEnd::default())),
-        false => send_rows_and_progress(runner, query, responses).await.map(|end| (None, end)),
+    let end = match expand_model_calls(registry, &mut query.request).await {
+        Err(error) => Err(error),
+        Ok(()) if query.explain => {
+            runner.explain(query.request).await.map(|plan| (Some(Part::Plan(plan)), v1::QueryEnd::default()))
+        }
+        Ok(()) => send_rows_and_progress(runner, query, responses).await.map(|end| (None, end)),
     };
     let (plan, end) = match end {
         Ok(output) => output,
@@ -166,6 +173,23 @@ async fn execute_query(
         end.error.as_ref().map_or(QueryEndState::Succeeded(end.rows), |error| QueryEndState::Failed(error.message.clone()));
     send(responses, Part::End(v1::QueryEnd { seconds: start_time.elapsed().as_secs_f64(), ..end })).await;
     Ok(outcome)
+}
+
+/// Pins the models that a query calls, once for all its attempts, and expands the calls.
+async fn expand_model_calls(registry: &ModelRegistry, request: &mut QueryRequest) -> Result<(), DataError> {
+    let functions = Default::default();
+    let scope = ModelCallScope { params: &request.params, functions: &functions };
+    let calls = scope.list_references(&request.tables, &request.sql, JOB_PATH)?;
+    let models = pin_models(registry, calls, &request.sql_models).await.map_err(|error| match error.errors.first() {
+        Some(job_error) => DataError::Job(job_error.clone()),
+        None => DataError::internal("query", &error.message),
+    })?;
+    if !models.is_empty() {
+        scope.expand_views(&mut request.tables, &models)?;
+        request.sql = scope.expand(&request.sql, &models, JOB_PATH)?;
+        request.sql_models = models;
+    }
+    Ok(())
 }
 
 /// Returns the final message of a query that failed because of an error in its text.

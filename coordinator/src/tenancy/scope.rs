@@ -13,6 +13,7 @@ use sheaf_cluster::replicated_state::JobRecord;
 use sheaf_records::documents::join;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::registry::ModelRegistry;
+use sheaf_storage::stores::model_source::ModelSource;
 use tonic::{Response, Status};
 
 use super::locations::{namespace_directory, overlaps, resolve_namespace};
@@ -121,6 +122,8 @@ fn create_scope(
         }
         None => (registry.json_store().stores.clone(), JobPlanCache::default()),
     };
+    let stores =
+        stores.with_model_source(ModelSource { store: registry.json_store().base.clone(), ..stores.model_source().clone() });
     Ok(CoordinatorContext {
         store_root: registry.json_store().base.clone(),
         queries: context.queries.with_stores(stores.clone()),

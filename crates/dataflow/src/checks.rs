@@ -121,7 +121,7 @@ impl CheckSource {
                 Some(sql)
             }
         };
-        let Job { version, name, seed, params, shard_rows, python, functions, .. } = job.clone();
+        let Job { version, name, seed, params, shard_rows, python, functions, sql_models, .. } = job.clone();
         Ok(Job {
             monitor: None,
             tune: None,
@@ -134,6 +134,7 @@ impl CheckSource {
             shard_rows,
             python,
             functions,
+            sql_models,
             scoring: None,
             model: None,
             columns: ColumnRoles::default(),
@@ -164,7 +165,7 @@ fn check_source(check: &CheckSpec) -> CheckSource {
 pub(crate) fn may_read(check: &CheckSpec, table: &str) -> bool {
     match check_source(check) {
         CheckSource::Table(name) => name == table,
-        CheckSource::Query(query) => query.contains(table),
+        CheckSource::Query(query) => sheaf_job::SqlDialect::mentions(&query, table),
         CheckSource::Prepared | CheckSource::LookAhead(_) => false,
     }
 }

@@ -29,6 +29,7 @@ use sheaf_formats::table::{self, OpenTable};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_job::python::PythonCall;
 use sheaf_job::{ErrorKind, Job, JobError, TableFormat};
+use sheaf_sql::models::with_model_functions;
 use sheaf_sql::open_table;
 use sheaf_sql::open_table::PruningQuery;
 use sheaf_sql::rowwise::RowwiseQuery;
@@ -89,6 +90,8 @@ pub enum RequiredPass {
 #[inline(never)]
 pub fn plan<'a>(job: &'a Job, stores: &'a StoreRegistry, now_ns: i64) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
     Box::pin(async move {
+        let expanded = job.expand_model_calls()?;
+        let job: &Job = &expanded;
         let mut result = plan_once(job, stores, now_ns, /* shuffled */ false).await;
         if result.as_ref().is_ok_and(|result| needs_shuffle(job, result)) {
             // Plan again, this time with the rows shuffled.
@@ -120,8 +123,9 @@ pub fn replan<'a>(
     previous: DatasetPlan,
 ) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
     Box::pin(async move {
+        let expanded = job.expand_model_calls()?;
         if let DatasetSource::Query(tables) = &previous.dataset.source
-            && let Ok(inputs) = QueryInputs::open(job, stores, previous.now_ns).await
+            && let Ok(inputs) = QueryInputs::open(&expanded, stores, previous.now_ns).await
             && distributed_query::query_tables(inputs.open_tables, |name| tables.iter().any(|table| table.name == *name))
                 == *tables
         {
@@ -179,6 +183,7 @@ impl QueryInputs {
             views: &query.views,
             params: &job.params,
             functions: &job.functions,
+            sql_models: &job.sql_models,
             now_ns,
             unpruned_tables: checked_tables(job),
         };
@@ -204,6 +209,7 @@ impl QueryInputs {
 /// Plans the dataset. If `shuffled` is set, the distributed query engine materializes the rows in content-hash order.
 async fn plan_once(job: &Job, stores: &StoreRegistry, now_ns: i64, shuffled: bool) -> Result<DatasetPlan, DataError> {
     let session = sql::with_python_functions(&create_session(stores, now_ns), &job.functions)?;
+    let session = with_model_functions(&session, &job.sql_models, stores.model_source())?;
     let mut input = QueryInputs::open(job, stores, now_ns).await?;
     let mut adaptation = input.adapt_for_scoring(job, &session, now_ns).await?;
     // Filters that scoring drops may have pruned partitions or Delta files whose rows are wanted after all.
@@ -229,8 +235,11 @@ async fn plan_once(job: &Job, stores: &StoreRegistry, now_ns: i64, shuffled: boo
     };
     let views: Vec<StoredView> = sql::view_dependencies(&view_definitions, &text).into_iter().map(to_view).collect();
     let functions = find_mentioned_functions(job, &text, &views);
-    // Ranking groups must be contiguous, which requires a shuffle. Python must run once, and not whenever a shard is read.
-    let must_materialize = shuffled || job.columns.query.is_some() || !functions.is_empty();
+    let mut sql_models = job.sql_models.clone();
+    sql_models.retain(|_, model| model.is_called_in(&text) || views.iter().any(|view| model.is_called_in(&view.sql)));
+    // Ranking groups must be contiguous, which requires a shuffle. Python and models must run once, and not whenever a
+    // shard is read.
+    let must_materialize = shuffled || job.columns.query.is_some() || !functions.is_empty() || !sql_models.is_empty();
     let needs_engine =
         |source_table: &String| open_tables.iter().any(|(name, table)| name == source_table && table.needs_datafusion_scan());
     // A row-wise query over one table reads its shards directly from the files. Any other query needs the distributed
@@ -250,6 +259,7 @@ async fn plan_once(job: &Job, stores: &StoreRegistry, now_ns: i64, shuffled: boo
                 path,
                 params: job.params.clone(),
                 functions,
+                sql_models,
                 now_ns,
                 single_task: None,
                 max_batch_rows: None,

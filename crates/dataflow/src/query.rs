@@ -18,6 +18,7 @@ use futures::{Stream, TryStreamExt};
 use tokio::sync::watch;
 
 pub use self::errors::{INPUT_CHANGED_PREFIX, to_data_error};
+use sheaf_job::sql_models::SqlModels;
 use sheaf_job::{JobParam, TableSpec};
 pub use sheaf_sql::sql::JOB_PATH;
 use sheaf_storage::error::DataError;
@@ -31,6 +32,8 @@ pub struct QueryRequest {
     pub tables: Vec<TableSpec>,
     /// The values of the `$name` placeholders in the statement.
     pub params: BTreeMap<String, JobParam>,
+    /// The pinned models that the statement and its views call. The calls must already be expanded.
+    pub sql_models: SqlModels,
     /// The value of `now()`, in nanoseconds since the Unix epoch.
     pub now_ns: i64,
     /// Row limit. Without an ORDER BY, it is unspecified which rows are returned.

@@ -29,7 +29,7 @@ use crate::support::{self, NOW_NS, TestDirectory, write_parquet};
 fn query_request(folder: &TestDirectory, path: &str, sql: &str) -> (LocalQueryRunner, QueryRequest) {
     let options = LocalOptions { partitions: NonZeroUsize::new(2).unwrap(), memory_bytes: None };
     let tables = vec![TableSpec::from_path("t", folder.location(path))];
-    let request = QueryRequest { sql: sql.into(), tables, params: [].into(), now_ns: NOW_NS, row_limit: None, partitions: None };
+    let request = QueryRequest { sql: sql.into(), tables, params: [].into(), now_ns: NOW_NS, ..QueryRequest::default() };
     (LocalQueryRunner::new(folder.stores.clone(), options), request)
 }
 

@@ -35,7 +35,7 @@ impl Fixture {
 
     fn request(&self, sql: &str) -> QueryRequest {
         let params = [("least".to_owned(), JobParam::Int(3))].into();
-        QueryRequest { sql: sql.into(), tables: self.tables.clone(), params, now_ns: NOW_NS, row_limit: None, partitions: None }
+        QueryRequest { sql: sql.into(), tables: self.tables.clone(), params, now_ns: NOW_NS, ..QueryRequest::default() }
     }
 
     async fn query(&self, partitions: usize, sql: &str) -> String {

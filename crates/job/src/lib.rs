@@ -22,6 +22,9 @@ mod recommender_query;
 pub mod reference;
 mod scoring;
 mod split;
+mod sql_dialect;
+pub mod sql_models;
+mod sql_tokens;
 mod time_split;
 mod tune;
 
@@ -46,6 +49,7 @@ pub use prediction_details::{
 pub use recommender_query::{RecommenderOperation, RecommenderQuery};
 pub use scoring::{LabelUse, ScoringInput, TrainingTable};
 pub use split::{GroupFolds, SplitSpec, Stratification};
+pub use sql_dialect::SqlDialect;
 pub use time_split::{PeriodStart, TimeSplit, TimeSplitBounds, format_time};
 pub use tune::{MAX_TRIALS, TuneSpec};
 
@@ -79,6 +83,9 @@ pub struct Job {
     /// SQL functions that are written in Python, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub functions: BTreeMap<String, PythonCall>,
+    /// The models that the SQL calls, which are pinned when the job is accepted. A job file cannot set them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sql_models: sql_models::SqlModels,
     /// Tables available to SQL, in the order of the job file.
     #[serde(default)]
     pub tables: Vec<TableSpec>,
@@ -531,6 +538,7 @@ impl Job {
             model: None,
             python: None,
             functions: BTreeMap::new(),
+            sql_models: BTreeMap::new(),
             tables: Vec::new(),
             prepare: None,
             columns: ColumnRoles::default(),

@@ -20,12 +20,15 @@ use serde::{Deserialize, Serialize};
 use sheaf_job::TableFormat;
 use sheaf_learn::user_code::UserCodeHost;
 use sheaf_sql::blocking::run_blocking;
+use sheaf_sql::models::ModelFunc;
 use sheaf_sql::physical::{RequireSinglePartitionExec, ResetEquivalencesExec, SequentialUnionExec};
 use sheaf_sql::python::{GroupKeyExec, PythonFunc, PythonTableExec, PythonTableSpec};
 use sheaf_sql::scan::read_files::{ReadFilesExec, ReadFilesSpec};
 use sheaf_sql::scan::row_source::{from_serializable_scan, to_serializable_scan};
 use sheaf_sql::sql::bundles::{BatchLayout, BundleExec};
 use sheaf_sql::workarounds::window_ignore_nulls::{self, FlaggedWindowFunc};
+use sheaf_storage::stores::StoreRegistry;
+use sheaf_storage::stores::model_source::ModelLoader;
 
 use super::bucket::{BucketExec, BucketSpec};
 use super::shard_writer::{ShardWriterOptions, ShardsExec};
@@ -35,6 +38,8 @@ use crate::workarounds::plan_roundtrip_check;
 
 /// The magic prefix of Sheaf's payloads. No protobuf message starts with these bytes.
 const MAGIC_PREFIX: &[u8] = b"\xff\xffsheaf:";
+/// The prefix of the payload of a model function.
+const MODEL_PREFIX: &[u8] = b"\xff\xffmodel:";
 
 /// The serialized form of a custom operator, without its inputs. The variant names are the JSON tags on the wire.
 #[derive(Debug, Serialize, Deserialize)]
@@ -82,12 +87,14 @@ pub(super) struct SheafPhysicalCodec {
     roundtrip_context: Option<Arc<TaskContext>>,
     /// The subprocesses that run the Python code of decoded plans. The scheduler has none.
     host: Option<Arc<dyn UserCodeHost>>,
+    /// The loader of the models that decoded plans call. The scheduler has none.
+    model_loader: Option<Arc<dyn ModelLoader>>,
 }
 
 impl SheafPhysicalCodec {
     /// Creates the codec of an executor.
-    pub(super) fn with_host(host: Option<Arc<dyn UserCodeHost>>) -> Self {
-        Self { host, ..Self::default() }
+    pub(super) fn for_executor(stores: &StoreRegistry) -> Self {
+        Self { host: stores.user_code().host.clone(), model_loader: stores.model_source().loader.clone(), ..Self::default() }
     }
 
     /// Creates a codec that fails to encode a stage if decoding it would produce a different plan.
@@ -208,12 +215,22 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
     }
 
     fn try_decode_udf(&self, name: &str, buf: &[u8]) -> Result<Arc<ScalarUDF>> {
+        if let Some(spec) = buf.strip_prefix(MODEL_PREFIX) {
+            let spec = serde_json::from_slice(spec).map_err(|e| DataFusionError::External(Box::new(e)))?;
+            let function =
+                ModelFunc::try_new(spec, self.model_loader.clone()).map_err(|e| DataFusionError::External(Box::new(e)))?;
+            return Ok(Arc::new(ScalarUDF::from(function)));
+        }
         let Some(spec) = buf.strip_prefix(MAGIC_PREFIX) else { return self.inner.try_decode_udf(name, buf) };
         let spec = serde_json::from_slice(spec).map_err(|e| DataFusionError::External(Box::new(e)))?;
         Ok(Arc::new(ScalarUDF::from(PythonFunc::try_new(spec, self.host.clone())?)))
     }
 
     fn try_encode_udf(&self, node: &ScalarUDF, buf: &mut Vec<u8>) -> Result<()> {
+        if let Some(function) = node.inner().downcast_ref::<ModelFunc>() {
+            buf.extend_from_slice(MODEL_PREFIX);
+            return serde_json::to_writer(buf, function.spec()).map_err(|e| DataFusionError::External(Box::new(e)));
+        }
         let Some(function) = node.inner().downcast_ref::<PythonFunc>() else { return self.inner.try_encode_udf(node, buf) };
         buf.extend_from_slice(MAGIC_PREFIX);
         serde_json::to_writer(buf, function.spec()).map_err(|e| DataFusionError::External(Box::new(e)))

@@ -168,7 +168,7 @@ impl QueryExecutor {
         let scheduler = SchedulerGrpcClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        let physical_codec = SheafPhysicalCodec::with_host(self.inner.options.stores.user_code().host.clone());
+        let physical_codec = SheafPhysicalCodec::for_executor(&self.inner.options.stores);
         let codec: BallistaCodec<LogicalPlanNode, StageMessage> =
             BallistaCodec::new(Arc::new(BallistaLogicalExtensionCodec::default()), Arc::new(physical_codec));
         let wake = Some(Arc::clone(&self.inner.wake_signal));

@@ -105,6 +105,7 @@ impl ModelArtifact {
         let mut bundle_parts: BTreeSet<String> = job.python_documents().into_iter().collect();
         bundle_parts.extend(self.python.iter().flat_map(|provenance| provenance.environment.document_hashes()).cloned());
         bundle_parts.extend(self.pipeline.python_documents());
+        bundle_parts.extend(job.sql_models.values().flat_map(|model| model.blobs.iter().chain([&model.artifact])).cloned());
         bundle_parts.retain(|hash| !blobs.contains(hash));
         blobs.extend(bundle_parts);
         blobs

@@ -135,6 +135,8 @@ impl GarbageCollector<'_> {
             let model_references = job.model.iter().chain(job.evaluate.baselines()).map(String::as_str).chain(job.warm_start());
             self.in_use.extend(model_references.map(str::to_owned));
             self.reachable.extend(job.python_documents());
+            // A job with a malformed call can never run, so it needs no model.
+            self.in_use.extend(job.list_model_calls().unwrap_or_default().into_iter().map(|(_, reference)| reference));
         }
         Ok(())
     }

@@ -162,6 +162,8 @@ impl JobRequest {
                 *mode = *previous;
             }
         }
+        // Models are pinned only after this comparison.
+        normalized.job_mut().sql_models.clone_from(&earlier.job().sql_models);
         normalized == *earlier
     }
 
@@ -177,12 +179,17 @@ impl JobRequest {
 
     /// Returns every table in the request.
     fn tables_mut(&mut self) -> impl Iterator<Item = &mut TableSpec> {
-        let job = match self {
-            JobRequest::Run { job } => job,
-            JobRequest::Predict(predict) => &mut predict.job,
-        };
+        let job = self.job_mut();
         let predict_tables = job.predict.iter_mut().flat_map(|predict| &mut predict.tables);
         job.tables.iter_mut().chain(predict_tables)
+    }
+
+    /// Returns the job that defines the input, for changing it.
+    pub fn job_mut(&mut self) -> &mut Job {
+        match self {
+            JobRequest::Run { job } => job,
+            JobRequest::Predict(predict) => &mut predict.job,
+        }
     }
 
     /// Returns the job that defines the input.
@@ -207,6 +214,7 @@ pub fn pin_now(job: &mut Job, now_ns: i64) {
 fn merge_with_model(job: &Job, training_job: &Job) -> Job {
     let mut job = job.clone();
     job.inherit_python(training_job);
+    job.sql_models.extend(training_job.sql_models.clone());
     let (mut new_tables, mut views) = (Vec::new(), Vec::new());
     let mut tables = training_job.tables.clone();
     for table in &job.tables {

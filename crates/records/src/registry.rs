@@ -111,16 +111,21 @@ impl ModelRecord {
     /// export of `other`.
     fn is_equivalent_to(&self, other: &ModelRecord) -> bool {
         let scoring_settings = |record: &ModelRecord| {
-            let Job { mut params, mut tables, prepare, columns, monitor, functions, .. } = record.job_with_inferred_tables();
+            let Job { mut params, mut tables, prepare, columns, monitor, functions, sql_models, .. } =
+                record.job_with_inferred_tables();
             // Scoring always replaces the path of a single table. With several tables, some may keep their paths.
             if tables.iter().filter(|table| table.sql.is_none()).count() == 1 {
                 tables.iter_mut().for_each(|table| table.path.clear());
             }
             let queries: Vec<&String> = prepare.iter().chain(tables.iter().flat_map(|table| &table.sql)).collect();
             // Only parameters that the SQL refers to matter. `$now` differs in every run.
-            params.retain(|name, _| name != "now" && queries.iter().any(|sql| sql.contains(&format!("${name}"))));
+            params.retain(|name, _| {
+                let placeholders = ["$", "${", ":"].map(|prefix| format!("{prefix}{name}"));
+                name != "now"
+                    && queries.iter().any(|sql| placeholders.iter().any(|placeholder| sql.contains(placeholder.as_str())))
+            });
             let imported_column_order = record.imported.as_ref().map(|origin| origin.columns.clone()).unwrap_or_default();
-            (params, tables, prepare, columns, monitor, functions, imported_column_order)
+            (params, tables, prepare, columns, monitor, functions, sql_models, imported_column_order)
         };
         self.sha256 == other.sha256
             && other.exports.keys().all(|format| self.exports.contains_key(format))

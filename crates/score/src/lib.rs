@@ -4,7 +4,7 @@
 //! * [`columns`] converts the columns of a scoring request to Arrow arrays.
 //! * [`model`] scores the rows of a request.
 //! * [`drift_monitor`] compares the scored rows with the training data.
-//!
+//! * [`sql_models`] pins and loads the models that SQL calls.
 //!
 //! This crate has no cluster or network server code.
 
@@ -12,6 +12,7 @@ pub mod chunk;
 pub mod columns;
 pub mod drift_monitor;
 pub mod model;
+pub mod sql_models;
 mod warm_up;
 
 use arrow::datatypes::Schema;

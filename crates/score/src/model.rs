@@ -27,6 +27,7 @@ use sheaf_storage::stores::StoreRegistry;
 
 use crate::columns::{RequestRows, TrainingFormat};
 use crate::drift_monitor::DriftMonitor;
+use crate::sql_models::{LazyModel, StoredModelLoader};
 
 /// The time for which the plan of a query that uses the current time is reused before it is replanned.
 const REPLAN_INTERVAL_NS: i64 = 1_000_000_000;
@@ -52,6 +53,8 @@ pub struct LoadedModel {
     query_plans: Mutex<BTreeMap<RecommenderQuery, Arc<ScoringPlan>>>,
     scorer: ScorerSpec,
     stores: StoreRegistry,
+    /// Keeps the models that the SQL calls in memory.
+    _called_models: Vec<Arc<LazyModel>>,
 }
 
 /// The plan for scoring one kind of input: prepared rows or raw table rows.
@@ -90,6 +93,14 @@ impl LoadedModel {
                 artifact.model.kind().load_all_blobs()?;
             }
         }
+        let loader = StoredModelLoader::new(stores.clone(), tokio::runtime::Handle::current());
+        let mut called_models = Vec::new();
+        for model in record.job.sql_models.values() {
+            let shared = loader.share(&store.base, model);
+            shared.load().await?;
+            called_models.push(shared);
+        }
+        let stores = stores.with_model_source(loader.into_source(&store.base));
         let mut monitoring = None;
         if monitored.unwrap_or(record.job.monitor.is_some()) {
             let monitor = DriftMonitor::open(registry, &record, &artifact, record.job.monitor.as_deref()).await?;
@@ -111,7 +122,8 @@ impl LoadedModel {
         let uses_current_time =
             record.job.prepare.iter().chain(record.job.tables.iter().flat_map(|table| &table.sql)).any(|sql| {
                 let sql = sql.to_lowercase();
-                sql.split(|c: char| !c.is_alphanumeric()).any(|word| matches!(word, "now" | "current" | "today"))
+                sql.split(|c: char| !c.is_alphanumeric())
+                    .any(|word| matches!(word, "now" | "current" | "today" | "curdate" | "localtimestamp" | "unix"))
             });
         // `plan_table_rows` needs `self`, so `table_plan` starts with a placeholder.
         let mut model = Self {
@@ -124,6 +136,7 @@ impl LoadedModel {
             query_plans: Mutex::default(),
             scorer,
             stores,
+            _called_models: called_models,
         };
         model.table_plan = model.plan_table_rows(now_ns).await.map(|scoring_plan| Mutex::new((now_ns, scoring_plan)));
         Ok(model)

@@ -9,6 +9,7 @@ pub mod functions;
 mod lambda_syntax;
 pub mod local;
 mod logical_rule;
+pub mod models;
 pub mod nesting_limit;
 pub mod open_table;
 pub mod optimizer;

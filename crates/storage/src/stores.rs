@@ -15,6 +15,7 @@ mod gcs;
 mod idle_timeout;
 mod location;
 pub mod metadata_cache;
+pub mod model_source;
 mod narrowing;
 mod object_entries;
 mod s3;
@@ -133,6 +134,8 @@ pub struct StoreRegistry {
     write_fence: Option<Arc<dyn WriteFence>>,
     /// The runner of the user code in queries, feature steps and models that use this handle.
     user_code: UserCodeRunner,
+    /// The origin of the models in queries that use this handle.
+    model_source: Arc<model_source::ModelSource>,
 }
 
 #[derive(Debug)]
@@ -195,6 +198,7 @@ impl StoreRegistry {
             schema_workers: None,
             write_fence: None,
             user_code: UserCodeRunner::default(),
+            model_source: Arc::default(),
         })
     }
 

@@ -17,6 +17,7 @@ use sheaf_proto::v1;
 use sheaf_records::documents::{DocumentStore, join};
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
+use sheaf_score::sql_models::{attach_models, pin_job_models};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
@@ -27,7 +28,8 @@ use super::profile::ProfileRequest;
 use super::python::{CodeSnapshot, LocalPython, create_scope};
 use super::remote::{RemoteCluster, UploadSources, exists_locally};
 use super::{print, print_json, print_warning, setup};
-use crate::cli::{OutputFormat, PythonArgs, TargetArgs};
+use crate::cli::{OutputFormat, PythonArgs, StoreArgs, TargetArgs};
+use crate::connect::env_var;
 use crate::error::{CommandError, exit_code_for_kind};
 use crate::render::OutputStyle;
 use crate::render::escape::escape_message;
@@ -150,6 +152,15 @@ impl InspectionRequest {
         }
     }
 
+    /// Returns the job of a preview or a profile. The jobs of a comparison come from models, so they are already pinned.
+    fn unpinned_job(&mut self) -> Option<&mut Job> {
+        match self {
+            Self::Preview(request) => request.job_mut(),
+            Self::Profile(request) => Some(&mut request.job),
+            Self::Comparison(_) => None,
+        }
+    }
+
     /// Runs the inspection in this process.
     pub async fn run(self, context: &InspectionContext<'_>) -> Result<InspectionReport, InspectionError> {
         match self {
@@ -189,7 +200,15 @@ impl InspectionRequest {
             code.upload(&cluster, roots).await?;
             return self.run_on_cluster(&cluster, &UploadSources::new(roots, [])?).await;
         }
-        let stores = setup::open_stores(setup::store_options_for_roots(roots)?)?;
+        let mut stores = setup::open_stores(setup::store_options_for_roots(roots)?)?;
+        if let Some(job) = self.unpinned_job()
+            && !job.list_model_calls().map_err(ExecutionError::from)?.is_empty()
+        {
+            let registry = setup::open_registry(&StoreArgs { store: env_var("SHEAF_STORE") })?;
+            pin_job_models(&registry, job).await?;
+            let store = registry.json_store();
+            stores = stores.with_model_source(attach_models(&store.stores, &store.base).model_source().clone());
+        }
         let context =
             InspectionContext { stores, store_and_scratch: None, query_memory_bytes: None, style: OutputStyle::stdout() };
         if code.pins.is_some() { self.run_with_code(context, code, python).await } else { self.run(&context).await }

@@ -10,7 +10,9 @@ use sheaf_python::PythonOptions;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::inspection_task::InspectionProcessInput;
+use sheaf_records::registry::ModelRegistry;
 use sheaf_runtime::metrics::current_resident_bytes;
+use sheaf_score::sql_models::{attach_models, pin_job_models};
 
 use super::{InspectionContext, InspectionError, wire};
 use crate::command::python::{LocalPython, create_scope};
@@ -37,7 +39,7 @@ pub async fn run_task() -> Result<ExitReason, CommandError> {
 async fn run_in_sandbox(
     InspectionProcessInput { mut task, mut stores, memory_bytes, python_args }: InspectionProcessInput,
 ) -> Result<Vec<u8>, InspectionError> {
-    let (request, style) = wire::decode_request(&task.request)?;
+    let (mut request, style) = wire::decode_request(&task.request)?;
     let scratch = setup::create_scratch_dir("sheaf-compare-")?;
     stores.local_roots.push(scratch.path().to_owned());
     let stores = setup::open_stores(stores)?;
@@ -50,8 +52,12 @@ async fn run_in_sandbox(
     let job_directory = Some(scratch.path().join("job").to_string_lossy().into_owned());
     let scope = UserCodeScope { namespace, job_directory, ..create_scope(&task.store, request.python_timeout_seconds()) };
     let python = LocalPython::new(options, &stores, scope);
+    let stores = attach_models(&stores.narrow_to(&task.allowed_locations, task.access_hint), &task.store);
+    if let Some(job) = request.unpinned_job() {
+        pin_job_models(&ModelRegistry::new(stores.clone(), &task.store), job).await?;
+    }
     let context = InspectionContext {
-        stores: python.attach(&stores.narrow_to(&task.allowed_locations, task.access_hint)),
+        stores: python.attach(&stores),
         store_and_scratch: Some((&task.store, scratch.path())),
         query_memory_bytes: Some(memory_bytes as usize / 2),
         style,

@@ -41,6 +41,11 @@ impl RemoteCluster {
         Ok(Self { channel: connect_channel(connection).await?, namespace: namespace.unwrap_or(&connection.namespace).to_owned() })
     }
 
+    /// Uses the connection to an embedded cluster.
+    pub fn for_embedded(channel: ClusterChannel) -> Self {
+        Self { channel, namespace: super::python::LOCAL_NAMESPACE.to_owned() }
+    }
+
     /// Connects if the flags ask for a cluster. Unless `prefers_local` is set, a configured API token asks for one too.
     ///
     /// A secret or a certificate does not, because scripts that have one rely on these commands working locally.

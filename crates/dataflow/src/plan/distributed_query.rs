@@ -15,8 +15,10 @@ use sheaf_formats::batches;
 use sheaf_formats::source::{DatasetSource, QueryTable, StoredView};
 use sheaf_formats::table::{self, OpenTable};
 use sheaf_job::python::PythonCall;
+use sheaf_job::sql_models::SqlModels;
 use sheaf_job::{Job, JobError, JobParam};
 use sheaf_sql::deadline;
+use sheaf_sql::models::with_model_functions;
 use sheaf_sql::open_table;
 use sheaf_sql::session::create_session;
 use sheaf_sql::sql::{self, PlannedQuery, QueryShape, SqlTable, bundles};
@@ -38,6 +40,7 @@ pub struct DistributedQuery {
     pub(super) path: String,
     pub(super) params: BTreeMap<String, JobParam>,
     pub(super) functions: BTreeMap<String, PythonCall>,
+    pub(super) sql_models: SqlModels,
     pub(super) now_ns: i64,
     pub(super) single_task: Option<SingleTaskPlan>,
     /// The limit on the batch size, if the rows carry large binary values.
@@ -85,6 +88,7 @@ impl DistributedQuery {
         let sql_tables = tables.iter().map(to_sql_table).collect::<Result<Vec<_>, _>>()?;
         let views = sql::to_sql_views(views);
         let session = sql::with_python_functions(session, &self.functions)?;
+        let session = with_model_functions(&session, &self.sql_models, stores.model_source())?;
         let query = sql::plan(&session, &sql_tables, &views, &self.text, &self.params, self.now_ns, &self.path).await?;
         let plan = query.without_ordering(&self.path).plan;
         let schema = batches::prepared_schema(&bundles::flat_schema(plan.schema().as_arrow()), &self.path)?;

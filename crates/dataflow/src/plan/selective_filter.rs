@@ -46,6 +46,7 @@ impl DatasetPlan {
             params: counted_dataset.params.clone(),
             now_ns: self.now_ns,
             functions: counted_dataset.functions.clone(),
+            sql_models: Default::default(),
             single_task: None,
             max_batch_rows: sheaf_formats::types::has_binary(&self.schema).then_some(counted_dataset.shard_rows as usize),
         };

@@ -108,13 +108,14 @@ impl LocalQueryRunner {
     /// Streams the job's prepared rows with their prepared types, limited to `rows` if given. Errors refer to paths in
     /// the job file.
     pub async fn prepared_rows(&self, job: &Job, now_ns: i64, rows: Option<u64>) -> Result<QueryRows, DataError> {
+        let job = job.expand_model_calls()?;
         let Some(last_table) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables").into()) };
         let (path, sql) = match &job.prepare {
             Some(text) => ("prepare".to_owned(), text.clone()),
             None => (format!("tables.{}", last_table.name), sql::select_all_sql(&last_table.name)),
         };
-        let (tables, params) = (job.tables.clone(), job.params.clone());
-        let request = QueryRequest { sql, tables, params, now_ns, row_limit: rows, partitions: None };
+        let (tables, params, sql_models) = (job.tables.clone(), job.params.clone(), job.sql_models.clone());
+        let request = QueryRequest { sql, tables, params, sql_models, now_ns, row_limit: rows, partitions: None };
         let (progress, _) = watch::channel(QueryProgress::default());
         let session = sql::with_python_functions(&self.session(now_ns, None)?, &job.functions)?;
         let result = self.start(session, &request, &path, progress).await?;

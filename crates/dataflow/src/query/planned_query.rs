@@ -13,6 +13,7 @@ use sheaf_formats::pinned;
 use sheaf_formats::table::{self, OpenTable};
 use sheaf_job::TableSpec;
 use sheaf_sql::deadline;
+use sheaf_sql::models::with_model_functions;
 use sheaf_sql::open_table;
 use sheaf_sql::open_table::PruningQuery;
 use sheaf_sql::scan;
@@ -42,6 +43,7 @@ impl AdhocQueryPlan {
         path: &'a str,
     ) -> BoxFuture<'a, Result<Self, DataError>> {
         Box::pin(async move {
+            let session = &with_model_functions(session, &request.sql_models, stores.model_source())?;
             let result = Self::plan_once(session, stores, request, &request.tables, path).await;
             // If planning fails, retry with the legacy rules for reading text tables, so that older queries keep
             // working.
@@ -75,6 +77,7 @@ impl AdhocQueryPlan {
             views: &views,
             params: &request.params,
             functions: &functions,
+            sql_models: &request.sql_models,
             now_ns: request.now_ns,
             unpruned_tables: Vec::new(),
         };
@@ -136,7 +139,7 @@ impl AdhocQueryPlan {
 fn is_mentioned(name: &str, request: &QueryRequest) -> bool {
     let views = request.tables.iter().filter_map(|table| table.sql.as_deref());
     // A quote in a name is doubled in SQL, so a substring search would miss it.
-    name.contains('"') || views.chain([request.sql.as_str()]).any(|text| text.contains(name))
+    name.contains('"') || views.chain([request.sql.as_str()]).any(|text| sheaf_job::SqlDialect::mentions(text, name))
 }
 
 /// Returns the table as a view, or `None` if it is not defined by SQL.

@@ -17,11 +17,13 @@ use sheaf_formats::convert::default_parse_options;
 use sheaf_formats::types;
 use sheaf_job::{CsvOptions, Job, JobError};
 use sheaf_learn::drift::DriftCounts;
+use sheaf_sql::models::with_model_functions;
 use sheaf_sql::python::PythonQueryError;
 use sheaf_sql::rowwise::RowwiseQuery;
 use sheaf_sql::sql::scoring::{self, JobQuery};
 use sheaf_sql::sql::{self, QueryShape, SqlTable, bundles};
 use sheaf_storage::error::DataError;
+use sheaf_storage::stores::model_source::ModelSource;
 
 pub use self::input_columns::flatten_structs;
 use self::input_columns::{InputColumns, flat_schema, sql_type, unflattened_prepared_columns, unflattened_table_columns};
@@ -224,6 +226,9 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
     let table_schema = Arc::new(Schema::new(rows.fields().iter().map(field).collect::<Vec<_>>()));
     let sql_tables = [SqlTable { name: table.name.clone(), schema: Arc::clone(&table_schema), provider: None }];
     let session = &sql::with_python_functions(session, &job.functions)?;
+    let source = session.copied_config().get_extension::<ModelSource>().unwrap_or_default();
+    let (session, expanded) = (&with_model_functions(session, &job.sql_models, &source)?, job.expand_model_calls()?);
+    let job: &Job = &expanded;
     let mut job_query = JobQuery::new(job)?;
     // Ignore the warnings, which apply only to JSON files.
     scoring::adapt(session, job, (&sql_tables, &[]), &mut job_query, now_ns).await;

@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 
+pub(crate) use self::sql::is_query;
 use crate::features::schema::{FeatureColumn, FeatureSchema};
 use crate::features::step::{ArgumentError, ParsedArguments};
 use crate::features::{FeatureType, SqlExpressionPlanner};

@@ -11,6 +11,7 @@ use super::{
     CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, MAX, MIN, RowPredicate,
     describe_bounds, plan_check,
 };
+use crate::SqlDialect;
 use crate::features::step::{ArgumentError, ParsedArguments};
 
 pub const KIND: CheckDefinition = CheckDefinition {
@@ -44,8 +45,8 @@ struct SqlCheckArgs {
 }
 
 /// Returns whether `text` is a query rather than a predicate.
-fn is_query(text: &str) -> bool {
-    let trimmed = text.trim_start_matches(|c: char| c.is_whitespace() || c == '(');
+pub(crate) fn is_query(text: &str) -> bool {
+    let trimmed = SqlDialect::split(text).1.trim_start_matches(|c: char| c.is_whitespace() || c == '(');
     let first_word = trimmed.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
     ["select", "with", "values"].iter().any(|keyword| first_word.eq_ignore_ascii_case(keyword))
 }

@@ -9,6 +9,8 @@ use chrono::{DateTime, FixedOffset, NaiveDate, NaiveDateTime, SecondsFormat, Utc
 use serde_json::{Value, json};
 
 use crate::JobParam;
+use crate::SqlDialect;
+use crate::sql_tokens::SqlTokens;
 
 use super::SourceSpan;
 use super::overrides::is_key_path;
@@ -61,7 +63,9 @@ impl ParamScope {
     /// Finds undeclared or malformed placeholders in SQL. Returns the text of each, with a message and a hint.
     pub fn placeholder_errors(&self, sql: &str) -> Vec<(String, String, String)> {
         let mut errors = Vec::new();
-        for name in placeholders(sql) {
+        let is_spark = SqlDialect::split(sql).0 == SqlDialect::Spark;
+        let names = if is_spark { SqlTokens::new(sql).list_parameters() } else { placeholders(sql) };
+        for name in names {
             if let Some(identifier) = name.strip_prefix('{') {
                 let message = format!("`${{{identifier}}}` is not valid in SQL");
                 errors.push((

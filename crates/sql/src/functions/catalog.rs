@@ -78,6 +78,9 @@ const SHEAF_FUNCTION_DOCS: &[(&str, &str, &str)] = &[
     ("mutual_information", "mutual_information(a, b)", "The mutual information of two categorical columns, in nats; mutual_information_p gives the p-value of the G-test."),
     ("ngrams", "ngrams(words, n)", "The word n-grams of a list of words, each as one string."),
     ("now", "now()", "The time at which the query or job was submitted, in UTC."),
+    ("predict", "predict('name@version', column, …)", "The prediction of a stored model, whose inputs are matched to the columns by name."),
+    ("predict_details", "predict_details('name@version', column, …)", "A struct of all prediction columns of a stored model."),
+    ("predict_proba", "predict_proba('name@version', column, …)", "The probability of the positive class under a stored binary classifier."),
     ("random_projection_buckets", "random_projection_buckets(vector, bucket_length, tables [, hashes_per_table [, seed]])", "One LSH bucket per hash table, for similarity joins by Euclidean distance."),
     ("remove_stop_words", "remove_stop_words(words, 'english')", "Removes the stop words of a language from a list of words, using NLTK's lists."),
     ("spearman", "spearman(x, y)", "Spearman's rank correlation; spearman_p gives its p-value."),
@@ -106,7 +109,8 @@ pub(crate) fn describe_functions(state: &SessionState) -> Vec<SqlFunctionInfo> {
     let aggregate = state.aggregate_functions().values().map(|f| describe(f.name(), "aggregate", f.aliases(), f.documentation()));
     let window = state.window_functions().values().map(|f| describe(f.name(), "window", f.aliases(), f.documentation()));
     // These are accepted as SQL syntax rather than registered as functions.
-    let syntax_forms = ["if", "year"].into_iter().map(|name| describe(name, "scalar", &[], None));
+    let syntax_forms =
+        ["if", "predict", "predict_details", "predict_proba", "year"].into_iter().map(|name| describe(name, "scalar", &[], None));
     let mut functions: Vec<SqlFunctionInfo> = scalar.chain(aggregate).chain(window).chain(syntax_forms).collect();
     functions.retain(|function| !HIDDEN.contains(&function.name.as_str()) && !RANDOM_FUNCTIONS.contains(&function.name.as_str()));
     let higher_order = state.higher_order_functions().values();

@@ -21,10 +21,12 @@ use sheaf_formats::delta::LogStatistics;
 use sheaf_formats::table::{OpenTable, TablePartitions, planning_schema};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_job::python::PythonCall;
+use sheaf_job::sql_models::SqlModels;
 use sheaf_job::{JobParam, TableSpec};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
+use crate::models::with_model_functions;
 use crate::open_table::open_pruned;
 use crate::session::create_session;
 use crate::sql::partition_predicates::{self, FILE_INDEX_COLUMN, TableMention};
@@ -40,6 +42,8 @@ pub struct PruningQuery<'q> {
     pub params: &'q BTreeMap<String, JobParam>,
     /// The Python functions that the query may call. Probes do not know them, so a predicate with one excludes nothing.
     pub functions: &'q BTreeMap<String, PythonCall>,
+    /// The models that the query may call.
+    pub sql_models: &'q SqlModels,
     /// The value of `now()`, in nanoseconds since 1970.
     pub now_ns: i64,
     /// Tables that are also read outside this query, and so must not be pruned.
@@ -91,6 +95,7 @@ impl PruningQuery<'_> {
             schema_only_tables.push(SqlTable { name: name.clone(), schema: planning_schema(&table.columns), provider: None });
         }
         let Ok(session) = sql::with_python_functions(&create_session(stores, self.now_ns), self.functions) else { return false };
+        let Ok(session) = with_model_functions(&session, self.sql_models, stores.model_source()) else { return false };
         let planned =
             sql::plan_ad_hoc_query(&session, &schema_only_tables, self.views, self.sql, self.params, self.now_ns, "").await;
         planned.is_ok_and(|query| query.warnings.is_empty() && session.state().optimize(&query.plan).is_ok())

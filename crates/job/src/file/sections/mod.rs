@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use sheaf_learn::parameter::ParameterRange;
 use sheaf_learn::registry;
 
-use crate::{FOLDS, Job, SplitSpec, TimeSplit};
+use crate::{FOLDS, Job, SplitSpec, SqlDialect, TimeSplit};
 
 use super::key_aliases::POINT_IN_TIME;
 use super::params;
@@ -44,6 +44,7 @@ pub const JOB: MapGrammar = MapGrammar {
         "name",
         "seed",
         "params",
+        "dialect",
         "model",
         "python",
         "functions",
@@ -116,6 +117,8 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
     let fields = reader.fields(root, "", &JOB)?;
     // Parameters first: every other section may use them.
     params::read(reader, fields.get("params"));
+    let dialect = fields.get("dialect").and_then(|n| reader.keyword(n, "dialect", &SqlDialect::NAMES, &[]));
+    reader.dialect = dialect.and_then(SqlDialect::from_name).unwrap_or_default();
     let version = read_version(reader, &fields);
     let name = read_required_name(reader, &fields);
     let seed = fields.get("seed").and_then(|n| reader.integer(n, "seed", 0, i128::from(u64::MAX)));
@@ -153,6 +156,7 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
         model,
         python,
         functions,
+        sql_models: Default::default(),
         tables,
         prepare,
         columns,
@@ -308,6 +312,7 @@ pub fn schema() -> Value {
             "name": {"type": "string", "pattern": publish::NAME_PATTERN, "description": "Experiment name; also the registered model name, unless publish.model overrides it"},
             "seed": {"type": "integer", "minimum": 0, "default": 0},
             "params": params::schema(),
+            "dialect": {"enum": SqlDialect::NAMES, "description": "SQL dialect of prepare, of views and of the queries of checks"},
             "model": predict::model_schema(),
             "python": python::schema(),
             "functions": python::functions_schema(),

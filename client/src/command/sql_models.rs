@@ -1,0 +1,198 @@
+//! `CREATE MODEL` and `ML.EVALUATE` in `sheaf sql`: runs their jobs, and replaces them by a query of the results.
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use arrow::util::display::array_value_to_string;
+use serde_json::{Value, json};
+use sheaf_dataflow::query::wire::QueryResultDecoder;
+use sheaf_job::features::FeatureType;
+use sheaf_job::sql_models::{CreateModel, EvaluateCall, ExistingModelRule, TRAINING_VIEW};
+use sheaf_job::{Job, JobError, SqlDialect, TableSpec};
+use sheaf_learn::registry;
+use sheaf_proto::v1::{self, run_query_response::Part};
+use sheaf_records::error::ExecutionError;
+use sheaf_records::exit::ExitReason;
+use sheaf_records::job_request::JobRequest;
+use sheaf_records::job_result::JobResult;
+
+use super::print_warning;
+use super::python::check_remote_job;
+use super::remote::RemoteCluster;
+use super::run::{RunOutcome, job_error_from_proto, job_exit};
+use crate::embedded::QueryClient;
+use crate::error::CommandError;
+use crate::render::ProgressReporter;
+use crate::watch::interrupted;
+
+/// A statement that runs jobs.
+pub struct ModelStatement {
+    request: v1::RunQueryRequest,
+    /// A job that has only the statement's tables and parameters.
+    base: Job,
+    creation: Option<CreateModel>,
+    quiet: bool,
+}
+
+fn statement_error(error: JobError) -> CommandError {
+    ExecutionError::from(error).into()
+}
+
+impl ModelStatement {
+    /// Returns `None` for an ordinary query.
+    pub fn parse(request: &v1::RunQueryRequest, quiet: bool) -> Result<Option<Self>, CommandError> {
+        let mut base = Job::named("statement");
+        base.tables = serde_json::from_str(&request.tables).map_err(ExecutionError::internal)?;
+        base.params = serde_json::from_str(&request.params).map_err(ExecutionError::internal)?;
+        let creation = CreateModel::parse(&request.sql, &base.params).map_err(statement_error)?;
+        if creation.is_none() && EvaluateCall::find_last(&request.sql, &base.params).map_err(statement_error)?.is_none() {
+            return Ok(None);
+        }
+        if request.explain {
+            return Err(CommandError::usage("--explain does not apply to CREATE MODEL or ML.EVALUATE; explain their SELECT"));
+        }
+        // A job's `now()` is the time at which it is accepted, so only `$now` could follow the flag.
+        if request.now_ns.is_some() {
+            return Err(CommandError::usage("--now does not apply to CREATE MODEL or ML.EVALUATE; pass the time with --set"));
+        }
+        Ok(Some(Self { request: request.clone(), base, creation, quiet }))
+    }
+
+    /// Runs the jobs, and returns the query that produces the statement's result.
+    pub async fn run(mut self, cluster: &RemoteCluster, client: &QueryClient) -> Result<v1::RunQueryRequest, CommandError> {
+        let sql = match &self.creation {
+            Some(creation) => {
+                let version = self.create_model(creation, cluster, client).await?;
+                let version = version.ok_or_else(|| ExecutionError::internal("the model has no version"))?;
+                format!("SELECT '{}' AS \"model\", {version} AS \"version\"", creation.name)
+            }
+            None => self.evaluate_models(cluster).await?,
+        };
+        // The query would warn about the tables that only the jobs have read.
+        let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+        let is_read =
+            |name: &str| name.contains(is_separator) || sql.split(is_separator).any(|word| word.eq_ignore_ascii_case(name));
+        let is_query = self.creation.is_none();
+        self.base.tables.retain(|table| is_query && is_read(&table.name));
+        Ok(v1::RunQueryRequest { sql, tables: json!(self.base.tables).to_string(), ..self.request })
+    }
+
+    /// Trains and publishes the model, and returns its version.
+    async fn create_model(
+        &self,
+        creation: &CreateModel,
+        cluster: &RemoteCluster,
+        client: &QueryClient,
+    ) -> Result<Option<u32>, CommandError> {
+        match (cluster.resolve_model(&creation.name).await, creation.if_exists) {
+            (Ok(record), ExistingModelRule::Keep) => return Ok(record.version),
+            (Ok(record), ExistingModelRule::Fail) => {
+                let existing = record.pinned_reference();
+                return Err(CommandError::usage(format!(
+                    "{existing} already exists; write CREATE OR REPLACE MODEL to add a version"
+                )));
+            }
+            (Err(error), _) if error.exit != ExitReason::NotFound => return Err(error),
+            _ => {}
+        }
+        let (schema, classes) = tokio::select! {
+            description = self.describe_training_rows(creation, client) => description?,
+            () = interrupted() => return Err(CommandError::new(ExitReason::Interrupted, "interrupted; nothing was trained")),
+        };
+        let job = creation.build_job(&self.base, &schema, &classes).map_err(statement_error)?;
+        let result = self.run_job(job, cluster).await?;
+        Ok(result.model.get().and_then(|model| model.version.get().copied()))
+    }
+
+    /// Returns the columns of the training rows, and the three smallest classes of a classifier.
+    async fn describe_training_rows(
+        &self,
+        creation: &CreateModel,
+        client: &QueryClient,
+    ) -> Result<(SchemaRef, Vec<Value>), CommandError> {
+        let mut tables = self.base.tables.clone();
+        tables.push(TableSpec::view(TRAINING_VIEW, &creation.query));
+        let to_request = |sql: String| v1::RunQueryRequest {
+            sql,
+            tables: json!(tables).to_string(),
+            max_rows: 0,
+            max_bytes: 0,
+            ..self.request.clone()
+        };
+        let (schema, _) = collect_rows(client.clone(), to_request(format!("SELECT * FROM {TRAINING_VIEW} LIMIT 0"))).await?;
+        let mut classes = Vec::new();
+        // The job reports a label column that does not exist.
+        if let Some(field) = creation.class_column().and_then(|name| schema.field_with_name(name).ok()) {
+            let label = SqlDialect::Sheaf.quote(field.name());
+            let sql = format!("SELECT DISTINCT {label} FROM {TRAINING_VIEW} WHERE {label} IS NOT NULL ORDER BY 1 LIMIT 3");
+            let is_text = FeatureType::from_arrow(field.data_type()) == Some(FeatureType::Text);
+            for batch in collect_rows(client.clone(), to_request(sql)).await?.1 {
+                for row in 0..batch.num_rows() {
+                    let text = array_value_to_string(batch.column(0), row).map_err(ExecutionError::internal)?;
+                    classes.push(serde_json::from_str::<Value>(&text).ok().filter(|_| !is_text).unwrap_or(Value::String(text)));
+                }
+            }
+        }
+        Ok((schema, classes))
+    }
+
+    /// Returns the statement with each `ML.EVALUATE` replaced by its metrics.
+    async fn evaluate_models(&self, cluster: &RemoteCluster) -> Result<String, CommandError> {
+        let mut sql = self.request.sql.clone();
+        while let Some(call) = EvaluateCall::find_last(&sql, &self.base.params).map_err(statement_error)? {
+            let record = cluster.resolve_model(&call.reference).await?;
+            let version = record.pinned_reference();
+            let trained_task = record.job.train.as_ref().and_then(|train| registry::task(&train.algorithm, &train.params));
+            let task = record.result.task.or(trained_task).filter(|task| task.has_metrics());
+            let task = task.ok_or_else(|| CommandError::usage(format!("{version} has no metrics; see `sheaf models show`")))?;
+            let by_split = match call.build_job(&self.base, version.clone(), &record.job, task) {
+                Some(job) => self.run_job(job, cluster).await?.metrics.unwrap_or_default(),
+                None => record.result.metrics.unwrap_or_default(),
+            };
+            let metrics = ["test", "validation", "folds", "train"].into_iter().find_map(|split| by_split.get(split));
+            let metrics = metrics.ok_or_else(|| {
+                CommandError::usage(format!("{version} has no stored metrics; pass rows: ML.EVALUATE(MODEL name, TABLE name)"))
+            })?;
+            sql = call.replace(&sql, task, metrics);
+        }
+        Ok(sql)
+    }
+
+    async fn run_job(&self, job: Job, cluster: &RemoteCluster) -> Result<JobResult, CommandError> {
+        check_remote_job(cluster, &job, /* has_flag */ false).await?;
+        let progress = if self.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
+        let mut outcome = match cluster.run_job(&JobRequest::Run { job }, &progress).await? {
+            RunOutcome::Rejected(errors) => return Err(ExecutionError::job(errors).into()),
+            RunOutcome::Interrupted => {
+                return Err(CommandError::new(ExitReason::Interrupted, "interrupted; the job was cancelled"));
+            }
+            RunOutcome::Ended(outcome) => outcome,
+        };
+        let result = outcome.result.take();
+        job_exit(outcome, statement_error)?;
+        let result = result.ok_or_else(|| ExecutionError::internal("the job has no result"))?;
+        result.warnings.iter().flatten().filter(|_| !self.quiet).for_each(|warning| print_warning(warning));
+        Ok(*result)
+    }
+}
+
+/// Runs a query with a small result.
+async fn collect_rows(
+    mut client: QueryClient,
+    request: v1::RunQueryRequest,
+) -> Result<(SchemaRef, Vec<RecordBatch>), CommandError> {
+    let mut responses = client.run_query(request).await?.into_inner();
+    let (mut decoder, mut batches) = (QueryResultDecoder::default(), Vec::new());
+    while let Some(response) = responses.message().await? {
+        match response.part {
+            Some(Part::Rows(chunk)) => batches.extend(decoder.decode(chunk)?),
+            Some(Part::End(v1::QueryEnd { error: Some(error), .. })) => {
+                return Err(statement_error(JobError { path: "sql".to_owned(), ..job_error_from_proto(error) }));
+            }
+            Some(Part::End(_)) => {
+                return Ok((decoder.schema().ok_or_else(|| ExecutionError::internal("the result has no schema"))?, batches));
+            }
+            _ => {}
+        }
+    }
+    Err(CommandError::new(ExitReason::Unreachable, "the coordinator closed the stream before the result was complete"))
+}

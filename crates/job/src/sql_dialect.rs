@@ -1,0 +1,57 @@
+//! SQL dialects. A query in Spark's dialect starts with a marker, so its dialect is stored wherever its text is.
+
+/// The dialect of a query.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum SqlDialect {
+    /// The default dialect.
+    #[default]
+    Sheaf,
+    /// Spark SQL.
+    Spark,
+}
+
+impl SqlDialect {
+    /// The names in job files and on the command line.
+    pub const NAMES: [&str; 2] = ["default", "spark"];
+
+    /// Returns the dialect that has one of the [`Self::NAMES`].
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::NAMES.iter().position(|known| *known == name).map(|index| [Self::Sheaf, Self::Spark][index])
+    }
+
+    /// Returns the query with the marker of this dialect, unless it already has a marker.
+    pub fn mark(self, sql: &str) -> String {
+        match (self, Self::split(sql).0) {
+            (Self::Spark, Self::Sheaf) => format!("SET dialect = spark; {sql}"),
+            _ => sql.to_owned(),
+        }
+    }
+
+    /// Returns the dialect of a query, and its text without the marker.
+    pub fn split(sql: &str) -> (Self, &str) {
+        let mut rest = sql;
+        for word in ["set", "dialect", "=", "spark", ";"] {
+            match rest.trim_start().split_at_checked(word.len()) {
+                Some((head, tail)) if head.eq_ignore_ascii_case(word) => rest = tail,
+                _ => return (Self::Sheaf, sql),
+            }
+        }
+        (Self::Spark, rest.strip_prefix(' ').unwrap_or(rest))
+    }
+
+    /// Returns whether a name occurs anywhere in a query. Spark's dialect ignores case.
+    pub fn mentions(sql: &str, name: &str) -> bool {
+        match Self::split(sql) {
+            (Self::Sheaf, text) => text.contains(name),
+            (Self::Spark, text) => text.to_lowercase().contains(&name.to_lowercase().replace('`', "``")),
+        }
+    }
+
+    /// Quotes an identifier.
+    pub fn quote(self, name: &str) -> String {
+        match self {
+            Self::Sheaf => format!("\"{}\"", name.replace('"', "\"\"")),
+            Self::Spark => format!("`{}`", name.replace('`', "``")),
+        }
+    }
+}

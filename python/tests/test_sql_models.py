@@ -1,0 +1,115 @@
+"""Models in SQL, and the dialect of a job. NumPy and scikit-learn compute the expected values."""
+
+import json
+import subprocess
+import urllib.request
+
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+from numpy.testing import assert_allclose
+from program import PROGRAM, Case, stream
+from sklearn import metrics
+from sklearn.linear_model import LinearRegression, LogisticRegression
+
+LINEAR = "OPTIONS (model_type = 'LINEAR_REG', input_label_cols = ['y'], data_split_method = 'NO_SPLIT')"
+
+
+class SqlModels(Case):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        random = np.random.default_rng(49)
+        rows = pd.DataFrame({"id": range(300), "a": random.normal(size=300), "B c": random.integers(-5, 5, 300)})
+        rows["city"] = random.choice(["it's", "北京", "$x"], 300)
+        rows["y"] = 2 * rows["a"] - rows["B c"] + (rows["city"] == "$x") + random.normal(size=300)
+        rows["label"] = np.where(rows["y"] > 0, "yes", "no")
+        rows.loc[::17, "a"] = np.nan
+        rows.to_parquet(cls.folder / "t.parquet", index=False)
+        cls.rows = rows
+        cls.matrix = pd.get_dummies(rows[["a", "B c", "city"]], drop_first=True).fillna(rows["a"].mean())
+        cls.expected = LinearRegression().fit(cls.matrix, rows["y"]).predict(cls.matrix)
+        cls.sql(f'CREATE MODEL shop.line {LINEAR} AS SELECT a, "B c", city, y FROM t;')
+
+    @classmethod
+    def sql(cls, statement, *flags, workers=1, code=0):
+        command = [PROGRAM, "sql", statement, "--table=t=t.parquet", f"--workers={workers}", "-o", "arrow", *flags]
+        done = subprocess.run(command, cwd=cls.folder, capture_output=True, timeout=300, check=False)
+        assert done.returncode == code, (statement, done.stderr.decode())
+        return done.stderr.decode() if code else pa.ipc.open_stream(done.stdout).read_pandas()
+
+    def assert_scores(self, model, expected):
+        """Checks the predictions for a stream and for an HTTP request."""
+        rows = self.rows.drop(columns=["y"])
+        piped = self.sheaf(f"predict {model} --table rows=- --to -", given=stream(rows)).stdout
+        assert_allclose(pa.ipc.open_stream(piped).read_pandas()["prediction"], expected, atol=1e-5)
+        with self.served(model) as url:
+            body = rows.to_csv(index=False).encode()
+            request = urllib.request.Request(f"{url}/invocations", body, {"Content-Type": "text/csv"})
+            with urllib.request.urlopen(request, timeout=60) as response:
+                assert_allclose(pd.DataFrame(json.load(response)["predictions"]).iloc[:, 0], expected, atol=1e-5)
+
+    def test_arguments_are_matched_by_name_on_any_cluster(self):
+        query = """
+            SELECT predict('shop.line@1', city, y, t."B c", a) AS listed, -- predict('absent', a)
+                   PREDICT($model, t.*) AS wildcard, /* ML.PREDICT( /* nested */ predict('absent') */
+                   predict_details('shop.line', *, a => a + 0, concat(city, '') AS city)['prediction'] AS named
+            FROM t WHERE city <> 'predict(''absent'', a)' ORDER BY id"""
+        one, three = (self.sql(query, "--set=model=shop.line@latest", workers=count) for count in (1, 3))
+        pd.testing.assert_frame_equal(one, three, check_exact=True)
+        for column in one:
+            assert_allclose(one[column], self.expected, atol=1e-5)
+
+    def test_classifier_matches_scikit_learn(self):
+        options = "OPTIONS (model_type = 'logistic_reg', data_split_method = 'custom', data_split_col = 'held')"
+        created = self.sql(f'CREATE MODEL buys {options} AS SELECT "B c", label, id >= 200 AS held FROM t')
+        self.assertEqual(created.values.tolist(), [["buys", 1]])
+        x, y = self.rows[["B c"]], self.rows["label"]
+        peer = LogisticRegression(C=1e12, tol=1e-10).fit(x[:200], y[:200])
+        probabilities = peer.predict_proba(x)
+        scored = self.sql("SELECT *, predict_proba('buys', *) AS p FROM ML.PREDICT(MODEL `buys`, TABLE t) ORDER BY id")
+        self.assertEqual(list(scored["predicted_label"]), list(peer.predict(x)))
+        assert_allclose(scored["p"], probabilities[:, 1], atol=1e-5)
+        by_class = pd.DataFrame([{e["label"]: e["prob"] for e in row} for row in scored["predicted_label_probs"]])
+        assert_allclose(by_class[["no", "yes"]], probabilities, atol=1e-5)
+        evaluated = self.sql(
+            "SELECT * FROM ML.EVALUATE(MODEL buys) UNION ALL "
+            "SELECT * FROM ML.EVALUATE(MODEL buys@1, (SELECT * FROM t WHERE id >= 200))"
+        )
+        assert_allclose(evaluated["log_loss"], [metrics.log_loss(y[200:], probabilities[200:])] * 2, atol=1e-5)
+        assert_allclose(evaluated["f1_score"], metrics.f1_score(y[200:], peer.predict(x[200:]), pos_label="yes"))
+
+    def test_a_trained_model_keeps_the_version_that_it_called(self):
+        self.sql(f'CREATE MODEL base {LINEAR} AS SELECT a, "B c", city, y FROM t')
+        prepare = "SELECT predict('base', *) AS score, y FROM rows"
+        self.train("stack", self.rows, prepare=prepare, columns={"target": "y"}, train={"algorithm": "linear"})
+        self.assertEqual(self.sql(f"CREATE OR REPLACE MODEL base {LINEAR} AS SELECT a, y FROM t")["version"][0], 2)
+        # Least squares on fitted values reproduces them.
+        self.assert_scores("stack", self.expected)
+
+    def test_the_dialect_is_stored_with_the_model(self):
+        prepare = r"SELECT `b C` / 2 AS half, y FROM `ROWS` WHERE CITY <> 'it\'s $not'"
+        sections = {"columns": {"target": "y"}, "train": {"algorithm": "linear"}}
+        self.train("halves", self.rows, dialect="spark", prepare=prepare, **sections)
+        x = self.rows[["B c"]] / 2
+        self.assert_scores("halves", LinearRegression().fit(x, self.rows["y"]).predict(x))
+
+    def test_models_can_be_called_in_sparks_dialect(self):
+        query = """SELECT predicted_y, predict("shop.line", A, `b c`, City) AS p
+                   FROM ML.PREDICT(MODEL shop.line, (SELECT * FROM T)) ORDER BY ID"""
+        assert_allclose(self.sql(query, "--dialect=spark").T, [self.expected] * 2, atol=1e-5)
+
+    def test_mistakes_are_rejected_by_name(self):
+        for statement, message in [
+            ("SELECT predict('absent', a) FROM t", "`absent` not found"),
+            ("SELECT predict('shop.line', a, city) FROM t", "reads `B c`"),
+            ("SELECT predict('shop.line', *, a + 1) FROM t", "has no name"),
+            ("SELECT predict('shop.line', *, 'x' AS cty) FROM t", "does not read `cty`"),
+            ("SELECT predict_proba('shop.line', *) FROM t", "needs a binary classifier"),
+            ("WITH t AS (SELECT 1) SELECT * FROM ML.EVALUATE(MODEL shop.line, TABLE t)", "outer WITH query `t`"),
+            (f"CREATE MODEL shop.line {LINEAR} AS SELECT a, y FROM t", "already exists"),
+            ("CREATE MODEL m OPTIONS (model_type = 'arima_plus') AS SELECT 1", "`arima_plus` is not supported"),
+            ("CREATE MODEL m OPTIONS (model_type = 'kmeans', k = 2, colour = 1) AS SELECT a FROM t", "`colour`"),
+        ]:
+            with self.subTest(statement):
+                self.assertIn(message, self.sql(statement, code=2))
