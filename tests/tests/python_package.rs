@@ -197,6 +197,11 @@ fn transform_jobs_match_scikit_learn() {
 }
 
 #[test]
+fn sql_operators_match_duckdb() {
+    passes("test_sql_operators");
+}
+
+#[test]
 fn comparisons_of_casts_match_duckdb() {
     passes("test_cast_comparisons");
 }

@@ -23,6 +23,7 @@ use sheaf_sql::blocking::run_blocking;
 use sheaf_sql::models::ModelFunc;
 use sheaf_sql::physical::{RequireSinglePartitionExec, ResetEquivalencesExec, SequentialUnionExec};
 use sheaf_sql::python::{GroupKeyExec, PythonFunc, PythonTableExec, PythonTableSpec};
+use sheaf_sql::recursion::{RecursionExec, RecursionSpec};
 use sheaf_sql::scan::read_files::{ReadFilesExec, ReadFilesSpec};
 use sheaf_sql::scan::row_source::{from_serializable_scan, to_serializable_scan};
 use sheaf_sql::sql::bundles::{BatchLayout, BundleExec};
@@ -73,6 +74,8 @@ enum EncodedOperator {
     PythonTable(Box<PythonTableSpec>),
     /// A [`ReadFilesExec`].
     ReadFiles(ReadFilesSpec),
+    /// A [`RecursionExec`]. The JSON is followed by the plan of its step.
+    Recursion(RecursionSpec),
 }
 
 /// Separates the JSON line from the payload that follows it.
@@ -100,6 +103,25 @@ impl SheafPhysicalCodec {
     /// Creates a codec that fails to encode a stage if decoding it would produce a different plan.
     pub(super) fn with_roundtrip_check(session: &SessionContext) -> Self {
         Self { roundtrip_context: Some(session.task_ctx()), ..Self::default() }
+    }
+
+    /// Encodes a recursion with its step, which the round-trip check of the stage does not reach.
+    fn encode_recursion(&self, recursion: &RecursionExec, buf: &mut Vec<u8>) -> Result<()> {
+        let mut step: Vec<u8> = Vec::new();
+        PhysicalPlanNode::try_from_physical_plan(Arc::clone(recursion.step()), self)?.try_encode(&mut step)?;
+        if let Some(context) = &self.roundtrip_context {
+            plan_roundtrip_check::check_roundtrip(recursion.step(), &self.decode_step(&step, context)?)?;
+        }
+        buf.extend_from_slice(MAGIC_PREFIX);
+        serde_json::to_writer(&mut *buf, &EncodedOperator::Recursion(recursion.spec().clone()))
+            .map_err(|e| DataFusionError::External(Box::new(e)))?;
+        buf.push(PAYLOAD_SEPARATOR);
+        buf.extend(step);
+        Ok(())
+    }
+
+    fn decode_step(&self, bytes: &[u8], context: &TaskContext) -> Result<Arc<dyn ExecutionPlan>> {
+        PhysicalPlanNode::try_decode(bytes)?.try_into_physical_plan(context, self)
     }
 
     /// Encodes the root of a stage, after checking that its inputs survive the round trip.
@@ -145,6 +167,10 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             let scan = converter.proto_to_execution_plan(&scan_node, &PhysicalPlanDecodeContext::new(ctx, self))?;
             return from_serializable_scan(scan.as_ref(), format);
         }
+        if let EncodedOperator::Recursion(spec) = node {
+            let step = self.decode_step(&payload[1.min(payload.len())..], ctx)?;
+            return Ok(Arc::new(RecursionExec::try_new(inputs.to_vec(), step, spec)?));
+        }
         if let EncodedOperator::SequentialUnion = node {
             return Ok(Arc::new(SequentialUnionExec::try_new(inputs.to_vec())?));
         }
@@ -165,8 +191,8 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::RequireSinglePartition => input,
             EncodedOperator::JoinBarrier => Arc::new(JoinBarrierExec::new(input)?),
             EncodedOperator::ResetEquivalences => Arc::new(ResetEquivalencesExec::new(input)?),
-            EncodedOperator::RowFormatScan(_) | EncodedOperator::SequentialUnion => {
-                return Err(DataFusionError::Internal("a scan or union was decoded as a unary operator".to_owned()));
+            EncodedOperator::RowFormatScan(_) | EncodedOperator::SequentialUnion | EncodedOperator::Recursion(_) => {
+                return Err(DataFusionError::Internal("a scan, union or recursion was decoded as a unary operator".to_owned()));
             }
         })
     }
@@ -197,6 +223,8 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::JoinBarrier
         } else if node.is::<SequentialUnionExec>() {
             EncodedOperator::SequentialUnion
+        } else if let Some(recursion) = node.downcast_ref::<RecursionExec>() {
+            return self.encode_recursion(recursion, buf);
         } else if let Some((format, scan)) = to_serializable_scan(node.as_ref()) {
             buf.extend_from_slice(MAGIC_PREFIX);
             serde_json::to_writer(&mut *buf, &EncodedOperator::RowFormatScan(format))

@@ -4,6 +4,7 @@
 
 pub mod blocking;
 pub mod bundle_schema;
+mod column_references;
 pub mod deadline;
 pub mod functions;
 mod lambda_syntax;
@@ -16,7 +17,9 @@ pub mod optimizer;
 pub mod physical;
 pub mod predicate;
 pub mod python;
+pub mod recursion;
 mod rejection;
+mod relations;
 pub mod rowwise;
 pub mod scan;
 pub mod session;

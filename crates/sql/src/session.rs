@@ -31,7 +31,7 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
     let runtime =
         RuntimeEnvBuilder::new().with_object_store_registry(Arc::new(ConfiguredStoreRegistry(stores.clone()))).build_arc();
     let runtime = runtime.expect("building a runtime without disk or memory limits cannot fail");
-    let state = SessionStateBuilder::new()
+    let mut builder = SessionStateBuilder::new()
         .with_config(
             config().with_extension(Arc::new(stores.user_code().clone())).with_extension(Arc::new(stores.model_source().clone())),
         )
@@ -42,8 +42,9 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
         .with_table_functions(HashMap::new())
         .with_optimizer_rules(optimizer::guard_rules(Optimizer::default().rules))
         .with_physical_optimizer_rules(physical::rules())
-        .with_query_planner(Arc::new(BundlePlanner))
-        .build();
+        .with_query_planner(Arc::new(BundlePlanner));
+    builder.expr_planners().get_or_insert_default().push(Arc::new(functions::interval_product::IntervalProduct));
+    let state = builder.build();
     let context = SessionContext::new_with_state(state);
     for function in functions::scalar_functions(now_ns) {
         context.register_udf(function);

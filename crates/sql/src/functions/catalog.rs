@@ -40,6 +40,7 @@ const HIDDEN: &[&str] = &[
     "history_time",
     "input_file_name",
     "interval_length",
+    "interval_product",
     "keep_cast",
     "normalize_bundle",
     "null_fields",
