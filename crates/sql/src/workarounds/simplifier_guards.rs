@@ -1,8 +1,10 @@
-//! Guards against expression simplifications of DataFusion 55 that change the result (all unreported).
+//! Guards against expression simplifications of DataFusion 55 that change the result.
 //!
-//! * A boolean CASE becomes AND and OR, which evaluate a branch for the rows that its condition excludes.
+//! * A boolean CASE becomes AND and OR, which evaluate a branch for the rows that its condition excludes
+//!   (<https://github.com/apache/datafusion/pull/25143>).
 //! * `x ^ x` becomes 0 even if `x` is null, and `-x & x` is folded as if `-` were the bitwise NOT.
-//! * Two IN lists over one value are intersected or subtracted as sets, which ignores nulls.
+//! * Two IN lists over one value are intersected or subtracted as sets, which ignores nulls. This and the XOR are
+//!   <https://github.com/apache/datafusion/issues/24246>.
 //! * A long IN list compares floats by their bits, so 0.0 does not match -0.0.
 
 use arrow::datatypes::DataType;
