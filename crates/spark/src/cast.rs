@@ -15,7 +15,7 @@ use crate::types::{canonical_type, to_canonical, type_name};
 pub(crate) use numbers::{fit_integer, parse_number};
 pub(crate) use printing::format_value;
 pub use printing::{format_double, format_float};
-pub(crate) use temporal::{add_months, format_date};
+pub(crate) use temporal::{add_months, format_date, to_epoch_days, to_year_month_day};
 pub use temporal::{parse_date, parse_timestamp};
 
 /// The type as which a count of microseconds is a number of seconds.

@@ -4,14 +4,19 @@
 //! allow-list: whatever it cannot give Spark's meaning is rejected by name.
 
 pub mod aggregates;
+mod calendar;
 pub mod cast;
 mod collections;
 mod datum;
 pub mod dialect;
+mod functions;
+mod java_regex;
+mod java_time;
 mod json;
 mod lambdas;
 mod lists;
 mod polymorphic;
 pub mod registry;
 mod sort_keys;
+mod time_zones;
 pub mod types;

@@ -115,7 +115,7 @@ impl<K> Hash for NamedFunction<K> {
 pub(crate) struct CallTypes<'a> {
     usage: &'static str,
     pub(crate) types: Vec<DataType>,
-    constants: &'a [Option<&'a ScalarValue>],
+    pub(crate) constants: &'a [Option<&'a ScalarValue>],
 }
 
 impl<'a> CallTypes<'a> {

@@ -2,21 +2,14 @@
 
 use std::ops::RangeInclusive;
 
-use arrow::array::timezone::Tz;
-use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, Offset, TimeDelta, TimeZone};
+use chrono::{Datelike, NaiveDate, TimeDelta};
 
 use super::{split_sign, trim};
 use crate::datum::MICROS_PER_SECOND;
+use crate::time_zones::ZoneRules;
 
 /// The Gregorian calendar repeats every 400 years. Reducing dates to one such era avoids chrono's narrower range.
 const DAYS_PER_ERA: i64 = 146_097;
-
-/// The time zone abbreviations that Java defines.
-const ZONE_ABBREVIATIONS: &str = "ACT=Australia/Darwin AET=Australia/Sydney AGT=America/Argentina/Buenos_Aires ART=Africa/Cairo \
-    AST=America/Anchorage BET=America/Sao_Paulo BST=Asia/Dhaka CAT=Africa/Harare CNT=America/St_Johns CST=America/Chicago \
-    CTT=Asia/Shanghai EAT=Africa/Addis_Ababa ECT=Europe/Paris IET=America/Indiana/Indianapolis IST=Asia/Kolkata JST=Asia/Tokyo \
-    MIT=Pacific/Apia NET=Asia/Yerevan NST=Pacific/Auckland PLT=Asia/Karachi PNT=America/Phoenix PRT=America/Puerto_Rico \
-    PST=America/Los_Angeles SST=Pacific/Guadalcanal VST=Asia/Ho_Chi_Minh EST=-05:00 MST=-07:00 HST=-10:00";
 
 pub(crate) fn to_epoch_days(year: i64, month: i64, day: i64) -> Option<i64> {
     let date = NaiveDate::from_ymd_opt(year.rem_euclid(400) as i32, month as u32, day as u32)?;
@@ -98,34 +91,6 @@ fn split_time(text: &str) -> Option<(i64, i64, &str)> {
 }
 
 /// Returns a zone's offset from UTC in seconds at a local time.
-pub(crate) fn find_zone_offset(zone: &str, local_seconds: i64) -> Option<i64> {
-    let offset = ["UTC", "GMT", "UT"].into_iter().find_map(|prefix| zone.strip_prefix(prefix)).unwrap_or(zone);
-    if offset.is_empty() || zone == "Z" {
-        return Some(0);
-    }
-    if offset.starts_with(['+', '-']) {
-        return parse_offset(offset);
-    }
-    let name = ZONE_ABBREVIATIONS.split(' ').find_map(|entry| entry.strip_prefix(zone)?.strip_prefix('=')).unwrap_or(zone);
-    let zone: Tz = name.parse().ok()?;
-    let local: NaiveDateTime = DateTime::from_timestamp(local_seconds, 0)?.naive_utc();
-    // A local time that is skipped or repeated takes the offset from before the transition.
-    let offset = match zone.offset_from_local_datetime(&local).earliest() {
-        Some(offset) => offset,
-        None => zone.offset_from_utc_datetime(&local.checked_sub_signed(TimeDelta::days(1))?),
-    };
-    Some(offset.fix().local_minus_utc().into())
-}
-
-fn parse_offset(text: &str) -> Option<i64> {
-    let (negative, text) = split_sign(text);
-    let [hours, minutes, seconds] = match split_digits(text) {
-        (digits, "") if matches!(digits.len(), 4 | 6) => {
-            let packed: i64 = format!("{digits:0<6}").parse().ok()?;
-            [packed / 10_000, packed / 100 % 100, packed % 100]
-        }
-        _ => split_fields(text, 1..=2, ':', 0).filter(|(_, rest)| rest.is_empty())?.0,
-    };
-    let offset = hours * 3600 + minutes * 60 + seconds;
-    (minutes < 60 && seconds < 60 && offset <= 18 * 3600).then_some(if negative { -offset } else { offset })
+fn find_zone_offset(zone: &str, local_seconds: i64) -> Option<i64> {
+    if zone.is_empty() { Some(0) } else { Some(ZoneRules::parse(zone)?.offset_at_local(local_seconds)) }
 }

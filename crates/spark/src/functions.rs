@@ -1,0 +1,47 @@
+//! Spark's scalar functions of numbers, strings, binary values and times.
+//!
+//! A function is one entry in the table of its topic, and needs a case in `python/tests/spark_cases`.
+
+mod bits;
+mod date_fields;
+mod dates;
+mod encodings;
+mod entry;
+mod formatting;
+mod hashes;
+mod mathematics;
+mod regular_expressions;
+mod rounding;
+mod row;
+mod strings;
+mod substrings;
+mod timestamps;
+mod urls;
+
+use datafusion::logical_expr::ScalarUDF;
+
+static TABLES: [&[entry::ScalarEntry]; 13] = [
+    bits::FUNCTIONS,
+    date_fields::FUNCTIONS,
+    dates::FUNCTIONS,
+    encodings::FUNCTIONS,
+    formatting::FUNCTIONS,
+    hashes::FUNCTIONS,
+    mathematics::FUNCTIONS,
+    regular_expressions::FUNCTIONS,
+    rounding::FUNCTIONS,
+    strings::FUNCTIONS,
+    substrings::FUNCTIONS,
+    timestamps::FUNCTIONS,
+    urls::FUNCTIONS,
+];
+
+/// Returns every function under its `spark_` names, and the described ones under their plain name unless it `is_taken`.
+pub(crate) fn scalar_functions(is_taken: &dyn Fn(&str) -> bool) -> Vec<ScalarUDF> {
+    let mut functions = Vec::new();
+    for entry in TABLES.into_iter().flatten() {
+        functions.extend(entry.instantiate(is_taken));
+        functions.extend(entry.kernel.aliases.iter().map(|alias| entry.with_name(format!("spark_{alias}"))));
+    }
+    functions.into_iter().map(ScalarUDF::from).collect()
+}

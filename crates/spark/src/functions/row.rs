@@ -1,0 +1,223 @@
+//! Row-at-a-time evaluation of scalar functions: access to arguments, range checks and size limits.
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::fmt::Display;
+use std::rc::Rc;
+
+use arrow::array::{Array, ArrayRef};
+use arrow::datatypes::DataType;
+use datafusion::common::{Result, exec_err};
+
+use crate::cast::{fit_integer, format_value};
+use crate::datum::{Datum, build_array};
+use crate::types::type_name;
+
+/// The size to which a function such as `repeat` may grow one value.
+const MAX_VALUE_BYTES: usize = 64 << 20;
+/// The size of the results that a function may hold for one batch of rows.
+const MAX_BATCH_BYTES: usize = 1 << 30;
+/// The number of compiled patterns of one kind that a thread keeps.
+const CACHED_PATTERNS: usize = 16;
+
+pub(super) type RowResult<'a> = Result<Datum<'a>>;
+pub(super) type RowKernel = for<'a> fn(&Row<'a>) -> RowResult<'a>;
+
+/// The arguments of a call in one row, after their implicit casts. An omitted or null argument reads as zero or empty.
+pub(super) struct Row<'a> {
+    function: &'static str,
+    arrays: &'a [ArrayRef],
+    pub(super) values: Vec<Datum<'a>>,
+    pub(super) result_type: &'a DataType,
+}
+
+impl<'a> Row<'a> {
+    pub(super) fn has(&self, index: usize) -> bool {
+        index < self.values.len()
+    }
+
+    pub(super) fn data_type(&self, index: usize) -> &'a DataType {
+        self.arrays[index].data_type()
+    }
+
+    pub(super) fn int(&self, index: usize) -> i64 {
+        self.int_or(index, 0)
+    }
+
+    /// Reads an integer, a Boolean, a date, a timestamp, an interval, or the microseconds of a `Seconds` parameter.
+    pub(super) fn int_or(&self, index: usize, default: i64) -> i64 {
+        match self.values.get(index) {
+            Some(Datum::Integer(x)) => *x,
+            Some(Datum::Boolean(x)) => i64::from(*x),
+            Some(Datum::Decimal(x)) => *x as i64,
+            _ => default,
+        }
+    }
+
+    pub(super) fn wide(&self, index: usize) -> i128 {
+        self.int(index).into()
+    }
+
+    /// Reads a count, for which a negative number means zero.
+    pub(super) fn count(&self, index: usize) -> usize {
+        self.int(index).max(0) as usize
+    }
+
+    pub(super) fn float(&self, index: usize) -> f64 {
+        if let Some(Datum::Float(x)) = self.values.get(index) { *x } else { 0.0 }
+    }
+
+    pub(super) fn text(&self, index: usize) -> &'a str {
+        self.text_or(index, "")
+    }
+
+    pub(super) fn text_or(&self, index: usize, default: &'a str) -> &'a str {
+        if let Some(&Datum::String(Cow::Borrowed(text))) = self.values.get(index) { text } else { default }
+    }
+
+    /// Reads a binary value, or the UTF-8 bytes of a string.
+    pub(super) fn bytes(&self, index: usize) -> &'a [u8] {
+        if let Some(&Datum::Binary(Cow::Borrowed(bytes))) = self.values.get(index) { bytes } else { self.text(index).as_bytes() }
+    }
+
+    /// Fails with a message that shows the call with this row's arguments.
+    pub(super) fn fail<T>(&self, problem: impl Display) -> Result<T> {
+        exec_err!("{}: {problem}", self.describe_call()?)
+    }
+
+    fn describe_call(&self) -> Result<String> {
+        let mut arguments = Vec::new();
+        for (index, value) in self.values.iter().enumerate().take(8) {
+            arguments.push(match value {
+                Datum::Null => "NULL".to_owned(),
+                Datum::String(text) => format!("'{text:.200}'"),
+                Datum::Binary(bytes) => format!("<{} bytes>", bytes.len()),
+                other => format!("{:.200}", format_value(other, self.data_type(index))?),
+            });
+        }
+        Ok(format!("{}({})", self.function, arguments.join(", ")))
+    }
+
+    /// Returns a value that must exist, or fails with `problem`.
+    pub(super) fn require<T>(&self, value: Option<T>, problem: &str) -> Result<T> {
+        value.map_or_else(|| self.fail(problem), Ok)
+    }
+
+    /// Returns an integer, date, timestamp, interval or unscaled decimal, if the result type can hold it.
+    pub(super) fn checked(&self, value: i128) -> RowResult<'a> {
+        let fitted = match self.result_type {
+            DataType::Decimal128(digits, _) => {
+                (value.unsigned_abs() < 10_u128.pow((*digits).into())).then_some(Datum::Decimal(value))
+            }
+            other => i64::try_from(value).ok().and_then(|value| fit_integer(value, other)),
+        };
+        match fitted {
+            Some(value) => Ok(value),
+            None => self.fail(format!("the result overflows the type {}", type_name(self.result_type))),
+        }
+    }
+
+    /// Fails if a result of this many bytes would be too large.
+    pub(super) fn check_size(&self, bytes: usize) -> Result<()> {
+        if bytes > MAX_VALUE_BYTES {
+            self.fail(format!("the result exceeds the limit of {} MiB", MAX_VALUE_BYTES >> 20))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Calls a kernel for each row. An array of length one is a constant.
+pub(super) fn evaluate_rows(
+    function: &'static str,
+    arrays: &[ArrayRef],
+    result_type: &DataType,
+    kernel: RowKernel,
+    skip_nulls: bool,
+) -> Result<ArrayRef> {
+    let row_count = arrays.iter().map(Array::len).max().unwrap_or(1);
+    let mut row = Row { function, arrays, values: vec![Datum::Null; arrays.len()], result_type };
+    let (mut results, mut bytes) = (Vec::with_capacity(row_count), 0);
+    for index in 0..row_count {
+        for (value, array) in row.values.iter_mut().zip(arrays) {
+            if index < array.len() {
+                *value = Datum::read(array.as_ref(), index)?;
+            }
+        }
+        let result = if skip_nulls && row.values.iter().any(Datum::is_null) { Datum::Null } else { kernel(&row)? };
+        bytes += match &result {
+            Datum::String(text) => text.len(),
+            Datum::Binary(binary) => binary.len(),
+            other => size_of_val(other.children()),
+        };
+        if bytes > MAX_BATCH_BYTES {
+            return row.fail("the results for one batch of rows exceed 1 GiB; produce smaller values");
+        }
+        results.push(result);
+    }
+    build_array(results, result_type)
+}
+
+/// Replaces any NaN by the standard one, because the sign of a computed NaN depends on the processor.
+pub(super) fn normalize_nan(x: f64) -> f64 {
+    if x.is_nan() { f64::NAN } else { x }
+}
+
+/// A Rust value that a kernel can return.
+pub(super) trait IntoDatum<'a> {
+    fn into_datum(self) -> Datum<'a>;
+}
+
+macro_rules! into_datum {
+    ($life:lifetime, $x:ident: $($native:ty => $datum:expr,)*) => {
+        $(impl<$life> IntoDatum<$life> for $native {
+            fn into_datum(self) -> Datum<$life> {
+                let $x = self;
+                $datum
+            }
+        })*
+    };
+}
+
+into_datum! { 'a, x:
+    bool => Datum::Boolean(x),
+    i64 => Datum::Integer(x),
+    usize => Datum::Integer(x as i64),
+    f64 => Datum::Float(normalize_nan(x)),
+    &'a str => Datum::String(Cow::Borrowed(x)),
+    String => Datum::String(Cow::Owned(x)),
+    &'a [u8] => Datum::Binary(Cow::Borrowed(x)),
+    Vec<u8> => Datum::Binary(Cow::Owned(x)),
+    Vec<&'a str> => Datum::Nested(x.into_iter().map(IntoDatum::into_datum).collect()),
+}
+
+impl<'a, T: IntoDatum<'a>> IntoDatum<'a> for Option<T> {
+    fn into_datum(self) -> Datum<'a> {
+        self.map_or(Datum::Null, T::into_datum)
+    }
+}
+
+/// Returns a kernel's result. `None` is null.
+pub(super) fn value<'a>(result: impl IntoDatum<'a>) -> RowResult<'a> {
+    Ok(result.into_datum())
+}
+
+/// The most recently compiled patterns, so that a pattern is not compiled again for each row or each served request.
+pub(super) struct PatternCache<T>(RefCell<Vec<(String, Rc<T>)>>);
+
+impl<T> PatternCache<T> {
+    pub(super) const fn new() -> Self {
+        Self(RefCell::new(Vec::new()))
+    }
+
+    pub(super) fn get(&self, pattern: &str, compile: fn(&str) -> Result<T>) -> Result<Rc<T>> {
+        let mut entries = self.0.borrow_mut();
+        if let Some((_, compiled)) = entries.iter().find(|(known, _)| known == pattern) {
+            return Ok(Rc::clone(compiled));
+        }
+        let compiled = Rc::new(compile(pattern)?);
+        entries.insert(0, (pattern.to_owned(), Rc::clone(&compiled)));
+        entries.truncate(CACHED_PATTERNS);
+        Ok(compiled)
+    }
+}
