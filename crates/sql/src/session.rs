@@ -49,6 +49,10 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
     for function in functions::scalar_functions(now_ns) {
         context.register_udf(function);
     }
+    for function in sheaf_spark::operators::operator_functions() {
+        context.register_udf(function);
+    }
+    context.register_udwf(sheaf_spark::operators::range_value());
     context.register_udf(sort_key::tie_breaker());
     context.register_udf(normalize_bundle());
     let custom_aggregates =

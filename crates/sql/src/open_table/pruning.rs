@@ -98,7 +98,10 @@ impl PruningQuery<'_> {
         let Ok(session) = with_model_functions(&session, self.sql_models, stores.model_source()) else { return false };
         let planned =
             sql::plan_ad_hoc_query(&session, &schema_only_tables, self.views, self.sql, self.params, self.now_ns, "").await;
-        planned.is_ok_and(|query| query.warnings.is_empty() && session.state().optimize(&query.plan).is_ok())
+        planned.is_ok_and(|query| {
+            query.warnings.iter().all(|warning| sql::spark_warnings::is_dialect_warning(warning))
+                && session.state().optimize(&query.plan).is_ok()
+        })
     }
 }
 
@@ -219,7 +222,9 @@ impl<'q> FilePruner<'q> {
         let plan = session.state().create_physical_plan(&query.plan).await.ok()?;
         let mut matching_files = BTreeSet::new();
         for batch in collect(plan, session.task_ctx()).await.ok()? {
-            matching_files.extend(batch.column(0).as_primitive_opt::<UInt64Type>()?.values().iter().copied());
+            // Spark's dialect has no unsigned integers.
+            let indexes = arrow::compute::cast(batch.column(0), &DataType::UInt64).ok()?;
+            matching_files.extend(indexes.as_primitive_opt::<UInt64Type>()?.values().iter().copied());
         }
         Some(matching_files)
     }

@@ -22,6 +22,8 @@ mod python_functions;
 pub(crate) mod rules;
 pub mod scoring;
 mod shape;
+mod spark;
+pub(crate) mod spark_warnings;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -192,6 +194,14 @@ struct PlanRequest<'a> {
 /// points that return a `BoxFuture` (planning, opening a reader, running a query) do so for the same reason.
 #[inline(never)]
 fn plan_request<'a>(request: &'a PlanRequest<'a>, may_bundle: bool) -> BoxFuture<'a, Result<PlannedQuery, JobError>> {
+    if spark::is_used(request.views, request.sql) {
+        return Box::pin(async move {
+            let &PlanRequest { session, tables, views, sql, job_params, now_ns, path, .. } = request;
+            let (views, sql) = spark::translate_all(session, tables, views, (sql, path), job_params, now_ns).await?;
+            let translated = PlanRequest { views: &views, sql: &sql, ..*request };
+            plan_request(&translated, may_bundle).await
+        });
+    }
     let mut bundles = if may_bundle { ColumnBundles::choose(request.tables, request.views, request.sql) } else { None };
     Box::pin(deadline::with_deadline(async move {
         // Without bundles there is always a plan or an error, so this runs at most twice.
@@ -339,6 +349,7 @@ async fn plan_statement(
     };
     query.params.extend(used_params.names);
     query.warnings.extend(division_warnings);
+    query.warnings.extend(spark_warnings::find_warnings(&mut parse::parse(sql, path)?, path));
     Ok(Some(PlannedStatement { query, table_reference_count: references.table_reference_count }))
 }
 

@@ -11,6 +11,9 @@ use datafusion::sql::sqlparser::ast::{
     TableWithJoins, VisitorMut,
 };
 use sheaf_formats::types::ColumnSpec;
+use sheaf_spark::dialect::strip_spark_prefix;
+use sheaf_spark::syntax::is_same_name;
+use sheaf_spark::syntax::outline::QueryOutline;
 
 use super::{SqlView, parse};
 use crate::walk::walk;
@@ -43,7 +46,10 @@ pub(crate) fn find_table_mentions(
     }
     let mut finder = MentionFinder { table, columns, has_fixed_schema, reference_count: 0, mentions: Vec::new() };
     for sql in views.iter().map(|view| view.sql.as_str()).chain([sql]) {
-        walk(&mut parse::parse(sql, "").ok()?, &mut finder).continue_value()?;
+        match strip_spark_prefix(sql) {
+            Some(spark_sql) => finder.visit_spark_query(spark_sql)?,
+            None => walk(&mut parse::parse(sql, "").ok()?, &mut finder).continue_value()?,
+        }
     }
     // Pruning is safe only if every reference to the table was recognized as filtered.
     (finder.reference_count > 0 && finder.reference_count == finder.mentions.len()).then_some(finder.mentions)
@@ -60,6 +66,35 @@ struct MentionFinder<'l> {
 }
 
 impl MentionFinder<'_> {
+    /// Collects the references of a query in Spark's dialect. Its probes are in that dialect too.
+    fn visit_spark_query(&mut self, sql: &str) -> Option<()> {
+        let (outline, table) = (QueryOutline::parse(sql)?, self.table);
+        if outline.cte_names.iter().any(|name| is_same_name(name, table)) {
+            return None;
+        }
+        self.reference_count += outline.table_names.iter().filter(|name| is_same_name(name, table)).count();
+        // The planner rejects such a query.
+        if self.reference_count as u64 > parse::MAX_TABLE_REFERENCES {
+            return None;
+        }
+        let columns: Vec<String> = self.columns.iter().map(|column| column.name.to_lowercase()).collect();
+        for filter in outline.filters.iter().filter(|filter| self.has_fixed_schema || !filter.has_wildcard) {
+            for (_, alias) in filter.tables.iter().filter(|(name, _)| is_same_name(name, table)) {
+                let from = format!("`{}` AS `{}`", table.replace('`', "``"), alias.replace('`', "``"));
+                let to_probe = |predicate: &str| {
+                    let lower_case = predicate.to_lowercase();
+                    let names_column = columns.iter().any(|column| lower_case.contains(column.as_str()));
+                    names_column.then(|| {
+                        format!("SET dialect = spark; SELECT CAST(`{FILE_INDEX_COLUMN}` AS BIGINT) FROM {from} WHERE {predicate}")
+                    })
+                };
+                let probes = filter.predicates.iter().filter_map(|span| to_probe(&sql[span.clone()])).collect();
+                self.mentions.push(TableMention { probes });
+            }
+        }
+        Some(())
+    }
+
     fn is_table(&self, name: &ObjectName) -> bool {
         name.0.last().and_then(|part| part.as_ident()).is_some_and(|ident| ident.value == self.table)
     }

@@ -3,6 +3,8 @@
 
 use datafusion::sql::sqlparser::ast::{Expr, Query, Select, SelectItem, SetExpr, Statement};
 use sheaf_job::Job;
+use sheaf_spark::dialect::strip_spark_prefix;
+use sheaf_spark::syntax::outline::ColumnDefinitions;
 
 use super::{parse, select_all_sql};
 
@@ -35,6 +37,10 @@ pub fn first_changed_column<'a>(old: &Job, new: &Job, mut columns: impl Iterator
     };
     let same_views = old.tables.iter().all(|table| view_sql(old, &table.name) == view_sql(new, &table.name));
     let same_functions = old.functions.iter().all(|(name, call)| new.functions.get(name) == Some(call));
+    let parse_spark = |job: &Job| ColumnDefinitions::parse(strip_spark_prefix(job.prepare.as_deref()?)?);
+    if let (Some(old), Some(new)) = (parse_spark(old), parse_spark(new)) {
+        return columns.find(|column| !same_views || !same_functions || old.differs(&new, column));
+    }
     // An imported model has no SQL to compare.
     let (old, new) = (PrepareQueryParts::from_job(old)?, PrepareQueryParts::from_job(new)?);
     columns.find(|column| {
@@ -98,6 +104,15 @@ mod tests {
         let mut job = Job { prepare: Some(sql.into()), ..Job::named("j") };
         job.columns.target = Some("y".into());
         job
+    }
+
+    #[test]
+    fn spark_columns_change_with_the_aliases_that_they_use() {
+        let (old, columns) = (job("SET dialect = spark; SELECT a + 1 AS b, b / 2 AS c FROM t"), ["a", "c"].map(String::from));
+        let changed_column = |sql| first_changed_column(&old, &job(sql), columns.iter()).map(String::as_str);
+        assert_eq!(changed_column("SET dialect = spark; select A+1 b, b / 2 c, 1 d from T where a > 0"), None);
+        assert_eq!(changed_column("SET dialect = spark; SELECT a + 2 AS b, b / 2 AS c FROM t"), Some("c"));
+        assert_eq!(changed_column("SELECT a + 1 AS b, b / 2 AS c FROM t"), Some("a"));
     }
 
     #[test]

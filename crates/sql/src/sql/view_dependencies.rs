@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{ObjectName, VisitorMut};
+use sheaf_spark::dialect::strip_spark_prefix;
+use sheaf_spark::syntax::is_same_name;
+use sheaf_spark::syntax::outline::QueryOutline;
 
 use super::{SqlView, parse};
 use crate::walk::walk;
@@ -11,12 +14,12 @@ use crate::walk::walk;
 /// Returns the views that a successfully planned query depends on, in their original order. A CTE with the name of a
 /// view counts as a use of that view.
 pub fn view_dependencies(views: &[SqlView], sql: &str) -> Vec<SqlView> {
-    let mut pending_names = referenced_names(sql);
+    let mut pending_names = referenced_names(sql, views);
     let mut dependencies = Vec::new();
     // A view can read only earlier views, so a single backward pass finds them all.
     for view in views.iter().rev() {
         if pending_names.remove(&view.name) {
-            pending_names.extend(referenced_names(&view.sql));
+            pending_names.extend(referenced_names(&view.sql, views));
             dependencies.push(view.clone());
         }
     }
@@ -26,7 +29,12 @@ pub fn view_dependencies(views: &[SqlView], sql: &str) -> Vec<SqlView> {
 
 /// Returns the table and view names in `sql`. Their case is preserved, because Sheaf's DataFusion sessions treat names
 /// as case-sensitive. Returns no names if the SQL does not parse.
-fn referenced_names(sql: &str) -> BTreeSet<String> {
+fn referenced_names(sql: &str, views: &[SqlView]) -> BTreeSet<String> {
+    // Spark's dialect ignores case, so its names are spelled like the views that they match.
+    if let Some(outline) = strip_spark_prefix(sql).and_then(QueryOutline::parse) {
+        let is_read = |view: &&SqlView| outline.table_names.iter().any(|name| is_same_name(name, &view.name));
+        return views.iter().filter(is_read).map(|view| view.name.clone()).collect();
+    }
     let mut names = RelationNames::default();
     if let Ok(mut statement) = parse::parse(sql, "") {
         let _ = walk(&mut statement, &mut names);
@@ -72,6 +80,7 @@ mod tests {
         assert_eq!(names("SELECT * FROM d"), ["a", "b", "d"]);
         assert_eq!(names("SELECT * FROM \"c\" WHERE x IN (SELECT x FROM a)"), ["a", "c"]);
         assert_eq!(names("SELECT * FROM t"), [""; 0]);
+        assert_eq!(names("SET dialect = spark; SELECT * FROM `CHEAP`"), ["c", "Cheap"]);
         // Names are case-sensitive, with or without quotes.
         assert_eq!(names("SELECT * FROM Cheap"), ["c", "Cheap"]);
         assert_eq!(names("SELECT * FROM \"Cheap\""), ["c", "Cheap"]);

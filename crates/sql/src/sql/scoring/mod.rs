@@ -31,7 +31,7 @@ use self::tables::TableComparison;
 use self::usage::{ColumnSet, QueryUsage, columns_of};
 use super::bundles::{ColumnBundles, only_passes_bundles};
 use super::catalog::{QueryScope, ViewRegistry};
-use super::{SqlTable, SqlView, history, plan_as_written, select_all_sql, to_sql_views};
+use super::{SqlTable, SqlView, history, plan_as_written, select_all_sql, spark, to_sql_views};
 use crate::deadline;
 
 /// The name under which the job's own query becomes a view, if output columns are removed from it.
@@ -107,21 +107,6 @@ pub fn adapt<'a>(
             Some(TableComparison::new(training_table, table, formats.get(index).copied()))
         };
         let comparisons: Vec<TableComparison<'a>> = tables.iter().enumerate().filter_map(compare).collect();
-
-        // Mark each predicate, so that it can be identified in the plan.
-        let mut counter = PredicateCounter::default();
-        let marked_views: Vec<SqlView> = query.views[..visible_view_count]
-            .iter()
-            .map(|view| SqlView { sql: counter.mark(&view.sql), ..view.clone() })
-            .collect();
-        let marked_query = counter.mark(&input.query);
-        let marked_query = JobQuery { path: String::new(), text: marked_query, views: marked_views };
-        let join_count = if input.labels == LabelUse::Required { 0 } else { count_joins(&marked_query) };
-        let may_drop_filters = counter.count > 0 && input.labels != LabelUse::Required;
-        // Nothing has to be adapted if no filter or join can change and the tables match those of training.
-        if !may_drop_filters && join_count == 0 && !comparisons.iter().any(TableComparison::differs) {
-            return ScoringAdaptation::default();
-        }
         let with_training_schema = |table: &SqlTable| {
             comparisons
                 .iter()
@@ -129,6 +114,36 @@ pub fn adapt<'a>(
                 .map_or_else(|| table.clone(), TableComparison::with_training_schema)
         };
         let training_tables: Vec<SqlTable> = tables.iter().map(with_training_schema).collect();
+
+        // Spark's dialect is translated for the training types, and the translation is adapted.
+        let mut model_sql = input.query.clone();
+        if spark::is_used(&query.views[..visible_view_count], &model_sql) {
+            let views = &query.views[..visible_view_count];
+            let translated =
+                spark::translate_all(session, &training_tables, views, (&input.query, ""), &job.params, now_ns).await;
+            let Ok((views, sql)) = translated else { return ScoringAdaptation::default() };
+            model_sql.clone_from(&sql);
+            for (statement, translation) in
+                model_statements(query, model_view).zip(views.into_iter().map(|view| view.sql).chain([sql]))
+            {
+                *statement = translation;
+            }
+        }
+
+        // Mark each predicate, so that it can be identified in the plan.
+        let mut counter = PredicateCounter::default();
+        let marked_views: Vec<SqlView> = query.views[..visible_view_count]
+            .iter()
+            .map(|view| SqlView { sql: counter.mark(&view.sql), ..view.clone() })
+            .collect();
+        let marked_query = counter.mark(&model_sql);
+        let marked_query = JobQuery { path: String::new(), text: marked_query, views: marked_views };
+        let join_count = if input.labels == LabelUse::Required { 0 } else { count_joins(&marked_query) };
+        let may_drop_filters = counter.count > 0 && input.labels != LabelUse::Required;
+        // Nothing has to be adapted if no filter or join can change and the tables match those of training.
+        if !may_drop_filters && join_count == 0 && !comparisons.iter().any(TableComparison::differs) {
+            return ScoringAdaptation::default();
+        }
         let Ok(plan) = plan_views(session, job, &training_tables, &marked_query, now_ns).await else {
             return ScoringAdaptation::default();
         };

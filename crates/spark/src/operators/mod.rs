@@ -1,0 +1,13 @@
+//! The functions that translated operators and syntax call. The translator has already cast their arguments.
+
+pub(crate) mod arithmetic;
+mod range_value;
+mod time;
+
+use datafusion::logical_expr::ScalarUDF;
+pub use range_value::range_value;
+
+/// Returns the scalar functions.
+pub fn operator_functions() -> Vec<ScalarUDF> {
+    [arithmetic::functions(), time::functions()].concat()
+}

@@ -1,0 +1,180 @@
+//! The lexer of Spark SQL: backtick identifiers, strings with backslash escapes, and numbers with type suffixes.
+
+use std::ops::Range;
+
+use crate::error::{SparkSqlError, SqlResult, reject};
+
+/// Longer symbols come before their prefixes. `>>` is two tokens, because it may close two types.
+const SYMBOLS: &str = "<=> <> <= << >= == => != !< !> -> :: || |> ( ) [ ] , . ; : + - * / % & | ^ ~ ! = < >";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum TokenKind {
+    /// A keyword or an identifier.
+    Word(String),
+    /// An identifier in backticks.
+    Quoted(String),
+    String(String),
+    /// The digits, and the suffix in upper case.
+    Number(String, String),
+    Parameter(String),
+    Symbol(&'static str),
+    End,
+}
+
+pub(super) struct Token {
+    pub kind: TokenKind,
+    pub span: Range<usize>,
+}
+
+/// Returns the tokens of `sql`, followed by [`TokenKind::End`]. Hints such as `/*+ BROADCAST(t) */` count as comments.
+pub(super) fn tokenize(sql: &str) -> SqlResult<Vec<Token>> {
+    let (mut tokens, mut rest) = (Vec::new(), sql.trim_start());
+    while !rest.is_empty() {
+        let start = sql.len() - rest.len();
+        let length = if rest.starts_with("--") {
+            let is_end = |at: &usize| !(rest[..*at].ends_with('\\') && rest[*at..].starts_with('\n'));
+            rest.match_indices(['\n', '\r']).map(|(at, _)| at).find(is_end).unwrap_or(rest.len())
+        } else if rest.starts_with("/*") {
+            measure_comment(rest).map_err(|e| e.at(start))?
+        } else {
+            let (kind, length) = read_token(rest).map_err(|e| e.at(start))?;
+            tokens.push(Token { kind, span: start..start + length });
+            length
+        };
+        rest = rest[length..].trim_start();
+    }
+    tokens.push(Token { kind: TokenKind::End, span: sql.len()..sql.len() });
+    Ok(tokens)
+}
+
+/// Returns the length of a block comment, which may contain others.
+fn measure_comment(text: &str) -> SqlResult<usize> {
+    let (mut depth, mut at) = (1, 2);
+    while depth > 0 {
+        (depth, at) = match &text.as_bytes()[at..] {
+            [] => return reject("the comment is not closed", "add `*/`"),
+            [b'/', b'*', next, ..] if *next != b'+' => (depth + 1, at + 2),
+            [b'*', b'/', ..] => (depth - 1, at + 2),
+            _ => (depth, at + 1),
+        };
+    }
+    Ok(at)
+}
+
+fn leading_word(text: &str) -> &str {
+    &text[..text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len())]
+}
+
+/// Returns the first token of `text` and its length.
+fn read_token(text: &str) -> SqlResult<(TokenKind, usize)> {
+    match text.as_bytes() {
+        [quote @ (b'\'' | b'"'), ..] => {
+            return read_quoted(text, char::from(*quote)).map(|(value, length)| (TokenKind::String(value), length));
+        }
+        [b'`', ..] => return read_quoted(text, '`').map(|(value, length)| (TokenKind::Quoted(value), length)),
+        [b'r' | b'R', quote @ (b'\'' | b'"'), ..] => {
+            let (raw, _) = text[2..].split_once(char::from(*quote)).ok_or_else(|| unclosed(char::from(*quote)))?;
+            return Ok((TokenKind::String(raw.to_owned()), raw.len() + 3));
+        }
+        [b'$', next, ..] => {
+            let braces = usize::from(*next == b'{');
+            let name = leading_word(&text[1 + braces..]);
+            if !name.is_empty() && (braces == 0 || text[2 + name.len()..].starts_with('}')) {
+                return Ok((TokenKind::Parameter(name.to_owned()), 1 + name.len() + 2 * braces));
+            }
+        }
+        _ => {}
+    }
+    if let Some(number) = read_number(text) {
+        return Ok(number);
+    }
+    let word = leading_word(text);
+    if !word.is_empty() {
+        return Ok((TokenKind::Word(word.to_owned()), word.len()));
+    }
+    match SYMBOLS.split(' ').find(|symbol| text.starts_with(symbol)) {
+        Some(symbol) => Ok((TokenKind::Symbol(symbol), symbol.len())),
+        None => reject(
+            format!("unexpected character `{}`", text.chars().next().unwrap_or_default()),
+            "put a name with special characters in backticks; a comment begins with `--`",
+        ),
+    }
+}
+
+/// Reads a number. Returns `None` for an identifier that starts with digits, such as `7days`.
+fn read_number(text: &str) -> Option<(TokenKind, usize)> {
+    let skip_digits = |from: usize| from + text[from..].bytes().take_while(u8::is_ascii_digit).count();
+    let mut end = skip_digits(0);
+    if text[end..].starts_with('.') {
+        end = skip_digits(end + 1);
+    }
+    if matches!(&text[..end], "" | ".") {
+        return None;
+    }
+    if text[end..].starts_with(['e', 'E']) {
+        let exponent = end + 1 + usize::from(text[end + 1..].starts_with(['+', '-']));
+        if skip_digits(exponent) > exponent {
+            end = skip_digits(exponent);
+        }
+    }
+    let suffix = leading_word(&text[end..]).to_ascii_uppercase();
+    let length = end + suffix.len();
+    matches!(suffix.as_str(), "" | "Y" | "S" | "L" | "F" | "D" | "BD")
+        .then(|| (TokenKind::Number(text[..end].to_owned(), suffix), length))
+}
+
+fn unclosed(quote: char) -> SparkSqlError {
+    SparkSqlError::new(format!("the quote {quote} is not closed"), "in a string, write a backslash as \\\\ and a quote as \\'")
+}
+
+/// Reads a string or a quoted identifier. A doubled quote stands for itself.
+fn read_quoted(text: &str, quote: char) -> SqlResult<(String, usize)> {
+    // Escapes denote UTF-16 code units, so two of them can form one character.
+    let (mut units, mut rest) = (Vec::<u16>::new(), text[1..].chars());
+    loop {
+        let mut character = rest.next().ok_or_else(|| unclosed(quote))?;
+        if character == quote {
+            if !rest.as_str().starts_with(quote) {
+                let value = char::decode_utf16(units).map(|decoded| decoded.unwrap_or('?')).collect();
+                return Ok((value, text.len() - rest.as_str().len()));
+            }
+            rest.next();
+        } else if character == '\\' && quote != '`' {
+            if let Some((code, length)) = read_numeric_escape(rest.as_str()) {
+                rest = rest.as_str()[length..].chars();
+                match u16::try_from(code) {
+                    Ok(unit) => units.push(unit),
+                    Err(_) => units.extend_from_slice(char::from_u32(code).unwrap_or('?').encode_utf16(&mut [0; 2])),
+                }
+                continue;
+            }
+            character = match rest.next().ok_or_else(|| unclosed(quote))? {
+                '0' => '\0',
+                'b' => '\u{8}',
+                'n' => '\n',
+                'r' => '\r',
+                't' => '\t',
+                'Z' => '\u{1a}',
+                // The backslash stays, for LIKE.
+                wildcard @ ('%' | '_') => {
+                    units.push(u16::from(b'\\'));
+                    wildcard
+                }
+                other => other,
+            };
+        }
+        units.extend_from_slice(character.encode_utf16(&mut [0; 2]));
+    }
+}
+
+/// Returns the code and length of the Unicode or octal escape that follows a backslash.
+fn read_numeric_escape(text: &str) -> Option<(u32, usize)> {
+    let (start, end, radix) = match text.bytes().next()? {
+        b'u' => (1, 5, 16),
+        b'U' => (1, 9, 16),
+        b'0' | b'1' => (0, 3, 8),
+        _ => return None,
+    };
+    let digits = text.get(start..end).filter(|digits| !digits.starts_with('+'))?;
+    Some((u32::from_str_radix(digits, radix).ok()?, end))
+}

@@ -1,0 +1,218 @@
+//! Translates aggregate calls. The common ones map to Sheaf's exact aggregates, with casts that give Spark's types.
+
+use arrow::datatypes::DataType;
+
+use super::Translator;
+use super::calls::{check_plain, to_plain_literal, wrong_argument_count};
+use super::expressions::{case, test_null};
+use super::predicates::connect;
+use super::scope::Scope;
+use super::value::{Value, check_comparable, join_sql};
+use crate::error::{SqlResult, reject, unsupported};
+use crate::operators::arithmetic::Operation;
+use crate::syntax::ast::{Call, ExprKind, Literal};
+use crate::syntax::is_listed;
+use crate::types::type_name;
+
+const UNIVARIATE: &str = "std stddev stddev_pop stddev_samp var_pop var_samp variance";
+const BIVARIATE: &str =
+    "corr covar_pop covar_samp regr_avgx regr_avgy regr_count regr_intercept regr_r2 regr_slope regr_sxx regr_sxy regr_syy";
+/// The aggregates that have no `spark_` function of their own.
+pub(super) const EXPANDED: [&str; 3] = [
+    "any avg bit_and bit_or bit_xor bool_and bool_or count every grouping grouping_id max mean min some sum try_avg try_sum",
+    UNIVARIATE,
+    BIVARIATE,
+];
+
+pub(super) fn is_expanded(name: &str) -> bool {
+    EXPANDED.iter().any(|list| is_listed(list, name))
+}
+
+/// The clauses of an aggregate call.
+struct Clauses {
+    is_distinct: bool,
+    /// ORDER BY, which follows the arguments.
+    order: String,
+    /// FILTER and OVER.
+    suffix: String,
+}
+
+impl Clauses {
+    fn apply(&self, function: &str, args: &[Value], data_type: DataType) -> Value {
+        let quantifier = if self.is_distinct { "DISTINCT " } else { "" };
+        Value::new(format!("{function}({quantifier}{}{}){}", join_sql(args), self.order, self.suffix), data_type)
+    }
+}
+
+impl Translator<'_> {
+    pub(super) fn aggregate(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Value> {
+        let (name, is_grouped) = (call.name.as_str(), call.window.is_none());
+        self.usage.has_aggregate |= is_grouped;
+        let inner = Scope { prefers_aliases: scope.prefers_aliases && !is_grouped, pivot_filter: None, ..scope };
+        if name.starts_with("grouping") {
+            return self.grouping(call, inner);
+        }
+        if call.ignores_nulls && name != "any_value" {
+            return unsupported(&format!("{name} with IGNORE NULLS"), "remove it; the function skips nulls");
+        }
+        if is_grouped
+            && scope.has_sorted_input
+            && call.within_group.is_empty()
+            && is_listed("array_agg collect_list listagg string_agg", name)
+        {
+            return reject(
+                format!("{name} does not keep the order of a subquery"),
+                "remove the subquery's ORDER BY; for a list of x in the order of t, write sort_array(collect_list(struct(t, x))).x",
+            );
+        }
+        let counts_rows = name == "count"
+            && !call.is_distinct
+            && matches!(&call.args[..], [only] if matches!(&only.kind, ExprKind::Star { target, except } if target.is_empty() && except.is_empty()));
+        let mut args = if counts_rows { vec![Value::number(1, &DataType::Int64)] } else { self.exprs(&call.args, inner)? };
+        let mut filters: Vec<Value> = scope.pivot_filter.map(|sql| Value::boolean(sql.to_owned())).into_iter().collect();
+        filters.extend(call.filter.as_ref().map(|filter| self.condition(filter, inner, "FILTER")).transpose()?);
+        let mut suffix =
+            if filters.is_empty() { String::new() } else { format!(" FILTER (WHERE {})", connect("AND", &filters).sql) };
+        if let Some(window) = &call.window {
+            suffix += &self.over(window, scope)?;
+        }
+        let clauses = Clauses { is_distinct: call.is_distinct, order: self.within_group(call, &mut args, inner)?, suffix };
+        if is_expanded(name) {
+            return expand(name, args, &clauses);
+        }
+        if name.contains("percentile") || name.starts_with("approx_") {
+            for arg in args.iter_mut().skip(1) {
+                *arg = to_plain_literal(arg.clone());
+            }
+        }
+        let function = format!("spark_{name}");
+        Ok(clauses.apply(&function, &args, self.typed_call(&function, &args)?.data_type))
+    }
+
+    /// Turns WITHIN GROUP into arguments, or returns it as the ORDER BY clause of the call.
+    fn within_group(&mut self, call: &Call, args: &mut Vec<Value>, scope: Scope<'_>) -> SqlResult<String> {
+        let flag = |truth: bool| Value::literal(Literal::Boolean(truth));
+        match (call.name.as_str(), &call.within_group[..], args.len()) {
+            (_, [], _) => {}
+            ("percentile_cont" | "percentile_disc", [key], 1) => {
+                *args = vec![self.expr(&key.expr, scope)?, args[0].clone(), flag(key.is_descending)]
+            }
+            ("listagg" | "string_agg", keys, _) if call.window.is_none() => {
+                return Ok(format!(" ORDER BY {}", self.sort_keys(keys, scope)?));
+            }
+            (name, ..) => return unsupported(&format!("this use of WITHIN GROUP with {name}"), "pass the value as an argument"),
+        }
+        Ok(String::new())
+    }
+
+    fn grouping(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Value> {
+        check_plain(call)?;
+        let Some(select) = scope.select.filter(|select| select.grouping_sets.is_some()) else {
+            return reject(format!("{} needs grouping sets", call.name), "add ROLLUP, CUBE or GROUPING SETS");
+        };
+        let is_id = call.name == "grouping_id";
+        if !is_id && call.args.len() != 1 {
+            return wrong_argument_count(&call.name, call.args.len());
+        }
+        let mut keys = Vec::<Value>::new();
+        for key in
+            self.exprs(if call.args.is_empty() { &select.group_by } else { &call.args }, Scope { select: None, ..scope })?
+        {
+            let key = key
+                .as_integer()
+                .and_then(|position| scope.aliases.get(usize::try_from(position).ok()?.checked_sub(1)?))
+                .map_or(key, |item| item.value.clone());
+            if keys.iter().all(|other| other.sql != key.sql) {
+                keys.push(key);
+            }
+        }
+        Ok(Value::call("grouping", &keys, DataType::Int32).native_cast(if is_id { &DataType::Int64 } else { &DataType::Int8 }))
+    }
+}
+
+fn expand(name: &str, mut args: Vec<Value>, clauses: &Clauses) -> SqlResult<Value> {
+    if name == "count" && args.len() > 1 {
+        // A row counts if none of its values is null.
+        let tests: Vec<Value> = args.iter().map(|arg| test_null(arg, /* is_negated */ true)).collect();
+        let row = Value::named_struct(args.into_iter().enumerate().map(|(index, arg)| (format!("col{index}"), arg)).collect());
+        args = vec![case(&[connect("AND", &tests)], vec![row], name)?];
+    }
+    if args.len() != 1 + usize::from(is_listed(BIVARIATE, name)) {
+        return wrong_argument_count(name, args.len());
+    }
+    let (value, data_type) = (args[0].clone(), args[0].data_type.clone());
+    Ok(match name {
+        "count" => clauses.apply(
+            name,
+            &[if clauses.is_distinct { value.into_sort_key()? } else { to_plain_literal(value) }],
+            DataType::Int64,
+        ),
+        "min" | "max" if data_type.is_nested() => {
+            check_comparable(&data_type)?;
+            clauses.apply(&format!("spark_{name}_by"), &[value.clone(), value], data_type)
+        }
+        "min" | "max" => clauses.apply(name, &args, data_type),
+        "every" | "bool_and" => clauses.apply("bool_and", &[value.into_boolean(name)?], DataType::Boolean),
+        "any" | "some" | "bool_or" => clauses.apply("bool_or", &[value.into_boolean(name)?], DataType::Boolean),
+        "bit_and" | "bit_or" | "bit_xor" if data_type.is_integer() => clauses.apply(name, &args, data_type),
+        "bit_and" | "bit_or" | "bit_xor" => {
+            return reject(format!("{name} needs an integer, but got {}", type_name(&data_type)), "cast the value to BIGINT");
+        }
+        "try_sum" if data_type.is_integer() => {
+            sum(value.coerce(&DataType::Decimal128(20, 0)), clauses).spark_cast(&DataType::Int64, /* is_try */ true)
+        }
+        "try_sum" | "try_avg" if matches!(data_type, DataType::Decimal128(29.., _)) => {
+            return unsupported(&format!("{name} of a decimal with more than 28 digits"), "use sum or avg");
+        }
+        "sum" | "try_sum" => sum(value.into_number(name)?, clauses),
+        "avg" | "mean" | "try_avg" => average(value.into_number(name)?, clauses),
+        "regr_avgx" | "regr_avgy" => {
+            let averaged = usize::from(name == "regr_avgx");
+            average(
+                case(
+                    &[test_null(&args[1 - averaged], /* is_negated */ true)],
+                    vec![args[averaged].clone().into_number(name)?],
+                    name,
+                )?,
+                clauses,
+            )
+        }
+        _ => {
+            let args = args
+                .into_iter()
+                .map(|arg| Ok(arg.into_number(name)?.coerce(&DataType::Float64)))
+                .collect::<SqlResult<Vec<_>>>()?;
+            match name {
+                "regr_count" => clauses.apply(name, &args, DataType::UInt64).native_cast(&DataType::Int64),
+                "std" => clauses.apply("stddev", &args, DataType::Float64),
+                "variance" => clauses.apply("var_samp", &args, DataType::Float64),
+                _ => clauses.apply(name, &args, DataType::Float64),
+            }
+        }
+    })
+}
+
+fn sum(value: Value, clauses: &Clauses) -> Value {
+    match value.data_type {
+        DataType::Decimal128(precision, scale) => {
+            clauses.apply("sum", &[value], DataType::Decimal128((precision + 10).min(38), scale))
+        }
+        DataType::Float32 | DataType::Float64 => clauses.apply("sum", &[value.coerce(&DataType::Float64)], DataType::Float64),
+        _ => clauses.apply("sum", &[value.coerce(&DataType::Int64)], DataType::Int64),
+    }
+}
+
+fn average(value: Value, clauses: &Clauses) -> Value {
+    let DataType::Decimal128(precision, scale) = value.data_type else {
+        return clauses.apply("avg", &[value.coerce(&DataType::Float64)], DataType::Float64);
+    };
+    // The default dialect truncates the mean of decimals, whereas Spark rounds it.
+    let count = clauses.apply("count", std::slice::from_ref(&value), DataType::Int64).into_decimal();
+    let scale = (scale + 4).min(38);
+    let mean = Value::call(
+        &Operation::Mean.function_name(/* is_try */ false),
+        &[sum(value, clauses), count],
+        DataType::Decimal128(38, scale),
+    );
+    mean.native_cast(&DataType::Decimal128((precision + 4).min(38), scale))
+}

@@ -1,0 +1,295 @@
+//! Translates calls of scalar and higher-order functions.
+//!
+//! A call `f(…)` is expanded here, or becomes `spark_f(…)` if the session has that function, or is a user's function.
+//! Nothing else is accepted, so a function of the default dialect is never called by accident.
+
+use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
+use sheaf_learn::suggest::closest_name;
+
+use super::expressions::{case, test_null};
+use super::predicates::compare;
+use super::scope::{Column, Scope};
+use super::value::{Form, Value, quote_name, unify};
+use super::{Translator, aggregates, arithmetic, generators, windows};
+use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
+use crate::syntax::ast::{Call, ExprKind, Literal};
+use crate::syntax::is_listed;
+use crate::syntax::types::{DAYS, find_simple_type, is_interval};
+use crate::types::{canonical_type, common_type, list_of, map_types, struct_of, timestamp_type, type_name};
+
+/// The functions that [`expand`] handles.
+const EXPANDED: &str = "coalesce curdate current_date current_timestamp equal_null if ifnull isnotnull isnull localtimestamp mod \
+    negative now nullif nullifzero nvl nvl2 positive try_add try_divide try_mod try_multiply try_subtract typeof zeroifnull";
+/// The functions that cast to the type of their name.
+const CASTS: &str = "bigint binary boolean date decimal double float int smallint string timestamp tinyint";
+/// The functions whose result type depends on the value of their second argument.
+const ROUNDING: &str = "bround ceil ceiling floor round";
+/// The functions that fail for ordinary values.
+const FALLIBLE: &str = "element_at elt make_date make_timestamp mod parse_url pmod slice split_part to_date to_number to_timestamp \
+    to_unix_timestamp unix_timestamp url_decode";
+const NONDETERMINISTIC: &str = "monotonically_increasing_id rand randn random randstr shuffle spark_partition_id uniform uuid";
+
+impl Translator<'_> {
+    pub(super) fn call(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Value> {
+        let (name, session) = (call.name.as_str(), self.catalog.session());
+        let function = format!("spark_{}", if name == "extract" { "date_part" } else { name });
+        let is_user_function = name == "hash_random" || self.catalog.is_user_function(name);
+        if !is_user_function && is_listed(windows::WINDOW_FUNCTIONS, name) {
+            return self.window_function(call, scope);
+        }
+        if !is_user_function && (aggregates::is_expanded(name) || session.aggregate_functions().contains_key(&function)) {
+            return self.aggregate(call, scope);
+        }
+        let is_higher_order = session.higher_order_functions().contains_key(&function);
+        let is_special = [EXPANDED, CASTS, generators::GENERATORS, "struct window"].iter().any(|list| is_listed(list, name));
+        if !(is_user_function || is_special || is_higher_order || session.scalar_functions().contains_key(&function)) {
+            return Err(self.unknown_function(name));
+        }
+        check_plain(call)?;
+        self.usage.may_fail |= is_listed(FALLIBLE, name);
+        match name {
+            _ if is_user_function => {
+                let args: Vec<Value> = self.exprs(&call.args, scope)?.into_iter().map(to_plain_literal).collect();
+                self.typed_call(name, &args)
+            }
+            "struct" => self.struct_fields(&call.args, scope).map(Value::named_struct),
+            "arrays_zip" => self.zip_arrays(call, scope),
+            "window" => self.time_window(call, scope),
+            _ if is_listed(generators::GENERATORS, name) => reject(
+                format!("the generator {name} cannot be part of an expression"),
+                "make it an item of the select list, or use LATERAL VIEW",
+            ),
+            _ if is_higher_order => self.higher_order_call(&function, call, scope),
+            _ => {
+                let args = self.exprs(&call.args, scope)?;
+                self.scalar_call(name, &function, args)
+            }
+        }
+    }
+
+    fn scalar_call(&mut self, name: &str, function: &str, mut args: Vec<Value>) -> SqlResult<Value> {
+        if is_listed(EXPANDED, name) {
+            return expand(name, args);
+        }
+        if let Some(target) = find_simple_type(name) {
+            return if args.len() == 1 {
+                self.cast(args.remove(0), &target, /* is_try */ false)
+            } else {
+                wrong_argument_count(name, args.len())
+            };
+        }
+        match (name, args.len()) {
+            ("array" | "greatest" | "least", _) => args = unify(args, name)?,
+            ("unix_timestamp", 0) => args.extend(read_clock("now")),
+            (_, 2) if is_listed(ROUNDING, name) => args[1] = to_plain_literal(args[1].clone()),
+            _ => {}
+        }
+        let result = self.typed_call(function, &args)?;
+        let has_unknown_units =
+            |arg: &Value| is_interval(&arg.data_type) && arg.data_type != DAYS && !matches!(arg.form, Form::Elapsed);
+        if result.data_type == DataType::Utf8 && args.iter().any(has_unknown_units) {
+            return unsupported(&format!("{name} of this interval"), "divide it by a unit, as in i DIV INTERVAL 1 HOUR");
+        }
+        Ok(result)
+    }
+
+    /// Translates `arrays_zip`, which names a field after its argument if that is a column or a field.
+    fn zip_arrays(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Value> {
+        let (mut args, mut fields) = (Vec::new(), Vec::new());
+        for (index, arg) in call.args.iter().enumerate() {
+            let name = match &arg.kind {
+                ExprKind::Name(parts) => parts[parts.len() - 1].clone(),
+                ExprKind::Field(_, name) => name.clone(),
+                _ => index.to_string(),
+            };
+            let array = self.expr(arg, scope)?;
+            fields.push((
+                name,
+                if let DataType::List(item) = &array.data_type { item.data_type().clone() } else { DataType::Null },
+            ));
+            args.push(array);
+        }
+        Ok(self.typed_call("spark_arrays_zip", &args)?.coerce(&list_of(struct_of(fields))))
+    }
+
+    /// Returns a call of a registered function, with the result type that the planner gives it.
+    pub(super) fn typed_call(&self, function: &str, args: &[Value]) -> SqlResult<Value> {
+        Ok(Value::call(function, args, self.result_type(function, args, &[])?))
+    }
+
+    /// Plans a call over placeholder columns. `prefixes` has the parameter list of each argument that is a lambda.
+    fn result_type(&self, function: &str, args: &[Value], prefixes: &[String]) -> SqlResult<DataType> {
+        let (mut fields, mut placeholders) = (Vec::new(), Vec::new());
+        for (index, arg) in args.iter().enumerate() {
+            let column = format!("argument_{}", index + 1);
+            let placeholder = if matches!(arg.form, Form::Literal(_)) { &arg.sql } else { &column };
+            placeholders.push(format!("{}{placeholder}", prefixes.get(index).map_or("", String::as_str)));
+            fields.push(Field::new(column, arg.data_type.clone(), true));
+        }
+        match self.catalog.expression_type(&format!("{function}({})", placeholders.join(", ")), Schema::new(fields)) {
+            Ok(data_type) => Ok(canonical_type(&data_type)),
+            Err(message) => {
+                let types: Vec<String> = args.iter().take(10).map(|arg| type_name(&arg.data_type)).collect();
+                let name = function.trim_start_matches("spark_");
+                reject(message.replace(function, name), format!("the call is {name}({})", types.join(", ")))
+            }
+        }
+    }
+
+    fn higher_order_call(&mut self, function: &str, call: &Call, scope: Scope<'_>) -> SqlResult<Value> {
+        let (mut args, mut prefixes) = (Vec::new(), Vec::new());
+        for arg in &call.args {
+            let ExprKind::Lambda(parameters, body) = &arg.kind else {
+                args.push(self.expr(arg, scope)?);
+                prefixes.push(String::new());
+                continue;
+            };
+            let Some(types) = lambda_parameter_types(&call.name, &args).filter(|types| types.len() >= parameters.len()) else {
+                return reject(
+                    format!("{} cannot apply this lambda to its other arguments", call.name),
+                    "check their types and the number of parameters",
+                );
+            };
+            let (mut variables, mut names) = (scope.variables.to_vec(), Vec::new());
+            for (parameter, data_type) in parameters.iter().zip(types) {
+                let name = quote_name(&format!("lambda_{}", variables.len()));
+                variables.push(Column::new("", parameter.clone(), Value::new(name.clone(), data_type)));
+                names.push(name);
+            }
+            args.push(self.expr(body, Scope { variables: &variables, ..scope })?);
+            prefixes.push(if names.len() == 1 { format!("{} -> ", names[0]) } else { format!("({}) -> ", names.join(", ")) });
+        }
+        let data_type = self.result_type(function, &args, &prefixes)?;
+        for (arg, prefix) in args.iter_mut().zip(&prefixes) {
+            arg.sql.insert_str(0, prefix);
+        }
+        Ok(Value::call(function, &args, data_type))
+    }
+
+    fn unknown_function(&self, name: &str) -> SparkSqlError {
+        if is_listed(NONDETERMINISTIC, name) {
+            return SparkSqlError::new(
+                format!("{name}() is nondeterministic"),
+                "use hash_random(seed, key, …), which depends only on its arguments, or row_number() to number rows",
+            );
+        }
+        let session = self.catalog.session();
+        let registered = session
+            .scalar_functions()
+            .keys()
+            .chain(session.aggregate_functions().keys())
+            .chain(session.higher_order_functions().keys());
+        let mut known: Vec<&str> = registered.filter_map(|function| function.strip_prefix("spark_")).collect();
+        known.extend(
+            [EXPANDED, generators::GENERATORS, windows::WINDOW_FUNCTIONS]
+                .into_iter()
+                .chain(aggregates::EXPANDED)
+                .flat_map(|list| list.split(' ')),
+        );
+        known.sort_unstable();
+        let hint = closest_name(name, known).map_or_else(
+            || "see docs/guides/spark-sql.md for the supported functions".to_owned(),
+            |closest| format!("did you mean `{closest}`?"),
+        );
+        SparkSqlError::unsupported(&format!("the function `{name}`"), &hint)
+    }
+}
+
+/// Rejects the clauses that only aggregate and window functions take.
+pub(super) fn check_plain(call: &Call) -> SqlResult<()> {
+    if call.is_distinct || call.ignores_nulls || call.filter.is_some() || call.window.is_some() || !call.within_group.is_empty() {
+        return reject(
+            format!("{} is not an aggregate or window function", call.name),
+            "remove DISTINCT, FILTER, IGNORE NULLS, WITHIN GROUP and OVER",
+        );
+    }
+    Ok(())
+}
+
+pub(super) fn wrong_argument_count<T>(name: &str, count: usize) -> SqlResult<T> {
+    reject(format!("wrong number of arguments for {name}: {count}"), "see the function's description in Spark's documentation")
+}
+
+/// Prints a numeric literal without a cast, so that the planner sees its value.
+pub(super) fn to_plain_literal(value: Value) -> Value {
+    match &value.form {
+        Form::Literal(Literal::Number(digits, DataType::Decimal128(_, 1..) | DataType::Float64)) => {
+            Value { sql: format!("({digits})"), data_type: DataType::Float64, form: value.form.clone() }
+        }
+        _ if value.as_integer().is_some() => value.coerce(&DataType::Int64),
+        _ => value,
+    }
+}
+
+/// Returns the types of the parameters of the lambda that follows the arguments `earlier`.
+fn lambda_parameter_types(function: &str, earlier: &[Value]) -> Option<Vec<DataType>> {
+    let element = |index: usize| match &earlier.get(index)?.data_type {
+        DataType::List(item) => Some(item.data_type().clone()),
+        other => other.is_null().then_some(DataType::Null),
+    };
+    let entry = |index: usize| map_types(&earlier.get(index)?.data_type).map(|(key, value)| (key.clone(), value.clone()));
+    Some(match (function, earlier.len()) {
+        ("transform" | "filter", 1) => vec![element(0)?, DataType::Int32],
+        ("exists" | "forall", 1) => vec![element(0)?],
+        ("array_sort", 1) => vec![element(0)?; 2],
+        ("aggregate" | "reduce", 2) => vec![earlier[1].data_type.clone(), element(0)?],
+        ("aggregate" | "reduce", 3) => vec![earlier[1].data_type.clone()],
+        ("zip_with", 2) => vec![element(0)?, element(1)?],
+        ("map_filter" | "transform_keys" | "transform_values", 1) => vec![entry(0)?.0, entry(0)?.1],
+        ("map_zip_with", 2) => vec![common_type(&entry(0)?.0, &entry(1)?.0)?, entry(0)?.1, entry(1)?.1],
+        _ => return None,
+    })
+}
+
+/// Translates a function that reads the job's fixed time.
+pub(super) fn read_clock(name: &str) -> Option<Value> {
+    let target = match name {
+        "now" | "current_timestamp" => timestamp_type(),
+        "localtimestamp" => DataType::Timestamp(TimeUnit::Microsecond, None),
+        "current_date" | "curdate" => DataType::Date32,
+        _ => return None,
+    };
+    Some(Value::call("now", &[], DataType::Timestamp(TimeUnit::Nanosecond, Some("UTC".into()))).coerce(&target))
+}
+
+pub(super) fn coalesce(args: Vec<Value>, place: &str) -> SqlResult<Value> {
+    let args = unify(args, place)?;
+    Ok(Value::call("coalesce", &args, args[0].data_type.clone()))
+}
+
+/// Translates a function that is an operator or a conditional expression.
+fn expand(name: &str, mut args: Vec<Value>) -> SqlResult<Value> {
+    let count = args.len();
+    if matches!(name, "nullifzero" | "zeroifnull") {
+        args.push(Value::number(0, &DataType::Int32));
+    }
+    let apply = |operator: &'static str, a: &Value, b: &Value| {
+        arithmetic::binary(operator, a.clone(), b.clone(), name.starts_with("try_"))
+    };
+    match (name, args.as_slice()) {
+        ("coalesce", [_, ..]) | ("nvl" | "ifnull" | "zeroifnull", [_, _]) => coalesce(args, name),
+        ("if", [test, _, _]) => case(&[test.clone().into_boolean(name)?], args[1..].to_vec(), name),
+        ("nvl2", [test, _, _]) => case(&[test_null(test, /* is_negated */ true)], args[1..].to_vec(), name),
+        ("nullif" | "nullifzero", [a, b]) => {
+            case(&[compare("=", a.clone(), b.clone())?], vec![Value::literal(Literal::Null), a.clone()], name)
+        }
+        ("equal_null", [a, b]) => compare("<=>", a.clone(), b.clone()),
+        ("isnull" | "isnotnull", [a]) => Ok(test_null(a, name == "isnotnull")),
+        ("typeof", [a]) if is_interval(&a.data_type) && a.data_type != DAYS && !matches!(a.form, Form::Elapsed) => {
+            unsupported("typeof of this interval", "remove the call")
+        }
+        // The argument stays in the query, because it may be what makes the query an aggregation.
+        ("typeof", [a]) => {
+            let text = Value::string(&type_name(&a.data_type));
+            case(&[Value::boolean(format!("(false AND {})", test_null(a, false).sql))], vec![text.clone(), text], name)
+        }
+        ("negative", [a]) => arithmetic::unary("-", a.clone()),
+        ("positive", [a]) => arithmetic::unary("+", a.clone()),
+        ("try_add", [a, b]) => apply("+", a, b),
+        ("try_subtract", [a, b]) => apply("-", a, b),
+        ("try_multiply", [a, b]) => apply("*", a, b),
+        ("try_divide", [a, b]) => apply("/", a, b),
+        ("mod" | "try_mod", [a, b]) => apply("%", a, b),
+        _ => read_clock(name).filter(|_| count == 0).map_or_else(|| wrong_argument_count(name, count), Ok),
+    }
+}

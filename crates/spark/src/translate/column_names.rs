@@ -1,0 +1,150 @@
+//! The names that Spark gives to columns without an alias, such as `(a + 1)` and `count(1)`.
+
+use arrow::datatypes::DataType;
+
+use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Window};
+use crate::syntax::types::find_simple_type;
+use crate::syntax::{is_listed, with_stack};
+use crate::types::type_name;
+
+/// Functions whose name is printed in upper case.
+const UPPER_CASE: &str = "acos acosh asin asinh atan atan2 atanh cbrt ceil cos cosh cot csc degrees dense_rank e exp expm1 floor hypot \
+    log log10 log1p log2 percent_rank pi power radians rank sec signum sin sinh sqrt tan tanh";
+
+/// Functions that print the default of their last argument: their names, their argument count without it, and the default.
+const DEFAULT_ARGUMENTS: [(&str, usize, &str); 8] = [
+    ("round bround", 1, "0"),
+    ("substr substring", 2, "2147483647"),
+    ("split", 2, "-1"),
+    ("regexp_replace", 3, "1"),
+    ("regexp_extract regexp_extract_all locate position percentile", 2, "1"),
+    ("sort_array", 1, "true"),
+    ("months_between", 2, "true"),
+    ("from_unixtime unix_timestamp to_unix_timestamp", 1, "yyyy-MM-dd HH:mm:ss"),
+];
+
+/// Returns the name of an item of a select list. A column keeps its name through casts.
+pub(super) fn output_name(expr: &Expr) -> String {
+    let mut inner = expr;
+    loop {
+        inner = match &inner.kind {
+            ExprKind::Name(parts) if is_listed("current_date current_timestamp", &parts[0]) => {
+                return format!("{}()", parts[0].to_lowercase());
+            }
+            ExprKind::Name(parts) => return parts[parts.len() - 1].clone(),
+            ExprKind::Cast { value, .. } => value,
+            ExprKind::Call(call) if call.args.len() == 1 && find_simple_type(&call.name).is_some() => &call.args[0],
+            _ => return describe(expr),
+        };
+    }
+}
+
+/// Returns an expression as Spark prints it in a column name.
+pub(super) fn describe(expr: &Expr) -> String {
+    with_stack(|| describe_kind(&expr.kind))
+}
+
+fn describe_all(exprs: &[Expr]) -> String {
+    exprs.iter().map(describe).collect::<Vec<_>>().join(", ")
+}
+
+fn describe_kind(kind: &ExprKind) -> String {
+    match kind {
+        ExprKind::Literal(Literal::Null) => "NULL".to_owned(),
+        ExprKind::Literal(Literal::Boolean(truth)) => truth.to_string(),
+        ExprKind::Literal(Literal::Number(text, DataType::Float64)) => {
+            text.parse().map_or_else(|_| text.clone(), crate::cast::format_double)
+        }
+        ExprKind::Literal(Literal::Number(text, _) | Literal::String(text)) | ExprKind::Parameter(text) => text.clone(),
+        ExprKind::Literal(Literal::Binary(digits)) => format!("X'{}'", digits.to_uppercase()),
+        ExprKind::Literal(Literal::Temporal(text, data_type)) => format!("{} '{text}'", type_name(data_type).to_uppercase()),
+        ExprKind::Literal(Literal::Interval(amount, unit)) => {
+            format!("INTERVAL '{amount}' {}", unit.trim_end_matches('s').to_uppercase())
+        }
+        ExprKind::Name(parts) => parts[parts.len() - 1].clone(),
+        ExprKind::Star { .. } => "*".to_owned(),
+        ExprKind::Field(value, name) => format!("{}.{name}", describe(value)),
+        ExprKind::Subscript(value, index) => format!("{}[{}]", describe(value), describe(index)),
+        ExprKind::Unary("~", operand) => format!("~{}", describe(operand)),
+        ExprKind::Unary(operator, operand) => format!("({operator} {})", describe(operand)),
+        ExprKind::Binary(operator, left, right) => format!("({} {operator} {})", describe(left), describe(right)),
+        ExprKind::Chain("||", operands) => {
+            operands.iter().map(describe).reduce(|a, b| format!("concat({a}, {b})")).unwrap_or_default()
+        }
+        ExprKind::Chain(operator, operands) => describe_balanced(operator, operands),
+        ExprKind::IsNull { value, is_negated } => {
+            format!("({} IS {}NULL)", describe(value), if *is_negated { "NOT " } else { "" })
+        }
+        ExprKind::Between(operands) => format!("between({})", describe_all(&operands[..])),
+        ExprKind::InList(value, items) => format!("({} IN ({}))", describe(value), describe_all(items)),
+        ExprKind::InQuery(value, _) => format!("({} IN (listquery()))", describe(value)),
+        ExprKind::Like(like) => {
+            let (value, patterns) = (describe(&like.value), describe_all(&like.patterns));
+            let test = match like.function {
+                "like" => format!("{value} LIKE {patterns}"),
+                "rlike" => format!("RLIKE({value}, {patterns})"),
+                other => format!("{other}({value}, {patterns})"),
+            };
+            if like.is_negated { format!("(NOT {test})") } else { test }
+        }
+        ExprKind::Case { operand, branches, otherwise } => {
+            let condition = |when: &Expr| {
+                operand.as_ref().map_or_else(|| describe(when), |operand| format!("({} = {})", describe(operand), describe(when)))
+            };
+            let mut clauses: Vec<String> =
+                branches.iter().map(|(when, then)| format!("WHEN {} THEN {}", condition(when), describe(then))).collect();
+            clauses.extend(otherwise.as_ref().map(|otherwise| format!("ELSE {}", describe(otherwise))));
+            format!("CASE {} END", clauses.join(" "))
+        }
+        ExprKind::Cast { value, target, is_try } => {
+            format!("{}CAST({} AS {})", if *is_try { "TRY_" } else { "" }, describe(value), type_name(target).to_uppercase())
+        }
+        ExprKind::Call(call) => describe_call(call),
+        ExprKind::Row(items) => format!("struct({})", describe_all(items)),
+        ExprKind::Named(value, name) => format!("{} AS {name}", describe(value)),
+        ExprKind::Lambda(parameters, body) => format!("lambdafunction({}, {})", describe(body), parameters.join(", ")),
+        ExprKind::Exists(_) => "exists()".to_owned(),
+        ExprKind::Subquery(_) => "scalarsubquery()".to_owned(),
+    }
+}
+
+/// Spark builds a balanced tree from a chain of AND or OR.
+fn describe_balanced(operator: &str, operands: &[Expr]) -> String {
+    if let [only] = operands {
+        return describe(only);
+    }
+    let (left, right) = operands.split_at(operands.len().div_ceil(2));
+    format!("({} {operator} {})", describe_balanced(operator, left), describe_balanced(operator, right))
+}
+
+fn describe_call(call: &Call) -> String {
+    let (name, mut args) = (call.name.as_str(), describe_all(&call.args));
+    if let Some((_, _, default)) =
+        DEFAULT_ARGUMENTS.iter().find(|(names, count, _)| *count == call.args.len() && is_listed(names, name))
+    {
+        args = format!("{args}, {default}");
+    }
+    let mut text = match name {
+        _ if call.is_distinct => format!("{name}(DISTINCT {args})"),
+        "count" if args == "*" => "count(1)".to_owned(),
+        "if" => format!("(IF({args}))"),
+        "isnull" => format!("({args} IS NULL)"),
+        "isnotnull" => format!("({args} IS NOT NULL)"),
+        "extract" => format!("extract({})", args.replacen(", ", " FROM ", 1)),
+        "window" => name.to_owned(),
+        _ if is_listed(UPPER_CASE, name) => format!("{}({args})", name.to_uppercase()),
+        _ => format!("{name}({args})"),
+    };
+    text.extend(call.filter.iter().map(|filter| format!(" FILTER (WHERE {})", describe(filter))));
+    match &call.window {
+        None => text,
+        Some(Window::Named(window)) => format!("{text} OVER {window}"),
+        Some(Window::Inline(window)) => {
+            let keys: Vec<String> =
+                window.order_by.iter().map(|key| format!("{} {}", describe(&key.expr), key.options())).collect();
+            let clauses = [("PARTITION BY", describe_all(&window.partition_by)), ("ORDER BY", keys.join(", "))];
+            let clauses = clauses.iter().filter(|(_, list)| !list.is_empty()).map(|(keyword, list)| format!("{keyword} {list}"));
+            format!("{text} OVER ({})", clauses.collect::<Vec<_>>().join(" "))
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Translates expressions: the dispatch over all kinds, and CASE, casts, subscripts and structs.
+
+use arrow::datatypes::DataType;
+
+use super::predicates::{compare, negate};
+use super::scope::{Scope, Usage, access_field, unknown_column};
+use super::value::{Form, Value, check_width, unify};
+use super::{Translator, arithmetic, calls};
+use crate::cast::can_cast;
+use crate::error::{SqlResult, reject, unsupported};
+use crate::syntax::ast::{Expr, ExprKind, Literal};
+use crate::syntax::types::{DAYS, is_interval};
+use crate::syntax::{is_listed, with_stack};
+use crate::types::{contains_type, type_name};
+
+impl Translator<'_> {
+    pub(super) fn expr(&mut self, expr: &Expr, scope: Scope<'_>) -> SqlResult<Value> {
+        let value = with_stack(|| self.dispatch(&expr.kind, scope)).map_err(|e| e.at(expr.span.start))?;
+        self.charge(value.sql.len())?;
+        Ok(value)
+    }
+
+    /// Translates an expression, and also returns its properties.
+    pub(super) fn tracked_expr(&mut self, expr: &Expr, scope: Scope<'_>) -> SqlResult<(Value, Usage)> {
+        let enclosing = std::mem::take(&mut self.usage);
+        let value = self.expr(expr, scope);
+        let usage = std::mem::replace(&mut self.usage, enclosing);
+        self.usage.merge(&usage);
+        Ok((value?, usage))
+    }
+
+    /// Translates a list of expressions, in which `*` stands for columns.
+    pub(super) fn exprs(&mut self, exprs: &[Expr], scope: Scope<'_>) -> SqlResult<Vec<Value>> {
+        let mut values = Vec::new();
+        for expr in exprs {
+            match &expr.kind {
+                ExprKind::Star { target, except } => {
+                    values.extend(self.expand_star(target, except, scope)?.into_iter().map(|column| column.value))
+                }
+                _ => values.push(self.expr(expr, scope)?),
+            }
+        }
+        Ok(values)
+    }
+
+    pub(super) fn condition(&mut self, expr: &Expr, scope: Scope<'_>, place: &str) -> SqlResult<Value> {
+        self.expr(expr, scope)?.into_boolean(place).map_err(|e| e.at(expr.span.start))
+    }
+
+    fn dispatch(&mut self, kind: &ExprKind, scope: Scope<'_>) -> SqlResult<Value> {
+        match kind {
+            ExprKind::Literal(literal) => Ok(Value::literal(literal.clone())),
+            ExprKind::Parameter(name) => self.parameter(name),
+            ExprKind::Name(parts) => {
+                let is_keyword = parts.len() == 1 && is_listed("current_date current_timestamp", &parts[0]);
+                let clock = || calls::read_clock(&parts[0].to_lowercase()).filter(|_| is_keyword);
+                self.resolve(parts, scope)?.or_else(clock).ok_or_else(|| unknown_column(scope.columns, parts))
+            }
+            ExprKind::Field(value, name) => access_field(self.expr(value, scope)?, name),
+            ExprKind::Subscript(value, index) => {
+                let (value, index) = (self.expr(value, scope)?, self.expr(index, scope)?);
+                let has_fields = |data_type: &DataType| matches!(data_type, DataType::Struct(_));
+                let takes_name = has_fields(&value.data_type)
+                    || matches!(&value.data_type, DataType::List(item) if has_fields(item.data_type()));
+                if takes_name && let Some(name) = index.as_string() {
+                    return access_field(value, name);
+                }
+                self.usage.may_fail = true;
+                self.typed_call("spark_subscript", &[value, index])
+            }
+            ExprKind::Unary("NOT", operand) => Ok(negate(&self.condition(operand, scope, "NOT")?)),
+            ExprKind::Unary(operator, operand) => arithmetic::unary(operator, self.expr(operand, scope)?),
+            ExprKind::Binary(operator, left, right) => {
+                let (left, right) = (self.expr(left, scope)?, self.expr(right, scope)?);
+                self.usage.may_fail |= is_listed("/ % div", operator) && !matches!(right.form, Form::Literal(_));
+                match *operator {
+                    "=" | "<=>" | "<" | "<=" | ">" | ">=" => compare(operator, left, right),
+                    "<<" => self.typed_call("spark_shiftleft", &[left, right]),
+                    ">>" => self.typed_call("spark_shiftright", &[left, right]),
+                    ">>>" => self.typed_call("spark_shiftrightunsigned", &[left, right]),
+                    _ => arithmetic::binary(operator, left, right, /* is_try */ false),
+                }
+            }
+            ExprKind::Chain("||", operands) => {
+                let operands = self.exprs(operands, scope)?;
+                self.typed_call("spark_concat", &operands)
+            }
+            ExprKind::Chain(operator, operands) => self.connective(operator, operands, scope),
+            ExprKind::IsNull { value, is_negated } => Ok(test_null(&self.expr(value, scope)?, *is_negated)),
+            ExprKind::Between(operands) => {
+                let value = self.expr(&operands[0], scope)?;
+                let above = compare(">=", value.clone(), self.expr(&operands[1], scope)?)?;
+                Ok(Value::boolean(format!("({} AND {})", above.sql, compare("<=", value, self.expr(&operands[2], scope)?)?.sql)))
+            }
+            ExprKind::InList(value, items) => self.in_list(value, items, scope),
+            ExprKind::InQuery(value, query) => self.in_query(value, query, scope),
+            ExprKind::Like(like) => self.like(like, scope),
+            ExprKind::Case { operand, branches, otherwise } => {
+                let operand = operand.as_ref().map(|operand| self.expr(operand, scope)).transpose()?;
+                let (mut conditions, mut results) = (Vec::new(), Vec::new());
+                for (when, then) in branches {
+                    self.charge(operand.as_ref().map_or(0, |operand| operand.sql.len()))?;
+                    conditions.push(match &operand {
+                        Some(operand) => compare("=", operand.clone(), self.expr(when, scope)?)?,
+                        None => self.condition(when, scope, "WHEN")?,
+                    });
+                    results.push(self.expr(then, scope)?);
+                }
+                results.extend(otherwise.as_ref().map(|otherwise| self.expr(otherwise, scope)).transpose()?);
+                case(&conditions, results, "CASE")
+            }
+            ExprKind::Cast { value, target, is_try } => {
+                let value = self.expr(value, scope)?;
+                self.cast(value, target, *is_try)
+            }
+            ExprKind::Call(call) => self.call(call, scope),
+            ExprKind::Row(items) => self.struct_fields(items, scope).map(Value::named_struct),
+            ExprKind::Exists(query) => Ok(Value::boolean(format!("(EXISTS ({}))", self.query(query, Some(&scope))?.sql))),
+            ExprKind::Subquery(query) => {
+                let rows = self.query(query, Some(&scope))?;
+                check_width(1, rows.columns.len(), "a scalar subquery")?;
+                Ok(Value::new(format!("({})", rows.sql), rows.columns[0].data_type.clone()))
+            }
+            ExprKind::Star { .. } => reject("`*` is not allowed here", "name a column"),
+            ExprKind::Named(_, name) => {
+                unsupported(&format!("the named argument `{name}`"), "pass the arguments by position, separated by commas")
+            }
+            ExprKind::Lambda(..) => reject("a lambda is not allowed here", "pass it to a function such as transform or filter"),
+        }
+    }
+
+    fn parameter(&self, name: &str) -> SqlResult<Value> {
+        let is_plain = name.chars().all(|c| c.is_alphanumeric() || c == '_');
+        let Some(data_type) = self.catalog.parameter_type(name).filter(|_| is_plain) else {
+            return reject(format!("unknown parameter `${name}`"), "define it under `params`, or with --param");
+        };
+        let bound = |bound_type: DataType| Value::new(format!("${name}"), bound_type);
+        Ok(match data_type {
+            DataType::Int32 => bound(DataType::Int64).native_cast(&data_type),
+            DataType::Timestamp(..) => bound(DataType::Null).coerce(&data_type),
+            other => bound(other),
+        })
+    }
+
+    pub(super) fn cast(&mut self, value: Value, target: &DataType, is_try: bool) -> SqlResult<Value> {
+        // The result depends on the interval's units, which are known only in these cases.
+        if contains_type(&value.data_type, is_interval) && value.data_type != DAYS && !matches!(value.form, Form::Elapsed) {
+            return unsupported("a cast of this interval", "divide it by a unit, as in i DIV INTERVAL 1 HOUR");
+        }
+        if !can_cast(&value.data_type, target) {
+            return reject(
+                format!("cannot cast {} to {}", type_name(&value.data_type), type_name(target)),
+                "Spark's ANSI mode has no such cast; use a conversion function",
+            );
+        }
+        self.usage.may_fail |= !is_try && *target != DataType::Utf8 && !matches!(value.form, Form::Literal(_));
+        Ok(Value { form: Form::Other, ..value.spark_cast(target, is_try) })
+    }
+
+    /// Returns the fields of `struct(…)`. One that has no name of its own is named after its position.
+    pub(super) fn struct_fields(&mut self, items: &[Expr], scope: Scope<'_>) -> SqlResult<Vec<(String, Value)>> {
+        let mut fields = Vec::new();
+        for item in items {
+            let (name, value) = match &item.kind {
+                ExprKind::Star { target, except } => {
+                    fields.extend(self.expand_star(target, except, scope)?.into_iter().map(|column| (column.name, column.value)));
+                    continue;
+                }
+                ExprKind::Named(value, name) => (Some(name), &**value),
+                ExprKind::Name(parts) => (parts.last(), item),
+                ExprKind::Field(_, name) => (Some(name), item),
+                ExprKind::Subscript(_, key) => {
+                    (if let ExprKind::Literal(Literal::String(name)) = &key.kind { Some(name) } else { None }, item)
+                }
+                _ => (None, item),
+            };
+            fields.push((name.cloned().unwrap_or_else(|| format!("col{}", fields.len() + 1)), self.expr(value, scope)?));
+        }
+        Ok(fields)
+    }
+}
+
+/// Evaluates an expression that must be a constant integer.
+pub(super) fn constant_integer(expr: &Expr, place: &str) -> SqlResult<i64> {
+    let number = match &expr.kind {
+        ExprKind::Binary(operator @ ("+" | "-" | "*"), left, right) => {
+            let (left, right) = (constant_integer(left, place)?, constant_integer(right, place)?);
+            match *operator {
+                "+" => left.checked_add(right),
+                "-" => left.checked_sub(right),
+                _ => left.checked_mul(right),
+            }
+        }
+        ExprKind::Literal(literal) => Value::literal(literal.clone()).as_integer(),
+        _ => None,
+    };
+    number.map_or_else(|| reject(format!("{place} must be a constant integer"), "write a number"), Ok)
+}
+
+pub(super) fn test_null(value: &Value, is_negated: bool) -> Value {
+    Value::boolean(format!("({} IS {}NULL)", value.sql, if is_negated { "NOT " } else { "" }))
+}
+
+/// Builds a CASE from one or more conditions. An additional result is the ELSE branch.
+pub(super) fn case(conditions: &[Value], results: Vec<Value>, place: &str) -> SqlResult<Value> {
+    let results = unify(results, place)?;
+    let mut clauses: Vec<String> =
+        conditions.iter().zip(&results).map(|(when, then)| format!("WHEN {} THEN {}", when.sql, then.sql)).collect();
+    clauses.extend(results.get(conditions.len()).map(|otherwise| format!("ELSE {}", otherwise.sql)));
+    Ok(Value::new(format!("CASE {} END", clauses.join(" ")), results[0].data_type.clone()))
+}

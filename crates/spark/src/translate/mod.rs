@@ -1,0 +1,121 @@
+//! Translates a Spark query to the text of an equivalent query in Sheaf's default dialect.
+//!
+//! The translator resolves every name and derives every type by Spark's rules. Its output leaves nothing to the default
+//! dialect's own rules: tables have unique aliases, columns are qualified and quoted, `*` is expanded, and casts and null
+//! orderings are explicit. It keeps native operators where they mean the same, so that joins, predicate pushdown and
+//! pruning work as they do for any other query.
+
+mod aggregates;
+mod arithmetic;
+mod calls;
+mod column_names;
+mod expressions;
+mod from;
+mod generators;
+mod pivot;
+mod predicates;
+mod queries;
+mod scope;
+mod select;
+mod value;
+mod windows;
+
+use std::collections::{HashMap, HashSet};
+
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::execution::SessionState;
+use queries::Rows;
+use scope::Usage;
+
+use crate::error::{SparkSqlError, SqlResult, reject};
+use crate::syntax::{self, MAX_SQL_BYTES};
+
+/// The maximum total length of all intermediate results. Aliases and `*` can make it grow much faster than the query.
+const MAX_WORK_BYTES: usize = 64 << 20;
+
+/// The tables, parameters and functions that a query can use.
+pub trait SparkCatalog {
+    /// Returns the name and schema of each table and view.
+    fn tables(&self) -> &[(String, SchemaRef)];
+    /// Returns the session in which the translation will be planned.
+    fn session(&self) -> &SessionState;
+    /// Returns the type of a parameter, or `None` if it does not exist.
+    fn parameter_type(&self, name: &str) -> Option<DataType>;
+    /// Returns whether the user defined a scalar function of this name.
+    fn is_user_function(&self, name: &str) -> bool;
+    /// Returns the type of an expression in the default dialect, or the planner's error message.
+    fn expression_type(&self, sql: &str, columns: Schema) -> Result<DataType, String>;
+}
+
+/// A query in the default dialect.
+#[derive(Debug)]
+pub struct TranslatedQuery {
+    /// The text of the query. Parameters remain placeholders.
+    pub sql: String,
+    /// The result's columns, with [canonical types](crate::types::canonical_type).
+    pub schema: Schema,
+}
+
+/// Translates one Spark query, which is given without the dialect marker.
+pub fn translate(sql: &str, catalog: &dyn SparkCatalog) -> Result<TranslatedQuery, SparkSqlError> {
+    let (query, _) = syntax::parse(sql)?;
+    let mut translator = Translator {
+        catalog,
+        ctes: Vec::new(),
+        cte_names: UniqueNames::default(),
+        aliases: UniqueNames::default(),
+        usage: Usage::default(),
+        work_bytes: 0,
+    };
+    for (name, _) in catalog.tables() {
+        translator.cte_names.add(name);
+    }
+    let rows = translator.query(&query, None)?;
+    let fields: Vec<Field> = rows.columns.into_iter().map(|column| Field::new(column.sql_name, column.data_type, true)).collect();
+    Ok(TranslatedQuery { sql: rows.sql, schema: Schema::new(fields) })
+}
+
+struct Translator<'a> {
+    catalog: &'a dyn SparkCatalog,
+    /// The CTEs in scope, innermost last. The SQL of each is its name in the translation.
+    ctes: Vec<(String, Rows)>,
+    cte_names: UniqueNames,
+    /// The table aliases of the translation.
+    aliases: UniqueNames,
+    /// The properties of the expression that is being translated, so far.
+    usage: Usage,
+    work_bytes: usize,
+}
+
+impl Translator<'_> {
+    /// Accounts for an intermediate result of this length, and enforces the limits on size.
+    fn charge(&mut self, bytes: usize) -> SqlResult<()> {
+        self.work_bytes += bytes + 64;
+        if bytes > MAX_SQL_BYTES || self.work_bytes > MAX_WORK_BYTES {
+            return reject(
+                format!("the query is too large once its aliases and `*` are expanded; the limit is {MAX_SQL_BYTES} bytes"),
+                "compute expressions that are used repeatedly in a subquery, or split the query into views",
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Makes names unique by numbering repetitions: `a`, `a_2`.
+#[derive(Default)]
+struct UniqueNames {
+    taken: HashSet<String>,
+    last_numbers: HashMap<String, usize>,
+}
+
+impl UniqueNames {
+    fn add(&mut self, name: &str) -> String {
+        let mut candidate = name.to_owned();
+        while !self.taken.insert(candidate.clone()) {
+            let number = self.last_numbers.entry(name.to_owned()).or_insert(1);
+            *number += 1;
+            candidate = format!("{name}_{number}");
+        }
+        candidate
+    }
+}

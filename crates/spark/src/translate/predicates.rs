@@ -1,0 +1,129 @@
+//! Translates comparisons, AND, OR, IN and LIKE.
+
+use arrow::datatypes::DataType;
+
+use super::Translator;
+use super::scope::{Scope, Usage};
+use super::value::{Form, Value, check_width, join_sql, unify, widen};
+use crate::error::SqlResult;
+use crate::syntax::ast::{Expr, ExprKind, Like, Query};
+use crate::types::{list_of, struct_of};
+
+/// Returns the type with its struct fields named by position, because comparisons ignore their names.
+fn without_field_names(data_type: &DataType) -> DataType {
+    match data_type {
+        DataType::List(item) => list_of(without_field_names(item.data_type())),
+        DataType::Struct(fields) => struct_of(
+            fields
+                .iter()
+                .enumerate()
+                .map(|(index, field)| (format!("col{index}"), without_field_names(field.data_type())))
+                .collect(),
+        ),
+        other => other.clone(),
+    }
+}
+
+/// Converts values to one type in which the default dialect compares them as Spark does.
+fn to_comparable(values: Vec<Value>, place: &str) -> SqlResult<Vec<Value>> {
+    if !values.iter().any(|value| value.data_type.is_nested()) {
+        return unify(values, place);
+    }
+    let common =
+        values.iter().try_fold(DataType::Null, |common, value| widen(&common, &without_field_names(&value.data_type), place))?;
+    values.into_iter().map(|value| value.coerce(&common).into_sort_key()).collect()
+}
+
+pub(super) fn compare(operator: &str, left: Value, right: Value) -> SqlResult<Value> {
+    let has_decimal = left.data_type.is_decimal() || right.data_type.is_decimal();
+    let sides = [left, right].map(|side| if has_decimal && side.as_integer().is_some() { side.into_decimal() } else { side });
+    let sides = to_comparable(sides.into(), &format!("`{operator}`"))?;
+    Ok(Value::boolean(format!(
+        "({} {} {})",
+        sides[0].sql,
+        if operator == "<=>" { "IS NOT DISTINCT FROM" } else { operator },
+        sides[1].sql
+    )))
+}
+
+pub(super) fn negate(condition: &Value) -> Value {
+    Value::boolean(format!("(NOT {})", condition.sql))
+}
+
+/// Joins one or more conditions with AND or OR.
+pub(super) fn connect(operator: &str, conditions: &[Value]) -> Value {
+    let terms: Vec<&str> = conditions.iter().map(|condition| condition.sql.as_str()).collect();
+    Value::boolean(if let [only] = terms[..] { only.to_owned() } else { format!("({})", terms.join(&format!(" {operator} "))) })
+}
+
+impl Translator<'_> {
+    /// Translates AND or OR.
+    ///
+    /// Spark skips the remaining operands of a row once its result is known, so `n <> 0 AND 1 / n > 2` never fails. An
+    /// operand that may fail is therefore guarded by the earlier ones. Only those that read no other columns are used, so
+    /// that the operand can still be pushed down, and does not come to depend on a model's label.
+    pub(super) fn connective(&mut self, operator: &str, operands: &[Expr], scope: Scope<'_>) -> SqlResult<Value> {
+        let (mut earlier, mut terms) = (Vec::<(Value, Usage)>::new(), Vec::new());
+        let decided = if operator == "AND" { "IS FALSE" } else { "IS TRUE" };
+        for operand in operands {
+            let (value, usage) = self.tracked_expr(operand, scope)?;
+            let value = value.into_boolean(operator)?;
+            let has_two_tables = usage.columns.first().map(|column| &column.0) != usage.columns.last().map(|column| &column.0);
+            let is_join_key = operator == "AND" && has_two_tables && matches!(operand.kind, ExprKind::Binary("=" | "<=>", ..));
+            let needs_guard = usage.may_fail && !usage.spans_queries && !is_join_key;
+            let guards = earlier
+                .iter()
+                .filter(|(_, other)| needs_guard && !other.spans_queries && other.columns.is_subset(&usage.columns));
+            let skips: Vec<String> = guards.map(|(guard, _)| format!("WHEN {} {decided} THEN NULL", guard.sql)).collect();
+            let term = if skips.is_empty() {
+                value.clone()
+            } else {
+                Value::boolean(format!("CASE {} ELSE {} END", skips.join(" "), value.sql))
+            };
+            self.charge(term.sql.len())?;
+            terms.push(term);
+            earlier.push((value, usage));
+        }
+        Ok(connect(operator, &terms))
+    }
+
+    pub(super) fn in_list(&mut self, value: &Expr, items: &[Expr], scope: Scope<'_>) -> SqlResult<Value> {
+        let mut values = vec![self.expr(value, scope)?];
+        values.extend(self.exprs(items, scope)?);
+        let values = to_comparable(values, "IN")?;
+        Ok(Value::boolean(format!("({} IN ({}))", values[0].sql, join_sql(&values[1..]))))
+    }
+
+    pub(super) fn in_query(&mut self, value: &Expr, query: &Query, scope: Scope<'_>) -> SqlResult<Value> {
+        let (values, rows) = (self.exprs(value.row_items(), scope)?, self.query(query, Some(&scope))?);
+        check_width(values.len(), rows.columns.len(), "the subquery of IN")?;
+        let (mut subquery, mut relation, mut keys) = (rows.sql.clone(), self.derived_table(rows, None)?, Vec::new());
+        for (value, column) in values.into_iter().zip(&mut relation.columns) {
+            let mut sides = to_comparable(vec![value, column.value.clone()], "IN")?;
+            column.value = sides.remove(1);
+            keys.extend(sides);
+        }
+        if relation.columns.iter().any(|column| !matches!(column.value.form, Form::Column(_))) {
+            subquery = relation.into_rows().sql;
+        }
+        Ok(Value::boolean(format!("(({}) IN ({subquery}))", join_sql(&keys))))
+    }
+
+    pub(super) fn like(&mut self, like: &Like, scope: Scope<'_>) -> SqlResult<Value> {
+        let (value, mut tests) = (self.expr(&like.value, scope)?, Vec::new());
+        for pattern in &like.patterns {
+            let pattern = self.expr(pattern, scope)?;
+            let is_simple = like.escape.is_none() && pattern.as_string().is_some_and(|text| !text.contains('\\'));
+            let test = if like.function == "like" && is_simple && value.data_type == DataType::Utf8 {
+                Value::boolean(format!("({} LIKE {})", value.sql, pattern.sql))
+            } else {
+                let args: Vec<Value> =
+                    [value.clone(), pattern].into_iter().chain(like.escape.as_deref().map(Value::string)).collect();
+                self.typed_call(&format!("spark_{}", like.function), &args)?
+            };
+            self.charge(test.sql.len())?;
+            tests.push(if like.is_negated { negate(&test) } else { test });
+        }
+        Ok(connect(if like.needs_all { "AND" } else { "OR" }, &tests))
+    }
+}

@@ -1,0 +1,163 @@
+//! Translates whole queries: WITH, set operations, LIMIT and OFFSET.
+
+use std::collections::HashSet;
+
+use arrow::datatypes::DataType;
+
+use super::scope::{Column, Scope, Usage};
+use super::value::{Form, check_comparable, check_width, quote_name, widen};
+use super::{Translator, UniqueNames};
+use crate::error::{SqlResult, reject};
+use crate::syntax::ast::{Query, QueryBody, SortKey, TableAlias};
+use crate::syntax::with_stack;
+
+/// A translated query.
+#[derive(Clone)]
+pub(super) struct Rows {
+    pub sql: String,
+    pub columns: Vec<OutputColumn>,
+    /// Whether the query, or a subquery whose order it would keep in Spark, has ORDER BY.
+    pub is_sorted: bool,
+}
+
+#[derive(Clone)]
+pub(super) struct OutputColumn {
+    /// The name in Spark, which need not be unique.
+    pub name: String,
+    /// The unique name in the translation.
+    pub sql_name: String,
+    pub data_type: DataType,
+}
+
+impl OutputColumn {
+    pub fn new(name: &str, data_type: DataType) -> Self {
+        Self { name: name.to_owned(), sql_name: name.to_owned(), data_type }
+    }
+}
+
+impl Rows {
+    fn types(&self) -> Vec<DataType> {
+        self.columns.iter().map(|column| column.data_type.clone()).collect()
+    }
+}
+
+/// Returns the query `keyword columns FROM from`. A repeated name gets a number.
+pub(super) fn project(keyword: &str, columns: &[Column], from: &str) -> Rows {
+    let mut names = UniqueNames { taken: columns.iter().map(|column| column.name.clone()).collect(), ..UniqueNames::default() };
+    let (mut seen, mut items, mut outputs) = (HashSet::new(), Vec::new(), Vec::new());
+    for Column { name, value, .. } in columns {
+        let sql_name = if seen.insert(name) { name.clone() } else { names.add(name) };
+        // Only columns without an alias can be bundled when a wide table is planned.
+        let is_bare = matches!(&value.form, Form::Column(column) if *column == sql_name);
+        items.push(if is_bare { value.sql.clone() } else { format!("{} AS {}", value.sql, quote_name(&sql_name)) });
+        outputs.push(OutputColumn { name: name.clone(), sql_name, data_type: value.data_type.clone() });
+    }
+    let sql = format!("{keyword} {}{}{from}", items.join(", "), if from.is_empty() { "" } else { " FROM " });
+    Rows { sql, columns: outputs, is_sorted: false }
+}
+
+impl Translator<'_> {
+    pub(super) fn query(&mut self, query: &Query, outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
+        let (usage, cte_count) = (std::mem::take(&mut self.usage), self.ctes.len());
+        let rows = with_stack(|| self.query_clauses(query, outer));
+        self.usage = Usage { spans_queries: true, ..usage };
+        self.ctes.truncate(cte_count);
+        rows
+    }
+
+    fn query_clauses(&mut self, query: &Query, outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
+        let mut definitions = Vec::new();
+        for (alias, definition) in &query.ctes {
+            // The name is unique and plain, so that it cannot hide a table or another CTE.
+            let sql_name = quote_name(
+                &self
+                    .cte_names
+                    .add(&format!("cte_{}", alias.name.replace(|c: char| !c.is_ascii_alphanumeric(), "_").to_lowercase())),
+            );
+            let rows = if query.is_recursive {
+                self.recursive_cte(alias, &sql_name, definition, outer)?
+            } else {
+                self.query(definition, outer)?
+            };
+            definitions.push(format!("{sql_name} AS ({})", rows.sql));
+            self.define_cte(alias, &sql_name, rows)?;
+        }
+        let mut rows = self.body(&query.body, &query.order_by, outer)?;
+        if !definitions.is_empty() {
+            rows.sql =
+                format!("WITH {}{} {}", if query.is_recursive { "RECURSIVE " } else { "" }, definitions.join(", "), rows.sql);
+        }
+        for (keyword, count) in [("LIMIT", &query.limit), ("OFFSET", &query.offset)] {
+            if let Some(count) = count {
+                rows.sql += &format!(" {keyword} {}", self.row_count(count, keyword)?);
+            }
+        }
+        self.charge(rows.sql.len())?;
+        Ok(rows)
+    }
+
+    fn define_cte(&mut self, alias: &TableAlias, sql_name: &str, mut rows: Rows) -> SqlResult<()> {
+        if !alias.columns.is_empty() {
+            check_width(rows.columns.len(), alias.columns.len(), &format!("the list of aliases of `{}`", alias.name))?;
+        }
+        for (column, name) in rows.columns.iter_mut().zip(&alias.columns) {
+            column.name.clone_from(name);
+        }
+        self.ctes.push((alias.name.clone(), Rows { sql: sql_name.to_owned(), ..rows }));
+        Ok(())
+    }
+
+    /// Translates a CTE of WITH RECURSIVE. The first operand of its UNION defines the columns that the others may read.
+    fn recursive_cte(&mut self, alias: &TableAlias, sql_name: &str, query: &Query, outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
+        let QueryBody::SetOperations(first, _) = &query.body else { return self.query(query, outer) };
+        let anchor = self.body(first, &[], outer)?;
+        let types = anchor.types();
+        self.define_cte(alias, sql_name, anchor)?;
+        let rows = self.query(query, outer)?;
+        if rows.sql.contains(sql_name) && rows.types() != types {
+            return reject(
+                format!("the recursive part of `{}` has wider types than its first part", alias.name),
+                "cast the columns of the first part",
+            );
+        }
+        Ok(rows)
+    }
+
+    fn body(&mut self, body: &QueryBody, order_by: &[SortKey], outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
+        let rows = match body {
+            QueryBody::Select(select) => return self.select(select, order_by, outer),
+            QueryBody::Nested(query) => self.query(query, outer).map(|rows| Rows { sql: format!("({})", rows.sql), ..rows })?,
+            QueryBody::SetOperations(first, rest) => self.set_operations(first, rest, outer)?,
+        };
+        if order_by.is_empty() { Ok(rows) } else { self.sort_rows(rows, order_by, outer) }
+    }
+
+    fn set_operations(&mut self, first: &QueryBody, rest: &[(String, QueryBody)], outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
+        let mut left = self.body(first, &[], outer)?;
+        for (operator, operand) in rest {
+            let right = self.body(operand, &[], outer)?;
+            check_width(left.columns.len(), right.columns.len(), &format!("an operand of {operator}"))?;
+            let pairs = left.columns.iter().zip(&right.columns);
+            let types = pairs.map(|(a, b)| widen(&a.data_type, &b.data_type, operator)).collect::<SqlResult<Vec<_>>>()?;
+            if operator != "UNION ALL" {
+                types.iter().try_for_each(check_comparable)?;
+            }
+            let operand_sql = format!(" {operator} ({})", self.coerce_rows(right, &types)?.sql);
+            self.charge(operand_sql.len())?;
+            left = self.coerce_rows(left, &types)?;
+            left.sql += &operand_sql;
+        }
+        Ok(left)
+    }
+
+    fn coerce_rows(&mut self, rows: Rows, types: &[DataType]) -> SqlResult<Rows> {
+        if rows.types() == types {
+            return Ok(rows);
+        }
+        let mut relation = self.derived_table(rows, None)?;
+        for (column, data_type) in relation.columns.iter_mut().zip(types) {
+            column.value = column.value.clone().coerce(data_type);
+        }
+        Ok(relation.into_rows())
+    }
+}

@@ -1,0 +1,239 @@
+//! Name resolution, which ignores case: columns, struct fields, lambda variables, aliases and `*`.
+
+use std::collections::BTreeSet;
+
+use arrow::datatypes::{DataType, Field, Fields};
+use sheaf_learn::suggest::closest_name;
+
+use super::Translator;
+use super::value::{Form, Value};
+use crate::error::{SparkSqlError, SqlResult, reject};
+use crate::syntax::ast::Select;
+use crate::syntax::is_same_name;
+use crate::types::{list_of, map_types, type_name};
+
+/// A name that an expression can use.
+#[derive(Clone)]
+pub(super) struct Column {
+    /// The qualifier, or an empty string.
+    pub table: String,
+    pub name: String,
+    pub value: Value,
+    /// Whether `*` omits the column, as it does the second copy of a USING key.
+    pub is_hidden: bool,
+    /// The properties of the expression, if the name is an alias in a select list.
+    pub usage: Option<Box<Usage>>,
+}
+
+impl Column {
+    pub fn new(table: &str, name: String, value: Value) -> Self {
+        Self { table: table.to_owned(), name, value, is_hidden: false, usage: None }
+    }
+}
+
+/// The properties of an expression.
+#[derive(Clone, Default)]
+pub(super) struct Usage {
+    /// The qualifier and name of each column that it reads.
+    pub columns: BTreeSet<(String, String)>,
+    pub has_aggregate: bool,
+    pub has_window: bool,
+    /// Whether it has a subquery or refers to an outer query.
+    pub spans_queries: bool,
+    /// Whether it fails for ordinary values, as a division does.
+    pub may_fail: bool,
+}
+
+impl Usage {
+    pub fn merge(&mut self, other: &Self) {
+        self.columns.extend(other.columns.iter().cloned());
+        self.has_aggregate |= other.has_aggregate;
+        self.has_window |= other.has_window;
+        self.spans_queries |= other.spans_queries;
+        self.may_fail |= other.may_fail;
+    }
+}
+
+/// The context of an expression.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Scope<'a> {
+    /// The lambda variables, innermost last.
+    pub variables: &'a [Column],
+    /// The columns of the FROM clause.
+    pub columns: &'a [Column],
+    /// The items of the select list.
+    pub aliases: &'a [Column],
+    /// Whether aliases take precedence over columns, as in ORDER BY.
+    pub prefers_aliases: bool,
+    pub outer: Option<&'a Scope<'a>>,
+    pub select: Option<&'a Select>,
+    /// Whether the FROM clause reads a subquery with ORDER BY.
+    pub has_sorted_input: bool,
+    /// The condition that PIVOT adds to each aggregate.
+    pub pivot_filter: Option<&'a str>,
+}
+
+impl<'a> Scope<'a> {
+    pub fn new(columns: &'a [Column], outer: Option<&'a Scope<'a>>) -> Self {
+        Self { columns, outer, ..Self::default() }
+    }
+}
+
+/// Returns the position of the column that a name starts with, and the number of parts that denote it.
+pub(super) fn find_column(columns: &[Column], parts: &[String]) -> SqlResult<Option<(usize, usize)>> {
+    for (is_hidden, length) in [(false, 2), (false, 1), (true, 2), (true, 1)] {
+        let Some(name) = parts.get(length - 1) else { continue };
+        let is_match = |column: &Column| {
+            column.is_hidden == is_hidden
+                && is_same_name(&column.name, name)
+                && (length == 1 || is_same_name(&column.table, &parts[0]))
+        };
+        let Some(index) = columns.iter().position(is_match) else { continue };
+        if columns[index + 1..].iter().any(|other| is_match(other) && other.value.sql != columns[index].value.sql) {
+            return reject(
+                format!("the name `{}` is ambiguous", parts[..length].join(".")),
+                "qualify it with its table, or rename one of the columns; names ignore case in the Spark dialect",
+            );
+        }
+        return Ok(Some((index, length)));
+    }
+    Ok(None)
+}
+
+/// Does the same as [`find_column`] for a column that must exist.
+pub(super) fn require_column(columns: &[Column], parts: &[String]) -> SqlResult<(usize, usize)> {
+    find_column(columns, parts)?.ok_or_else(|| unknown_column(columns, parts))
+}
+
+pub(super) fn unknown_column(columns: &[Column], parts: &[String]) -> SparkSqlError {
+    let is_qualified = parts.len() > 1 && columns.iter().any(|column| is_same_name(&column.table, &parts[0]));
+    let name = &parts[usize::from(is_qualified)];
+    let names: Vec<&str> = columns.iter().filter(|column| !column.is_hidden).map(|column| column.name.as_str()).collect();
+    let error = SparkSqlError::new(format!("column `{}` not found", parts.join(".")), suggest(name, &names, "columns"));
+    SparkSqlError { unknown_column: Some(name.clone()), ..error }
+}
+
+/// Returns the hint for an unknown name.
+pub(super) fn suggest(name: &str, known: &[&str], kind: &str) -> String {
+    match closest_name(name, known.iter().copied()) {
+        Some(closest) => format!("did you mean `{closest}`?"),
+        None if known.is_empty() => format!("no {kind} are in scope here"),
+        None if known.len() > 20 => format!("known {kind}: {}, …", known[..20].join(", ")),
+        None => format!("known {kind}: {}", known.join(", ")),
+    }
+}
+
+fn find_field<'a>(fields: &'a Fields, name: &str) -> SqlResult<&'a Field> {
+    let mut matches = fields.iter().filter(|field| is_same_name(field.name(), name));
+    match (matches.next(), matches.next()) {
+        (Some(field), None) => Ok(field.as_ref()),
+        (Some(_), Some(_)) => reject(format!("the field `{name}` is ambiguous"), "names ignore case in the Spark dialect"),
+        _ => {
+            let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
+            reject(format!("the struct has no field `{name}`"), suggest(name, &names, "fields"))
+        }
+    }
+}
+
+/// Translates `value.name` for a struct, an array of structs or a map.
+pub(super) fn access_field(value: Value, name: &str) -> SqlResult<Value> {
+    if let DataType::Struct(fields) = &value.data_type {
+        return find_field(fields, name).map(|field| value.field(field.name(), field.data_type()));
+    }
+    let (key, result_type) = if let DataType::List(item) = &value.data_type
+        && let DataType::Struct(fields) = item.data_type()
+    {
+        find_field(fields, name).map(|field| (Value::string(field.name()), list_of(field.data_type().clone())))?
+    } else if let Some((_, value_type)) = map_types(&value.data_type) {
+        (Value::string(name), value_type.clone())
+    } else {
+        return reject(
+            format!("a value of the type {} has no field `{name}`", type_name(&value.data_type)),
+            "to read JSON text, use get_json_object or from_json",
+        );
+    };
+    Ok(Value::call("spark_subscript", &[value, key], result_type))
+}
+
+/// Removes the columns and nested fields of `* EXCEPT (…)`.
+fn remove_columns(mut columns: Vec<Column>, except: &[Vec<String>]) -> SqlResult<Vec<Column>> {
+    for path in except {
+        let (index, length) = require_column(&columns, path)?;
+        if length == path.len() {
+            columns.remove(index);
+            continue;
+        }
+        let fields = remove_columns(to_columns(columns[index].value.fields()), &[path[length..].to_vec()])?;
+        columns[index].value = Value::named_struct(fields.into_iter().map(|field| (field.name, field.value)).collect());
+        if columns[index].value.sql.len() > crate::syntax::MAX_SQL_BYTES {
+            return reject("`* EXCEPT` removes too many fields of one struct", "list the remaining fields in struct(…)");
+        }
+    }
+    Ok(columns)
+}
+
+pub(super) fn to_columns(values: Vec<(String, Value)>) -> Vec<Column> {
+    values.into_iter().map(|(name, value)| Column::new("", name, value)).collect()
+}
+
+impl Translator<'_> {
+    /// Returns the value of a name, or `None` if nothing in scope has it.
+    pub(super) fn resolve(&mut self, parts: &[String], scope: Scope<'_>) -> SqlResult<Option<Value>> {
+        let Some((value, length)) = self.resolve_prefix(parts, scope)? else { return Ok(None) };
+        parts[length..].iter().try_fold(value, |value, field| access_field(value, field)).map(Some)
+    }
+
+    fn resolve_prefix(&mut self, parts: &[String], scope: Scope<'_>) -> SqlResult<Option<(Value, usize)>> {
+        if let Some(variable) = scope.variables.iter().rfind(|variable| is_same_name(&variable.name, &parts[0])) {
+            self.record_use(variable);
+            return Ok(Some((variable.value.clone(), 1)));
+        }
+        // In `t.a`, a table `t` takes precedence over an alias `t`.
+        let is_qualified = parts.len() > 1 && scope.columns.iter().any(|column| is_same_name(&column.table, &parts[0]));
+        for columns in
+            if scope.prefers_aliases && !is_qualified { [scope.aliases, scope.columns] } else { [scope.columns, scope.aliases] }
+        {
+            if let Some((index, length)) = find_column(columns, parts)? {
+                self.record_use(&columns[index]);
+                return Ok(Some((columns[index].value.clone(), length)));
+            }
+        }
+        for outer in std::iter::successors(scope.outer, |outer| outer.outer) {
+            if let Some((index, length)) = find_column(outer.columns, parts)? {
+                self.usage.spans_queries = true;
+                return Ok(Some((Value { form: Form::Other, ..outer.columns[index].value.clone() }, length)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn record_use(&mut self, column: &Column) {
+        match &column.usage {
+            Some(usage) => self.usage.merge(usage),
+            None => self.usage.columns.extend([(column.table.clone(), column.name.clone())]),
+        }
+    }
+
+    /// Returns the columns of `*`, `table.*` or `struct.*`.
+    pub(super) fn expand_star(&mut self, target: &[String], except: &[Vec<String>], scope: Scope<'_>) -> SqlResult<Vec<Column>> {
+        let is_selected = |column: &&Column| match target {
+            [] => !column.is_hidden,
+            [table] => is_same_name(&column.table, table),
+            _ => false,
+        };
+        let mut columns: Vec<Column> =
+            scope.columns.iter().filter(is_selected).map(|column| Column { is_hidden: false, ..column.clone() }).collect();
+        if columns.is_empty() && !target.is_empty() {
+            columns = to_columns(self.resolve(target, scope)?.map(|value| value.fields()).unwrap_or_default());
+            if columns.is_empty() {
+                return reject(format!("`{}` is neither a table nor a struct", target.join(".")), "check the name before `.*`");
+            }
+        }
+        self.charge(columns.iter().map(|column| column.value.sql.len()).sum())?;
+        let columns = remove_columns(columns, except)?;
+        for column in &columns {
+            self.record_use(column);
+        }
+        Ok(columns)
+    }
+}

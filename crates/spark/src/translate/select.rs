@@ -1,0 +1,221 @@
+//! Translates a SELECT with its ORDER BY. Aliases and positions are replaced by the expressions that they stand for.
+
+use std::collections::{BTreeSet, HashSet};
+
+use arrow::datatypes::DataType;
+
+use super::Translator;
+use super::column_names::output_name;
+use super::from::{Relation, check_column_count, rename};
+use super::generators::as_generator;
+use super::queries::{Rows, project};
+use super::scope::{Column, Scope, Usage};
+use super::value::{Form, Value, check_comparable, quote_name};
+use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
+use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Select, SelectItem, SortKey};
+use crate::syntax::is_same_name;
+
+/// The keys of ORDER BY: the position of each in the select list, and its direction.
+type Ordering = Vec<(usize, String)>;
+
+/// Returns whether an expression is the keyword ALL rather than a column.
+fn is_all(expr: &Expr, scope: Scope<'_>) -> bool {
+    expr.as_identifier().is_some_and(|name| is_same_name(name, "all"))
+        && !scope.columns.iter().chain(scope.aliases).any(|column| is_same_name(&column.name, "all"))
+}
+
+impl Translator<'_> {
+    pub(super) fn select(&mut self, select: &Select, order_by: &[SortKey], outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
+        let mut relation = select.from.as_ref().map(|from| self.relation(from, outer)).transpose()?.unwrap_or_default();
+        self.join_time_windows(&mut relation, select)?;
+        let Relation { sql: mut from, columns, is_sorted } = relation;
+        let input = Scope { select: Some(select), has_sorted_input: is_sorted, ..Scope::new(&columns, outer) };
+        self.usage = Usage::default();
+        let mut items = Vec::new();
+        for item in &select.items {
+            let added =
+                self.select_item(item, &mut from, Scope { aliases: &items, ..input }).map_err(|e| e.at(item.expr.span.start))?;
+            items.extend(added);
+            check_column_count(&items)?;
+        }
+        if items.is_empty() {
+            return reject("the SELECT has no columns", "select at least one");
+        }
+        if self.usage.has_window && select.items.iter().any(|item| as_generator(&item.expr).is_some()) {
+            return unsupported("a generator beside a window function", "move one of them to a subquery");
+        }
+        let scope = Scope { aliases: &items, ..input };
+        let clauses = self.clauses(select, scope)?;
+        let is_sorted = is_sorted && select.group_by.is_empty();
+        let (extended_items, ordering) = self.ordering(order_by, Scope { prefers_aliases: true, ..scope })?;
+        if select.is_distinct {
+            items.iter().try_for_each(|item| check_comparable(&item.value.data_type))?;
+        }
+        // An additional sort key would change which rows are distinct.
+        let sorts_afterwards = select.is_distinct && extended_items.len() > items.len();
+        let keyword = if select.is_distinct { "SELECT DISTINCT" } else { "SELECT" };
+        let mut rows = Rows { is_sorted, ..project(keyword, if sorts_afterwards { &items } else { &extended_items }, &from) };
+        rows.sql += &clauses;
+        if sorts_afterwards { self.sort_rows(rows, order_by, outer) } else { self.append_order(rows, items, &ordering) }
+    }
+
+    fn select_item(&mut self, item: &SelectItem, from: &mut String, scope: Scope<'_>) -> SqlResult<Vec<Column>> {
+        let columns = if let ExprKind::Star { target, except } = &item.expr.kind {
+            self.expand_star(target, except, scope)?
+        } else if let Some(call) = as_generator(&item.expr) {
+            self.select_generator(call, from, scope)?
+        } else {
+            let (value, usage) = self.tracked_expr(&item.expr, scope)?;
+            let name = if item.aliases.is_empty() { output_name(&item.expr) } else { String::new() };
+            vec![Column { usage: Some(Box::new(usage)), ..Column::new("", name, value) }]
+        };
+        rename(columns, "", &item.aliases)
+    }
+
+    /// Translates a generator in the select list, which applies after any aggregation.
+    fn select_generator(&mut self, call: &Call, from: &mut String, scope: Scope<'_>) -> SqlResult<Vec<Column>> {
+        let mut joined = from.clone();
+        let columns = self.generate(&mut joined, call, /* is_outer */ false, scope)?;
+        let Some(select) =
+            scope.select.filter(|select| joined != *from && (self.usage.has_aggregate || !select.group_by.is_empty()))
+        else {
+            *from = joined;
+            return Ok(columns);
+        };
+        let generator_count = select.items.iter().filter_map(|item| as_generator(&item.expr)).count();
+        if call.name != "explode" || columns.len() > 1 || generator_count > 1 {
+            return unsupported(&format!("this use of {} in an aggregation", call.name), "aggregate in a subquery");
+        }
+        let (array, usage) = self.tracked_expr(&call.args[0], scope)?;
+        let element = Value::call("unnest", &[array], columns[0].value.data_type.clone());
+        Ok(vec![Column { usage: Some(Box::new(usage)), ..Column::new("", "col".to_owned(), element) }])
+    }
+
+    /// Returns the SQL of WHERE, GROUP BY, HAVING and QUALIFY.
+    fn clauses(&mut self, select: &Select, scope: Scope<'_>) -> SqlResult<String> {
+        let mut sql = String::new();
+        if let Some(filter) = &select.filter {
+            sql += &format!(" WHERE {}", self.condition(filter, Scope { aliases: &[], ..scope }, "WHERE")?.sql);
+        }
+        let keys = self.grouping_keys(select, scope)?;
+        let list = |positions: &[usize]| {
+            let mut seen = HashSet::new();
+            positions
+                .iter()
+                .map(|position| keys[*position].as_str())
+                .filter(|key| seen.insert(*key))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        if let Some(sets) = &select.grouping_sets {
+            self.charge(sets.iter().flatten().map(|position| keys[*position].len()).sum())?;
+            sql += &format!(" GROUP BY GROUPING SETS (({}))", sets.iter().map(|set| list(set)).collect::<Vec<_>>().join("), ("));
+        } else if !keys.is_empty() {
+            sql += &format!(" GROUP BY {}", list(&(0..keys.len()).collect::<Vec<_>>()));
+        }
+        if let Some(having) = &select.having {
+            // A name is first a grouping column, then an alias, and only then another column.
+            let grouped: BTreeSet<String> = scope
+                .columns
+                .iter()
+                .filter(|column| keys.contains(&column.value.sql))
+                .map(|column| column.name.to_lowercase())
+                .collect();
+            let is_visible = |item: &&Column| {
+                !grouped.contains(&item.name.to_lowercase())
+                    || (matches!(&item.value.form, Form::Column(name) if is_same_name(name, &item.name)))
+            };
+            let aliases: Vec<Column> = scope.aliases.iter().filter(is_visible).cloned().collect();
+            sql += &format!(
+                " HAVING {}",
+                self.condition(having, Scope { aliases: &aliases, prefers_aliases: true, ..scope }, "HAVING")?.sql
+            );
+        }
+        if let Some(qualify) = &select.qualify {
+            sql += &format!(" QUALIFY {}", self.condition(qualify, scope, "QUALIFY")?.sql);
+        }
+        Ok(sql)
+    }
+
+    fn grouping_keys(&mut self, select: &Select, scope: Scope<'_>) -> SqlResult<Vec<String>> {
+        let keys: Vec<Value> = match &select.group_by[..] {
+            [only] if select.grouping_sets.is_none() && is_all(only, scope) => {
+                let items = scope.aliases.iter().filter(|item| item.usage.as_ref().is_none_or(|usage| !usage.has_aggregate));
+                items.map(|item| item.value.clone()).collect()
+            }
+            keys => keys.iter().map(|key| self.key(key, scope)).collect::<SqlResult<_>>()?,
+        };
+        keys.iter().try_for_each(|key| check_comparable(&key.data_type))?;
+        // The default dialect would read a plain number as a position.
+        let is_plain_number = |key: &Value| key.sql.trim_matches(['(', ')']).parse::<i64>().is_ok();
+        Ok(keys
+            .into_iter()
+            .map(|key| if is_plain_number(&key) { key.native_cast(&DataType::Int64).sql } else { key.sql })
+            .collect())
+    }
+
+    /// Translates a key of GROUP BY or ORDER BY, where an integer is a position in the select list.
+    fn key(&mut self, key: &Expr, scope: Scope<'_>) -> SqlResult<Value> {
+        let ExprKind::Literal(Literal::Number(digits, DataType::Int32)) = &key.kind else { return self.expr(key, scope) };
+        let Some(item) = digits.parse::<usize>().ok().and_then(|position| scope.aliases.get(position.checked_sub(1)?)) else {
+            let hint = format!("positions are from 1 to {}", scope.aliases.len());
+            return Err(SparkSqlError::new(format!("the select list has no position {digits}"), hint).at(key.span.start));
+        };
+        self.charge(item.value.sql.len())?;
+        Ok(item.value.clone())
+    }
+
+    /// Returns the select list, followed by the sort keys that it lacks, and the ordering.
+    fn ordering(&mut self, order_by: &[SortKey], scope: Scope<'_>) -> SqlResult<(Vec<Column>, Ordering)> {
+        let (mut items, mut ordering) = (scope.aliases.to_vec(), Ordering::new());
+        if let [only] = order_by
+            && is_all(&only.expr, scope)
+        {
+            return Ok((items, (0..scope.aliases.len()).map(|position| (position, only.options())).collect()));
+        }
+        for key in order_by {
+            let value = self.key(&key.expr, scope)?;
+            let position = items.iter().position(|item| item.value.sql == value.sql).unwrap_or(items.len());
+            if position == items.len() {
+                items.push(Column::new("", "sort_key".to_owned(), value));
+                check_column_count(&items)?;
+            }
+            ordering.push((position, key.options()));
+        }
+        Ok((items, ordering))
+    }
+
+    /// Appends ORDER BY to a SELECT. Its columns after `items` are only sort keys, and are dropped.
+    fn append_order(&mut self, mut rows: Rows, mut items: Vec<Column>, ordering: &[(usize, String)]) -> SqlResult<Rows> {
+        if ordering.is_empty() {
+            return Ok(rows);
+        }
+        let is_wrapped =
+            ordering.iter().any(|(position, _)| items.get(*position).is_none_or(|item| item.value.data_type.is_nested()));
+        if is_wrapped {
+            let relation = self.derived_table(rows, None)?;
+            rows = project("SELECT", &relation.columns[..items.len()], &relation.sql);
+            items = relation.columns;
+        }
+        let mut keys = Vec::new();
+        for (position, options) in ordering {
+            let value = &items[*position].value;
+            let key = match &value.form {
+                Form::Column(name) if is_wrapped || *name == rows.columns[*position].sql_name => {
+                    value.clone().into_sort_key()?.sql
+                }
+                _ => quote_name(&rows.columns[*position].sql_name),
+            };
+            keys.push(format!("{key} {options}"));
+        }
+        Ok(Rows { sql: format!("{} ORDER BY {}", rows.sql, keys.join(", ")), columns: rows.columns, is_sorted: true })
+    }
+
+    /// Sorts a query by expressions over its output columns.
+    pub(super) fn sort_rows(&mut self, rows: Rows, order_by: &[SortKey], outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
+        let relation = self.derived_table(rows, None)?;
+        let (items, ordering) =
+            self.ordering(order_by, Scope { aliases: &relation.columns, ..Scope::new(&relation.columns, outer) })?;
+        self.append_order(project("SELECT", &items, &relation.sql), relation.columns, &ordering)
+    }
+}

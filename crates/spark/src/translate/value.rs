@@ -1,0 +1,225 @@
+//! Translated expressions, and Spark's implicit casts between their types.
+
+use arrow::datatypes::DataType;
+
+use crate::error::{SqlResult, reject};
+use crate::syntax::ast::Literal;
+use crate::syntax::types::{DAYS, DURATION, MONTHS, type_ddl};
+use crate::types::{common_type, contains_type, list_of, struct_of, type_name};
+
+/// An expression in the default dialect. Its SQL can be used as an operand without further parentheses.
+#[derive(Clone)]
+pub(super) struct Value {
+    pub sql: String,
+    pub data_type: DataType,
+    pub form: Form,
+}
+
+#[derive(Clone)]
+pub(super) enum Form {
+    Literal(Literal),
+    /// A column of the current FROM clause, with its name in the translation.
+    Column(String),
+    /// A native binary operator in parentheses.
+    Operator(&'static str),
+    /// The difference of two timestamps.
+    Elapsed,
+    Other,
+}
+
+pub(super) fn quote_name(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// Returns the SQL of the values, separated by commas.
+pub(super) fn join_sql(values: &[Value]) -> String {
+    values.iter().map(|value| value.sql.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+impl Value {
+    pub fn new(sql: String, data_type: DataType) -> Self {
+        Self { sql, data_type, form: Form::Other }
+    }
+
+    pub fn boolean(sql: String) -> Self {
+        Self::new(sql, DataType::Boolean)
+    }
+
+    pub fn call(function: &str, args: &[Self], data_type: DataType) -> Self {
+        Self::new(format!("{function}({})", join_sql(args)), data_type)
+    }
+
+    pub fn literal(literal: Literal) -> Self {
+        let value = match &literal {
+            Literal::Null => Self::new("NULL".to_owned(), DataType::Null),
+            Literal::Boolean(truth) => Self::boolean(truth.to_string()),
+            Literal::Number(digits, DataType::Int64) if digits.starts_with('-') => {
+                Self::new(format!("({digits})"), DataType::Int64)
+            }
+            Literal::Number(digits, DataType::Int64) => Self::new(digits.clone(), DataType::Int64),
+            Literal::Number(digits, data_type) if data_type.is_integer() => {
+                Self::new(digits.clone(), DataType::Int64).native_cast(data_type)
+            }
+            Literal::Number(digits, data_type) => Self::string(digits).native_cast(data_type),
+            Literal::String(text) => Self::new(format!("'{}'", text.replace('\'', "''")), DataType::Utf8),
+            Literal::Binary(digits) => Self::new(format!("X'{digits}'"), DataType::Binary),
+            Literal::Temporal(text, data_type) => Self::string(text).coerce(data_type),
+            Literal::Interval(amount, "months") => Self::new(format!("spark_op_months(CAST({amount} AS INT))"), MONTHS),
+            Literal::Interval(amount, "days") => Self::new(format!("spark_op_days(CAST({amount} AS INT))"), DAYS),
+            Literal::Interval(amount, _) => Self::new(format!("spark_op_microseconds({amount})"), DURATION),
+        };
+        Self { form: Form::Literal(literal), ..value }
+    }
+
+    pub fn string(text: &str) -> Self {
+        Self::literal(Literal::String(text.to_owned()))
+    }
+
+    pub fn number(number: i64, data_type: &DataType) -> Self {
+        Self::literal(Literal::Number(number.to_string(), data_type.clone()))
+    }
+
+    /// Returns an array of one or more values of the same type.
+    pub fn array(items: &[Self]) -> Self {
+        Self::call("spark_array", items, list_of(items[0].data_type.clone()))
+    }
+
+    pub fn named_struct(fields: Vec<(String, Self)>) -> Self {
+        let data_type = struct_of(fields.iter().map(|(name, value)| (name.clone(), value.data_type.clone())).collect());
+        let args: Vec<Self> = fields.into_iter().flat_map(|(name, value)| [Self::string(&name), value]).collect();
+        Self::call("spark_named_struct", &args, data_type)
+    }
+
+    /// Returns the name and value of each field, or nothing if this is not a struct.
+    pub fn fields(&self) -> Vec<(String, Self)> {
+        let DataType::Struct(fields) = &self.data_type else { return Vec::new() };
+        fields.iter().map(|field| (field.name().clone(), self.field(field.name(), field.data_type()))).collect()
+    }
+
+    pub fn field(&self, name: &str, data_type: &DataType) -> Self {
+        let value = Self::new(format!("get_field({}, {})", self.sql, Self::string(name).sql), data_type.clone());
+        // The field may be stored as an unsigned integer.
+        if data_type.is_integer() { value.native_cast(data_type) } else { value }
+    }
+
+    pub fn as_string(&self) -> Option<&str> {
+        if let Form::Literal(Literal::String(text)) = &self.form { Some(text) } else { None }
+    }
+
+    pub fn as_integer(&self) -> Option<i64> {
+        match &self.form {
+            Form::Literal(Literal::Number(digits, data_type)) if data_type.is_integer() => digits.parse().ok(),
+            _ => None,
+        }
+    }
+
+    /// Casts to a numeric type with the default dialect's CAST.
+    pub fn native_cast(&self, target: &DataType) -> Self {
+        Self::new(format!("CAST({} AS {})", self.sql, type_name(target)), target.clone())
+    }
+
+    pub fn spark_cast(self, target: &DataType, is_try: bool) -> Self {
+        if self.data_type == *target {
+            return self;
+        }
+        Self::call(if is_try { "spark_try_cast" } else { "spark_cast" }, &[self, Self::string(&type_ddl(target))], target.clone())
+    }
+
+    /// Applies an implicit cast. Widening uses the native CAST, which the optimizer can move to the other side of a comparison.
+    pub fn coerce(self, target: &DataType) -> Self {
+        let source = &self.data_type;
+        let is_widening = source.is_numeric() && common_type(source, target).as_ref() == Some(target);
+        match &self.form {
+            _ if source == target => self,
+            Form::Literal(Literal::Number(digits, _)) if is_widening && !source.is_floating() => {
+                Self::literal(Literal::Number(digits.clone(), target.clone()))
+            }
+            // Arrow's conversion of a decimal to a float is not correctly rounded.
+            _ if is_widening && !(source.is_decimal() && target.is_floating()) => self.native_cast(target),
+            _ => self.spark_cast(target, /* is_try */ false),
+        }
+    }
+
+    /// Converts an integer to the decimal type that it has as an operand beside a decimal.
+    pub fn into_decimal(self) -> Self {
+        if let Some(number) = self.as_integer() {
+            return Self::number(number, &DataType::Decimal128(number.unsigned_abs().to_string().len() as u8, 0));
+        }
+        match common_type(&self.data_type, &DataType::Decimal128(1, 0)) {
+            Some(target) if self.data_type.is_integer() => self.coerce(&target),
+            _ => self,
+        }
+    }
+
+    /// Returns the value as a boolean. `place` names its use for the error message.
+    pub fn into_boolean(self, place: &str) -> SqlResult<Self> {
+        if !matches!(self.data_type, DataType::Boolean | DataType::Null | DataType::Utf8) {
+            return reject(
+                format!("{place} needs a boolean, but got {}", type_name(&self.data_type)),
+                "write a comparison, such as x <> 0",
+            );
+        }
+        Ok(self.coerce(&DataType::Boolean))
+    }
+
+    /// Returns the value as a number. Strings and NULL become doubles.
+    pub fn into_number(self, place: &str) -> SqlResult<Self> {
+        match &self.data_type {
+            DataType::Null | DataType::Utf8 => Ok(self.coerce(&DataType::Float64)),
+            other if other.is_numeric() => Ok(self),
+            other => reject(format!("{place} needs a number, but got {}", type_name(other)), "cast the value to a numeric type"),
+        }
+    }
+
+    /// Returns a value that compares and sorts in the default dialect as this one does in Spark.
+    pub fn into_sort_key(self) -> SqlResult<Self> {
+        check_comparable(&self.data_type)?;
+        Ok(if self.data_type.is_nested() { Self::call("spark_sort_key", &[self], DataType::Binary) } else { self })
+    }
+}
+
+pub(super) fn check_comparable(data_type: &DataType) -> SqlResult<()> {
+    if contains_type(data_type, |part| matches!(part, DataType::Map(..))) {
+        return reject(
+            format!("values of the type {} cannot be compared", type_name(data_type)),
+            "convert the map with array_sort(map_entries(m))",
+        );
+    }
+    Ok(())
+}
+
+/// Returns the least common type of two types. `place` names their use for the error message.
+pub(super) fn widen(left: &DataType, right: &DataType, place: &str) -> SqlResult<DataType> {
+    match common_type(left, right) {
+        Some(common) => Ok(common),
+        None => reject(
+            format!("{place} cannot combine the types {} and {}", type_name(left), type_name(right)),
+            "cast the values to one type",
+        ),
+    }
+}
+
+/// Casts values to their least common type.
+pub(super) fn unify(values: Vec<Value>, place: &str) -> SqlResult<Vec<Value>> {
+    let common = values.iter().try_fold(DataType::Null, |common, value| widen(&common, &value.data_type, place))?;
+    Ok(values.into_iter().map(|value| value.coerce(&common)).collect())
+}
+
+/// Casts each column of a table of values to its least common type.
+pub(super) fn unify_rows(rows: Vec<Vec<Value>>, place: &str) -> SqlResult<Vec<Vec<Value>>> {
+    let mut types = vec![DataType::Null; rows.first().map_or(0, Vec::len)];
+    for row in &rows {
+        check_width(types.len(), row.len(), place)?;
+        for (common, value) in types.iter_mut().zip(row) {
+            *common = widen(common, &value.data_type, place)?;
+        }
+    }
+    Ok(rows.into_iter().map(|row| row.into_iter().zip(&types).map(|(value, common)| value.coerce(common)).collect()).collect())
+}
+
+pub(super) fn check_width(expected: usize, actual: usize, place: &str) -> SqlResult<()> {
+    if expected == actual {
+        return Ok(());
+    }
+    reject(format!("the number of columns in {place} is {actual}, but must be {expected}"), "add or remove columns")
+}

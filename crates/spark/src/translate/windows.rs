@@ -1,0 +1,178 @@
+//! Translates OVER clauses, and the ranking, offset and value functions.
+
+use arrow::datatypes::DataType;
+
+use super::Translator;
+use super::calls::wrong_argument_count;
+use super::expressions::{case, constant_integer, test_null};
+use super::scope::Scope;
+use super::value::{Form, Value, join_sql};
+use crate::error::{SqlResult, reject, unsupported};
+use crate::syntax::ast::{Call, ExprKind, FrameBound, Literal, SortKey, Window, WindowSpec};
+use crate::syntax::is_same_name;
+
+/// The functions that need a window.
+pub(super) const WINDOW_FUNCTIONS: &str =
+    "cume_dist dense_rank first first_value lag last last_value lead nth_value ntile percent_rank rank row_number";
+
+/// Follows the names of the WINDOW clause to a window's definition.
+fn find_definition<'a>(mut window: &'a Window, scope: Scope<'a>) -> SqlResult<&'a WindowSpec> {
+    let definitions = scope.select.map_or(&[][..], |select| &select.windows);
+    for _ in 0..3 {
+        window = match window {
+            Window::Inline(definition) => return Ok(definition),
+            Window::Named(name) => match definitions.iter().find(|(defined, _)| is_same_name(defined, name)) {
+                Some((_, next)) => next,
+                None => return reject(format!("the window `{name}` is not defined"), "define it in a WINDOW clause"),
+            },
+        };
+    }
+    reject("a window is defined through a chain of other names", "write its definition")
+}
+
+fn frame_bound(bound: &FrameBound) -> SqlResult<String> {
+    Ok(match bound {
+        FrameBound::CurrentRow => "CURRENT ROW".to_owned(),
+        FrameBound::Unbounded(direction) => format!("UNBOUNDED {direction}"),
+        FrameBound::Offset(offset, direction) => {
+            let amount = match &offset.kind {
+                ExprKind::Literal(Literal::Interval(amount, unit)) => format!("INTERVAL '{amount} {unit}'"),
+                ExprKind::Literal(Literal::Number(digits, DataType::Decimal128(..))) => digits.clone(),
+                _ => constant_integer(offset, "the offset of a window frame")?.to_string(),
+            };
+            // A negative offset points the other way.
+            let is_preceding = (*direction == "PRECEDING") != amount.contains('-');
+            format!("{} {}", amount.replace('-', ""), if is_preceding { "PRECEDING" } else { "FOLLOWING" })
+        }
+    })
+}
+
+impl Translator<'_> {
+    pub(super) fn sort_keys(&mut self, keys: &[SortKey], scope: Scope<'_>) -> SqlResult<String> {
+        let keys = keys.iter().map(|key| Ok(format!("{} {}", self.expr(&key.expr, scope)?.into_sort_key()?.sql, key.options())));
+        Ok(keys.collect::<SqlResult<Vec<_>>>()?.join(", "))
+    }
+
+    /// Returns the OVER clause, with a leading space.
+    pub(super) fn over(&mut self, window: &Window, scope: Scope<'_>) -> SqlResult<String> {
+        let (definition, mut clauses) = (find_definition(window, scope)?, Vec::new());
+        let keys = definition.partition_by.iter().chain(definition.order_by.iter().map(|key| &key.expr));
+        if keys.flat_map(|key| key.descendants()).any(|expr| matches!(&expr.kind, ExprKind::Call(call) if call.window.is_some()))
+        {
+            return unsupported("a window function in the definition of a window", "compute it in a subquery");
+        }
+        self.usage.has_window = true;
+        if !definition.partition_by.is_empty() {
+            let keys = self.exprs(&definition.partition_by, scope)?.into_iter().map(Value::into_sort_key);
+            clauses.push(format!("PARTITION BY {}", join_sql(&keys.collect::<SqlResult<Vec<_>>>()?)));
+        }
+        if !definition.order_by.is_empty() {
+            clauses.push(format!("ORDER BY {}", self.sort_keys(&definition.order_by, scope)?));
+        }
+        if let Some(frame) = &definition.frame {
+            let unit = if frame.counts_rows { "ROWS" } else { "RANGE" };
+            clauses.push(format!("{unit} BETWEEN {} AND {}", frame_bound(&frame.bounds[0])?, frame_bound(&frame.bounds[1])?));
+        }
+        Ok(format!(" OVER ({})", clauses.join(" ")))
+    }
+
+    pub(super) fn window_function(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Value> {
+        let name = call.name.as_str();
+        let picks_an_end = name.starts_with("first") || name.starts_with("last");
+        let window = match &call.window {
+            Some(window) => window,
+            None if picks_an_end => {
+                return reject(
+                    format!("{name} without a window depends on the order in which rows arrive"),
+                    "write min_by(x, time) or max_by(x, time), or any_value(x) if any row will do",
+                );
+            }
+            None => return reject(format!("{name} needs a window"), "add OVER (PARTITION BY … ORDER BY …)"),
+        };
+        if call.is_distinct || call.filter.is_some() || !call.within_group.is_empty() {
+            return unsupported(&format!("{name} with DISTINCT, FILTER or WITHIN GROUP"), "remove the clause");
+        }
+        let (mut args, mut ignores_nulls) = (self.exprs(&call.args, scope)?, call.ignores_nulls);
+        if args.len() != call.args.len() {
+            return reject(format!("`*` is not allowed in {name}"), "name a column");
+        }
+        if ((picks_an_end && args.len() == 2) || (name == "nth_value" && args.len() == 3))
+            && let Form::Literal(Literal::Boolean(flag)) = args[args.len() - 1].form
+        {
+            ignores_nulls |= flag;
+            args.pop();
+        }
+        let suffix = format!("{}{}", if ignores_nulls { " IGNORE NULLS" } else { "" }, self.over(window, scope)?);
+        let apply = |function: &str, args: &[Value], data_type: &DataType| {
+            Value::new(format!("{function}({}){suffix}", join_sql(args)), data_type.clone())
+        };
+        let constant = |index: usize| {
+            call.args.get(index).map_or(Ok(1), |arg| constant_integer(arg, &format!("argument {} of {name}", index + 1)))
+        };
+        let bigint = |number: i64| Value::number(number, &DataType::Int64);
+        let (function, position) = match (name, args.len()) {
+            ("row_number" | "rank" | "dense_rank", 0) => {
+                return Ok(apply(name, &[], &DataType::UInt64).native_cast(&DataType::Int32));
+            }
+            ("ntile", 0 | 1) => return Ok(apply(name, &[bigint(constant(0)?)], &DataType::UInt64).native_cast(&DataType::Int32)),
+            ("percent_rank" | "cume_dist", 0) => return Ok(apply(name, &[], &DataType::Float64)),
+            ("lag" | "lead", 1..=3) => {
+                let (offset, data_type) = (constant(1)?, &args[0].data_type);
+                let function = if (name == "lag") == (offset > 0) { "lag" } else { "lead" };
+                let shift = |value: &Value| {
+                    if offset == 0 {
+                        value.clone()
+                    } else {
+                        apply(function, &[value.clone(), bigint(offset.saturating_abs())], &value.data_type)
+                    }
+                };
+                let Some(default) = args.get(2).filter(|_| offset != 0) else { return Ok(shift(&args[0])) };
+                // The default may be any expression. It applies where there is no such row.
+                let marker = if ignores_nulls {
+                    args[0].clone()
+                } else {
+                    test_null(&args[0], /* is_negated */ false)
+                };
+                return case(
+                    &[test_null(&shift(&marker), /* is_negated */ false)],
+                    vec![default.clone().coerce(data_type), shift(&args[0])],
+                    name,
+                );
+            }
+            ("first" | "first_value", 1) => ("first_value", 1),
+            ("last" | "last_value", 1) => ("last_value", 0),
+            ("nth_value", 2) if constant(1)? < 1 => {
+                return reject("the position of nth_value is not positive", "the first row is 1");
+            }
+            ("nth_value", 2) => {
+                args[1] = bigint(constant(1)?);
+                ("nth_value", constant(1)?)
+            }
+            _ => return wrong_argument_count(name, args.len()),
+        };
+        let (definition, data_type) = (find_definition(window, scope)?, args[0].data_type.clone());
+        let peer_bounds = find_peer_bounds(definition);
+        // Peers cannot change the first row of a frame that starts with the partition.
+        if !peer_bounds[0] && (!peer_bounds[1] || (position == 1 && !ignores_nulls)) {
+            return Ok(apply(function, &args, &data_type));
+        }
+        args = vec![args[0].clone(), bigint(position)];
+        args.extend(peer_bounds.map(|is_peer_bound| Value::literal(Literal::Boolean(is_peer_bound))));
+        for key in &definition.order_by {
+            args.push(self.expr(&key.expr, scope)?.into_sort_key()?);
+        }
+        Ok(apply("spark_op_range_value", &args, &data_type))
+    }
+}
+
+/// Returns whether a frame without offsets starts, and whether it ends, with the peers of the current row.
+fn find_peer_bounds(window: &WindowSpec) -> [bool; 2] {
+    match &window.frame {
+        _ if window.order_by.is_empty() => [false, false],
+        None => [false, true],
+        Some(frame) if frame.counts_rows || frame.bounds.iter().any(|bound| matches!(bound, FrameBound::Offset(..))) => {
+            [false, false]
+        }
+        Some(frame) => frame.bounds.each_ref().map(|bound| matches!(bound, FrameBound::CurrentRow)),
+    }
+}

@@ -1,0 +1,131 @@
+//! Translation of queries and views in Spark's dialect to the default dialect, before anything else reads their SQL.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Schema, SchemaRef};
+use datafusion::common::{DFSchema, DataFusionError};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::ExprSchemable;
+use datafusion::prelude::SessionContext;
+use sheaf_job::{ErrorKind, JobError, JobParam};
+use sheaf_spark::dialect::strip_spark_prefix;
+use sheaf_spark::translate::{SparkCatalog, TranslatedQuery, translate};
+use sheaf_spark::types::timestamp_type;
+
+use super::{JOB_PATH, PlanRequest, SqlTable, SqlView, bundles, message, params, plan_request, select_all_sql};
+use crate::models::ModelFunc;
+use crate::python::PythonFunc;
+use crate::workarounds::distinct_from_precedence;
+
+/// Returns whether the query or one of the views is in Spark's dialect.
+pub(super) fn is_used(views: &[SqlView], sql: &str) -> bool {
+    views.iter().map(|view| view.sql.as_str()).chain([sql]).any(|sql| strip_spark_prefix(sql).is_some())
+}
+
+/// Returns the views and the query in the default dialect.
+pub(super) async fn translate_all(
+    session: &SessionContext,
+    tables: &[SqlTable],
+    views: &[SqlView],
+    (sql, path): (&str, &str),
+    job_params: &BTreeMap<String, JobParam>,
+    now_ns: i64,
+) -> Result<(Vec<SqlView>, String), JobError> {
+    let schemas: Vec<(String, SchemaRef)> = tables
+        .iter()
+        .map(|table| {
+            (table.name.clone(), table.provider.as_ref().map_or_else(|| Arc::clone(&table.schema), |provider| provider.schema()))
+        })
+        .collect();
+    let mut catalog = JobCatalog { state: session.state(), tables: schemas, job_params };
+    let mut views = views.to_vec();
+    for index in 0..views.len() {
+        let mut known_schema = None;
+        if let Some(translated) = catalog.translate(&views[index].sql, &views[index].path)? {
+            views[index].sql = translated.sql;
+            known_schema = views[index].python.is_none().then_some(translated.schema);
+        }
+        if !is_used(&views[index..], sql) {
+            break;
+        }
+        let view = &views[index];
+        let schema = match known_schema {
+            Some(schema) => schema,
+            // Only the planner knows the columns of any other view.
+            None => {
+                let (views, sql, path) = (&views[..=index], &select_all_sql(&view.name), &view.path);
+                let request = PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit: false };
+                let planned = plan_request(&request, /* may_bundle */ true).await?;
+                bundles::flat_schema(planned.plan.schema().as_arrow())
+            }
+        };
+        catalog.tables.retain(|(name, _)| *name != view.name);
+        catalog.tables.push((view.name.clone(), Arc::new(schema)));
+    }
+    Ok((views, catalog.translate(sql, path)?.map_or_else(|| sql.to_owned(), |translated| translated.sql)))
+}
+
+struct JobCatalog<'a> {
+    state: SessionState,
+    tables: Vec<(String, SchemaRef)>,
+    job_params: &'a BTreeMap<String, JobParam>,
+}
+
+impl JobCatalog<'_> {
+    /// Returns `None` if the statement is already in the default dialect.
+    fn translate(&self, sql: &str, path: &str) -> Result<Option<TranslatedQuery>, JobError> {
+        let Some(sql) = strip_spark_prefix(sql) else { return Ok(None) };
+        translate(sql, self).map(Some).map_err(|error| {
+            // A one-line ad-hoc query needs no position.
+            let position = error.position(sql).filter(|_| path != JOB_PATH || sql.trim().contains('\n'));
+            JobError {
+                path: position.map_or_else(|| path.to_owned(), |(line, column)| format!("{path}[{line}:{column}]")),
+                message: error.message,
+                hint: error.hint,
+                kind: error.unknown_column.map_or(ErrorKind::Other, ErrorKind::UnknownColumn),
+            }
+        })
+    }
+
+    fn plan_type(&self, sql: &str, columns: Schema) -> Result<DataType, DataFusionError> {
+        let (schema, mut parsed) = (DFSchema::try_from(columns)?, distinct_from_precedence::parser(sql)?.parse_into_expr()?);
+        distinct_from_precedence::restore(&mut parsed.expr);
+        self.state.create_logical_expr_from_sql_expr(parsed, &schema)?.get_type(&schema)
+    }
+}
+
+impl SparkCatalog for JobCatalog<'_> {
+    fn tables(&self) -> &[(String, SchemaRef)] {
+        &self.tables
+    }
+
+    fn session(&self) -> &SessionState {
+        &self.state
+    }
+
+    fn parameter_type(&self, name: &str) -> Option<DataType> {
+        Some(match self.job_params.get(name) {
+            Some(JobParam::Bool(_)) => DataType::Boolean,
+            // An integer has the type that it would have as a literal.
+            Some(JobParam::Int(value)) if i32::try_from(*value).is_ok() => DataType::Int32,
+            Some(JobParam::Int(_)) => DataType::Int64,
+            Some(JobParam::Float(_)) => DataType::Float64,
+            Some(JobParam::Text(_)) => DataType::Utf8,
+            Some(JobParam::Date(_)) => DataType::Date32,
+            Some(JobParam::Timestamp(_)) => timestamp_type(),
+            None => (name == params::NOW).then(timestamp_type)?,
+        })
+    }
+
+    fn is_user_function(&self, name: &str) -> bool {
+        self.state
+            .scalar_functions()
+            .get(name)
+            .is_some_and(|function| function.inner().is::<PythonFunc>() || function.inner().is::<ModelFunc>())
+    }
+
+    fn expression_type(&self, sql: &str, columns: Schema) -> Result<DataType, String> {
+        self.plan_type(sql, columns).map_err(|e| message(&e))
+    }
+}
