@@ -72,6 +72,12 @@ class Functions(RowsCase):
         # The probe repeats a few rows.
         self.assertIn(len(log.read_text().split()), range(12_000, 13_000))
 
+    def test_names_of_spark_functions_stay_available(self):
+        functions = {name: {"call": "udfs:square", "returns": "float64"} for name in ["soundex", "transform", "mode"]}
+        query = "SELECT z, soundex(z) + transform(z) + mode(z) AS s FROM t"
+        rows = self.prepare(SHAPES[0], functions=functions, prepare=query)
+        np.testing.assert_allclose(rows.s, 3 * rows.z**2)
+
     def test_errors(self):
         functions = declare(root="float64", centered="float64")
         for table in ["t", "small"]:

@@ -131,6 +131,17 @@ fn orc_files_from_spark_and_damaged_ones() {
 }
 
 #[test]
+fn spark_dialect_matches_recorded_answers() {
+    passes("test_spark_dialect");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn spark_dialect_matches_a_running_spark() {
+    passes_with(spark_python(), "test_spark_dialect_full");
+}
+
+#[test]
 fn workbooks_match_their_writers() {
     passes("test_excel");
 }
