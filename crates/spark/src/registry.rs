@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use datafusion::execution::SessionState;
 use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF};
 use datafusion::prelude::SessionContext;
 
@@ -25,6 +26,16 @@ pub fn register_functions(session: &SessionContext, is_reserved: fn(&str) -> boo
     for function in aggregates::FUNCTIONS.iter().flat_map(|entry| entry.instantiate(&is_taken)) {
         session.register_udaf(AggregateUDF::from(function));
     }
+}
+
+/// Returns whether `name` is only the plain name of `spark_NAME`, in which case both have the same catalog entry.
+pub fn is_plain_spark_name(state: &SessionState, name: &str) -> bool {
+    let [plain, prefixed] = [name.to_owned(), format!("spark_{name}")].map(|name| {
+        let scalar = state.scalar_functions().get(&name).and_then(|function| function.documentation());
+        let higher_order = state.higher_order_functions().get(&name).and_then(|function| function.documentation());
+        scalar.or(higher_order).or(state.aggregate_functions().get(&name).and_then(|function| function.documentation()))
+    });
+    plain.is_some() && plain == prefixed
 }
 
 fn list_names(session: &SessionContext) -> BTreeSet<String> {

@@ -36,7 +36,8 @@ pub fn with_python_functions(
             let error = JobError::at(path, format!("`{name}` is not a valid function name"));
             return Err(error.hint("use lower-case letters, digits and underscores"));
         }
-        if is_built_in(&state, name) {
+        // Jobs could use names such as `soundex` before Spark's functions took them, so the job's function wins.
+        if is_reserved(name) || (is_built_in(&state, name) && !sheaf_spark::registry::is_plain_spark_name(&state, name)) {
             let error = JobError::at(path, format!("`{name}` is a built-in SQL function or keyword"));
             return Err(error.hint(format!("choose another name, such as `my_{name}`")));
         }
@@ -52,6 +53,8 @@ fn is_built_in(state: &SessionState, name: &str) -> bool {
         || state.aggregate_functions().contains_key(name)
         || state.higher_order_functions().contains_key(name)
         || state.window_functions().contains_key(name)
-        || dialect_aliases::is_alias(name)
-        || RESERVED_NAMES.split(' ').any(|reserved| reserved == name)
+}
+
+fn is_reserved(name: &str) -> bool {
+    dialect_aliases::is_alias(name) || RESERVED_NAMES.split(' ').any(|reserved| reserved == name)
 }
