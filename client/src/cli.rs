@@ -15,6 +15,7 @@ mod python;
 mod query;
 mod target;
 mod triggers;
+mod ui;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -49,6 +50,7 @@ pub use query::{
 };
 pub use target::TargetArgs;
 pub use triggers::{AddTriggerArgs, TriggerArgs, TriggersCommand};
+pub use ui::{UiArgs, UiHttpsArgs};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -61,6 +63,7 @@ Examples:
   sheaf data head data/                          show the first rows of a table
   sheaf sql 'SELECT count(*) AS n FROM t' --table t=data/ --workers 2
   sheaf models list
+  sheaf ui                                       browse jobs and models in a web browser
   sheaf predict card-fraud@latest --table transactions=new/ --to scored/
   sheaf serve card-fraud@latest                  serve predictions over HTTP
 
@@ -201,6 +204,11 @@ pub enum CliCommand {
              workers, c cancels a job, d drains a worker (both ask for\nconfirmation), ? shows all keys, q quits."
     )]
     Top(TopArgs),
+    /// Serves a web UI for jobs, models, the cluster and SQL, and prints its URL
+    #[command(
+        after_help = "Examples:\n  sheaf ui\n  sheaf ui --store runs/ --listen 127.0.0.1:0\n  sheaf ui --context production"
+    )]
+    Ui(Box<UiArgs>),
     /// Runs a coordinator in the foreground
     #[command(
         after_help = "Examples:\n  sheaf coordinator --state state/ --store store/ --allow data/\n  sheaf coordinator --listen \

@@ -54,6 +54,11 @@ pub fn is_api_token_configured() -> Result<bool, CommandError> {
     Ok(resolve(&ConnectArgs::default(), &env_var, &contexts)?.uses_api_token())
 }
 
+/// Returns whether the environment or the context file selects a cluster.
+pub fn is_cluster_configured() -> Result<bool, CommandError> {
+    Ok(env_var("SHEAF_ADDR").is_some() || env_var("SHEAF_CONTEXT").is_some() || read_contexts()?.current.is_some())
+}
+
 /// Reads an environment variable of this process. An empty value counts as unset.
 pub fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())

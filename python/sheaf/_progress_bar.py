@@ -18,8 +18,13 @@ class ProgressBar:
 
     def __init__(self, quiet: bool = False) -> None:
         self._sink: _Sink | None = None if quiet else _sink()
+        self._quiet = quiet
 
     def __call__(self, event: dict[str, Any]) -> None:
+        if "link" in event:
+            if not self._quiet:
+                print(event["note"], file=sys.stderr)
+            return
         if self._sink is None:
             return
         if "note" in event:

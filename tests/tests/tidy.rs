@@ -24,6 +24,7 @@ const CRATE_LAYERS: &[(&str, u32)] = &[
     ("runtime", 7),
     ("python", 7),
     ("serve", 8),
+    ("ui", 8),
     ("coordinator", 8),
     ("worker", 8),
     ("client", 9),

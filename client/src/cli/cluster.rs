@@ -137,6 +137,9 @@ pub struct CoordinatorArgs {
     /// Writes the HOST:PORT of `--admin` to this file once it is listening
     #[arg(long, value_name = "FILE", requires = "admin")]
     pub admin_file: Option<PathBuf>,
+    /// Also serves the web UI on this address, and prints its URL
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub ui: Option<SocketAddr>,
     /// TLS certificates.
     #[command(flatten)]
     pub tls: TlsArgs,
@@ -156,6 +159,9 @@ pub struct CoordinatorArgs {
     /// Retention policy.
     #[command(flatten, next_help_heading = "Retention (any of these enables hourly cleanup of the store)")]
     pub retention: super::RetentionArgs,
+    /// HTTPS settings of the web UI.
+    #[command(flatten)]
+    pub ui_https: super::UiHttpsArgs,
 }
 
 /// Arguments of `sheaf worker`.

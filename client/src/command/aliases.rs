@@ -73,15 +73,13 @@ async fn move_alias(
             "an alias can only point at a published model\n  hint: specify NAME@VERSION, as shown by `sheaf models list`",
         ));
     };
-    let user = ["SHEAF_USER", "USER", "LOGNAME"].into_iter().find_map(crate::connect::env_var);
-    let user = user.unwrap_or_else(|| format!("user {}", rustix::process::getuid().as_raw()));
     if !target
         .set_alias(
             name,
             alias,
             version,
             &AliasChangeReason {
-                author: user,
+                author: current_user(),
                 message: args.reason.clone(),
                 job: None,
                 rollback: is_rollback,
@@ -104,6 +102,12 @@ async fn move_alias(
         Some(current) => format!("{name}@{version} is now {alias}, replacing {name}@{current}"),
         None => format!("{name}@{version} is now {alias}"),
     })
+}
+
+/// Returns the name under which changes to a local store are recorded.
+pub fn current_user() -> String {
+    let user = ["SHEAF_USER", "USER", "LOGNAME"].into_iter().find_map(crate::connect::env_var);
+    user.unwrap_or_else(|| format!("user {}", rustix::process::getuid().as_raw()))
 }
 
 /// Prints the alias history of a model, optionally filtered by alias or version.

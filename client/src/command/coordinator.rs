@@ -13,7 +13,7 @@ use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_storage::stores::StoreOptions;
 use tracing::info;
 
-use super::{print, setup};
+use super::{print, setup, ui};
 use crate::cli::{CoordinatorArgs, StoreArgs};
 use crate::connect::{env_var, tls_from_env, tls_from_flags};
 use crate::context::{self, ClusterContext, ContextFile, LOCAL_CONTEXT, read_secret, write_private};
@@ -38,6 +38,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
         Some(tls) => ClusterCredentials::Tls(tls),
         None => ClusterCredentials::Secret(load_or_create_secret(&args.state, is_replicated)?),
     };
+    let ui_endpoint = ui::bind_for_coordinator(&args).await?;
     let options = CoordinatorOptions {
         listen: args.listen,
         state: args.state.clone(),
@@ -54,7 +55,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
         namespace_weights: args.namespace_weight.iter().cloned().collect(),
         namespace_limits: args.namespace_limit.iter().cloned().collect(),
         admin: args.admin,
-        ui_url: None,
+        ui_url: ui_endpoint.as_ref().map(|endpoint| endpoint.url.clone()),
         checkpoint_interval: args.checkpoint_every,
         background: BackgroundTaskOptions {
             poll_interval: args.poll_every,
@@ -80,7 +81,11 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
     write_address(args.address_file.as_deref(), Some(server.address))?;
     print(&format!("listening on {address}"))?;
     info!(address, store, "coordinator listening");
+    let mut ui_server =
+        ui_endpoint.map(|endpoint| ui::start_for_coordinator(endpoint, server.address, &credentials)).transpose()?;
+    let mut ui_host = ui::UiHost::default();
     tokio::select! {
+        () = ui_host.answer_requests(ui_server.as_mut()) => {}
         _ = shutdown.wait_for(ShutdownRequest::Graceful) => {}
         reason = server.failed() => {
             let consequence = if is_replicated { "it rejoins its group" } else { "jobs resume" };

@@ -45,6 +45,7 @@ mod submit;
 mod target;
 mod top;
 mod triggers;
+mod ui;
 mod upload;
 mod worker;
 
@@ -120,6 +121,7 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Audit(args) => block_on(access::audit(args)),
         CliCommand::Health(args) => block_on(health::health(args)),
         CliCommand::Top(args) => top::top(args),
+        CliCommand::Ui(args) => block_on(ui::ui(*args)),
         CliCommand::Context(command) => context::context(command),
         CliCommand::Completions { shell } => shell::completions(shell),
         CliCommand::Man { dir } => shell::man(dir.as_deref()),

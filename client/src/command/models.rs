@@ -70,19 +70,25 @@ async fn describe_tables(target: &CommandTarget, record: &ModelRecord, reference
 /// Writes an HTML model card.
 pub async fn card(args: CardArgs) -> Result<ExitReason, CommandError> {
     let target = CommandTarget::open(&args.command_target, &args.store).await?;
-    let record = target.resolve(&args.model).await?;
-    let (mut manifest, model) = (detailed_manifest(&target, &record).await?, record.pinned_reference());
+    let (model, page) = render_card(&target, &args.model).await?;
+    write_atomically(&args.out, page.as_bytes()).map_err(|e| {
+        CommandError::new(
+            ExitReason::Failed,
+            format!("failed to write {}: {e}; choose another file with `--out`", args.out.display()),
+        )
+    })?;
+    print(&format!("wrote the model card of {model} to {}", args.out.display()))
+}
+
+/// Returns a model's pinned reference and its HTML model card.
+pub async fn render_card(target: &CommandTarget, reference: &str) -> Result<(String, String), CommandError> {
+    let record = target.resolve(reference).await?;
+    let (mut manifest, model) = (detailed_manifest(target, &record).await?, record.pinned_reference());
     manifest["inputs"] = json!(target.load_artifact(&record).await?.pipeline.inputs);
     let mut observations = target.read_observations(model_name(&model), super::monitor::MAX_PLOTTED_OBSERVATIONS).await?;
     observations.retain(|observation| observation.model == model);
-    write_atomically(&args.out, crate::report::render_model_card(&model, &manifest, &record.result, &observations).as_bytes())
-        .map_err(|e| {
-            CommandError::new(
-                ExitReason::Failed,
-                format!("failed to write {}: {e}; choose another file with `--out`", args.out.display()),
-            )
-        })?;
-    print(&format!("wrote the model card of {model} to {}", args.out.display()))
+    let page = crate::report::render_model_card(&model, &manifest, &record.result, &observations);
+    Ok((model, page))
 }
 
 /// Returns the model's manifest, extended with its training profile, aliases, alias history and parent models.

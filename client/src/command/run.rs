@@ -128,6 +128,9 @@ async fn submit_and_watch(
     if !response.errors.is_empty() {
         return Ok(RunOutcome::Rejected(response.errors.into_iter().map(job_error_from_proto).collect()));
     }
+    if let Some(url) = super::ui::links::find_url(client, None, "default").await {
+        progress.link_to_job(&url, &response.job);
+    }
     Ok(RunOutcome::Ended(watch(client, &response.job, progress).await?))
 }
 

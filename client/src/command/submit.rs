@@ -66,6 +66,12 @@ pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
     let submitted = SubmittedJob { job: response.job, is_new, estimate: response.estimate, retry_of: None };
     let quiet = args.quiet;
     submitted.announce(quiet);
+    if !quiet {
+        let own_url = super::ui::links::find_url(&mut client, Some(&connection.target.address), &cluster.namespace).await;
+        if let Some(url) = own_url.or(response.ui_url) {
+            ProgressReporter::stderr().link_to_job(&url, &submitted.job);
+        }
+    }
     if !args.watch && !args.wait {
         return submitted.print(args.request.output);
     }

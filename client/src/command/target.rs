@@ -69,6 +69,11 @@ impl CommandTarget {
             eprintln!("note: using the cluster's models in namespace {namespace}; pass --local for those in {DEFAULT_STORE}");
         }
         let cluster_flags = Some(format_cluster_flags(&args.connect, &cluster.namespace));
+        Self::for_cluster(cluster, cluster_flags)
+    }
+
+    /// Creates the target for a connected cluster.
+    pub fn for_cluster(cluster: RemoteCluster, cluster_flags: Option<String>) -> Result<Self, CommandError> {
         let scratch = setup::create_scratch_dir("sheaf-models-")?;
         let local_registry = setup::open_registry(&StoreArgs { store: Some(scratch.path().to_string_lossy().into_owned()) })?;
         Ok(Self { local_registry, cluster: Some(cluster), cluster_flags, _scratch: Some(scratch) })

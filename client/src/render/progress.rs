@@ -98,6 +98,16 @@ impl ProgressReporter {
             ProgressOutput::Quiet => {}
         }
     }
+
+    /// Prints the link to a job's page in the web UI at `ui_url`.
+    pub fn link_to_job(&self, ui_url: &str, job: &str) {
+        let link = format!("{ui_url}/jobs/{job}");
+        let text = format!("web UI: {link}");
+        match &self.0 {
+            ProgressOutput::JsonLines(writer) => write_line(writer, &serde_json::json!({"note": text, "link": link}).to_string()),
+            _ => self.note(&text),
+        }
+    }
 }
 
 /// Tracks the progress of one phase, and can be updated from any thread.

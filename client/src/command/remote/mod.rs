@@ -36,6 +36,11 @@ pub struct RemoteCluster {
 }
 
 impl RemoteCluster {
+    /// Uses an open channel.
+    pub fn from_channel(channel: ClusterChannel, namespace: String) -> Self {
+        Self { channel, namespace }
+    }
+
     /// Connects to the leader. `namespace` overrides the default one of the connection.
     pub async fn connect(connection: &ClusterConnection, namespace: Option<&str>) -> Result<Self, CommandError> {
         Ok(Self { channel: connect_channel(connection).await?, namespace: namespace.unwrap_or(&connection.namespace).to_owned() })

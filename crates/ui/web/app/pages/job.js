@@ -1,0 +1,184 @@
+// The page of one job.
+import { html, useEffect, useState } from "../../vendor/preact.js";
+import { findDenial, post, session, useApi } from "../api.js";
+import { barChart, lossChart } from "../charts.js";
+import {
+  action,
+  badge,
+  columns,
+  DocumentFrame,
+  facts,
+  heading,
+  link,
+  loaded,
+  meter,
+  metricsTable,
+  notice,
+  omitted,
+  panel,
+  pre,
+  row,
+  searchBox,
+  select,
+  settingsTable,
+  small,
+  spacer,
+  table,
+  tabs,
+} from "../components.js";
+import { bytes, duration, number, runTime, time } from "../format.js";
+import { modelUrl, navigate, param, url } from "../router.js";
+import { timelineView } from "../timeline.js";
+import { Tuning } from "./tuning.js";
+
+const LIVE_SECONDS = 2;
+
+/** @param {Schemas["Job"]} job */
+function jobAction(job) {
+  if (session.mode === "store" || job.state === "succeeded") return null;
+  const denial = findDenial("editor", job.namespace);
+  return action(
+    job.ended_ms
+      ? {
+          label: "Retry",
+          denial,
+          question: `Submit ${job.name} again as a new job?`,
+          run: async () => navigate(`/jobs/${(await post(`/jobs/${job.id}/retry`)).id}`),
+        }
+      : {
+          label: "Cancel job",
+          denial,
+          question: `Stop ${job.name}? Its progress will be lost.`,
+          run: () => post(`/jobs/${job.id}/cancel`),
+        },
+  );
+}
+
+/** @param {Schemas["JobDetails"]} details */
+function phasesTable({ phases, updated_ms }) {
+  const elapsed = (phase) => (phase.ended_ms ?? updated_ms) - phase.started_ms;
+  const total = phases.reduce((sum, phase) => sum + elapsed(phase), 0);
+  return table(
+    phases,
+    [
+      ["Phase", (phase) => [phase.name, " ", !phase.ended_ms && badge("running")]],
+      ["Share of time", (phase) => meter(elapsed(phase), total, ""), "wrap"],
+      ["Duration", (phase) => duration(elapsed(phase)), "number"],
+    ],
+    "Phases appear when the job starts.",
+  );
+}
+
+const Timeline = ({ path, seconds }) =>
+  loaded(useApi("Execution", `${path}/execution`, seconds), ({ timeline }) => timelineView(timeline));
+
+function skew(spread, format) {
+  if (!spread) return null;
+  const ratio = spread[2] / Math.max(spread[1], 1);
+  return [badge(`${ratio.toFixed(1)}×`, ratio >= 3 ? "warn" : "quiet"), small(spread.map(format).join(" / "))];
+}
+
+const Stages = ({ path, seconds }) =>
+  loaded(useApi("Execution", `${path}/execution`, seconds), ({ stages }) =>
+    panel(
+      "",
+      table(
+        stages,
+        [
+          ["Stage", (stage) => `${stage.query}.${stage.stage}`],
+          ["Operators", (stage) => stage.description, "wrap"],
+          ["State", (stage) => badge(stage.state)],
+          ["Tasks", (stage) => meter(stage.tasks_done, stage.tasks, `${stage.tasks_done} / ${stage.tasks}`)],
+          ["Rows", (stage) => number(stage.rows), "number"],
+          ["Row skew", (stage) => skew(stage.task_rows, number), "number"],
+          ["Time skew", (stage) => skew(stage.task_ms, duration), "number"],
+          ["Spill", (stage) => bytes(stage.spilled_bytes), "number"],
+        ],
+        "This job has run no distributed SQL. `sheaf plan` shows how it reads its tables.",
+      ),
+      stages.total > 0 &&
+        small("Skew is the largest task divided by the median one. Below it are the minimum, median and maximum."),
+    ),
+  );
+
+const Logs = ({ path, seconds }) =>
+  panel(
+    "",
+    row(
+      searchBox("Search the log"),
+      select("Lowest level", "level", ["debug", "info", "warn", "error"], param("level") || "info"),
+      small("Newest first"),
+    ),
+    loaded(useApi("Logs", url(`${path}/logs`, { level: param("level"), search: param("search") }), seconds), (lines) =>
+      table(
+        lines,
+        [
+          ["Time", (line) => time(line.time_ms)],
+          ["Level", (line) => badge(line.level)],
+          ["Phase", (line) => line.phase],
+          ["Worker", (line) => line.worker],
+          ["Message", (line) => pre(line.text)],
+        ],
+        "No line matches. Lower the level or clear the search.",
+      ),
+    ),
+  );
+
+export function JobPage({ segments: [id] }) {
+  const path = `/jobs/${id}`;
+  const [seconds, setSeconds] = useState(LIVE_SECONDS);
+  const state = useApi("JobDetails", path, seconds);
+  const hasEnded = Boolean(state.data?.job.ended_ms);
+  useEffect(() => setSeconds(hasEnded ? 0 : LIVE_SECONDS), [hasEnded]);
+  const show = (View) => html`<${View} path=${path} seconds=${hasEnded ? 0 : LIVE_SECONDS} />`;
+  return loaded(state, (details) => {
+    const { job, run } = details;
+    return [
+      heading(
+        job.name,
+        html`<span role="status" aria-label="State">${badge(job.state)}</span>`,
+        small(job.id),
+        spacer(),
+        jobAction(job),
+      ),
+      notice(job.error),
+      notice(job.waiting, "warn"),
+      facts({
+        Owner: job.owner,
+        Namespace: job.namespace,
+        Submitted: time(job.submitted_ms),
+        Duration: runTime(job),
+        Algorithm: job.algorithm,
+        [job.metric ? `${job.metric.split} ${job.metric.name}` : "Main metric"]: number(job.metric?.value),
+        Model: job.model && link(modelUrl(job.model, job.namespace), job.model),
+      }),
+      tabs({
+        Overview: () => [
+          columns(
+            panel("Phases", phasesTable(details)),
+            job.algorithm &&
+              panel(
+                "Learning curve",
+                lossChart([
+                  ["training loss", run.curve, 1],
+                  ["validation loss", run.curve, 2],
+                ]),
+              ),
+          ),
+          panel("Workers", show(Timeline)),
+          columns(
+            run.metrics.total > 0 && panel("Metrics", metricsTable(run)),
+            run.features.total > 0 && panel("Top features", barChart("Top features", run.features.items.slice(0, 10))),
+          ),
+          run.warnings.items.map((text) => notice(text, "warn")),
+          omitted(run.warnings),
+        ],
+        "SQL stages": () => show(Stages),
+        Tuning: details.has_trials && (() => show(Tuning)),
+        Logs: () => show(Logs),
+        Settings: () => panel("", settingsTable(run.settings)),
+        Report: details.has_report && (() => html`<${DocumentFrame} path="${path}/report" title="Report" />`),
+      }),
+    ];
+  });
+}
