@@ -1,0 +1,51 @@
+"""The Spark dialect against answers that were recorded from Spark."""
+
+import re
+import unittest
+from pathlib import Path
+
+from spark_harness import SparkComparison, encode_value, is_close, list_topics, read_answers, read_cases
+
+SOURCES = Path(__file__).parents[2] / "crates/spark/src"
+# Only the translator and the planner write calls of these.
+INTERNAL_FUNCTIONS = {"subscript", "sort_key", "ordered_list", "ordered_listagg"}
+
+
+def list_functions():
+    """Returns the names and aliases in the crate's function tables."""
+    sources = "".join(path.read_text("utf-8") for path in SOURCES.rglob("*.rs"))
+    tables = "".join(re.findall(r"\bFUNCTIONS: &\[(?:Scalar|Function)Entry.*?\];$", sources, re.DOTALL | re.MULTILINE))
+    aliases = re.findall(r"\w+", " ".join(re.findall(r"\.aliased\(&\[(.*?)\]", tables, re.DOTALL)))
+    return {*re.findall(r'"(\w+)\([^"]*\)"', tables), *aliases} - INTERNAL_FUNCTIONS
+
+
+class CaseFiles(unittest.TestCase):
+    def test_every_function_has_a_case(self):
+        cases = [case.sql for topic in list_topics() for case in read_cases(topic) if "rejected" not in case.flags]
+        functions = list_functions()
+        self.assertGreater(len(functions), 200)
+        self.assertEqual(functions - set(re.findall(r"(\w+)\(", " ".join(cases).lower())), set())
+
+    def test_recorded_answers_fit_the_cases(self):
+        for topic in list_topics():
+            with self.subTest(topic):
+                expected = {(case.line, case.must_fail) for case in read_cases(topic) if "rejected" not in case.flags}
+                self.assertEqual({(line, "error" in answer) for line, answer in read_answers(topic).items()}, expected)
+
+    def test_comparison_tolerates_only_rounding(self):
+        self.assertTrue(is_close({"values": [[0.1 + 0.2]]}, {"values": [[0.3]]}))
+        for left, right in [([1.0], [1.000000001]), ([None], [0.0]), ([1], [1, 1]), ({"error": ""}, {"rows": []})]:
+            self.assertFalse(is_close(left, right))
+
+
+class RecordedAnswers(SparkComparison):
+    def test_cases_match_spark(self):
+        for topic in list_topics():
+            with self.subTest(topic):
+                self.compare(read_cases(topic), read_answers(topic))
+
+    def test_default_dialect_has_the_functions_whose_names_are_free(self):
+        calls = {"mathematics": "hypot(x, y)", "strings": "soundex(s)", "encodings": "hash(s)", "dates": "weekday(d)"}
+        table = self.cluster.query(f"SELECT {', '.join(calls.values())} FROM t ORDER BY id", "--table=t=t.parquet")
+        for (topic, call), column in zip(calls.items(), table.columns, strict=True):
+            self.assertTrue(is_close(encode_value(column.to_pylist()), read_answers(topic)[call]["values"]), call)
