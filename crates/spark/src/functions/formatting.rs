@@ -174,9 +174,7 @@ impl FormatSpecifier<'_> {
             (b'x', Datum::Integer(x)) => self.add_sign(&format!("{:x}", unsigned(*x)), false),
             (b'f' | b'e', Datum::Float(x)) if x.is_nan() => "NaN".to_owned(),
             (b'f' | b'e', Datum::Float(x)) if x.is_infinite() => Self { width: 0, ..*self }.add_sign("Infinity", *x < 0.0),
-            (b'f', Datum::Float(_) | Datum::Decimal(_)) => {
-                signed(group(ScaledNumber::read(r, index).format_magnitude(digits, RoundingMode::HalfUp)))
-            }
+            (b'f', Datum::Float(_)) => signed(group(ScaledNumber::read(r, index).format_magnitude(digits, RoundingMode::HalfUp))),
             (b'e', Datum::Float(_)) => signed(format_scientific(ScaledNumber::read(r, index), digits)),
             (letter, _) => return r.fail(format!("%{} cannot format argument {index}; cast it, or use %s", char::from(letter))),
         })

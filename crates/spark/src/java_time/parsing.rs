@@ -162,7 +162,8 @@ impl ParseState<'_> {
         self.zone = ZoneRules::parse(name).filter(|_| name.contains('/'));
         if self.zone.is_none() {
             return exec_err!(
-                "the pattern letter {letter} cannot read the time zone '{name:.100}'; use UTC, an offset such as -08:00, or a region such as Europe/Paris"
+                "the pattern letter {letter} cannot read the time zone '{name:.100}'; \
+                 use UTC, an offset such as -08:00, or a region such as Europe/Paris"
             );
         }
         Ok(self.eat(name))
