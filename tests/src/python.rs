@@ -103,6 +103,13 @@ const SPARK_ENVIRONMENT: PythonEnvironment = PythonEnvironment {
     ],
 };
 
+/// The browser tests of the web UI, which also need Chromium.
+const BROWSER_ENVIRONMENT: PythonEnvironment = PythonEnvironment {
+    name: "browser",
+    packages: &["playwright", "jsonschema", "pandas", "pyarrow"],
+    modules: &["playwright", "jsonschema", "pandas", "pyarrow"],
+};
+
 /// Returns a Python interpreter that has ONNX Runtime and DuckDB. It is `SHEAF_PYTHON` if that is set, and otherwise a
 /// virtual environment that the tests create.
 ///
@@ -129,6 +136,15 @@ pub fn notebook_python() -> &'static Path {
 pub fn spark_python() -> &'static Path {
     static PYTHON: OnceLock<PathBuf> = OnceLock::new();
     PYTHON.get_or_init(|| SPARK_ENVIRONMENT.interpreter())
+}
+
+/// Like [`reference_python`], but the interpreter has Playwright.
+///
+/// # Panics
+/// If the packages are missing and cannot be installed.
+pub fn browser_python() -> &'static Path {
+    static PYTHON: OnceLock<PathBuf> = OnceLock::new();
+    PYTHON.get_or_init(|| BROWSER_ENVIRONMENT.interpreter())
 }
 
 impl PythonEnvironment {

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use sheaf_tests::python::{notebook_python, spark_python};
+use sheaf_tests::python::{browser_python, notebook_python, spark_python};
 
 fn passes(module: &str) {
     passes_with(notebook_python(), module);
@@ -511,6 +511,17 @@ fn torch_modules_give_one_model_through_faults() {
 #[ignore = "full tier"]
 fn keras_training() {
     passes("test_keras_full");
+}
+
+#[test]
+fn web_ui_api_matches_its_description() {
+    passes("test_ui");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn web_ui_works_in_a_browser() {
+    passes_with(browser_python(), "test_ui_full");
 }
 
 #[test]

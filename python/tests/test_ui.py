@@ -1,0 +1,91 @@
+"""The web UI's JSON API, against a real cluster and a local store."""
+
+import gzip
+import json
+
+from ui_case import MARKUP, WEB, ApiClient, UiCase
+
+
+class Api(UiCase):
+    def test_requests_need_a_token_and_the_right_origin(self):
+        ApiClient(self.api.url).call("/jobs", status=401)
+        self.api.call("/session", {"secret": self.link.split("=")[1]}, 401)
+        for headers in ({"Host": "other.invalid"}, {"Origin": "https://other.invalid"}, {"Origin": "null"}):
+            self.api.call("/jobs", status=403, headers=headers)
+        self.api.call("/session", headers={"Origin": self.api.url})
+        self.api.call("/sql", {"sql": "SELECT 1"}, 415, headers={"Content-Type": "text/plain"})
+        for path in ("/jobs?limit=101", "/jobs?state=x", "/jobs?offset=-1", "/models/.."):
+            self.api.call(path, status=400)
+        session = ApiClient(self.api.url, self.api.call("/session", {"secret": self.viewer.token})["token"])
+        self.assertEqual(session.call("/session")["roles"], {"*": "viewer"})
+        session.call("/session", method="DELETE")
+        session.call("/jobs", status=401)
+
+    def test_a_viewer_cannot_act(self):
+        job = self.runs[0]["job"]
+        for path in (f"/jobs/{job}/cancel", f"/jobs/{job}/retry", "/workers/1/drain"):
+            self.viewer.call(path, {}, 403)
+        self.viewer.call("/models/demo/aliases", {"alias": "x", "version": 1}, 403)
+        self.viewer.call("/sql", {"sql": "SELECT 1"}, 403)
+
+    def test_every_script_is_in_the_program(self):
+        for file in (*WEB.glob("app/**/*.js"), *WEB.glob("vendor/*.js")):
+            response, content = self.api.send(f"/assets/{file.relative_to(WEB)}", headers={"Accept-Encoding": "gzip"})
+            self.assertEqual(gzip.decompress(content), file.read_bytes())
+            self.assertIn("default-src 'none'", response.headers["Content-Security-Policy"])
+
+    def test_cluster_and_store_show_the_same_jobs_and_models(self):
+        local = ApiClient.from_link(self.start_ui("--store", str(self.cluster.root / "store")))
+        job, result = self.runs[1]["job"], self.runs[1]["result"]
+        for api, alias in ((self.api, "remote"), (local, "local")):
+            [found] = api.call("/jobs?search=LARGE+demo")["jobs"]
+            self.assertEqual((found["id"], found["metric"]["value"]), (job, result["metrics"]["test"]["log_loss"]))
+            self.assertEqual([job["name"] for job in api.call("/jobs?offset=1")["jobs"]], ["small"])
+            self.assertEqual(len(api.call(f"/jobs/{job}")["run"]["curve"]), len(result["training"]["loss"]))
+            self.assertEqual(len(api.call(f"/jobs/{job}/execution")["timeline"]["lanes"]), 1)
+            self.assertEqual(api.call(f"/jobs/{job}/logs")["items"][0]["text"], "job succeeded")
+            for path in (f"/jobs/{job}/report", "/models/demo/versions/2/card"):
+                url = api.call(path)["url"]
+                self.assertEqual([api.send(url)[0].status for _ in range(2)], [200, 404])
+            for version, expected, rollback, status in (
+                (1, None, False, 200),
+                (2, None, False, 409),
+                (2, 1, True, 409),
+                (2, 1, False, 200),
+                (1, 2, True, 200),
+            ):
+                change = {"alias": alias, "version": version, "expected_version": expected, "rollback": rollback}
+                api.call("/models/demo/aliases", change, status)
+            self.assertEqual(api.call("/models")["models"][0]["aliases"][alias], 1)
+            self.assertEqual([v["version"] for v in api.call("/models/demo?below=2")["versions"]], [1])
+            self.assertEqual(api.call("/models/demo/versions/2")["model"]["job"], job)
+        self.assertEqual(self.api.call("/audit")["items"][0]["action"], "model_rolled_back")
+        self.assertEqual(self.api.call("/triggers")["total"], 0)
+        self.assertEqual(self.api.call("/cluster")["coordinators"][0]["role"], "leader")
+
+    def test_query_profile_matches_pandas(self):
+        query = {
+            "sql": f"SELECT a, 9007199254740993 AS n, '{MARKUP}' AS s, nullif(y, 0) AS y FROM t",
+            "tables": {"t": str(self.folder / "rows.parquet")},
+        }
+        result = self.api.call("/sql", query)
+        self.assertEqual(result["rows"]["items"][0][1:3], ["9007199254740993", MARKUP])
+        a, _, _, y = result["columns"]["items"]
+        self.assertAlmostEqual(a["numbers"]["mean"], self.rows.a.mean())
+        self.assertEqual((a["distinct"], y["nulls"]), (self.rows.a.nunique(), (self.rows.y == 0).sum()))
+        self.assertTrue(self.api.call("/sql", query | {"explain": True})["plan"])
+
+    def test_local_runs_print_links_and_show_drift(self):
+        api = ApiClient.from_link(self.start_ui("--local"))
+        done = self.cluster.run("run small.yaml --workers 1 -o json")
+        job = json.loads(done.stdout)["job"]
+        self.assertIn(f"{api.url}/jobs/{job}", done.stderr)
+        # Earlier releases stored no activity.
+        (self.folder / f".sheaf/jobs/{job}/activity.json").unlink()
+        self.assertEqual(api.call("/jobs")["jobs"][0]["state"], "succeeded")
+        self.rows.assign(b=self.rows.b + 3).to_parquet(self.folder / "shifted.parquet")
+        self.cluster.run("monitor demo --table t=shifted.parquet --workers 1", code=8)
+        monitoring = api.call("/models/demo/monitoring")
+        self.assertTrue(any(alert["text"].startswith("b.psi") for alert in monitoring["alerts"]["items"]))
+        count = api.call("/sql", {"sql": "SELECT count(*) AS n FROM t", "tables": {"t": "rows.parquet"}})
+        self.assertEqual(count["rows"]["items"], [["4000"]])

@@ -1,0 +1,127 @@
+"""The web UI in headless Chromium against a real cluster, and its page sizes with many jobs and workers.
+
+Set `SHEAF_SCREENSHOTS` to a directory to save a picture of every page.
+"""
+
+import json
+import os
+import shutil
+from pathlib import Path
+
+from playwright.sync_api import expect, sync_playwright
+from ui_case import MARKUP, MAX_PAGE_BYTES, ApiClient, UiCase
+
+expect.set_options(timeout=120_000)
+
+
+class Browser(UiCase):
+    def setUp(self):
+        chromium = shutil.which("chromium") or shutil.which("google-chrome")
+        self.assertTrue(chromium, "install Chromium (Debian: apt-get install chromium)")
+        browser = self.enterContext(sync_playwright()).chromium.launch(executable_path=chromium)
+        self.addCleanup(browser.close)
+        self.page, self.errors = browser.new_page(), []
+        self.page.on("pageerror", lambda error: self.errors.append(str(error)))
+        self.page.on("console", lambda message: message.type == "error" and self.errors.append(message.text))
+        link = self.start_ui()
+        self.url = link.split("/#")[0]
+        self.page.goto(link)
+        expect(self.page.get_by_role("heading", name="Jobs")).to_be_visible()
+
+    def tearDown(self):
+        self.assertEqual(self.errors, [])
+
+    def confirm(self, action):
+        self.page.get_by_role("button", name=action).first.press("Enter")
+        self.page.get_by_role("button", name="Confirm").press("Enter")
+        expect(self.page.get_by_role("dialog")).to_have_count(0)
+
+    def test_follow_a_job_that_loses_a_worker(self):
+        page, worker = self.page, self.cluster.add_worker("--name doomed")
+        done = self.cluster.run(f"submit {self.write_job('long', 100_000, shard_rows=1024)}")
+        link = f"{self.url}/jobs/{done.stdout.strip()}"
+        self.assertIn(link, done.stderr)
+        page.goto(link)
+        expect(page.get_by_role("img", name="Loss by iteration")).to_be_visible()
+        self.cluster.kill(worker)
+        expect(page.get_by_text("doomed: lost")).to_be_visible()
+        for action, state in (("Cancel job", "cancelled"), ("Retry", "running"), ("Cancel job", "cancelled")):
+            self.confirm(action)
+            expect(page.get_by_role("status", name="State")).to_have_text(state)
+
+    def test_compare_two_runs(self):
+        for run in self.runs:
+            self.page.get_by_label(f"Select {run['job']}").check()
+        self.page.get_by_role("button", name="Compare").click()
+        expect(self.page.get_by_role("row", name="train.trees").get_by_role("cell")).to_have_text(
+            ["train.trees", "2", "6"]
+        )
+        expect(self.page.get_by_role("row", name="test log_loss").get_by_role("cell").last).to_contain_text("best")
+
+    def test_promote_and_roll_back(self):
+        self.cluster.run(f"models promote demo@1 production --remote --reason '{MARKUP}'")
+        self.page.goto(f"{self.url}/models/demo")
+        for action, version in (("Promote", 2), ("Roll back", 1)):
+            self.confirm(action)
+            self.assertEqual(self.cluster.ask("models show demo@production --remote")["version"], version)
+        self.page.get_by_role("link", name="Alias history").click()
+        expect(self.page.get_by_text(MARKUP)).to_be_visible()
+
+    def test_a_viewer_is_denied(self):
+        self.page.goto(f"{self.api.url}/models/demo")
+        self.page.get_by_label("API token").fill(self.viewer.token)
+        self.page.keyboard.press("Enter")
+        expect(self.page.get_by_role("button", name="Promote").first).to_be_disabled()
+        session = ApiClient(self.api.url, self.page.evaluate("localStorage.getItem('sheaf.session')"))
+        session.call("/models/demo/aliases", {"alias": "x", "version": 1}, 403)
+
+    def test_every_page_fits_wide_and_narrow_screens(self):
+        tune = {"trials": 4, "metric": "auc", "space": {"train.learning_rate": {"log": [0.03, 0.3]}}}
+        job = self.cluster.submit(self.write_job("tuned", 4, tune=tune, prepare="SELECT DISTINCT * FROM t"))
+        self.cluster.finish(job)
+        self.assertEqual(self.api.call(f"/jobs/{job}/trials")["trials"]["total"], 4)
+        self.assertTrue(self.api.call(f"/jobs/{job}/execution")["stages"]["items"])
+        paths = ["jobs", f"compare?jobs={job},{self.runs[0]['job']}", "models", "sql"]
+        for path, tabs in {
+            f"jobs/{job}": "overview sql-stages tuning logs settings report",
+            "models/demo": "versions monitoring",
+            "models/demo/1": "overview model-card",
+            "cluster": "overview triggers audit-log",
+        }.items():
+            paths += [f"{path}?tab={tab}" for tab in tabs.split()]
+        for width, scheme in ((1360, "light"), (390, "dark")):
+            self.page.set_viewport_size({"width": width, "height": 860})
+            self.page.emulate_media(color_scheme=scheme)
+            for index, path in enumerate(paths):
+                self.page.goto(f"{self.url}/{path}", wait_until="networkidle")
+                expect(self.page.get_by_text("Loading…")).to_have_count(0)
+                self.assertLessEqual(self.page.evaluate("document.documentElement.scrollWidth"), width, path)
+                if folder := os.environ.get("SHEAF_SCREENSHOTS"):
+                    self.page.screenshot(path=Path(folder, f"{scheme}-{index:02}.png"))
+
+
+class PageSizes(UiCase):
+    def test_ten_thousand_stored_jobs(self):
+        job = self.runs[0]["job"]
+        activity = json.loads((self.cluster.root / f"store/jobs/{job}/activity.json").read_text())
+        for number in range(10_000):
+            activity["overview"] |= {"id": f"{job[:21]}{number:05}", "error": "é" * 2000}
+            (folder := self.folder / "many/jobs" / activity["overview"]["id"]).mkdir(parents=True)
+            (folder / "activity.json").write_text(json.dumps(activity))
+        api = ApiClient.from_link(self.start_ui("--store", "many"))
+        self.assertEqual(api.call("/jobs?limit=100&sort=metric&search=small")["matched"], 10_000)
+
+    def test_two_hundred_workers(self):
+        cluster = self.cluster
+        line = f"worker --join {cluster.addresses[0]} --threads 1 --memory 256MiB --allow store"
+        cluster.workers += [cluster.start(line) for _ in range(199)]
+        cluster.wait_until(lambda: len(self.api.call("/cluster")["workers"]["items"]) == 200, "the workers")
+        self.rows.sample(410_000, replace=True, random_state=1).to_parquet(
+            self.folder / "many.parquet", index=False, row_group_size=1024
+        )
+        job = cluster.submit(self.write_job("wide", 5, tables={"t": "many.parquet"}, shard_rows=1024))
+        cluster.finish(job)
+        self.assertGreater(len(self.api.call(f"/jobs/{job}/execution")["timeline"]["lanes"]), 100)
+        self.assertLess(
+            sum(len(self.api.send(f"/api/v1/jobs/{job}{part}")[1]) for part in ("", "/execution")), MAX_PAGE_BYTES
+        )
