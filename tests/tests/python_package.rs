@@ -142,6 +142,17 @@ fn spark_dialect_matches_a_running_spark() {
 }
 
 #[test]
+fn spark_dialect_supports_scoring_and_pruning() {
+    passes("test_spark_translation");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn generated_queries_match_a_running_spark() {
+    passes_with(spark_python(), "test_spark_translation_full");
+}
+
+#[test]
 fn workbooks_match_their_writers() {
     passes("test_excel");
 }

@@ -80,6 +80,9 @@ impl Translator<'_> {
         }
         match (name, args.len()) {
             ("array" | "greatest" | "least", _) => args = unify(args, name)?,
+            ("pmod", 2) if args.iter().any(|arg| arg.data_type.is_decimal()) => {
+                args = args.into_iter().map(Value::into_decimal).collect();
+            }
             ("unix_timestamp", 0) => args.extend(read_clock("now")),
             (_, 2) if is_listed(ROUNDING, name) => args[1] = to_plain_literal(args[1].clone()),
             _ => {}

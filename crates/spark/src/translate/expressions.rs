@@ -132,7 +132,7 @@ impl Translator<'_> {
     fn parameter(&self, name: &str) -> SqlResult<Value> {
         let is_plain = name.chars().all(|c| c.is_alphanumeric() || c == '_');
         let Some(data_type) = self.catalog.parameter_type(name).filter(|_| is_plain) else {
-            return reject(format!("unknown parameter `${name}`"), "define it under `params`, or with --param");
+            return reject(format!("unknown parameter `${name}`"), "define it under `params`, or with --set");
         };
         let bound = |bound_type: DataType| Value::new(format!("${name}"), bound_type);
         Ok(match data_type {

@@ -1,0 +1,46 @@
+"""The Spark dialect with the rest of Sheaf: scoring, partition pruning, limits, and the default dialect's warnings."""
+
+import subprocess
+
+import pandas as pd
+import pyarrow as pa
+from numpy.testing import assert_allclose
+from program import PROGRAM, Case, stream
+
+
+class SparkTranslation(Case):
+    def sql(self, statement, *flags, code=0):
+        command = [PROGRAM, "sql", statement, "--workers=1", "-o", "arrow", *flags]
+        done = subprocess.run(command, cwd=self.folder, capture_output=True, timeout=300, check=False)
+        self.assertEqual(done.returncode, code, done.stderr.decode())
+        return done
+
+    def test_scoring_drops_the_filter_on_the_label(self):
+        rows = pd.DataFrame({"Size": range(1, 101), "y": [size * 1.5 for size in range(1, 101)]})
+        prepare = "SELECT SIZE / 2 AS half, y FROM Rows WHERE Y > 10 AND size <> 0 AND 100 / size > 1"
+        sections = {"columns": {"target": "y"}, "train": {"algorithm": "linear"}}
+        self.train("halves", rows, dialect="spark", prepare=prepare, **sections)
+        piped = self.sheaf("predict halves --table rows=- --to -", given=stream(pd.DataFrame({"Size": [1, 0, 7]})))
+        assert_allclose(pa.ipc.open_stream(piped.stdout).read_pandas()["prediction"], [1.5, 10.5], atol=1e-4)
+
+    def test_partitions_are_pruned_with_fractional_division(self):
+        pd.DataFrame({"part": [2, 3, 4], "v": [20, 30, 40]}).to_parquet(self.folder / "t", partition_cols=["part"])
+        next((self.folder / "t/part=2").iterdir()).write_bytes(b"never opened")
+        done = self.sql("SELECT V FROM T x WHERE X.PART / 2 > 1 ORDER BY 1", "--dialect=spark", "--table=t=t")
+        self.assertEqual(pa.ipc.open_stream(done.stdout).read_all().to_pydict(), {"V": [30, 40]})
+
+    def test_errors_name_the_limit_or_the_position(self):
+        doubled = ", ".join(f"a{index} + a{index} AS a{index + 1}" for index in range(60))
+        for statement, message in [
+            ("SELECT " + "- " * 5000 + "x", "50 levels"),
+            ("SELECT 1" + " + 1" * 5000, "250 operators"),
+            (f"SELECT 1 AS a0, {doubled}", "too large"),
+            ("SELECT 1,\n  absent", "[2:3]"),
+        ]:
+            with self.subTest(message):
+                self.assertIn(message, self.sql(statement, "--dialect=spark", code=2).stderr.decode())
+
+    def test_only_the_default_dialect_warns(self):
+        statement = r"SELECT log(10) AS a, regexp_replace('a1', '\\d', '') AS b, substring('abc', 0, 2) AS c"
+        self.assertEqual(self.sql(statement).stderr.count(b"Spark dialect"), 3)
+        self.assertNotIn(b"Spark dialect", self.sql(statement, "--dialect=spark").stderr)
