@@ -44,3 +44,7 @@ class SparkTranslation(Case):
         statement = r"SELECT log(10) AS a, regexp_replace('a1', '\\d', '') AS b, substring('abc', 0, 2) AS c"
         self.assertEqual(self.sql(statement).stderr.count(b"Spark dialect"), 3)
         self.assertNotIn(b"Spark dialect", self.sql(statement, "--dialect=spark").stderr)
+
+    def test_the_default_dialect_has_null_tests_and_safe_division(self):
+        done = self.sql("SELECT try_divide(7, 2) AS a, isnull(try_divide(7, 0)) AS b, isnotnull(NULL) AS c")
+        self.assertEqual(pa.ipc.open_stream(done.stdout).read_all().to_pylist(), [{"a": 3.5, "b": True, "c": False}])

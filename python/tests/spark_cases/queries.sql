@@ -8,7 +8,7 @@ ordered: SELECT DISTINCT k, b FROM t ORDER BY ALL
 ordered: SELECT k, sum(i) AS i FROM t GROUP BY 1 HAVING i >= 0 ORDER BY max(n)
 SELECT k + 1 AS j, 1L AS one, count(*) AS c FROM t GROUP BY ALL
 SELECT k, b, grouping(b) AS g, grouping_id() AS gid, count(*) AS c FROM t GROUP BY k, b WITH CUBE
-SELECT id, sum(i) OVER W AS total FROM t WINDOW w AS (PARTITION BY k ORDER BY id)
+SELECT id, sum(i) OVER w AS total FROM t WINDOW w AS (PARTITION BY k ORDER BY id)
 -- Joins, subqueries and set operations.
 each: SELECT * FROM (SELECT id, k FROM t) a {FULL|ANTI} JOIN u USING (K)
 SELECT u.*, id FROM t NATURAL LEFT JOIN u

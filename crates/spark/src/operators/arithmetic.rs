@@ -203,7 +203,7 @@ impl ArithmeticFunc {
     }
 }
 
-fn apply_to_floats(operation: Operation, x: f64, y: f64) -> f64 {
+pub(super) fn apply_to_floats(operation: Operation, x: f64, y: f64) -> f64 {
     let result = match operation {
         Operation::Add => x + y,
         Operation::Subtract => x - y,

@@ -2,9 +2,10 @@
 
 use arrow::datatypes::DataType;
 
+use super::scope::Column;
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Window};
 use crate::syntax::types::find_simple_type;
-use crate::syntax::{is_listed, with_stack};
+use crate::syntax::{is_listed, is_same_name, with_stack};
 use crate::types::type_name;
 
 /// Functions whose name is printed in upper case.
@@ -24,7 +25,7 @@ const DEFAULT_ARGUMENTS: [(&str, usize, &str); 8] = [
 ];
 
 /// Returns the name of an item of a select list. A column keeps its name through casts.
-pub(super) fn output_name(expr: &Expr) -> String {
+pub(super) fn output_name(input: &[Column], expr: &Expr) -> String {
     let mut inner = expr;
     loop {
         inner = match &inner.kind {
@@ -34,21 +35,21 @@ pub(super) fn output_name(expr: &Expr) -> String {
             ExprKind::Name(parts) => return parts[parts.len() - 1].clone(),
             ExprKind::Cast { value, .. } => value,
             ExprKind::Call(call) if call.args.len() == 1 && find_simple_type(&call.name).is_some() => &call.args[0],
-            _ => return describe(expr),
+            _ => return describe(input, expr),
         };
     }
 }
 
-/// Returns an expression as Spark prints it in a column name.
-pub(super) fn describe(expr: &Expr) -> String {
-    with_stack(|| describe_kind(&expr.kind))
+/// Returns an expression over the columns `input` as Spark prints it in a column name.
+pub(super) fn describe(input: &[Column], expr: &Expr) -> String {
+    with_stack(|| describe_kind(input, &expr.kind))
 }
 
-fn describe_all(exprs: &[Expr]) -> String {
-    exprs.iter().map(describe).collect::<Vec<_>>().join(", ")
+fn describe_all(input: &[Column], exprs: &[Expr]) -> String {
+    exprs.iter().map(|expr| describe(input, expr)).collect::<Vec<_>>().join(", ")
 }
 
-fn describe_kind(kind: &ExprKind) -> String {
+fn describe_kind(input: &[Column], kind: &ExprKind) -> String {
     match kind {
         ExprKind::Literal(Literal::Null) => "NULL".to_owned(),
         ExprKind::Literal(Literal::Boolean(truth)) => truth.to_string(),
@@ -61,25 +62,28 @@ fn describe_kind(kind: &ExprKind) -> String {
         ExprKind::Literal(Literal::Interval(amount, unit)) => {
             format!("INTERVAL '{amount}' {}", unit.trim_end_matches('s').to_uppercase())
         }
-        ExprKind::Name(parts) => parts[parts.len() - 1].clone(),
+        ExprKind::Name(parts) => {
+            let has_table = parts.len() > 1 && input.iter().any(|column| is_same_name(&column.table, &parts[0]));
+            parts[usize::from(has_table)..].join(".")
+        }
         ExprKind::Star { .. } => "*".to_owned(),
-        ExprKind::Field(value, name) => format!("{}.{name}", describe(value)),
-        ExprKind::Subscript(value, index) => format!("{}[{}]", describe(value), describe(index)),
-        ExprKind::Unary("~", operand) => format!("~{}", describe(operand)),
-        ExprKind::Unary(operator, operand) => format!("({operator} {})", describe(operand)),
-        ExprKind::Binary(operator, left, right) => format!("({} {operator} {})", describe(left), describe(right)),
+        ExprKind::Field(value, name) => format!("{}.{name}", describe(input, value)),
+        ExprKind::Subscript(value, index) => format!("{}[{}]", describe(input, value), describe(input, index)),
+        ExprKind::Unary("~", operand) => format!("~{}", describe(input, operand)),
+        ExprKind::Unary(operator, operand) => format!("({operator} {})", describe(input, operand)),
+        ExprKind::Binary(operator, left, right) => format!("({} {operator} {})", describe(input, left), describe(input, right)),
         ExprKind::Chain("||", operands) => {
-            operands.iter().map(describe).reduce(|a, b| format!("concat({a}, {b})")).unwrap_or_default()
+            operands.iter().map(|expr| describe(input, expr)).reduce(|a, b| format!("concat({a}, {b})")).unwrap_or_default()
         }
-        ExprKind::Chain(operator, operands) => describe_balanced(operator, operands),
+        ExprKind::Chain(operator, operands) => describe_balanced(input, operator, operands),
         ExprKind::IsNull { value, is_negated } => {
-            format!("({} IS {}NULL)", describe(value), if *is_negated { "NOT " } else { "" })
+            format!("({} IS {}NULL)", describe(input, value), if *is_negated { "NOT " } else { "" })
         }
-        ExprKind::Between(operands) => format!("between({})", describe_all(&operands[..])),
-        ExprKind::InList(value, items) => format!("({} IN ({}))", describe(value), describe_all(items)),
-        ExprKind::InQuery(value, _) => format!("({} IN (listquery()))", describe(value)),
+        ExprKind::Between(operands) => format!("between({})", describe_all(input, &operands[..])),
+        ExprKind::InList(value, items) => format!("({} IN ({}))", describe(input, value), describe_all(input, items)),
+        ExprKind::InQuery(value, _) => format!("({} IN (listquery()))", describe(input, value)),
         ExprKind::Like(like) => {
-            let (value, patterns) = (describe(&like.value), describe_all(&like.patterns));
+            let (value, patterns) = (describe(input, &like.value), describe_all(input, &like.patterns));
             let test = match like.function {
                 "like" => format!("{value} LIKE {patterns}"),
                 "rlike" => format!("RLIKE({value}, {patterns})"),
@@ -89,36 +93,44 @@ fn describe_kind(kind: &ExprKind) -> String {
         }
         ExprKind::Case { operand, branches, otherwise } => {
             let condition = |when: &Expr| {
-                operand.as_ref().map_or_else(|| describe(when), |operand| format!("({} = {})", describe(operand), describe(when)))
+                operand.as_ref().map_or_else(
+                    || describe(input, when),
+                    |operand| format!("({} = {})", describe(input, operand), describe(input, when)),
+                )
             };
             let mut clauses: Vec<String> =
-                branches.iter().map(|(when, then)| format!("WHEN {} THEN {}", condition(when), describe(then))).collect();
-            clauses.extend(otherwise.as_ref().map(|otherwise| format!("ELSE {}", describe(otherwise))));
+                branches.iter().map(|(when, then)| format!("WHEN {} THEN {}", condition(when), describe(input, then))).collect();
+            clauses.extend(otherwise.as_ref().map(|otherwise| format!("ELSE {}", describe(input, otherwise))));
             format!("CASE {} END", clauses.join(" "))
         }
         ExprKind::Cast { value, target, is_try } => {
-            format!("{}CAST({} AS {})", if *is_try { "TRY_" } else { "" }, describe(value), type_name(target).to_uppercase())
+            format!(
+                "{}CAST({} AS {})",
+                if *is_try { "TRY_" } else { "" },
+                describe(input, value),
+                type_name(target).to_uppercase()
+            )
         }
-        ExprKind::Call(call) => describe_call(call),
-        ExprKind::Row(items) => format!("struct({})", describe_all(items)),
-        ExprKind::Named(value, name) => format!("{} AS {name}", describe(value)),
-        ExprKind::Lambda(parameters, body) => format!("lambdafunction({}, {})", describe(body), parameters.join(", ")),
+        ExprKind::Call(call) => describe_call(input, call),
+        ExprKind::Row(items) => format!("struct({})", describe_all(input, items)),
+        ExprKind::Named(value, name) => format!("{} AS {name}", describe(input, value)),
+        ExprKind::Lambda(parameters, body) => format!("lambdafunction({}, {})", describe(input, body), parameters.join(", ")),
         ExprKind::Exists(_) => "exists()".to_owned(),
         ExprKind::Subquery(_) => "scalarsubquery()".to_owned(),
     }
 }
 
 /// Spark builds a balanced tree from a chain of AND or OR.
-fn describe_balanced(operator: &str, operands: &[Expr]) -> String {
+fn describe_balanced(input: &[Column], operator: &str, operands: &[Expr]) -> String {
     if let [only] = operands {
-        return describe(only);
+        return describe(input, only);
     }
     let (left, right) = operands.split_at(operands.len().div_ceil(2));
-    format!("({} {operator} {})", describe_balanced(operator, left), describe_balanced(operator, right))
+    format!("({} {operator} {})", describe_balanced(input, operator, left), describe_balanced(input, operator, right))
 }
 
-fn describe_call(call: &Call) -> String {
-    let (name, mut args) = (call.name.as_str(), describe_all(&call.args));
+fn describe_call(input: &[Column], call: &Call) -> String {
+    let (name, mut args) = (call.name.as_str(), describe_all(input, &call.args));
     if let Some((_, _, default)) =
         DEFAULT_ARGUMENTS.iter().find(|(names, count, _)| *count == call.args.len() && is_listed(names, name))
     {
@@ -135,14 +147,14 @@ fn describe_call(call: &Call) -> String {
         _ if is_listed(UPPER_CASE, name) => format!("{}({args})", name.to_uppercase()),
         _ => format!("{name}({args})"),
     };
-    text.extend(call.filter.iter().map(|filter| format!(" FILTER (WHERE {})", describe(filter))));
+    text.extend(call.filter.iter().map(|filter| format!(" FILTER (WHERE {})", describe(input, filter))));
     match &call.window {
         None => text,
         Some(Window::Named(window)) => format!("{text} OVER {window}"),
         Some(Window::Inline(window)) => {
             let keys: Vec<String> =
-                window.order_by.iter().map(|key| format!("{} {}", describe(&key.expr), key.options())).collect();
-            let clauses = [("PARTITION BY", describe_all(&window.partition_by)), ("ORDER BY", keys.join(", "))];
+                window.order_by.iter().map(|key| format!("{} {}", describe(input, &key.expr), key.options())).collect();
+            let clauses = [("PARTITION BY", describe_all(input, &window.partition_by)), ("ORDER BY", keys.join(", "))];
             let clauses = clauses.iter().filter(|(_, list)| !list.is_empty()).map(|(keyword, list)| format!("{keyword} {list}"));
             format!("{text} OVER ({})", clauses.collect::<Vec<_>>().join(" "))
         }

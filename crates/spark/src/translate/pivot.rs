@@ -25,7 +25,7 @@ fn value_name(item: &SelectItem) -> SqlResult<String> {
     let to_text = |value: &Expr| match &value.kind {
         ExprKind::Literal(Literal::Null) => Ok("null".to_owned()),
         ExprKind::Literal(Literal::Temporal(text, DataType::Date32)) if text.len() == 10 => Ok(text.clone()),
-        ExprKind::Literal(Literal::Boolean(_) | Literal::Number(..) | Literal::String(_)) => Ok(describe(value)),
+        ExprKind::Literal(Literal::Boolean(_) | Literal::Number(..) | Literal::String(_)) => Ok(describe(&[], value)),
         _ => unsupported("a computed PIVOT value without an alias", "add AS name"),
     };
     match (item.aliases.first(), &item.expr.kind) {
@@ -51,7 +51,7 @@ impl Translator<'_> {
             let (value, usage) = self.tracked_expr(&aggregate.expr, scope)?;
             if !usage.has_aggregate {
                 return reject(
-                    format!("`{}` in PIVOT is not an aggregate", describe(&aggregate.expr)),
+                    format!("`{}` in PIVOT is not an aggregate", describe(&input.columns, &aggregate.expr)),
                     "apply a function such as sum or max",
                 );
             }
@@ -70,7 +70,10 @@ impl Translator<'_> {
                 let (mut name, mut value) =
                     (value_name(item)?, self.expr(&aggregate.expr, Scope { pivot_filter: Some(&filter), ..scope })?);
                 if pivot.aggregates.len() > 1 {
-                    name = format!("{name}_{}", aggregate.aliases.first().cloned().unwrap_or_else(|| describe(&aggregate.expr)));
+                    name = format!(
+                        "{name}_{}",
+                        aggregate.aliases.first().cloned().unwrap_or_else(|| describe(&input.columns, &aggregate.expr))
+                    );
                 }
                 let is_null_already = matches!(&aggregate.expr.kind, ExprKind::Call(call) if matches!(call.name.as_str(), "sum" | "avg" | "min" | "max"));
                 if is_null_without_rows && !is_null_already {
@@ -91,7 +94,8 @@ impl Translator<'_> {
         self.usage = Usage::default();
         let mut stacked = Vec::new();
         for group in &unpivot.groups {
-            let names = || group.expr.row_items().iter().map(output_name).collect::<Vec<_>>().join("_");
+            let names =
+                || group.expr.row_items().iter().map(|column| output_name(&input.columns, column)).collect::<Vec<_>>().join("_");
             let mut row = self.exprs(group.expr.row_items(), Scope::new(&input.columns, None))?;
             check_width(unpivot.value_names.len(), row.len(), "a group of UNPIVOT")?;
             row.insert(0, Value::string(&group.aliases.first().cloned().unwrap_or_else(names)));

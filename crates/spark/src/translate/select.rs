@@ -66,7 +66,7 @@ impl Translator<'_> {
             self.select_generator(call, from, scope)?
         } else {
             let (value, usage) = self.tracked_expr(&item.expr, scope)?;
-            let name = if item.aliases.is_empty() { output_name(&item.expr) } else { String::new() };
+            let name = if item.aliases.is_empty() { output_name(scope.columns, &item.expr) } else { String::new() };
             vec![Column { usage: Some(Box::new(usage)), ..Column::new("", name, value) }]
         };
         rename(columns, "", &item.aliases)

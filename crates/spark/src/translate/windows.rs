@@ -9,19 +9,18 @@ use super::scope::Scope;
 use super::value::{Form, Value, join_sql};
 use crate::error::{SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, ExprKind, FrameBound, Literal, SortKey, Window, WindowSpec};
-use crate::syntax::is_same_name;
 
 /// The functions that need a window.
 pub(super) const WINDOW_FUNCTIONS: &str =
     "cume_dist dense_rank first first_value lag last last_value lead nth_value ntile percent_rank rank row_number";
 
-/// Follows the names of the WINDOW clause to a window's definition.
+/// Follows the names of the WINDOW clause to a window's definition. As in Spark, these names are case-sensitive.
 fn find_definition<'a>(mut window: &'a Window, scope: Scope<'a>) -> SqlResult<&'a WindowSpec> {
     let definitions = scope.select.map_or(&[][..], |select| &select.windows);
     for _ in 0..3 {
         window = match window {
             Window::Inline(definition) => return Ok(definition),
-            Window::Named(name) => match definitions.iter().find(|(defined, _)| is_same_name(defined, name)) {
+            Window::Named(name) => match definitions.iter().find(|(defined, _)| defined == name) {
                 Some((_, next)) => next,
                 None => return reject(format!("the window `{name}` is not defined"), "define it in a WINDOW clause"),
             },
