@@ -153,6 +153,11 @@ fn generated_queries_match_a_running_spark() {
 }
 
 #[test]
+fn collection_functions_match_duckdb() {
+    passes("test_collection_functions");
+}
+
+#[test]
 fn workbooks_match_their_writers() {
     passes("test_excel");
 }
