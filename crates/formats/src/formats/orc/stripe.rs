@@ -107,10 +107,20 @@ impl FetchedStripe {
         RunLengthDecoder::new(Decompressor::new(stream, self.compression, Vec::new()), is_version_2)
     }
 
-    /// Returns the number of values in the selected columns, including nested ones. Fails if a column exceeds
-    /// [`MAX_ELEMENTS`].
+    /// Returns the mean length of a column's strings, or of those in its dictionary.
+    fn mean_length(&self, id: usize) -> Result<u64, String> {
+        let (mut lengths, mut total, mut count) = (self.open_integers(id, StreamKind::Length), 0_u64, 0_u64);
+        while let Some(length) = lengths.next_value()? {
+            total = total.saturating_add(length);
+            count += 1;
+        }
+        Ok(total / count.max(1))
+    }
+
+    /// Returns the number of values in the selected columns, including nested ones and the bytes of strings. Fails if a
+    /// column exceeds [`MAX_ELEMENTS`].
     fn count_values(&self, footer: &OrcFooter, columns: &RootDataType, rows: u64) -> Result<u64, String> {
-        let mut counts = vec![0; footer.types.len()];
+        let mut counts = vec![0_u64; footer.types.len()];
         for column in columns.children() {
             let too_large = || {
                 format!(
@@ -124,6 +134,9 @@ impl FetchedStripe {
             for id in column.data_type().all_indices() {
                 if u64::from(self.footer.columns[id].dictionary_size()) > MAX_ELEMENTS {
                     return Err(too_large());
+                }
+                if matches!(footer.types[id].kind(), TypeKind::String | TypeKind::Varchar | TypeKind::Char | TypeKind::Binary) {
+                    counts[id] = counts[id].saturating_mul(self.mean_length(id)?.max(1));
                 }
                 let mut children = counts[id];
                 if matches!(footer.types[id].kind(), TypeKind::List | TypeKind::Map) {
