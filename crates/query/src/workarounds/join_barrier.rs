@@ -11,7 +11,6 @@ use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{Result, Statistics};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::EquivalenceProperties;
-use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::projection::ProjectionExec;
@@ -46,8 +45,8 @@ fn is_filter_or_projection(node: &PlanRef) -> bool {
     node.is::<FilterExec>() || node.is::<ProjectionExec>()
 }
 
-/// A pass-through operator that reports only the partitioning and the equal columns of its input. It is serialized, so
-/// that workers derive the same properties as the planner.
+/// A pass-through operator that reports only the partitioning and the equal expressions of its input. It is
+/// serialized, so that workers derive the same properties as the planner.
 #[derive(Debug)]
 pub(crate) struct JoinBarrierExec {
     input: PlanRef,
@@ -56,15 +55,16 @@ pub(crate) struct JoinBarrierExec {
 
 impl JoinBarrierExec {
     pub(crate) fn new(input: PlanRef) -> Result<Self> {
-        // With the equal columns, an aggregate on the join key of either side needs no second shuffle.
+        // The output must count as partitioned by the join key of either side, even if that key is not a column.
+        // Otherwise Ballista would add a repartition inside the stage after swapping the sides.
         let mut equivalences = EquivalenceProperties::new(input.schema());
         for class in input.equivalence_properties().eq_group().iter().filter(|class| class.len() > 1) {
-            let columns: Vec<_> = class.iter().filter(|expr| expr.is::<Column>()).collect();
+            let members: Vec<_> = class.iter().collect();
             // Columns that are equal only because they hold the same constant are not known to be so in a later stage.
-            if columns.iter().any(|column| input.equivalence_properties().is_expr_constant(column).is_some()) {
+            if members.iter().any(|member| input.equivalence_properties().is_expr_constant(member).is_some()) {
                 continue;
             }
-            for pair in columns.windows(2) {
+            for pair in members.windows(2) {
                 equivalences.add_equal_conditions(Arc::clone(pair[0]), Arc::clone(pair[1]))?;
             }
         }
