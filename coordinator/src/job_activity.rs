@@ -1,14 +1,14 @@
-//! Job activity snapshots for the web UI, and their persistence as `jobs/ID/activity.json` in the store.
+//! Job activity snapshots for the web UI, and their persistence in the store.
 //!
-//! The file is rewritten while the job runs and once more after its end. It lets `sheaf ui` follow the jobs of embedded
-//! clusters, and carries a timeline over to the next leader. A failure to write it never fails a job.
+//! Periodic snapshots let `sheaf ui` follow the jobs of embedded clusters, and carry a timeline over to the next leader.
+//! `jobs/ID/activity.json` replaces them after the job's end. A failure to write either never fails a job.
 
 use std::time::Duration;
 
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::{JobOutcome, JobRecord, JobState, PhaseRecord};
 use sheaf_records::error::ExecutionError;
-use sheaf_records::job_history::{JobActivity, JobLabels, JobOverview, PhaseSpan, activity_file};
+use sheaf_records::job_history::{JobActivity, JobLabels, JobOverview, PhaseSpan, activity_file, read_activity, snapshot_file};
 use sheaf_records::job_result::JobResult;
 use tokio::sync::oneshot;
 
@@ -80,7 +80,7 @@ pub fn build_overview(job: &JobId, record: &JobRecord, labels: JobLabels) -> Job
 pub async fn add_wait_reason(context: &CoordinatorContext, overview: &mut JobOverview) -> Result<(), ExecutionError> {
     if !overview.has_ended() {
         let (job, (reply, reason)) = (JobId(overview.id.clone()), oneshot::channel());
-        let query_waits = context.query_registry.list_progress(&job).last().is_some_and(|query| query.waits_for_worker);
+        let query_waits = context.query_registry.is_waiting_for_worker(&job);
         context.events.send(LoopInput::GetWaitReason(job, reply));
         let reason = reason.await.map_err(ExecutionError::internal)?;
         overview.waiting = reason.or_else(|| query_waits.then(|| "waiting for a worker".to_owned()));
@@ -95,7 +95,7 @@ pub async fn build_activity(
     record: &JobRecord,
     labels: JobLabels,
 ) -> Result<JobActivity, ExecutionError> {
-    let recorded = match context.feeds.timelines.snapshot(job, context.query_registry.list_progress(job)) {
+    let recorded = match context.feeds.timelines.snapshot(job) {
         Some(recorded) => recorded,
         None if record.started.is_none() => JobActivity::default(),
         None => read_stored(context, job).await?,
@@ -112,7 +112,7 @@ pub async fn build_activity(
 /// Reads a job's stored activity. That of a job of an earlier release is empty.
 pub async fn read_stored(context: &CoordinatorContext, job: &JobId) -> Result<JobActivity, ExecutionError> {
     let store = tenancy::find_job_store(context, job).await?;
-    Ok(store.registry.json_store().read(&activity_file(&job.0)).await?.unwrap_or_default())
+    Ok(read_activity(store.registry.json_store(), &job.0).await?.unwrap_or_default())
 }
 
 /// Stores a snapshot. Only the final one is written after the job's end.
@@ -126,7 +126,8 @@ async fn store_snapshot(context: &CoordinatorContext, job: &JobId, is_final: boo
         let activity = build_activity(context, job, &record, labels).await?;
         let bytes = serde_json::to_vec(&activity).map_err(ExecutionError::internal)?;
         let store = tenancy::open_job_store(context, &record)?;
-        let location = store.registry.json_store().location(&activity_file(&job.0));
+        let file = if is_final { activity_file(&job.0) } else { snapshot_file(&job.0, context.epoch) };
+        let location = store.registry.json_store().location(&file);
         store.stores.put_atomic(&location, bytes.into()).await.map_err(ExecutionError::from)
     };
     let result = Box::pin(write).await;

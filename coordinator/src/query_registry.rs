@@ -134,10 +134,10 @@ impl QueryRegistry {
         latest.map(|entry| proto::summarize_stages(entry.progress.snapshot())).unwrap_or_default()
     }
 
-    /// Returns the progress of a job's recent queries, oldest first.
-    pub fn list_progress(&self, job: &JobId) -> Vec<sheaf_query::QueryProgressSnapshot> {
+    /// Returns whether a job has a query that cannot be planned until a worker joins.
+    pub fn is_waiting_for_worker(&self, job: &JobId) -> bool {
         let is_owned = |entry: &&QueryEntry| matches!(&entry.owner, QueryOwner::Job(owner) if owner == job);
-        self.lock_entries().iter().filter(is_owned).map(|entry| entry.progress.snapshot()).collect()
+        self.lock_entries().iter().filter(is_owned).any(|entry| entry.end.is_none() && entry.progress.snapshot().waits_for_worker)
     }
 
     /// Returns the number of running query tasks, by worker id.

@@ -132,6 +132,7 @@ async fn clean_up_store(context: &CoordinatorContext, ended_jobs: &BTreeSet<JobI
         info!(%job, "removing the job's leftover files");
         delete_temporary_files(context, &job).await;
         if with_running_log.contains(job.0.as_str()) {
+            job_activity::store_final(context, &job).await;
             let result = finalize_log(context, &job).await;
             context.warn_unless_term_ended(&job, "could not store the job's final log", result).await;
         }

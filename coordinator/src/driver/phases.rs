@@ -129,6 +129,7 @@ async fn run_prepare_query(
         (join(&driver.context.store_root, &driver.prepared_directory()), join(&driver.context.store_root, &replica_dir));
     let options = PrepareQueryOptions { output_dir, replica_dir, partitions: None, result_bytes };
     let registration = driver.context.query_registry.register(QueryOwner::Job(driver.job.clone()));
+    driver.context.feeds.timelines.record_query(&driver.job, &registration.progress);
     let (queries, mut logged_waiting) = (driver.context.queries.with_progress_tracker(&registration.progress), false);
     // Deduplicate by log line rather than by stage, so that the stages of a restarted query are logged again.
     let mut logged = BTreeSet::new();

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sheaf_cluster::id::JobId;
 use sheaf_learn::algorithm::ProgressMetric;
 use sheaf_proto::v1;
-use sheaf_query::{QueryProgressSnapshot, QueryWorker, TaskMetricSummary};
+use sheaf_query::{QueryProgressSnapshot, QueryProgressTracker, QueryWorker, TaskMetricSummary};
 use sheaf_records::job_history::{JobActivity, SqlStageSummary, WorkerLane, WorkerTimeline, abbreviate, thin_curve};
 
 use self::histogram::{ActivityHistogram, LaneKey};
@@ -16,6 +16,7 @@ use crate::clock::now;
 
 const MAX_WORKER_NAME_CHARS: usize = 64;
 const MAX_DESCRIPTION_CHARS: usize = 300;
+const MAX_QUERIES: usize = 100;
 
 /// The recordings of all running jobs. It is cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -35,11 +36,18 @@ struct JobRecording {
     departed: BTreeMap<LaneKey, WorkerLane>,
     /// The learning curve, and the SQL stages that ran under earlier leaders.
     activity: JobActivity,
+    /// The job's queries under this leader. The query registry may forget them before the job ends.
+    queries: Vec<QueryProgressTracker>,
 }
 
 impl JobRecording {
     fn new(start_ms: u64) -> Self {
-        Self { histogram: ActivityHistogram::new(start_ms), departed: BTreeMap::new(), activity: JobActivity::default() }
+        Self {
+            histogram: ActivityHistogram::new(start_ms),
+            departed: BTreeMap::new(),
+            activity: JobActivity::default(),
+            queries: Vec::new(),
+        }
     }
 
     fn add_query(&mut self, progress: QueryProgressSnapshot) {
@@ -128,6 +136,13 @@ impl JobTimelines {
         }
     }
 
+    /// Follows the progress of a query that a job is starting.
+    pub fn record_query(&self, job: &JobId, progress: &QueryProgressTracker) {
+        if let Some(recording) = self.lock().jobs.get_mut(job).filter(|recording| recording.queries.len() < MAX_QUERIES) {
+            recording.queries.push(progress.clone());
+        }
+    }
+
     /// Records work that a worker has just finished.
     pub fn record_work(&self, job: &JobId, worker: u64, spent: &v1::Spent) {
         if let Some(recording) = self.lock().jobs.get_mut(job) {
@@ -160,15 +175,17 @@ impl JobTimelines {
         }
     }
 
-    /// Returns the curve, timeline and SQL stages of a job that is being recorded, given the progress of its queries.
-    pub fn snapshot(&self, job: &JobId, queries: Vec<QueryProgressSnapshot>) -> Option<JobActivity> {
+    /// Returns the curve, timeline and SQL stages of a job that is being recorded.
+    pub fn snapshot(&self, job: &JobId) -> Option<JobActivity> {
         // Work on a copy, because the event loop needs the lock.
         let (mut recording, mut names) = {
             let state = self.lock();
             (state.jobs.get(job)?.clone(), state.worker_names.clone())
         };
-        queries.into_iter().for_each(|query| recording.add_query(query));
-        let JobRecording { mut histogram, mut departed, activity } = recording;
+        for query in std::mem::take(&mut recording.queries) {
+            recording.add_query(query.snapshot());
+        }
+        let JobRecording { mut histogram, mut departed, activity, .. } = recording;
         histogram.limit_size();
         let mut lanes = Vec::new();
         for (key, cells) in &histogram.lanes {

@@ -50,6 +50,8 @@ pub(super) struct BucketBuffer {
     file: Option<Arc<dyn SpillFile>>,
     /// The spilled segments of each bucket.
     spilled: BTreeMap<u32, Vec<SpillSegment>>,
+    /// The size that the spilled rows had in memory.
+    pub(super) spilled_bytes: usize,
 }
 
 impl BucketBuffer {
@@ -57,7 +59,19 @@ impl BucketBuffer {
     pub(super) fn new(schema: &Schema, memory: MemoryReservation, budget: usize, disk: Arc<DiskManager>) -> Self {
         let schema = Arc::new(Schema::new(schema.fields()[..schema.fields().len() - 1].to_vec()));
         let (positions, spilled) = (BTreeMap::new(), BTreeMap::new());
-        Self { schema, memory, budget, disk, batches: Vec::new(), bytes: 0, rows: 0, positions, file: None, spilled }
+        Self {
+            schema,
+            memory,
+            budget,
+            disk,
+            batches: Vec::new(),
+            bytes: 0,
+            rows: 0,
+            positions,
+            file: None,
+            spilled,
+            spilled_bytes: 0,
+        }
     }
 
     /// Returns the columns of the rows, without the bucket.
@@ -171,6 +185,7 @@ impl BucketBuffer {
         }
         self.file = Some(file);
         self.batches.clear();
+        self.spilled_bytes += self.bytes;
         (self.bytes, self.rows) = (0, 0);
         self.memory.free();
         Ok(())

@@ -16,6 +16,7 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryRese
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::EquivalenceProperties;
 use datafusion::physical_plan::execution_plan::EmissionType;
+use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::StreamExt;
@@ -58,6 +59,7 @@ pub(super) struct ShardsExec {
     input: Arc<dyn ExecutionPlan>,
     options: ShardWriterOptions,
     properties: Arc<PlanProperties>,
+    metrics: ExecutionPlanMetricsSet,
 }
 
 impl ShardsExec {
@@ -68,7 +70,7 @@ impl ShardsExec {
             EmissionType::Final,
             input.properties().boundedness,
         ));
-        Self { input, options, properties }
+        Self { input, options, properties, metrics: ExecutionPlanMetricsSet::new() }
     }
 
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
@@ -99,6 +101,10 @@ impl ExecutionPlan for ShardsExec {
         &self.properties
     }
 
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = self.input.execute(partition, Arc::clone(&context))?;
         let stores = context.session_config().get_extension::<StoreRegistry>();
@@ -107,7 +113,7 @@ impl ExecutionPlan for ShardsExec {
         })?;
         let memory = MemoryConsumer::new(format!("shards[{partition}]")).with_can_spill(true).register(context.memory_pool());
         let writer = PartitionWriter { stores: StoreRegistry::clone(&stores), options: self.options.clone(), memory, context };
-        let output = futures::stream::once(writer.write(input));
+        let output = futures::stream::once(writer.write(input, MetricBuilder::new(&self.metrics).spilled_bytes(partition)));
         Ok(Box::pin(RecordBatchStreamAdapter::new(output_schema(), output)))
     }
 }
@@ -122,7 +128,7 @@ struct PartitionWriter {
 
 impl PartitionWriter {
     /// Buffers all input rows, and then writes and commits each bucket that is not committed yet.
-    async fn write(self, mut input: SendableRecordBatchStream) -> Result<RecordBatch> {
+    async fn write(self, mut input: SendableRecordBatchStream, spilled_bytes: Count) -> Result<RecordBatch> {
         let Self { stores, options, memory, context } = self;
         let markers = CommitMarkerStore::new(&stores, &options.output_dir);
         let committed = markers.committed_buckets().await.map_err(external_error)?;
@@ -148,6 +154,7 @@ impl PartitionWriter {
             buckets.push(bucket);
             rows.push(marker.rows());
         }
+        spilled_bytes.add(buffer.spilled_bytes);
         Ok(RecordBatch::try_new(output_schema(), vec![Arc::new(UInt32Array::from(buckets)), Arc::new(UInt64Array::from(rows))])?)
     }
 }

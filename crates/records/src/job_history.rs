@@ -11,14 +11,35 @@ use sheaf_job::Job;
 use sheaf_learn::metrics::all_metrics;
 
 pub use self::search::{JobPage, JobSearch, JobSortKey};
+use crate::error::ExecutionError;
 use crate::job_result::JobResult;
+use crate::json_store::JsonStore;
 
 /// The maximum length of a name, an error or a wait reason in a listing, in characters.
 const MAX_LISTED_CHARS: usize = 200;
 
-/// Returns the path of a job's [`JobActivity`], relative to the store.
+/// Returns the path of an ended job's [`JobActivity`], relative to the store.
 pub fn activity_file(job: &str) -> String {
     format!("jobs/{job}/activity.json")
+}
+
+/// Returns the path of one leader's snapshot of a running job. The epoch keeps a deposed leader from replacing a newer
+/// snapshot. The file is deleted with the running logs.
+pub fn snapshot_file(job: &str, epoch: u64) -> String {
+    format!("jobs/{job}/logs/activity-{epoch}.json")
+}
+
+/// Reads a job's final activity, or else the snapshot of the latest leader.
+pub async fn read_activity(store: &JsonStore, job: &str) -> Result<Option<JobActivity>, ExecutionError> {
+    // The final file is written before the snapshots are deleted, so this order cannot miss both.
+    let files = store.list(&format!("jobs/{job}/logs")).await?;
+    let latest =
+        files.iter().filter_map(|file| file.name.strip_prefix("activity-")?.strip_suffix(".json")?.parse::<u64>().ok()).max();
+    let snapshot = match latest {
+        Some(epoch) => store.read::<JobActivity>(&snapshot_file(job, epoch)).await?,
+        None => None,
+    };
+    Ok(store.read::<JobActivity>(&activity_file(job)).await?.or(snapshot))
 }
 
 /// Truncates a text to `max_chars` characters and an ellipsis.

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use sheaf_dataflow::query::wire::QueryResultDecoder;
 use sheaf_job::TableSpec;
+use sheaf_job::sql_models::CreateModel;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::{self, query_service_client::QueryServiceClient, run_query_response::Part};
 use sheaf_records::job_history::abbreviate;
@@ -34,6 +35,9 @@ pub struct SqlRequest {
 }
 
 pub async fn run(state: &UiState, backend: &DataBackend, namespace: &str, request: SqlRequest) -> ApiResult<Value> {
+    if !matches!(CreateModel::parse(&request.sql, &BTreeMap::new()), Ok(None)) {
+        return Err(ApiError::invalid("the web UI runs only queries; run CREATE MODEL with `sheaf sql`"));
+    }
     let mut tables = Vec::new();
     for (name, path) in request.tables {
         tables.push(TableSpec::from_path(name, resolve_location(backend, path)?));

@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use futures::StreamExt as _;
 use serde::Deserialize;
 use sheaf_records::gc_roots::{JobGcRoots, ROOTS_FILE};
-use sheaf_records::job_history::{JobActivity, JobLabels, JobOverview, JobPage, JobSearch, activity_file};
+use sheaf_records::job_history::{JobActivity, JobLabels, JobOverview, JobPage, JobSearch, activity_file, read_activity};
 use sheaf_records::job_request::JobRequest;
 use sheaf_records::job_result::JobResult;
 use sheaf_records::registry::ModelRegistry;
@@ -92,7 +92,7 @@ impl LocalStore {
     pub async fn read_job(&self, job: &str) -> ApiResult<JobDetails> {
         // The final activity is written after the roots, so in this order an ended job never lacks its result.
         Ulid::from_string(job).map_err(|_| job_not_found(job))?;
-        let stored: Option<JobActivity> = self.registry.json_store().read(&activity_file(job)).await?;
+        let stored = read_activity(self.registry.json_store(), job).await?;
         let ((submitted_ms, roots), documents) = (self.read_roots(job).await?, self.registry.documents());
         let spec: StoredSpec = documents.get(roots.documents.first().ok_or_else(|| job_not_found(job))?).await?;
         let result: Option<JobResult> = match roots.documents.get(1) {
