@@ -73,6 +73,8 @@ impl MemoryMode {
             Self::SortMergeJoins if workers.iter().any(|worker| worker.task_slots() > 1) => {
                 (Self::Exclusive, "one task per worker at a time")
             }
+            // A task already has all the memory, but a table of few rows may be too wide to hash.
+            Self::SortMergeJoins if task_bytes(workers) as u64 >= MIN_TASK_BYTES => (Self::Exclusive, "no hash joins at all"),
             Self::SortMergeJoins | Self::Exclusive => return None,
         };
         tracing::info!(reason, "a query needs more memory than was estimated; it is run again with {change}");
