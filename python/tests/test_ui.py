@@ -2,6 +2,9 @@
 
 import gzip
 import json
+import ssl
+import subprocess
+import sys
 
 from ui_case import MARKUP, WEB, ApiClient, UiCase
 
@@ -20,6 +23,50 @@ class Api(UiCase):
         self.assertEqual(session.call("/session")["roles"], {"*": "viewer"})
         session.call("/session", method="DELETE")
         session.call("/jobs", status=401)
+
+    def test_a_coordinator_with_tls_serves_https_to_token_holders(self):
+        run = self.cluster.run
+        run("pki init")
+        run("pki issue --role coordinator --name c1 --host 127.0.0.1")
+        run("pki issue --role client --name ada")
+        command = (
+            "coordinator --listen 127.0.0.1:0 --address-file address --state state --store secured --tls-ca ca.pem "
+            "--tls-cert c1.pem --tls-key c1.key --ui 127.0.0.1:0 --ui-cert c1.pem --ui-key c1.key"
+        )
+        link = self.start_server(*command.split())
+        self.assertRegex(link, r"^https://127.0.0.1:\d+/$")
+        admin = f"--addr {(self.folder / 'address').read_text()} --tls-ca ca.pem --tls-cert ada.pem --tls-key ada.key"
+        run(f"roles grant eve editor --namespace default {admin}")
+        token = self.cluster.ask(f"tokens create --user eve {admin}")
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.load_verify_locations(self.folder / "ca.pem")
+        api = ApiClient(link, token["token"], tls)
+        self.assertEqual(api.call("/session")["namespaces"], ["default"])
+        self.assertEqual(api.call("/cluster")["workers"]["total"], 0)
+        run(f"tokens revoke {token['id']} {admin}")
+        api.call("/jobs", status=401)
+
+    def test_other_namespaces_are_hidden(self):
+        self.cluster.run("namespaces create red")
+        self.cluster.run("roles grant rita admin --namespace red")
+        api = ApiClient(self.api.url, self.cluster.ask("tokens create --user rita")["token"])
+        self.assertEqual(api.call("/jobs"), {"jobs": [], "matched": 0, "counts": {}})
+        self.assertEqual([queue["namespace"] for queue in api.call("/cluster")["queues"]["items"]], ["red"])
+        for part in ("", "/execution", "/logs", "/report"):
+            api.call(f"/jobs/{self.runs[0]['job']}{part}", status=404)
+        api.call("/models/demo?namespace=default", status=403)
+
+    def test_python_prints_a_link(self):
+        job = self.write_job("notebook", 1)
+        script = f"import sheaf; sheaf.Job('{job}').run(on=sheaf.Cluster('{self.cluster.addresses[0]}'))"
+        done = subprocess.run(
+            [sys.executable, "-c", script],
+            cwd=self.folder,
+            env=self.cluster.environment,
+            capture_output=True,
+            text=True,
+        )
+        self.assertEqual((done.returncode, done.stderr.count(f"web UI: {self.api.url}/jobs/")), (0, 1), done.stderr)
 
     def test_a_viewer_cannot_act(self):
         job = self.runs[0]["job"]
@@ -40,7 +87,7 @@ class Api(UiCase):
         for api, alias in ((self.api, "remote"), (local, "local")):
             [found] = api.call("/jobs?search=LARGE+demo")["jobs"]
             self.assertEqual((found["id"], found["metric"]["value"]), (job, result["metrics"]["test"]["log_loss"]))
-            self.assertEqual([job["name"] for job in api.call("/jobs?offset=1")["jobs"]], ["small"])
+            self.assertEqual([job["name"] for job in api.call("/jobs?search=demo&offset=1")["jobs"]], ["small"])
             self.assertEqual(len(api.call(f"/jobs/{job}")["run"]["curve"]), len(result["training"]["loss"]))
             self.assertEqual(len(api.call(f"/jobs/{job}/execution")["timeline"]["lanes"]), 1)
             self.assertEqual(api.call(f"/jobs/{job}/logs")["items"][0]["text"], "job succeeded")
@@ -74,6 +121,8 @@ class Api(UiCase):
         self.assertAlmostEqual(a["numbers"]["mean"], self.rows.a.mean())
         self.assertEqual((a["distinct"], y["nulls"]), (self.rows.a.nunique(), (self.rows.y == 0).sum()))
         self.assertTrue(self.api.call("/sql", query | {"explain": True})["plan"])
+        self.assertEqual(self.api.call("/sql", query | {"sql": "SELECT a FROM t WHERE a > 99"})["rows"]["total"], 0)
+        self.assertIn("sheaf sql", self.api.call("/sql", {"sql": "CREATE MODEL m AS SELECT 1"}, 400)["error"])
 
     def test_local_runs_print_links_and_show_drift(self):
         api = ApiClient.from_link(self.start_ui("--local"))

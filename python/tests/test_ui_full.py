@@ -9,7 +9,7 @@ import shutil
 from pathlib import Path
 
 from playwright.sync_api import expect, sync_playwright
-from ui_case import MARKUP, MAX_PAGE_BYTES, ApiClient, UiCase
+from ui_case import MARKUP, MAX_PAGE_BYTES, ApiClient, UiCase, UiCluster
 
 expect.set_options(timeout=120_000)
 
@@ -31,8 +31,8 @@ class Browser(UiCase):
     def tearDown(self):
         self.assertEqual(self.errors, [])
 
-    def confirm(self, action):
-        self.page.get_by_role("button", name=action).first.press("Enter")
+    def confirm(self, action, within=None):
+        (within or self.page).get_by_role("button", name=action).first.press("Enter")
         self.page.get_by_role("button", name="Confirm").press("Enter")
         expect(self.page.get_by_role("dialog")).to_have_count(0)
 
@@ -67,6 +67,28 @@ class Browser(UiCase):
         self.page.get_by_role("link", name="Alias history").click()
         expect(self.page.get_by_text(MARKUP)).to_be_visible()
 
+    def test_drain_a_worker(self):
+        worker = self.cluster.add_worker("--name spare")
+        self.page.goto(f"{self.url}/cluster")
+        self.confirm("Drain", self.page.get_by_role("row", name="spare"))
+        self.assertEqual(worker.wait(timeout=120), 0)
+        expect(self.page.get_by_role("row", name="spare")).to_have_count(0)
+
+    def test_run_a_query(self):
+        page = self.page
+        page.get_by_role("link", name="SQL").click()
+        page.get_by_label("Tables").fill(f"t={self.folder / 'rows.parquet'}")
+        page.get_by_label("Statement").fill(f"SELECT count(*) AS n, '{MARKUP}' AS s FROM t")
+        for _ in range(2):
+            page.get_by_label("Statement").press("Control+Enter")
+            expect(page.get_by_role("cell")).to_have_text(["4000", MARKUP])
+            page.get_by_role("link", name="Profile").click()
+            expect(page.get_by_role("img", name="Histogram of n")).to_be_visible()
+            expect(page.locator("#markup")).to_have_count(0)
+            # The URL keeps the statement and its tables.
+            page.go_back()
+            page.reload()
+
     def test_a_viewer_is_denied(self):
         self.page.goto(f"{self.api.url}/models/demo")
         self.page.get_by_label("API token").fill(self.viewer.token)
@@ -98,6 +120,44 @@ class Browser(UiCase):
                 self.assertLessEqual(self.page.evaluate("document.documentElement.scrollWidth"), width, path)
                 if folder := os.environ.get("SHEAF_SCREENSHOTS"):
                     self.page.screenshot(path=Path(folder, f"{scheme}-{index:02}.png"))
+
+
+class Recording(UiCase):
+    def test_followers_serve_a_timeline_that_survives_a_failover(self):
+        with UiCluster(self.folder, coordinators=3) as cluster:
+            apis = [ApiClient.from_link(link) for link in cluster.find_links()]
+            job = cluster.submit(self.write_job("long", 100_000))
+            for api in apis:
+                roles = sorted(node["role"] for node in api.call("/cluster")["coordinators"])
+                self.assertEqual(roles, ["follower", "follower", "leader"])
+            self.assertIn("worker", cluster.wait_until(lambda: api.call("/jobs")["jobs"][0]["waiting"], "a reason"))
+            cluster.add_worker("")
+            files = cluster.root / "store/jobs" / job
+            cluster.wait_until(
+                lambda: any(json.loads(file.read_text())["curve"] for file in files.glob("logs/activity-*.json")),
+                "a snapshot",
+            )
+            leader = cluster.ask("cluster members list")["leader"]
+            api = next(api for api in apis if api.call("/session")["location"] != cluster.addresses[leader - 1])
+            cluster.kill(cluster.coordinators[leader])
+            cluster.wait_until(lambda: cluster.show(job)["restarts"], "a new leader")
+
+            def list_departures():
+                return [lane["left_reason"] for lane in api.call(f"/jobs/{job}/execution")["timeline"]["lanes"]]
+
+            cluster.wait_until(lambda: len(list_departures()) > 1, "work under the new leader")
+            api.call(f"/jobs/{job}/cancel", {})
+            cluster.wait_until(lambda: not list(files.glob("logs/*")), "the deletion of the snapshots")
+            self.assertEqual(list_departures(), ["failover", None])
+
+    def test_a_stage_reports_its_spill(self):
+        self.rows.sample(600_000, replace=True, random_state=1).to_parquet(self.folder / "tall.parquet", index=False)
+        prepare = "SELECT a, b, y FROM t UNION ALL SELECT b, a, y FROM t"
+        file = self.write_job("tall", 1, tables={"t": "tall.parquet"}, prepare=prepare)
+        job = self.cluster.ask(f"run {file} --workers 1 --threads 1 --memory 16MiB")["job"]
+        stages = ApiClient.from_link(self.start_ui("--local")).call(f"/jobs/{job}/execution")["stages"]["items"]
+        self.assertEqual(stages[-1]["rows"], 1_200_000, stages)
+        self.assertGreater(stages[-1]["spilled_bytes"], 0, stages)
 
 
 class PageSizes(UiCase):

@@ -7,6 +7,7 @@ import re
 import subprocess
 import tempfile
 import unittest
+from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -23,8 +24,8 @@ MARKUP = "<b id=markup>text</b>"
 
 
 class ApiClient:
-    def __init__(self, url, token=""):
-        self.url, self.token = url, token
+    def __init__(self, url, token="", tls=None):
+        self.url, self.token, self.tls = url, token, tls
 
     @classmethod
     def from_link(cls, link):
@@ -33,7 +34,8 @@ class ApiClient:
 
     def send(self, path, body=None, method="GET", headers=None):
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"} | (headers or {})
-        with contextlib.closing(http.client.HTTPConnection(urlsplit(self.url).netloc, timeout=300)) as connection:
+        connect = partial(http.client.HTTPSConnection, context=self.tls) if self.tls else http.client.HTTPConnection
+        with contextlib.closing(connect(urlsplit(self.url).netloc, timeout=300)) as connection:
             connection.request(method, path, None if body is None else json.dumps(body), headers)
             response = connection.getresponse()
             return response, response.read()
@@ -55,6 +57,15 @@ class UiCluster(StandingCluster):
     def start(self, line):
         return super().start(f"{line} --ui 127.0.0.1:0" if line.startswith("coordinator") else line)
 
+    def find_links(self):
+        """Returns the sign-in link of each coordinator."""
+
+        def read():
+            links = re.findall(r"web UI: (\S+#secret=\w+)", (self.root / "log").read_text())
+            return len(links) == len(self.coordinators) and links
+
+        return self.wait_until(read, "the links")
+
 
 class UiCase(unittest.TestCase):
     """Two jobs have published `demo@1` and `demo@2`. `api` is an administrator's client, and `viewer` a viewer's."""
@@ -68,9 +79,7 @@ class UiCase(unittest.TestCase):
         cls.rows.to_parquet(cls.folder / "rows.parquet", row_group_size=1000)
         cls.cluster = cluster = cls.enterClassContext(UiCluster(cls.folder))
         cluster.add_worker("")
-        cls.link = cluster.wait_until(
-            lambda: re.search(r"web UI: (\S+)", (cluster.root / "log").read_text()), "the link"
-        )[1]
+        [cls.link] = cluster.find_links()
         cls.api = ApiClient.from_link(cls.link)
         cluster.run("roles grant vera viewer --namespace '*'")
         cls.viewer = ApiClient(cls.api.url, cluster.ask("tokens create --user vera")["token"])
@@ -92,8 +101,11 @@ class UiCase(unittest.TestCase):
         return f"{name}.yaml"
 
     def start_ui(self, *options):
-        """Runs `sheaf ui` until the end of the test, and returns its link."""
-        command = [PROGRAM, "ui", "--listen", "127.0.0.1:0", *options]
+        return self.start_server("ui", "--listen", "127.0.0.1:0", *options)
+
+    def start_server(self, *arguments):
+        """Runs a command until the end of the test, and returns the link that it prints."""
+        command = [PROGRAM, *arguments]
         server = self.enterContext(
             subprocess.Popen(command, cwd=self.folder, env=self.cluster.environment, stdout=subprocess.PIPE, text=True)
         )

@@ -21,6 +21,7 @@ const FILES: &[(&str, &str)] = embed![
     "app/api.js",
     "app/charts.js",
     "app/components.js",
+    "app/editor.js",
     "app/format.js",
     "app/main.js",
     "app/router.js",

@@ -65,15 +65,20 @@ function Chart({ label, option, height }) {
 export const chart = (label, option, height = 250) =>
   html`<${Chart} label=${label} option=${option} height=${height} />`;
 
-export const lineChart = (label, series, xAxis) =>
-  chart(label, {
-    grid: { left: 52, right: 20, top: 34, bottom: 40 },
-    legend: { type: "scroll", top: 0, icon: "roundRect", itemHeight: 4, itemWidth: 16 },
-    tooltip: { trigger: "axis" },
-    xAxis: { nameLocation: "middle", nameGap: 24, splitLine: { show: false }, ...xAxis },
-    yAxis: { type: "value", scale: true },
-    series: series.map((line) => ({ type: "line", showSymbol: line.data.length < 30, ...line })),
-  });
+export const lineChart = (label, series, xAxis, overrides = {}, height = 250) =>
+  chart(
+    label,
+    {
+      grid: { left: 52, right: 20, top: 34, bottom: 40 },
+      legend: { type: "scroll", top: 0, icon: "roundRect", itemHeight: 4, itemWidth: 16 },
+      tooltip: { trigger: "axis" },
+      xAxis: { nameLocation: "middle", nameGap: 24, splitLine: { show: false }, ...xAxis },
+      yAxis: { type: "value", scale: true },
+      series: series.map((line) => ({ type: "line", showSymbol: line.data.length < 30, ...line })),
+      ...overrides,
+    },
+    height,
+  );
 
 /** Plots lines of the form [name, curve, column], where column 1 is the training loss and 2 the validation loss. */
 export function lossChart(lines) {

@@ -21,20 +21,30 @@ import {
   tabs,
   unique,
 } from "../components.js";
-import { number } from "../format.js";
-import { param, url } from "../router.js";
+import { number, runTime, time } from "../format.js";
+import { modelUrl, param, url } from "../router.js";
 import { MAX_COMPARED, selectedJobs } from "./jobs.js";
 import { Tuning } from "./tuning.js";
 
 const runName = ({ job }) => `${job.name} · ${job.id.slice(-5)}`;
 const metricName = (metric) => `${metric.split} ${metric.name}`;
 
+const RUN_FACTS = {
+  State: (job) => row(badge(job.state), runTime(job)),
+  Submitted: (job) => row(time(job.submitted_ms), small(job.owner)),
+  Model: (job) => row(job.model && link(modelUrl(job.model, job.namespace), job.model), small(job.algorithm)),
+};
+
 /** @param {Schemas["JobDetails"][]} runs */
 function comparison(runs) {
   const sideBySide = (title, names, cell, emptyText) => {
     /** @type {any[]} */
-    const fields = runs.map((run, index) => [link(`/jobs/${run.job.id}`, runName(run)), (name) => cell(name, index)]);
-    return table(names, [[title, (name) => name], ...fields], emptyText);
+    const fields = runs.map((run, index) => [
+      link(`/jobs/${run.job.id}`, runName(run)),
+      (name) => cell(name, index),
+      "compared",
+    ]);
+    return table(names, [[title, (name) => name, "compared"], ...fields], emptyText);
   };
   const metrics = runs.map(({ run }) => new Map(run.metrics.items.map((metric) => [metricName(metric), metric])));
   const settings = runs.map(({ run }) => new Map(run.settings.items.map(({ name, value }) => [name, value])));
@@ -63,6 +73,10 @@ function comparison(runs) {
       notice("These runs have different data fingerprints, so their metrics may not be comparable.", "warn"),
     runs.some(({ run }) => omitted(run.settings) || omitted(run.metrics)) &&
       notice("A run has too many settings or metrics to show, so some differences may be missing.", "warn"),
+    panel(
+      "",
+      sideBySide("Job", Object.keys(RUN_FACTS), (name, index) => RUN_FACTS[name](runs[index].job)),
+    ),
     panel(
       "Metrics",
       sideBySide("Metric", listKeys(metrics), metricCell, "Metrics appear when a job has evaluated a model."),

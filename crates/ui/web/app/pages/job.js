@@ -57,12 +57,16 @@ function jobAction(job) {
 /** @param {Schemas["JobDetails"]} details */
 function phasesTable({ phases, updated_ms }) {
   const elapsed = (phase) => (phase.ended_ms ?? updated_ms) - phase.started_ms;
-  const total = phases.reduce((sum, phase) => sum + elapsed(phase), 0);
+  const start = phases[0]?.started_ms;
+  const total = Math.max(1, ...phases.map((phase) => phase.started_ms + elapsed(phase) - start));
+  const share = (ms) => `${(100 * ms) / total}%`;
+  const bar = (phase) =>
+    html`<div style=${{ marginLeft: share(phase.started_ms - start), width: share(elapsed(phase)) }} />`;
   return table(
     phases,
     [
       ["Phase", (phase) => [phase.name, " ", !phase.ended_ms && badge("running")]],
-      ["Share of time", (phase) => meter(elapsed(phase), total, ""), "wrap"],
+      ["Time", bar, "waterfall"],
       ["Duration", (phase) => duration(elapsed(phase)), "number"],
     ],
     "Phases appear when the job starts.",

@@ -1,6 +1,7 @@
 // The model registry: the list of models, one model, and one version.
 import { html } from "../../vendor/preact.js";
 import { currentNamespace, findDenial, post, session, useApi } from "../api.js";
+import { lineChart } from "../charts.js";
 import {
   action,
   badge,
@@ -36,6 +37,23 @@ const healthView = (health) =>
         small(`${health.model}, ${time(health.at)}`),
       ]
     : small("not monitored");
+
+/**
+ * Plots the main metric of the newest version for all versions that share it.
+ * @param {Schemas["Model"]["versions"]} versions
+ */
+function metricTrend(versions) {
+  const label = ({ metric }) => metric && `${metric.split} ${metric.name}`;
+  const name = versions.map(label).find(Boolean);
+  const data = versions
+    .filter((version) => label(version) === name)
+    .map(({ version, metric }) => [String(version), metric?.value])
+    .reverse();
+  const title = "Main metric by version";
+  return (
+    data.length > 1 && panel(title, lineChart(title, [{ name, data }], { type: "category", name: "version" }, {}, 200))
+  );
+}
 
 export function ModelsPage() {
   const namespace = currentNamespace();
@@ -112,18 +130,21 @@ export function ModelPage({ segments: [name] }) {
         heading(name, badge(namespace), spacer(), denial && small("Read only: changes need the role editor.")),
         tabs({
           Versions: () => [
-            panel(
-              "Aliases",
-              table(
-                aliases,
-                [
-                  ["Alias", ({ alias }) => badge(alias, "accent")],
-                  ["Points to", ({ version }) => versionLink(version)],
-                  ["Before", (alias) => versionLink(alias.rollback_version)],
-                  ["Action", rollBack, "number"],
-                ],
-                "No aliases yet. Promote a version to create one.",
+            columns(
+              panel(
+                "Aliases",
+                table(
+                  aliases,
+                  [
+                    ["Alias", ({ alias }) => badge(alias, "accent")],
+                    ["Points to", ({ version }) => versionLink(version)],
+                    ["Before", (alias) => versionLink(alias.rollback_version)],
+                    ["Action", rollBack, "number"],
+                  ],
+                  "No aliases yet. Promote a version to create one.",
+                ),
               ),
+              metricTrend(versions),
             ),
             panel(
               "Versions",

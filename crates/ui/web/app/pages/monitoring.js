@@ -1,6 +1,6 @@
 // Drift, quality and alerts of a model.
 
-import { useApi } from "../api.js";
+import { session, useApi } from "../api.js";
 import { COLORS, lineChart } from "../charts.js";
 import { badge, columns, empty, facts, loaded, omitted, panel, row, searchBox, select, table } from "../components.js";
 import { number, time } from "../format.js";
@@ -10,7 +10,9 @@ export function Monitoring({ name, namespace }) {
   const path = url(`/models/${name}/monitoring`, { namespace, metric: param("metric"), search: param("search") });
   return loaded(useApi("Monitoring", path, 60), ({ observations, drift, quality, alerts, metric, metrics }) => {
     const last = observations.at(-1);
-    if (!last) return panel("", empty(`No monitoring results yet. Run \`sheaf monitor ${name} --table NAME=PATH\`.`));
+    const target = session.mode === "store" ? "" : ` --remote --namespace ${namespace}`;
+    if (!last)
+      return panel("", empty(`No monitoring results yet. Run \`sheaf monitor ${name} --table NAME=PATH${target}\`.`));
     const plot = (label, list, emptyText) => {
       const items = list.items.slice(0, COLORS.length).map((line) => ({
         name: line.name,

@@ -16,6 +16,7 @@ import {
   table,
   tabs,
 } from "../components.js";
+import { SqlEditor } from "../editor.js";
 import { duration, number } from "../format.js";
 import { param, setParams, url } from "../router.js";
 
@@ -121,11 +122,8 @@ export function SqlPage() {
       .then((outcome) => running.signal.aborted || setState(outcome));
   };
   const onKeyDown = (event) => {
-    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) event.currentTarget.requestSubmit();
+    if (!denial && event.key === "Enter" && (event.ctrlKey || event.metaKey)) event.currentTarget.requestSubmit();
   };
-  const editor = (label, name, rows, example) => html`<label class="field">${label}
-    <textarea name=${name} rows=${rows} spellcheck=${false} placeholder=${example} defaultValue=${param(name)} />
-  </label>`;
   const menus = [
     select("Dialect", "dialect", [
       ["", "Sheaf SQL"],
@@ -137,8 +135,13 @@ export function SqlPage() {
     heading("SQL", spacer(), menus),
     notice(denial, "warn"),
     html`<form class="panel" onSubmit=${submit} onKeyDown=${onKeyDown}>
-      ${editor("Tables", "tables", 2, "sales=/data/sales/")}
-      ${editor("Statement", "sql", 7, "SELECT region, sum(amount) AS total FROM sales GROUP BY region")}
+      <label class="field">Tables
+        <textarea name="tables" rows="2" spellcheck=${false} placeholder="sales=/data/sales/" defaultValue=${param("tables")} />
+      </label>
+      <div class="field">
+        <label for="sql">Statement</label>
+        <${SqlEditor} id="sql" name="sql" initial=${param("sql")} placeholder="SELECT region, sum(amount) FROM sales GROUP BY region" />
+      </div>
       <div class="row">
         <button class="primary" disabled=${!!denial}>Run</button>
         <button name="explain" disabled=${!!denial}>Explain</button>
