@@ -12,12 +12,14 @@ use sheaf_dataflow::dataset::{CountOutcome, Dataset};
 use sheaf_dataflow::pipeline::FitRequest;
 use sheaf_dataflow::plan::{DatasetPlan, MATERIALIZED_SPLIT_WARNING, RequiredPass};
 use sheaf_dataflow::query::QueryProgress;
+use sheaf_dataflow::read_options::without_nested_training_types;
 use sheaf_job::Job;
 use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
 use sheaf_query::{PrepareQueryOptions, StageState};
 use sheaf_records::documents::join;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use sheaf_records::stage_spec::{StageSpecification, decode_outputs};
+use sheaf_storage::error::DataError;
 
 use super::JobDriver;
 use crate::aggregator_handle::StageOutput;
@@ -27,8 +29,22 @@ use crate::query_registry::{QueryEndState, QueryOwner};
 /// Returns the job's plan, and fails if the input tables have changed since the job was accepted.
 pub async fn plan_and_verify(driver: &mut JobDriver, job: &Job) -> Result<DatasetPlan, ExecutionError> {
     let journaled: Option<String> = driver.enter_phase("plan", "").await?;
-    let planned = Box::pin(driver.context.plans.take_or_plan(job, &driver.context.stores, driver.now_ns)).await?;
-    let fingerprint = planned.dataset.fingerprint();
+    let mut planned = Box::pin(driver.context.plans.take_or_plan(job, &driver.context.stores, driver.now_ns)).await?;
+    let mut fingerprint = planned.dataset.fingerprint();
+    // The job may have been accepted by a release that did not convert nested columns for scoring.
+    if fingerprint != driver.data_fingerprint
+        && let Some(earlier_job) = without_nested_training_types(job)
+    {
+        match sheaf_dataflow::plan::plan(&earlier_job, &driver.context.stores, driver.now_ns).await {
+            Ok(earlier_plan) => {
+                fingerprint = earlier_plan.dataset.fingerprint();
+                planned = earlier_plan;
+            }
+            // Such a release would have rejected the job, so its input has changed.
+            Err(DataError::Job(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
     if fingerprint != driver.data_fingerprint {
         let message = "input changed: the tables were modified after the job was accepted; submit it again";
         return Err(ExecutionError::new(ExecutionErrorKind::Data, message));

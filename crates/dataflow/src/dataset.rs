@@ -214,11 +214,10 @@ impl Dataset {
         }
         let unfiltered_units: Vec<_> = self.units.iter().map(|u| (u.file, u.group, u.source_rows)).collect();
         let query = (&self.sql, &self.views, &self.params, self.now_ns);
-        let layout = (&self.table_columns, &self.columns, &self.key, self.shard_rows);
-        // Exclude the statistics from scanning the tables, because they are derived from the files.
-        let without_scan_statistics = |table: &QueryTable| QueryTable { inference_stats: None, ..table.clone() };
+        let table_columns: Vec<ColumnSpec> = self.table_columns.iter().map(ColumnSpec::for_fingerprint).collect();
+        let layout = (table_columns, &self.columns, &self.key, self.shard_rows);
         let source = match &self.source {
-            DatasetSource::Query(tables) => DatasetSource::Query(tables.iter().map(without_scan_statistics).collect()),
+            DatasetSource::Query(tables) => DatasetSource::Query(tables.iter().map(QueryTable::for_fingerprint).collect()),
             other => other.clone(),
         };
         let identity = (self.format, &self.table, source, &self.files, unfiltered_units, query, layout);

@@ -118,7 +118,8 @@ fn describe_columns(table: &OpenTable) -> Vec<ColumnInfo> {
     let info = |(column, nulls): (&types::ColumnSpec, Option<u64>)| ColumnInfo {
         name: column.name.clone(),
         data_type: column.kind.clone(),
-        nulls,
+        // Parquet also counts empty lists and null elements.
+        nulls: nulls.filter(|_| !types::is_composite_name(&column.kind)),
         readable: types::parse(&column.kind).is_some_and(|kind| !kind.is_null()),
     };
     table.columns.iter().zip(table.stats.null_counts(table.columns.len())).map(info).collect()

@@ -382,7 +382,7 @@ fn build_dataset(
 }
 
 fn column_specs(schema: &SchemaRef) -> Vec<ColumnSpec> {
-    schema.fields().iter().map(|f| ColumnSpec { name: f.name().clone(), kind: types::name(f.data_type()) }).collect()
+    schema.fields().iter().map(|f| ColumnSpec::new(f.name().clone(), types::name(f.data_type()))).collect()
 }
 
 /// Returns a human-readable description of a row-wise plan.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sheaf_formats::source::DatasetSource;
-use sheaf_formats::types::ColumnSpec;
+use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_job::read_rules::ReadRules;
 use sheaf_job::{CsvOptions, DateOrder, Job, TableFormat, TableSpec};
 
@@ -118,7 +118,7 @@ pub fn table_read_options(job: &Job, dataset: &Dataset) -> Vec<TableReadOptions>
         },
         format,
         csv: csv.map(ResolvedCsvOptions::resolve),
-        columns: columns.to_vec(),
+        columns: columns.iter().map(|column| ColumnSpec::new(column.name.clone(), column.kind.clone())).collect(),
     };
     match &dataset.source {
         DatasetSource::Query(tables) => {
@@ -159,6 +159,18 @@ pub fn with_training_read_options(mut job: Job, training_options: &[TableReadOpt
         }
     }
     job
+}
+
+/// Returns a scoring job that ignores the training types of nested columns, as the releases did that could not read them.
+/// Returns `None` if it has no such types.
+pub fn without_nested_training_types(job: &Job) -> Option<Job> {
+    let (mut job, mut has_changed) = (job.clone(), false);
+    let training_columns = job.scoring.iter_mut().flat_map(|input| &mut input.tables).flat_map(|table| &mut table.columns);
+    let table_types = job.tables.iter_mut().flat_map(|table| table.types.values_mut());
+    for kind in training_columns.map(|(_, kind)| kind).chain(table_types) {
+        has_changed |= types::make_composite_opaque(kind);
+    }
+    has_changed.then_some(job)
 }
 
 fn apply_read_options(table: &mut TableSpec, options: &TableReadOptions) {

@@ -45,6 +45,8 @@ const MAX_FILE_ROWS: u64 = 1 << 48;
 pub struct ParquetFile {
     object: PinnedObject,
     footer: ArrowReaderMetadata,
+    /// The schema before [`override_decoded_types`].
+    declared_schema: SchemaRef,
     /// Whether any column is read under a different name or type than the file declares, because its name is a
     /// duplicate or it is a dictionary of booleans.
     is_retyped: bool,
@@ -75,8 +77,9 @@ impl ParquetFile {
         let fields = footer.schema().fields();
         let mut names = HashSet::new();
         let is_retyped = fields.iter().any(|field| is_boolean_dictionary(field.data_type()) || !names.insert(field.name()));
+        let declared_schema = Arc::clone(footer.schema());
         let footer = override_decoded_types(footer).map_err(|e| read_error(file, e))?;
-        let parquet_file = Self { object, footer, is_retyped };
+        let parquet_file = Self { object, footer, declared_schema, is_retyped };
         parquet_file.validate_footer(file)?;
         Ok(parquet_file)
     }

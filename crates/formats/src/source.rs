@@ -71,6 +71,23 @@ pub struct QueryTable {
 }
 
 impl QueryTable {
+    /// Returns the table as a data fingerprint describes it: without the statistics and the conversions of nested columns,
+    /// which are derived from the files and the column types.
+    #[must_use]
+    pub fn for_fingerprint(&self) -> Self {
+        let columns = self.columns.iter().map(ColumnSpec::for_fingerprint).collect();
+        let mut table = Self { inference_stats: None, columns, ..self.clone() };
+        for file in &mut table.files {
+            let Some(rewrite) = file.decoding.as_mut().and_then(|decoding| decoding.parquet_rewrite.as_mut()) else { continue };
+            rewrite.nested_names.clear();
+            if rewrite.is_only_for_nested {
+                file.decoding = None;
+                table.format = None;
+            }
+        }
+        table
+    }
+
     /// Returns the format of the stored files, which is Parquet if they were rewritten.
     pub fn storage_format(&self) -> TableFormat {
         let decoding = self.files.first().and_then(|file| file.decoding.as_ref());

@@ -166,11 +166,8 @@ pub(crate) async fn infer_csv_table(
         nulls + if *data_type == DataType::Utf8 { 0 } else { inference.missing_count }
     };
     let nulls = summary.nulls.iter().zip(&summary.inferences).zip(&data_types).map(null_count).collect();
-    let columns = summary
-        .names
-        .iter()
-        .zip(&data_types)
-        .map(|(name, data_type)| ColumnSpec { name: name.clone(), kind: types::name(data_type) });
+    let columns =
+        summary.names.iter().zip(&data_types).map(|(name, data_type)| ColumnSpec::new(name.clone(), types::name(data_type)));
     let columns: Vec<ColumnSpec> = columns.collect();
     let violates_declared_type = |(name, inference): (&String, &TypeInference)| {
         hints

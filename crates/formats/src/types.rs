@@ -4,6 +4,7 @@
 //! An unsupported source type is *opaque*: a file may contain such a column as long as no query reads it.
 
 mod nested;
+mod opaque_names;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -13,6 +14,8 @@ use serde::{Deserialize, Serialize};
 
 pub use nested::{MAX_NESTING_DEPTH, is_composite};
 pub(crate) use nested::{contains_type, entry_types, map};
+pub(crate) use opaque_names::find_opaque_name;
+pub use opaque_names::make_composite_opaque;
 
 /// The time zone of all zoned timestamps.
 pub const UTC: &str = "UTC";
@@ -44,6 +47,16 @@ pub struct ColumnSpec {
     /// Type name as [`name`] writes it.
     #[serde(rename = "type")]
     pub kind: String,
+    /// The name of a nested type in the releases that could not read it, which data fingerprints still use.
+    #[serde(default, rename = "opaque_type", skip_serializing_if = "Option::is_none")]
+    pub opaque_kind: Option<String>,
+}
+
+impl ColumnSpec {
+    /// Creates a column whose type has only one name.
+    pub fn new(name: String, kind: String) -> Self {
+        Self { name, kind, opaque_kind: None }
+    }
 }
 
 /// Returns the timestamp type of features: nanoseconds in UTC.

@@ -73,7 +73,7 @@ async fn open_pruned(
         }
     };
     // A column that is both in the files and in the paths is read from the files.
-    for ColumnSpec { name, kind: partition_type } in &partition_columns {
+    for ColumnSpec { name, kind: partition_type, .. } in &partition_columns {
         let Some(file_column) = opened_table.column(name) else { continue };
         if table.schema.contains_key(name) && types::parse(&file_column.kind) != types::parse(partition_type) {
             let error = JobError::at(

@@ -192,6 +192,9 @@ pub struct ParquetRewrite {
     /// For each column of the file with renamed struct fields, the names of all its nested fields in depth-first order.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub nested_names: BTreeMap<String, Vec<String>>,
+    /// Whether the table's files would be read as they are, if it had no nested columns.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_only_for_nested: bool,
 }
 
 /// Decodes a UTF-8 string from hexadecimal.

@@ -25,9 +25,8 @@ pub(super) fn add_absent_features(job: &Job, tables: &mut [(String, OpenTable)])
         let absent_features = required_features.into_iter().filter(|feature| !present_features.contains(feature));
         // Partition columns come last.
         let end = table.columns.len() - table.partitions.columns.len();
-        table.columns.splice(
-            end..end,
-            absent_features.map(|feature| ColumnSpec { name: format!("f{feature}"), kind: "float64".to_owned() }),
-        );
+        table
+            .columns
+            .splice(end..end, absent_features.map(|feature| ColumnSpec::new(format!("f{feature}"), "float64".to_owned())));
     }
 }

@@ -45,8 +45,6 @@ pub struct DeltaColumn {
     pub(super) field_id: Option<i64>,
     /// The type in the log, with the physical names of nested fields.
     pub(super) delta_type: DeltaType,
-    /// The kernel's Arrow equivalent of that type.
-    pub(crate) arrow_type: DataType,
     /// The table's column mapping mode.
     pub(super) mapping: ColumnMappingMode,
 }
@@ -115,10 +113,11 @@ pub(super) fn read_table_state(engine: &KernelEngine, table: &Url) -> KernelResu
     for (field, arrow_field) in schema.fields().zip(arrow_schema.fields()) {
         let physical_name = field.physical_name(mapping).to_owned();
         let field_id = field.column_mapping_id().filter(|_| mapping == ColumnMappingMode::Id);
-        let spec = ColumnSpec { name: field.name().clone(), kind: source_type_name(arrow_field.data_type()) };
+        let kind = source_type_name(arrow_field.data_type());
+        let opaque_kind = types::find_opaque_name(arrow_field.data_type(), &kind);
+        let spec = ColumnSpec { name: field.name().clone(), kind, opaque_kind };
         let destination = if partition_names.iter().any(|name| name == field.name()) { &mut partitions } else { &mut columns };
-        let (delta_type, arrow_type) = (field.data_type().clone(), arrow_field.data_type().clone());
-        destination.push(DeltaColumn { spec, physical_name, field_id, delta_type, arrow_type, mapping });
+        destination.push(DeltaColumn { spec, physical_name, field_id, delta_type: field.data_type().clone(), mapping });
     }
     Ok(DeltaTableState { url: table.clone(), columns, partitions, files: active_files(&snapshot, engine)? })
 }

@@ -31,9 +31,14 @@ pub(crate) struct FileMapping {
 }
 
 impl FileMapping {
-    /// Returns whether matching the file's columns by name gives the right result.
+    /// Returns whether matching the file's top-level columns by name gives the right result.
     pub(crate) fn is_identity(&self) -> bool {
-        self.renamed.is_empty() && self.excluded.is_empty() && self.nested_names.is_empty()
+        self.renamed.is_empty() && self.excluded.is_empty()
+    }
+
+    /// Returns whether a nested field has another name in the table.
+    pub(crate) fn renames_nested_fields(&self) -> bool {
+        !self.nested_names.is_empty()
     }
 }
 

@@ -67,6 +67,7 @@ async fn open_parquet(
     let warnings = duplicate_warnings.into_iter().chain(warnings).map(|warning| format!("{job_path}: {warning}")).collect();
     let is_container = |data_type: &DataType| matches!(data_type, DataType::List(_) | DataType::Map(..));
     let is_retyped = footers.is_retyped || footers.has_evolved_structs(&columns, is_container);
+    let rewrite = ParquetRewrite { is_only_for_nested: !footers.is_retyped, ..ParquetRewrite::default() };
     let (units, rows) = (footers.units.clone(), footers.rows());
     // Footer statistics are indexed by column position, so they are usable only if all files match the table's schema.
     let stats =
@@ -77,7 +78,7 @@ async fn open_parquet(
         // streams instead.
         source = DatasetSource::Rows(TableFormat::Arrow);
         files.iter_mut().for_each(|file| {
-            file.decoding = Some(FileDecoding { parquet_rewrite: Some(ParquetRewrite::default()), ..FileDecoding::default() })
+            file.decoding = Some(FileDecoding { parquet_rewrite: Some(rewrite.clone()), ..FileDecoding::default() })
         });
     }
     Ok(OpenTable {

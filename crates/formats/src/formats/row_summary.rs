@@ -62,6 +62,8 @@ pub(super) struct RowColumnSummary {
     /// Whether any value is not null.
     pub(super) has_values: bool,
     pub(super) evidence: TypeEvidence,
+    /// The first [`types::ColumnSpec::opaque_kind`] among the files.
+    pub(super) opaque_kind: Option<String>,
 }
 
 /// The evidence for a column's type.
@@ -125,6 +127,7 @@ impl RowColumnSummary {
     /// Appends the values of the same column in a later range or file.
     pub(super) fn merge(&mut self, next: Self) {
         self.has_values |= next.has_values;
+        self.opaque_kind = self.opaque_kind.take().or(next.opaque_kind);
         match (&mut self.evidence, next.evidence) {
             (TypeEvidence::Inferred(values), TypeEvidence::Inferred(next)) => values.merge(*next),
             (_, TypeEvidence::Inferred(_)) => self.declare(types::name(&DataType::Utf8)),
@@ -173,7 +176,8 @@ impl RowSummary {
                     true => TypeEvidence::Inferred(Box::default()),
                     false => TypeEvidence::Declared(Vec::new()),
                 };
-                self.columns.push(RowColumnSummary { name: field.name().clone(), has_values: false, evidence });
+                let opaque_kind = types::find_opaque_name(field.data_type(), &types::field_type_name(field));
+                self.columns.push(RowColumnSummary { name: field.name().clone(), has_values: false, evidence, opaque_kind });
                 self.columns.len() - 1
             });
             let column = &mut self.columns[position];

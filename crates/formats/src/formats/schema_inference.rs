@@ -159,7 +159,7 @@ fn merge_column_types(earlier_type: &str, file_type: &str, column: &str, file: &
 fn choose_type(column: &RowColumnSummary, hints: &SchemaHints, warnings: &mut Vec<String>) -> ColumnSpec {
     let (name, is_declared_in_job) = (&column.name, hints.is_declared(&column.name));
     if let (TypeEvidence::Inferred(_), Some(data_type)) = (&column.evidence, hints.composite_type(name)) {
-        return ColumnSpec { name: name.clone(), kind: types::name(data_type) };
+        return ColumnSpec::new(name.clone(), types::name(data_type));
     }
     let kind = match &column.evidence {
         TypeEvidence::Declared(type_names) => type_names.first().cloned().unwrap_or_default(),
@@ -182,5 +182,5 @@ fn choose_type(column: &RowColumnSummary, hints: &SchemaHints, warnings: &mut Ve
             types::name(&kind)
         }
     };
-    ColumnSpec { name: name.clone(), kind }
+    ColumnSpec { name: name.clone(), kind, opaque_kind: column.opaque_kind.clone() }
 }

@@ -31,7 +31,7 @@ impl FileFormat for WholeFilesFormat {
                 .into());
         }
         let columns = [("path", DataType::Utf8), ("size", DataType::Int64), ("bytes", DataType::Binary)];
-        let columns = columns.map(|(name, data_type)| ColumnSpec { name: name.to_owned(), kind: types::name(&data_type) });
+        let columns = columns.map(|(name, data_type)| ColumnSpec::new(name.to_owned(), types::name(&data_type)));
         let load_unit = |file: u32| LoadUnit { file, group: 0, first_row: 0, source_rows: 1, rows: 1 };
         Ok(OpenTable {
             format: TableFormat::Files,

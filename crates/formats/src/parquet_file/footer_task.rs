@@ -50,9 +50,7 @@ impl SchemaTask for FooterTask {
         let (mut open_files, mut reports) = (opens.buffered(MAX_CONCURRENT_OPENS), Vec::new());
         while let Some(file) = open_files.next().await {
             reports.push(InputError::capture(file)?.map(|file| {
-                // Files with one Parquet schema can embed different Arrow types, such as lists and large lists.
-                let types: Vec<String> = file.schema().fields().iter().map(|field| field.data_type().to_string()).collect();
-                let schema = format!("{:?} {:?} {types:?}", file.unique_column_names(), file.metadata().file_metadata().schema());
+                let schema = format!("{:?} {:?}", file.unique_column_names(), file.metadata().file_metadata().schema());
                 FooterReport { stats: FooterStats::from_file(&file), schema_digest: Sha256::digest(schema).into() }
             }));
         }

@@ -7,6 +7,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use arrow::datatypes::SchemaRef;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::file::metadata::ParquetMetaDataBuilder;
 use sheaf_storage::error::DataError;
@@ -32,6 +33,7 @@ pub struct SegmentedFile {
 /// The cached part of a [`ParquetFile`]. The object is left out, because it belongs to one reader's sandbox.
 struct FooterSegment {
     footer: ArrowReaderMetadata,
+    declared_schema: SchemaRef,
     is_retyped: bool,
 }
 
@@ -71,7 +73,12 @@ impl SegmentedFile {
         let groups = self.segment_groups(group);
         let key = ContentKey::for_row_groups(self.object.file(), &groups)?;
         let segment = self.stores.summary_cache().get(key)?.downcast::<FooterSegment>().ok()?;
-        let file = ParquetFile { object: self.object.clone(), footer: segment.footer.clone(), is_retyped: segment.is_retyped };
+        let file = ParquetFile {
+            object: self.object.clone(),
+            footer: segment.footer.clone(),
+            declared_schema: Arc::clone(&segment.declared_schema),
+            is_retyped: segment.is_retyped,
+        };
         Some((file, group - groups.start))
     }
 
@@ -91,5 +98,5 @@ fn extract_segment(file: &ParquetFile, groups: Range<usize>) -> Result<FooterSeg
     let footer = ArrowReaderMetadata::try_new(Arc::new(metadata), ArrowReaderOptions::new())
         .and_then(super::override_decoded_types)
         .map_err(|error| read_error(file.object.file(), error))?;
-    Ok(FooterSegment { footer, is_retyped: file.is_retyped })
+    Ok(FooterSegment { footer, declared_schema: Arc::clone(&file.declared_schema), is_retyped: file.is_retyped })
 }

@@ -53,7 +53,8 @@ pub struct ColumnSummary {
 pub(crate) struct FooterStats {
     /// The number of rows in each row group.
     row_groups: Vec<u64>,
-    specs: Vec<ColumnSpec>,
+    /// The fields of each [`ColumnSpec`]. Postcard cannot encode that struct, because it skips a field.
+    specs: Vec<(String, String, Option<String>)>,
     columns: Vec<ColumnSummary>,
     is_retyped: bool,
 }
@@ -64,7 +65,11 @@ impl FooterStats {
             .unique_column_names()
             .into_iter()
             .enumerate()
-            .map(|(index, name)| ColumnSpec { name, kind: file.column_type_name(index) })
+            .map(|(index, name)| {
+                let kind = file.column_type_name(index);
+                let opaque_kind = types::find_opaque_name(file.declared_schema.field(index).data_type(), &kind);
+                (name, kind, opaque_kind)
+            })
             .collect();
         let columns = file.schema().fields().iter().enumerate().map(|(index, field)| ColumnSummary {
             nulls: count_nulls(file.metadata(), index),
@@ -199,6 +204,8 @@ impl FooterSummary {
             column.nulls = column.nulls.and_then(|nulls| nulls.checked_add(file_column.nulls?));
             column.has_reliable_statistics &= file_column.has_reliable_statistics;
         }
+        let specs: Vec<ColumnSpec> =
+            specs.into_iter().map(|(name, kind, opaque_kind)| ColumnSpec { name, kind, opaque_kind }).collect();
         let previous_specs = self.file_columns.last().filter(|previous| previous[..] == specs[..]).cloned();
         self.file_columns.push(previous_specs.unwrap_or_else(|| specs.into()));
         self.is_retyped |= is_retyped;

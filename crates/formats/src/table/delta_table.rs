@@ -6,7 +6,7 @@ use arrow::datatypes::DataType;
 use sheaf_job::{JobError, TableFormat, TableSpec};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
-use sheaf_storage::read_transform::FileDecoding;
+use sheaf_storage::read_transform::{FileDecoding, ParquetRewrite};
 use sheaf_storage::stores::StoreRegistry;
 
 use super::listing::{ListedObjects, pin_files};
@@ -15,7 +15,7 @@ use super::{OpenTable, TableFileStats};
 use crate::delta::{self, ColumnMapper};
 use crate::parquet_file::{FooterSummary, ParquetFile};
 use crate::source::DatasetSource;
-use crate::types::{self, ColumnSpec};
+use crate::types::ColumnSpec;
 
 /// Reads the log of the latest version of the table in a directory.
 pub async fn read_log(
@@ -51,16 +51,15 @@ pub async fn open_delta_table(
     };
     let locations = log.files.iter().map(location_and_path).collect::<Result<_, DataError>>()?;
     let mut files = pin_files(stores, locations, listing).await?;
-    let (source, footers, has_declared_layout) = read_footers(stores, &log, &mut files).await?;
+    let (source, footers) = read_footers(stores, &log, &mut files).await?;
     let (units, partitions) = (footers.units.clone(), partition_values(&log.partitions, &log.files));
     let mut columns: Vec<ColumnSpec> = log.columns.into_iter().map(|column| column.spec).collect();
 
     // If every file has exactly the table's columns, the files can be read without DataFusion.
     let is_plain = source == DatasetSource::Parquet
-        && has_declared_layout
         && partitions.is_empty()
         && !files.is_empty()
-        && footers.file_columns.iter().all(|file_columns| file_columns[..] == columns[..]);
+        && footers.file_columns.chunk_by(Arc::ptr_eq).all(|run| matches_declared_layout(&run[0], &columns));
     let deleted_rows: u64 =
         log.files.iter().filter_map(|file| file.deletion_vector.as_ref()).map(|deleted_rows| deleted_rows.rows).sum();
     let rows = units.iter().map(|unit| unit.rows).sum::<u64>().saturating_sub(deleted_rows);
@@ -80,51 +79,46 @@ pub async fn open_delta_table(
 }
 
 /// Reads the footers and decides how the files are read. If any has deleted rows or mapped columns, all are read as
-/// rewritten Arrow streams. Also returns whether [`matches_declared_layout`] holds for all files.
+/// rewritten Arrow streams.
 async fn read_footers(
     stores: &StoreRegistry,
     log: &delta::DeltaTableState,
     files: &mut [PinnedFile],
-) -> Result<(DatasetSource, FooterSummary, bool), DataError> {
+) -> Result<(DatasetSource, FooterSummary), DataError> {
     let (mapper, mut mappings) = (ColumnMapper::new(log), Vec::with_capacity(files.len()));
-    let composite_columns: Vec<&delta::DeltaColumn> =
-        log.columns.iter().filter(|column| types::is_composite_name(&column.spec.kind)).collect();
-    let specs: Vec<ColumnSpec> = composite_columns.iter().map(|column| column.spec.clone()).collect();
-    let mut has_declared_layout = true;
     let map = |file: &PinnedFile, footer: &ParquetFile| -> Result<(), DataError> {
-        has_declared_layout = has_declared_layout && matches_declared_layout(footer, &composite_columns);
         mappings.push(mapper.map_file(footer).map_err(|reason| DataError::input(&file.location, reason))?);
         Ok(())
     };
     let footers = FooterSummary::read(stores, files, map).await?;
-    if mappings.iter().all(|mapping| mapping.is_identity())
+    let is_only_for_nested = mappings.iter().all(|mapping| mapping.is_identity())
         && log.files.iter().all(|file| file.deletion_vector.is_none())
-        && !footers.is_retyped
-        && !footers.has_evolved_structs(&specs, |data_type| matches!(data_type, DataType::Map(..)))
+        && !footers.is_retyped;
+    let columns: Vec<ColumnSpec> = log.columns.iter().map(|column| column.spec.clone()).collect();
+    if is_only_for_nested
+        && !mappings.iter().any(|mapping| mapping.renames_nested_fields())
+        && !footers.has_evolved_structs(&columns, |data_type| matches!(data_type, DataType::Map(..)))
     {
-        return Ok((DatasetSource::Parquet, footers, has_declared_layout));
+        return Ok((DatasetSource::Parquet, footers));
     }
     for ((file, log_entry), mapping) in files.iter_mut().zip(&log.files).zip(mappings) {
         if stores.is_narrowed() {
             delta::check_deletion_vector(stores, &log.url, log_entry, &file.location)?;
         }
         file.decoding = Some(FileDecoding {
-            parquet_rewrite: Some(delta::describe_file(&log.url, log_entry, mapping)),
+            parquet_rewrite: Some(ParquetRewrite { is_only_for_nested, ..delta::describe_file(&log.url, log_entry, mapping) }),
             ..FileDecoding::default()
         });
     }
-    Ok((DatasetSource::Rows(TableFormat::Arrow), footers, has_declared_layout))
+    Ok((DatasetSource::Rows(TableFormat::Arrow), footers))
 }
 
-/// Returns whether a file's nested columns have exactly the Arrow types of the log, including the names of list elements.
+/// Returns whether a file has exactly the columns of the log, including the names of list elements.
 ///
 /// Other tables are materialized, although the shard reader could cast their columns. The choice determines the order of
 /// the rows, so changing it would change the models of existing jobs.
-fn matches_declared_layout(file: &ParquetFile, columns: &[&delta::DeltaColumn]) -> bool {
-    columns.iter().all(|column| {
-        let field = file.schema().column_with_name(&column.spec.name);
-        field.is_some_and(|(_, field)| field.data_type().to_string().eq_ignore_ascii_case(&column.arrow_type.to_string()))
-    })
+fn matches_declared_layout(file_columns: &[ColumnSpec], columns: &[ColumnSpec]) -> bool {
+    file_columns.iter().map(ColumnSpec::for_fingerprint).eq(columns.iter().map(ColumnSpec::for_fingerprint))
 }
 
 /// Returns the partition values of each file, as the log records them.

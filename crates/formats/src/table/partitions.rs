@@ -109,7 +109,7 @@ pub fn infer_partition_columns(
         }
         let hinted_type = declared.or_else(|| training_type.filter(|data_type| first_unparsable(&values, data_type).is_none()));
         let (data_type, mut warning) = hinted_type.map_or_else(|| infer_type(name, &values), |data_type| (data_type, None));
-        columns.push(ColumnSpec { name: name.to_owned(), kind: types::name(&data_type) });
+        columns.push(ColumnSpec::new(name.to_owned(), types::name(&data_type)));
         let files_without_column =
             segments_by_file.iter().filter(|segments| segments.iter().all(|(other, _)| *other != name)).count();
         if files_without_column > 0 {

@@ -38,6 +38,9 @@ pub(crate) fn merge_schemas(files: &[(&PinnedFile, &[ColumnSpec])]) -> Result<Me
             };
             *count += 1;
             let merged_column = &mut columns[*index];
+            if merged_column.opaque_kind.is_none() {
+                merged_column.opaque_kind.clone_from(&column.opaque_kind);
+            }
             merged_column.kind = common_type(&merged_column.kind, &column.kind).ok_or_else(|| {
                 let message = format!(
                     "column `{}` has type {}, but type {} in {} or another file",

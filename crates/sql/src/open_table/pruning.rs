@@ -111,7 +111,11 @@ impl PruningQuery<'_> {
 /// every column from the model's training is present with the same type.
 pub(super) fn determines_schema(opened_table: &OpenTable, table: &TableSpec, partition_columns: &[ColumnSpec]) -> bool {
     let has_column = |name: &str, kind: &str| {
-        opened_table.columns.iter().chain(partition_columns).any(|candidate| candidate.name == name && candidate.kind == kind)
+        opened_table
+            .columns
+            .iter()
+            .chain(partition_columns)
+            .any(|candidate| candidate.name == name && candidate.has_recorded_type(kind))
     };
     opened_table.warnings.is_empty()
         && !opened_table.stats.null_counts(opened_table.columns.len()).contains(&Some(opened_table.rows()))
