@@ -108,7 +108,7 @@ impl SheafPhysicalCodec {
     /// Encodes a recursion with its step, which the round-trip check of the stage does not reach.
     fn encode_recursion(&self, recursion: &RecursionExec, buf: &mut Vec<u8>) -> Result<()> {
         let mut step: Vec<u8> = Vec::new();
-        PhysicalPlanNode::try_from_physical_plan(Arc::clone(recursion.step()), self)?.try_encode(&mut step)?;
+        PieceConverter::default().execution_plan_to_proto(recursion.step(), self)?.try_encode(&mut step)?;
         if let Some(context) = &self.roundtrip_context {
             plan_roundtrip_check::check_roundtrip(recursion.step(), &self.decode_step(&step, context)?)?;
         }
@@ -121,7 +121,8 @@ impl SheafPhysicalCodec {
     }
 
     fn decode_step(&self, bytes: &[u8], context: &TaskContext) -> Result<Arc<dyn ExecutionPlan>> {
-        PhysicalPlanNode::try_decode(bytes)?.try_into_physical_plan(context, self)
+        let step = PhysicalPlanNode::try_decode(bytes)?;
+        PieceConverter::default().proto_to_execution_plan(&step, &PhysicalPlanDecodeContext::new(context, self))
     }
 
     /// Encodes the root of a stage, after checking that its inputs survive the round trip.

@@ -59,6 +59,7 @@ pub(crate) fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
         ScalarUDF::from(time_in_range::TimeInRange),
         ScalarUDF::from(interval_length::IntervalLength),
         ScalarUDF::from(interval_product::IntervalProduct),
+        ScalarUDF::from(crate::workarounds::array_has::GuardedArrayHas::default()),
         ScalarUDF::from(crate::workarounds::keep_cast::KeepCast),
         ScalarUDF::from(crate::workarounds::null_fields::NullFields),
         ScalarUDF::from(scalar_subquery::OnlyValue),

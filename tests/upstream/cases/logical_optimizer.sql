@@ -36,6 +36,13 @@ SELECT n ^ n FROM (VALUES (CAST(NULL AS INT))) AS t (n);
 -- correct: NULL
 SELECT n IN (1, 2, 3, 4) AND n IN (5, 6, 7, 8) FROM (VALUES (CAST(NULL AS BIGINT))) AS t (n);
 
+-- case: array_has_as_in_list
+-- `array_has` of a written-out list is null instead of false if an element is null.
+-- workaround: crates/sql/src/workarounds/array_has.rs
+-- actual: NULL
+-- correct: false
+SELECT array_has([n, 1], 2) FROM (VALUES (CAST(NULL AS BIGINT))) AS t (n);
+
 -- case: negative_zero_in_list
 -- 0.0 in a long IN list does not match -0.0.
 -- workaround: crates/sql/src/workarounds/simplifier_guards.rs

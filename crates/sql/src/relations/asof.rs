@@ -71,6 +71,11 @@ pub(super) fn plan(left: LogicalPlan, join: Join, context: &mut dyn RelationPlan
     project(LogicalPlanBuilder::from(matched).join_on(partners, join_type, on)?.build()?, output)
 }
 
+/// Returns whether a node is the window over the timeline of an ASOF join. In it, no left row affects another one.
+pub(crate) fn is_timeline(node: &LogicalPlan) -> bool {
+    matches!(node, LogicalPlan::Window(window) if window.schema.fields().last().is_some_and(|field| field.name() == PARTNER_TIME))
+}
+
 /// Returns the join type and the terms of the condition.
 fn split_operator(operator: JoinOperator) -> Result<(JoinType, Vec<ast::Expr>)> {
     use JoinOperator as J;

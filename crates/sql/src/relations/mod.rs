@@ -3,12 +3,12 @@
 //! Each is planned as a combination of standard operators, before the determinism rules run. It is therefore distributed,
 //! spilled and made reproducible like any other query.
 
-mod asof;
+pub(crate) mod asof;
 mod builder;
 pub(crate) mod join_groups;
 pub(crate) mod multiset;
 mod pivot;
-mod sample;
+pub(crate) mod sample;
 pub(crate) mod series;
 mod unnest;
 mod unpivot;

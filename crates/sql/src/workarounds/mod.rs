@@ -4,6 +4,7 @@
 //! `tests/upstream` that fails once DataFusion has fixed it.
 
 pub(crate) mod aggregate_name_collisions;
+pub(crate) mod array_has;
 pub(crate) mod asof_syntax;
 pub(crate) mod cast_unwrapping;
 pub(crate) mod correlated_aggregates;

@@ -20,6 +20,7 @@ use super::joins::JoinSide;
 use super::predicates::unmark;
 use crate::bundle_schema::bundle_members;
 use crate::python::{is_python_call, is_python_table};
+use crate::relations::{asof, sample};
 
 /// Indices into [`ColumnLineage::origins`].
 pub(super) type OriginSet = BTreeSet<usize>;
@@ -190,6 +191,8 @@ impl ColumnLineage {
             P::Projection(_) | P::Filter(_) | P::SubqueryAlias(_) | P::Join(_) | P::Union(_) | P::Unnest(_) | P::Sort(_) => {
                 consumer
             }
+            // The right side is read a second time, through a window.
+            _ if asof::is_timeline(plan) => consumer,
             P::Subquery(_) => RowConsumer::Subquery,
             _ => consumer.max(RowConsumer::OtherRows),
         };
@@ -241,7 +244,13 @@ impl ColumnLineage {
             LogicalPlan::Filter(filter) => {
                 for conjunct in split_conjunction(&filter.predicate) {
                     let sources = self.trace_computation(conjunct, scope);
-                    match unmark(conjunct).filter(|_| consumer != RowConsumer::Subquery) {
+                    // Counts and other values over a sample would change without it, so such a sample always stays.
+                    let is_removable = |(_, predicate): &(usize, &Expr)| match consumer {
+                        RowConsumer::Result => true,
+                        RowConsumer::OtherRows => **predicate != sample::stand_in_predicate(),
+                        RowConsumer::Subquery => false,
+                    };
+                    match unmark(conjunct).filter(is_removable) {
                         Some((number, predicate)) => {
                             let is_null_check = matches!(predicate, Expr::IsNotNull(_))
                                 || matches!(predicate, Expr::Not(inner) if matches!(**inner, Expr::IsNull(_)));

@@ -2,19 +2,18 @@
 //!
 //! Workers plan a query from its text, so a predicate that the plan shows to be unwanted must be removed from the text.
 //! Each conjunct of a WHERE clause gets a number, which is carried into the plan as `(conjunct) OR 'marker 7' IS NULL`.
+//! A TABLESAMPLE clause counts as a predicate, and is marked in the same way on its size.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use datafusion::logical_expr::{BinaryExpr, Expr as PlanExpr, Operator};
-use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Select, Value, VisitorMut};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Select, TableFactor, TableSampleKind, Value, VisitorMut};
 
 use super::printing::rewrite_text;
+use crate::relations::sample::PREDICATE_MARKER as MARKER;
 use crate::walk::walk;
-
-/// The prefix of the string literal that carries a predicate's number.
-const MARKER: &str = "sheaf predicate ";
 
 /// Numbers the predicates of the statements that it is given, in order.
 #[derive(Default)]
@@ -64,14 +63,16 @@ impl<F: FnMut(usize, &Expr) -> Option<Expr>> PredicateVisitor<'_, F> {
                 self.visit_conjuncts(left);
                 self.visit_conjuncts(right);
             }
-            predicate => {
-                if let Some(replacement) = (self.replace)(*self.count, predicate) {
-                    *predicate = replacement;
-                    self.is_changed = true;
-                }
-                *self.count += 1;
-            }
+            predicate => self.visit_predicate(predicate),
         }
+    }
+
+    fn visit_predicate(&mut self, predicate: &mut Expr) {
+        if let Some(replacement) = (self.replace)(*self.count, predicate) {
+            *predicate = replacement;
+            self.is_changed = true;
+        }
+        *self.count += 1;
     }
 }
 
@@ -85,6 +86,20 @@ impl<F: FnMut(usize, &Expr) -> Option<Expr>> VisitorMut for PredicateVisitor<'_,
 
     fn post_visit_expr(&mut self, _: &mut Expr) -> ControlFlow<Infallible> {
         self.depth -= 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<Infallible> {
+        if let (0, TableFactor::Table { sample, .. } | TableFactor::Derived { sample, .. }) = (self.depth, table)
+            && let Some(TableSampleKind::BeforeTableAlias(clause) | TableSampleKind::AfterTableAlias(clause)) = sample.as_mut()
+            && let Some(size) = &mut clause.quantity
+        {
+            self.visit_predicate(&mut size.value);
+            size.parenthesized = true;
+            if size.value == Expr::value(Value::Boolean(true)) {
+                *sample = None;
+            }
+        }
         ControlFlow::Continue(())
     }
 
