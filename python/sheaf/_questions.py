@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -23,7 +24,7 @@ def sql(
     *,
     on: Cluster | None = None,
     params: Mapping[str, Any] | None = None,
-    dialect: str = "default",
+    dialect: Any = None,
     **tables: Any,
 ) -> pa.Table:
     """Runs a SELECT or CREATE MODEL statement, and returns the result as an Arrow table.
@@ -38,21 +39,35 @@ def sql(
         The cluster to run on. The default is the one of `set_default_cluster`, or else the local cluster.
     params : mapping, optional
         Values for the `$name` placeholders. They are bound as parameters, never inserted into the SQL text.
-    dialect : {"default", "spark"}
-        The SQL dialect of the statement.
+    dialect : {"default", "spark"}, optional
+        The SQL dialect of the statement. A DataFrame, path or URL is instead a table named `dialect`. To read such a
+        table in Spark's dialect, start the statement with `SET dialect = spark;`.
     **tables : DataFrame, path or URL
         The tables, under the names that the statement uses.
     """
     cluster = select_cluster(on)
+    if _is_dialect_table(dialect, statement):
+        tables["dialect"], dialect = dialect, None
     names, folders, frames = _table_arguments(tables)
     try:
         options = [f"--set={name}={value}" for name, value in (params or {}).items()]
-        options += [f"--dialect={dialect}"]
+        options += [] if dialect is None else [f"--dialect={dialect}"]
         options += [] if cluster.is_local else ["--upload=on"]
         command = ["sql", statement, "-o", "arrow", *names, *options]
         return call(command, env=cluster.env(folders), read=read_stream)
     finally:
         _discard_frames(frames)
+
+
+def _is_dialect_table(value: Any, statement: str) -> bool:
+    """Returns whether the `dialect` argument is a table. A misspelled dialect must not pass as an unused table."""
+    if not isinstance(value, str):
+        return value is not None
+    is_read = re.search(r"""\b(from|join)[\s("`]+dialect\b""", statement, re.IGNORECASE) is not None
+    # A directory may have the name of a dialect.
+    if value in ("default", "spark"):
+        return is_read and os.path.exists(value)
+    return is_read or os.path.exists(value) or re.search(r"[/.*]", value) is not None
 
 
 class Profile:

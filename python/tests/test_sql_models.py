@@ -1,5 +1,6 @@
 """Models in SQL, and the dialect of a job. NumPy and scikit-learn compute the expected values."""
 
+import contextlib
 import json
 import subprocess
 import urllib.request
@@ -11,6 +12,8 @@ from numpy.testing import assert_allclose
 from program import PROGRAM, Case, stream
 from sklearn import metrics
 from sklearn.linear_model import LinearRegression, LogisticRegression
+
+import sheaf
 
 LINEAR = "OPTIONS (model_type = 'LINEAR_REG', input_label_cols = ['y'], data_split_method = 'NO_SPLIT')"
 
@@ -98,6 +101,19 @@ class SqlModels(Case):
         query = """SELECT predicted_y, predict("shop.line", A, `b c`, City) AS p
                    FROM ML.PREDICT(MODEL shop.line, (SELECT * FROM T)) ORDER BY ID"""
         assert_allclose(self.sql(query, "--dialect=spark").T, [self.expected] * 2, atol=1e-5)
+
+    def test_python_accepts_a_dialect_or_a_table_named_dialect(self):
+        rows = pd.DataFrame({"dialect": [7]})
+        (self.folder / "spark").mkdir()
+        rows.to_parquet(self.folder / "spark/rows.parquet")
+        with contextlib.chdir(self.folder), sheaf.local(workers=1) as cluster:
+            for table in [rows, self.folder / "spark", "spark/*.parquet", "spark"]:
+                result = sheaf.sql("SELECT dialect / 2 AS half FROM dialect", on=cluster, dialect=table)
+                self.assertEqual(result.to_pylist(), [{"half": 3}])
+            result = sheaf.sql("SELECT dialect / 2 AS half FROM t", on=cluster, dialect="spark", t=rows)
+            self.assertEqual(result.to_pylist(), [{"half": 3.5}])
+            with self.assertRaisesRegex(sheaf.SheafError, "sprak"):
+                sheaf.sql("SELECT 7 / 2", on=cluster, dialect="sprak")
 
     def test_mistakes_are_rejected_by_name(self):
         for statement, message in [
