@@ -106,7 +106,7 @@ class SqlModels(Case):
         rows = pd.DataFrame({"dialect": [7]})
         (self.folder / "spark").mkdir()
         rows.to_parquet(self.folder / "spark/rows.parquet")
-        with contextlib.chdir(self.folder), sheaf.local(workers=1) as cluster:
+        with contextlib.chdir(self.folder), contextlib.closing(sheaf.cluster(workers=1)) as cluster:
             for table in [rows, self.folder / "spark", "spark/*.parquet", "spark"]:
                 result = sheaf.sql("SELECT dialect / 2 AS half FROM dialect", on=cluster, dialect=table)
                 self.assertEqual(result.to_pylist(), [{"half": 3}])

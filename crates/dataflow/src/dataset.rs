@@ -418,6 +418,14 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn nested_columns_keep_their_released_fingerprint() {
+        let released = ColumnSpec::new("s".into(), r#"struct("age": int64)"#.into());
+        let current = ColumnSpec { name: "s".into(), kind: "struct(Age int64)".into(), opaque_kind: Some(released.kind.clone()) };
+        let fingerprint = |column: ColumnSpec| Dataset { table_columns: vec![column], ..dataset(&[8], 4) }.fingerprint();
+        assert_eq!(fingerprint(current), fingerprint(released));
+    }
+
+    #[test]
     fn counts_do_not_change_the_fingerprint_and_shard_size_does() {
         let plain = dataset(&[80, 80], 10);
         let CountOutcome::Ready(counted) = plain.clone().with_counts(vec![40, 0]) else {

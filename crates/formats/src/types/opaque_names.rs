@@ -49,3 +49,32 @@ impl ColumnSpec {
         self.kind == kind || self.opaque_kind.as_deref() == Some(kind)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use arrow::datatypes::Field;
+
+    use super::super::{field_type_name, list, parse, spark_vector};
+    use super::*;
+
+    /// An upgrade of Arrow could change these names, and with them the fingerprints of stored jobs.
+    #[test]
+    fn fingerprints_use_the_released_type_names() {
+        let parquet_list = |item: DataType| DataType::List(Field::new("element", item, true).into());
+        let record = DataType::Struct(vec![Field::new("A", DataType::Int64, true)].into());
+        for (file_type, released) in [
+            (parquet_list(DataType::Utf8), "list(utf8, field: 'element')"),
+            (parquet_list(record), r#"list(struct("a": int64), field: 'element')"#),
+            (parquet_list(parquet_list(DataType::Int32)), "list(list(int32, field: 'element'), field: 'element')"),
+            (parquet_list(DataType::Int32), "list(int64)"),
+            (list(DataType::Utf8), "list(utf8)"),
+            (spark_vector(), VECTOR),
+        ] {
+            let mut kind = field_type_name(&Field::new("c", file_type.clone(), true));
+            let column = ColumnSpec { name: "c".into(), kind: kind.clone(), opaque_kind: find_opaque_name(&file_type, &kind) };
+            assert_eq!(serde_json::json!(column.for_fingerprint()), serde_json::json!({"name": "c", "type": released}));
+            assert_eq!(make_composite_opaque(&mut kind), parse(&kind).is_none());
+            assert!(column.has_recorded_type(released) && column.has_recorded_type(&kind));
+        }
+    }
+}
