@@ -26,6 +26,10 @@ pub(crate) const FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
     scalar("to_json(x)", 1..=1, resolve_to_json, to_json, "Writes a struct, an array or a map as JSON, without null struct fields."),
 ];
 
+/// The function that computes one column of the generator `json_tuple`.
+pub(crate) const TUPLE_MEMBER: &[FunctionEntry<ScalarKernel>] =
+    &[scalar("op_json_tuple(json, key)", 2..=2, |call| resolve_strings(call, DataType::Utf8), tuple_member, "")];
+
 fn resolve_strings(call: &mut CallTypes<'_>, result: DataType) -> Result<DataType> {
     (0..2).try_for_each(|index| call.coerce(index, DataType::Utf8))?;
     Ok(result)
@@ -51,6 +55,17 @@ fn get_json_object(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
         }
         let found = path::extract(&JsonValue::parse(text, JsonSyntax::ControlCharacters)?, steps.as_deref()?)?;
         Some(Datum::String(found.into()))
+    })
+}
+
+/// Unlike in `get_json_object`, the last occurrence of a repeated key counts.
+fn tuple_member(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let keys = args[1].as_string::<i32>();
+    map_documents(&args[0], result, &mut |row, text| {
+        let key = keys.is_valid(row).then(|| keys.value(row))?;
+        let JsonValue::Object(members) = JsonValue::parse(text, JsonSyntax::ControlCharacters)? else { return None };
+        let (_, member) = members.iter().rfind(|(name, member)| *name == key && !matches!(member, JsonValue::Null))?;
+        Some(Datum::String(path::extract(member, &[])?.into()))
     })
 }
 

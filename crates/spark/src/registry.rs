@@ -16,7 +16,12 @@ use crate::{aggregates, collections, functions, json, lambdas, operators};
 pub fn register_functions(session: &SessionContext, is_reserved: fn(&str) -> bool) {
     let names = list_names(session);
     let is_taken = |name: &str| names.contains(name) || is_reserved(name);
-    let tables = collections::TABLES.into_iter().chain([json::FUNCTIONS, operators::plain_names::FUNCTIONS]);
+    let tables = collections::TABLES.into_iter().chain([
+        json::FUNCTIONS,
+        json::TUPLE_MEMBER,
+        operators::plain_names::FUNCTIONS,
+        operators::grouping_key::GROUPING_KEY,
+    ]);
     for function in tables.flat_map(|table| scalar_functions(table, &is_taken)).chain(functions::scalar_functions(&is_taken)) {
         session.register_udf(function);
     }

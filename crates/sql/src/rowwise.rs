@@ -21,6 +21,7 @@ use sheaf_formats::types;
 use sheaf_job::JobError;
 use sheaf_storage::error::DataError;
 
+use crate::physical::short_circuit::short_circuit;
 use crate::sql;
 
 /// A compiled row-wise query.
@@ -156,7 +157,7 @@ impl RowwiseQuery {
             LogicalPlan::SubqueryAlias(alias) => self.add_steps(&alias.input, path),
             LogicalPlan::Filter(node) => {
                 self.add_steps(&node.input, path)?;
-                self.steps.push(RowwiseStep::Filter(to_physical(&node.predicate, node.input.schema())?));
+                self.steps.push(RowwiseStep::Filter(short_circuit(to_physical(&node.predicate, node.input.schema())?)?.data));
                 Ok(())
             }
             LogicalPlan::Projection(node) => {

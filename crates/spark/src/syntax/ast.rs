@@ -280,10 +280,19 @@ impl Expr {
         found
     }
 
-    /// Returns the items of `(a, b)`, or else the expression itself.
+    /// Returns the operands of AND from left to right, or else the expression itself.
+    pub fn conjuncts(&self) -> Vec<&Expr> {
+        match &self.kind {
+            ExprKind::Chain("AND", operands) => operands.iter().flat_map(Self::conjuncts).collect(),
+            _ => vec![self],
+        }
+    }
+
+    /// Returns the items of `(a, b)` or `struct(a, b)`, or else the expression itself.
     pub fn row_items(&self) -> &[Expr] {
         match &self.kind {
             ExprKind::Row(items) => items,
+            ExprKind::Call(call) if call.name == "struct" && !call.args.is_empty() => &call.args,
             _ => std::slice::from_ref(self),
         }
     }

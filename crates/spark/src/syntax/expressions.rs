@@ -174,7 +174,10 @@ impl Parser<'_> {
         while let Some(postfix) = self.eat_any("[ . ::") {
             let value = Box::new(expr);
             let kind = match postfix {
-                "." => ExprKind::Field(value, self.identifier()?),
+                "." => match &value.kind {
+                    ExprKind::Name(parts) => ExprKind::Name([parts.clone(), self.qualified_name()?].concat()),
+                    _ => ExprKind::Field(value, self.identifier()?),
+                },
                 "::" => ExprKind::Cast { value, target: self.data_type()?, is_try: false },
                 _ => {
                     let index = self.expression()?;

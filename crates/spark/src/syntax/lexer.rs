@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::error::{SparkSqlError, SqlResult, reject};
+use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
 
 /// Longer symbols come before their prefixes. `>>` is two tokens, because it may close two types.
 const SYMBOLS: &str = "<=> <> <= << >= == => != !< !> -> :: || |> ( ) [ ] , . ; : + - * / % & | ^ ~ ! = < >";
@@ -38,6 +38,9 @@ pub(super) fn tokenize(sql: &str) -> SqlResult<Vec<Token>> {
             measure_comment(rest).map_err(|e| e.at(start))?
         } else {
             let (kind, length) = read_token(rest).map_err(|e| e.at(start))?;
+            if matches!(kind, TokenKind::String(_) | TokenKind::Quoted(_)) {
+                check_no_variable(&rest[..length]).map_err(|e| e.at(start))?;
+            }
             tokens.push(Token { kind, span: start..start + length });
             length
         };
@@ -45,6 +48,18 @@ pub(super) fn tokenize(sql: &str) -> SqlResult<Vec<Token>> {
     }
     tokens.push(Token { kind: TokenKind::End, span: sql.len()..sql.len() });
     Ok(tokens)
+}
+
+/// Rejects `${name}` in quotes, where Spark would substitute text.
+fn check_no_variable(quoted: &str) -> SqlResult<()> {
+    let mut names = quoted.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
+    match names.find(|name| !name.is_empty() && !name.contains(char::is_whitespace)) {
+        Some(name) => unsupported(
+            &format!("the variable `${{{name}}}` in quotes"),
+            r"write a parameter without quotes, or `$\{` for these characters",
+        ),
+        None => Ok(()),
+    }
 }
 
 /// Returns the length of a block comment, which may contain others.

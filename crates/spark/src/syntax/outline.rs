@@ -58,17 +58,14 @@ impl QueryOutline {
                 tables.push((name.clone(), table.alias.as_ref().map_or(name, |alias| &alias.name).clone()));
             }
         }
-        let (mut predicates, mut pending) = (Vec::new(), vec![filter]);
         let reads_more = |kind: &ExprKind| {
             matches!(kind, ExprKind::Subquery(_) | ExprKind::Exists(_) | ExprKind::InQuery(..) | ExprKind::Star { .. })
         };
-        while let Some(predicate) = pending.pop() {
-            if let ExprKind::Chain("AND", conjuncts) = &predicate.kind {
-                pending.extend(conjuncts);
-            } else if !predicate.descendants().iter().any(|expr| reads_more(&expr.kind)) {
-                predicates.push(predicate.span.clone());
-            }
-        }
+        let conjuncts = filter.conjuncts().into_iter();
+        let predicates = conjuncts
+            .filter(|predicate| !predicate.descendants().iter().any(|expr| reads_more(&expr.kind)))
+            .map(|predicate| predicate.span.clone())
+            .collect();
         // The `*` of `count(*)` stands for no columns.
         let is_star = |kind: &ExprKind| matches!(kind, ExprKind::Star { .. });
         let expands_star = |kind: &ExprKind| match kind {

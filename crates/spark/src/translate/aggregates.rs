@@ -10,7 +10,7 @@ use super::scope::Scope;
 use super::value::{Value, check_comparable, join_sql};
 use crate::error::{SqlResult, reject, unsupported};
 use crate::operators::arithmetic::Operation;
-use crate::syntax::ast::{Call, ExprKind, Literal};
+use crate::syntax::ast::{Call, ExprKind, Literal, Select};
 use crate::syntax::is_listed;
 use crate::types::type_name;
 
@@ -24,7 +24,7 @@ pub(super) const EXPANDED: [&str; 3] = [
     BIVARIATE,
 ];
 
-pub(super) fn is_expanded(name: &str) -> bool {
+fn is_expanded(name: &str) -> bool {
     EXPANDED.iter().any(|list| is_listed(list, name))
 }
 
@@ -45,10 +45,25 @@ impl Clauses {
 }
 
 impl Translator<'_> {
+    pub(super) fn is_aggregate(&self, name: &str) -> bool {
+        !self.catalog.is_user_function(name)
+            && (is_expanded(name) || self.catalog.session().aggregate_functions().contains_key(&format!("spark_{name}")))
+    }
+
+    /// Returns whether a SELECT combines its input rows into groups.
+    pub(super) fn is_aggregation(&self, select: &Select) -> bool {
+        let mut exprs = select.items.iter().flat_map(|item| item.expr.descendants());
+        !select.group_by.is_empty()
+            || select.having.is_some()
+            || exprs
+                .any(|expr| matches!(&expr.kind, ExprKind::Call(call) if call.window.is_none() && self.is_aggregate(&call.name)))
+    }
+
     pub(super) fn aggregate(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Value> {
         let (name, is_grouped) = (call.name.as_str(), call.window.is_none());
         self.usage.has_aggregate |= is_grouped;
-        let inner = Scope { prefers_aliases: scope.prefers_aliases && !is_grouped, pivot_filter: None, ..scope };
+        let float_keys = if is_grouped && !name.starts_with("grouping") { &[][..] } else { scope.float_keys };
+        let inner = Scope { prefers_aliases: scope.prefers_aliases && !is_grouped, float_keys, pivot_filter: None, ..scope };
         if name.starts_with("grouping") {
             return self.grouping(call, inner);
         }

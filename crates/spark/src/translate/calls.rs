@@ -37,7 +37,7 @@ impl Translator<'_> {
         if !is_user_function && is_listed(windows::WINDOW_FUNCTIONS, name) {
             return self.window_function(call, scope);
         }
-        if !is_user_function && (aggregates::is_expanded(name) || session.aggregate_functions().contains_key(&function)) {
+        if self.is_aggregate(name) {
             return self.aggregate(call, scope);
         }
         let is_higher_order = session.higher_order_functions().contains_key(&function);
@@ -46,7 +46,7 @@ impl Translator<'_> {
             return Err(self.unknown_function(name));
         }
         check_plain(call)?;
-        self.usage.may_fail |= is_listed(FALLIBLE, name);
+        self.usage.may_fail |= is_listed(FALLIBLE, name) && !call.args.iter().all(|arg| matches!(arg.kind, ExprKind::Literal(_)));
         match name {
             _ if is_user_function => {
                 let args: Vec<Value> = self.exprs(&call.args, scope)?.into_iter().map(to_plain_literal).collect();

@@ -29,7 +29,10 @@ pub(super) fn output_name(input: &[Column], expr: &Expr) -> String {
     let mut inner = expr;
     loop {
         inner = match &inner.kind {
-            ExprKind::Name(parts) if is_listed("current_date current_timestamp", &parts[0]) => {
+            ExprKind::Name(parts)
+                if is_listed("current_date current_timestamp", &parts[0])
+                    && !input.iter().any(|column| is_same_name(&column.name, &parts[0])) =>
+            {
                 return format!("{}()", parts[0].to_lowercase());
             }
             ExprKind::Name(parts) => return parts[parts.len() - 1].clone(),

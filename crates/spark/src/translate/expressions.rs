@@ -17,7 +17,7 @@ impl Translator<'_> {
     pub(super) fn expr(&mut self, expr: &Expr, scope: Scope<'_>) -> SqlResult<Value> {
         let value = with_stack(|| self.dispatch(&expr.kind, scope)).map_err(|e| e.at(expr.span.start))?;
         self.charge(value.sql.len())?;
-        Ok(value)
+        scope.match_key(value)
     }
 
     /// Translates an expression, and also returns its properties.
@@ -73,6 +73,9 @@ impl Translator<'_> {
             ExprKind::Binary(operator, left, right) => {
                 let (left, right) = (self.expr(left, scope)?, self.expr(right, scope)?);
                 self.usage.may_fail |= is_listed("/ % div", operator) && !matches!(right.form, Form::Literal(_));
+                // A string beside another type is cast implicitly.
+                let is_parsed = |side: &Value| side.data_type == DataType::Utf8 && side.as_string().is_none();
+                self.usage.may_fail |= left.data_type != right.data_type && (is_parsed(&left) || is_parsed(&right));
                 match *operator {
                     "=" | "<=>" | "<" | "<=" | ">" | ">=" => compare(operator, left, right),
                     "<<" => self.typed_call("spark_shiftleft", &[left, right]),

@@ -179,7 +179,11 @@ impl Translator<'_> {
     }
 
     fn inline_table(&mut self, rows: &[Expr], scope: Scope<'_>) -> SqlResult<Rows> {
-        let rows = unify_rows(rows.iter().map(|row| self.exprs(row.row_items(), scope)).collect::<SqlResult<_>>()?, "VALUES")?;
+        let mut values: Vec<Vec<Value>> = Vec::new();
+        for row in rows {
+            values.push(self.struct_fields(row.row_items(), scope)?.into_iter().map(|(_, value)| value).collect());
+        }
+        let rows = unify_rows(values, "VALUES")?;
         let to_column = |(value, number): (&Value, usize)| OutputColumn {
             name: format!("col{number}"),
             sql_name: format!("column{number}"),
@@ -222,7 +226,7 @@ impl Translator<'_> {
         let (mut conditions, key_names) = match &join.condition {
             JoinCondition::Absent => (Vec::new(), Vec::new()),
             JoinCondition::On(condition) => {
-                (vec![self.condition(condition, Scope::new(&left.columns, outer), "ON")?], Vec::new())
+                (vec![self.row_filter(condition, Scope::new(&left.columns, outer), "ON")?], Vec::new())
             }
             JoinCondition::Using(names) => (Vec::new(), names.clone()),
             JoinCondition::Natural => {

@@ -55,7 +55,9 @@ impl Translator<'_> {
         let (array, has_fields) = match (name, &args[..]) {
             ("json_tuple", [json, _, ..]) => {
                 self.charge(json.sql.len() * args.len())?;
-                let extract = |(index, key): (usize, &Value)| Ok((format!("c{index}"), self.json_member(json, key)?));
+                let extract = |(index, key): (usize, &Value)| {
+                    Ok((format!("c{index}"), self.typed_call("spark_op_json_tuple", &[json.clone(), key.clone()])?))
+                };
                 return args[1..].iter().enumerate().map(extract).collect::<SqlResult<Vec<_>>>().map(to_columns);
             }
             ("stack", [_, _, ..]) => (stack(constant_integer(&call.args[0], "the first argument of stack")?, &args[1..])?, true),
@@ -71,16 +73,6 @@ impl Translator<'_> {
             return reject(format!("inline needs an array of structs, but got {}", type_name(&array.data_type)), "use explode");
         }
         Ok(to_columns(position.map(|position| ("pos".to_owned(), position)).into_iter().chain(values).collect()))
-    }
-
-    fn json_member(&self, json: &Value, key: &Value) -> SqlResult<Value> {
-        match key.as_string().filter(|key| !key.contains(['\'', '?']) && !matches!(*key, "" | "*")) {
-            Some(key) => self.typed_call("spark_get_json_object", &[json.clone(), Value::string(&format!("$['{key}']"))]),
-            None => unsupported(
-                "json_tuple with a computed key, or a key with ' or ?",
-                "write from_json(json, 'map<string,string>')[key]",
-            ),
-        }
     }
 
     /// Appends a join with the elements of an array to `from`. Returns the element and, on request, its zero-based position.
@@ -106,7 +98,7 @@ impl Translator<'_> {
         *from += &format!(" {join} JOIN unnest({}){ordinality} AS {alias}({columns}){condition}", array.sql);
         self.charge(from.len())?;
         let position = has_position.then(|| Value::new(format!("CAST({alias}.ordinal - 1 AS INT)"), DataType::Int32));
-        Ok((Value::new(format!("{alias}.item"), item.data_type().clone()), position))
+        Ok((Value::part(format!("{alias}.item"), item.data_type()), position))
     }
 
     /// Joins each row with its time windows, if the select list or GROUP BY calls `window`.

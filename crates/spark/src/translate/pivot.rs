@@ -58,6 +58,9 @@ impl Translator<'_> {
             is_null_without_rows &= value.data_type.is_numeric() || value.data_type == DataType::Boolean;
         }
         let mut columns = unused_columns(input, &self.usage);
+        for column in &mut columns {
+            column.value = column.value.clone().into_grouping_key()?;
+        }
         let groups: Vec<Value> = columns.iter().map(|column| column.value.clone()).collect();
         for item in &pivot.values {
             let (values, mut tests) = (self.exprs(item.expr.row_items(), Scope::default())?, Vec::new());

@@ -56,35 +56,67 @@ pub(super) fn connect(operator: &str, conditions: &[Value]) -> Value {
     Value::boolean(if let [only] = terms[..] { only.to_owned() } else { format!("({})", terms.join(&format!(" {operator} "))) })
 }
 
+fn needs_guard(usage: &Usage) -> bool {
+    usage.may_fail && !usage.spans_queries
+}
+
 impl Translator<'_> {
     /// Translates AND or OR.
     ///
-    /// Spark skips the remaining operands of a row once its result is known, so `n <> 0 AND 1 / n > 2` never fails. An
-    /// operand that may fail is therefore guarded by the earlier ones. Only those that read no other columns are used, so
-    /// that the operand can still be pushed down, and does not come to depend on a model's label.
+    /// Spark skips the remaining operands of a row once its result is known, so `n <> 0 AND 1 / n > 2` never fails. The
+    /// operands that may fail therefore move into one CASE, behind tests of the earlier ones.
     pub(super) fn connective(&mut self, operator: &str, operands: &[Expr], scope: Scope<'_>) -> SqlResult<Value> {
-        let (mut earlier, mut terms) = (Vec::<(Value, Usage)>::new(), Vec::new());
-        let decided = if operator == "AND" { "IS FALSE" } else { "IS TRUE" };
+        let (mut terms, mut guarded, mut exits, mut needed_exits) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        let decided = operator == "OR";
         for operand in operands {
             let (value, usage) = self.tracked_expr(operand, scope)?;
             let value = value.into_boolean(operator)?;
-            let has_two_tables = usage.columns.first().map(|column| &column.0) != usage.columns.last().map(|column| &column.0);
-            let is_join_key = operator == "AND" && has_two_tables && matches!(operand.kind, ExprKind::Binary("=" | "<=>", ..));
-            let needs_guard = usage.may_fail && !usage.spans_queries && !is_join_key;
-            let guards = earlier
-                .iter()
-                .filter(|(_, other)| needs_guard && !other.spans_queries && other.columns.is_subset(&usage.columns));
-            let skips: Vec<String> = guards.map(|(guard, _)| format!("WHEN {} {decided} THEN NULL", guard.sql)).collect();
-            let term = if skips.is_empty() {
-                value.clone()
+            let exit = format!("WHEN {} IS {decided} THEN {decided}", value.sql);
+            if needs_guard(&usage) && !exits.is_empty() {
+                needed_exits = exits.len();
+                guarded.push(value);
             } else {
-                Value::boolean(format!("CASE {} ELSE {} END", skips.join(" "), value.sql))
-            };
-            self.charge(term.sql.len())?;
+                terms.push(value);
+            }
+            if !usage.spans_queries {
+                exits.push(exit);
+            }
+        }
+        if !guarded.is_empty() {
+            terms.push(Value::boolean(format!(
+                "CASE {} ELSE {} END",
+                exits[..needed_exits].join(" "),
+                connect(operator, &guarded).sql
+            )));
+        }
+        Ok(connect(operator, &terms))
+    }
+
+    /// Translates WHERE, ON, HAVING or QUALIFY.
+    ///
+    /// The conjuncts stay separate, so that each can be pushed down, or dropped in scoring if it reads the label. Those that
+    /// end up in one filter are short-circuited when it runs. A condition over two tables becomes part of a join instead,
+    /// and is guarded here by the earlier conjuncts that read no other columns.
+    pub(super) fn row_filter(&mut self, condition: &Expr, scope: Scope<'_>, place: &str) -> SqlResult<Value> {
+        let (mut earlier, mut terms) = (Vec::<(Value, Usage)>::new(), Vec::new());
+        for conjunct in condition.conjuncts() {
+            let (value, usage) = self.tracked_expr(conjunct, scope)?;
+            let value = value.into_boolean(place).map_err(|e| e.at(conjunct.span.start))?;
+            let has_two_tables = usage.columns.first().map(|column| &column.0) != usage.columns.last().map(|column| &column.0);
+            let is_join_key = has_two_tables && matches!(conjunct.kind, ExprKind::Binary("=" | "<=>", ..));
+            let mut term = value.clone();
+            if needs_guard(&usage) && (has_two_tables || place == "ON") && !is_join_key {
+                let guards = earlier.iter().filter(|(_, other)| !other.spans_queries && other.columns.is_subset(&usage.columns));
+                let exits: Vec<String> = guards.map(|(guard, _)| format!("WHEN {} IS FALSE THEN false", guard.sql)).collect();
+                if !exits.is_empty() {
+                    term = Value::boolean(format!("CASE {} ELSE {} END", exits.join(" "), value.sql));
+                }
+            }
+            self.charge(term.sql.len() + earlier.len())?;
             terms.push(term);
             earlier.push((value, usage));
         }
-        Ok(connect(operator, &terms))
+        Ok(connect("AND", &terms))
     }
 
     pub(super) fn in_list(&mut self, value: &Expr, items: &[Expr], scope: Scope<'_>) -> SqlResult<Value> {

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use arrow::datatypes::DataType;
 
 use super::scope::{Column, Scope, Usage};
-use super::value::{Form, check_comparable, check_width, quote_name, widen};
+use super::value::{Form, check_comparable, check_width, has_nested_floats, quote_name, widen};
 use super::{Translator, UniqueNames};
 use crate::error::{SqlResult, reject};
 use crate::syntax::ast::{Query, QueryBody, SortKey, TableAlias};
@@ -56,6 +56,10 @@ pub(super) fn project(keyword: &str, columns: &[Column], from: &str) -> Rows {
     Rows { sql, columns: outputs, is_sorted: false }
 }
 
+fn has_own_order(query: &Query) -> bool {
+    !query.order_by.is_empty() || matches!(&query.body, QueryBody::Nested(inner) if has_own_order(inner))
+}
+
 impl Translator<'_> {
     pub(super) fn query(&mut self, query: &Query, outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
         let (usage, cte_count) = (std::mem::take(&mut self.usage), self.ctes.len());
@@ -89,6 +93,12 @@ impl Translator<'_> {
         }
         for (keyword, count) in [("LIMIT", &query.limit), ("OFFSET", &query.offset)] {
             if let Some(count) = count {
+                if rows.is_sorted && !has_own_order(query) {
+                    return reject(
+                        format!("{keyword} does not keep the order of a subquery"),
+                        format!("write ORDER BY directly before {keyword}"),
+                    );
+                }
                 rows.sql += &format!(" {keyword} {}", self.row_count(count, keyword)?);
             }
         }
@@ -139,24 +149,26 @@ impl Translator<'_> {
             check_width(left.columns.len(), right.columns.len(), &format!("an operand of {operator}"))?;
             let pairs = left.columns.iter().zip(&right.columns);
             let types = pairs.map(|(a, b)| widen(&a.data_type, &b.data_type, operator)).collect::<SqlResult<Vec<_>>>()?;
-            if operator != "UNION ALL" {
+            let compares_rows = operator != "UNION ALL";
+            if compares_rows {
                 types.iter().try_for_each(check_comparable)?;
             }
-            let operand_sql = format!(" {operator} ({})", self.coerce_rows(right, &types)?.sql);
+            let operand_sql = format!(" {operator} ({})", self.coerce_rows(right, &types, compares_rows)?.sql);
             self.charge(operand_sql.len())?;
-            left = self.coerce_rows(left, &types)?;
+            left = self.coerce_rows(left, &types, compares_rows)?;
             left.sql += &operand_sql;
         }
         Ok(left)
     }
 
-    fn coerce_rows(&mut self, rows: Rows, types: &[DataType]) -> SqlResult<Rows> {
-        if rows.types() == types {
+    fn coerce_rows(&mut self, rows: Rows, types: &[DataType], are_keys: bool) -> SqlResult<Rows> {
+        if rows.types() == types && !(are_keys && types.iter().any(has_nested_floats)) {
             return Ok(rows);
         }
         let mut relation = self.derived_table(rows, None)?;
         for (column, data_type) in relation.columns.iter_mut().zip(types) {
-            column.value = column.value.clone().coerce(data_type);
+            let value = column.value.clone().coerce(data_type);
+            column.value = if are_keys { value.into_grouping_key()? } else { value };
         }
         Ok(relation.into_rows())
     }

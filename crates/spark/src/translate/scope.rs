@@ -71,11 +71,18 @@ pub(super) struct Scope<'a> {
     pub has_sorted_input: bool,
     /// The condition that PIVOT adds to each aggregate.
     pub pivot_filter: Option<&'a str>,
+    /// The keys of GROUP BY that have nested floats. Outside aggregates, they are normalized.
+    pub float_keys: &'a [Value],
 }
 
 impl<'a> Scope<'a> {
     pub fn new(columns: &'a [Column], outer: Option<&'a Scope<'a>>) -> Self {
         Self { columns, outer, ..Self::default() }
+    }
+
+    /// Returns a value as it is spelled in GROUP BY, if it is a key.
+    pub fn match_key(&self, value: Value) -> SqlResult<Value> {
+        if self.float_keys.iter().any(|key| key.sql == value.sql) { value.into_grouping_key() } else { Ok(value) }
     }
 }
 
@@ -180,7 +187,7 @@ impl Translator<'_> {
     /// Returns the value of a name, or `None` if nothing in scope has it.
     pub(super) fn resolve(&mut self, parts: &[String], scope: Scope<'_>) -> SqlResult<Option<Value>> {
         let Some((value, length)) = self.resolve_prefix(parts, scope)? else { return Ok(None) };
-        parts[length..].iter().try_fold(value, |value, field| access_field(value, field)).map(Some)
+        parts[length..].iter().try_fold(value, |value, field| access_field(scope.match_key(value)?, field)).map(Some)
     }
 
     fn resolve_prefix(&mut self, parts: &[String], scope: Scope<'_>) -> SqlResult<Option<(Value, usize)>> {
@@ -230,8 +237,9 @@ impl Translator<'_> {
             }
         }
         self.charge(columns.iter().map(|column| column.value.sql.len()).sum())?;
-        let columns = remove_columns(columns, except)?;
-        for column in &columns {
+        let mut columns = remove_columns(columns, except)?;
+        for column in &mut columns {
+            column.value = scope.match_key(column.value.clone())?;
             self.record_use(column);
         }
         Ok(columns)

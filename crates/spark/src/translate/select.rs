@@ -6,11 +6,12 @@ use arrow::datatypes::DataType;
 
 use super::Translator;
 use super::column_names::output_name;
-use super::from::{Relation, check_column_count, rename};
+use super::from::{check_column_count, rename};
 use super::generators::as_generator;
+use super::predicates::connect;
 use super::queries::{Rows, project};
-use super::scope::{Column, Scope, Usage};
-use super::value::{Form, Value, check_comparable, quote_name};
+use super::scope::{Column, Scope, Usage, find_column};
+use super::value::{Form, Value, has_nested_floats, quote_name};
 use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Select, SelectItem, SortKey};
 use crate::syntax::is_same_name;
@@ -24,14 +25,65 @@ fn is_all(expr: &Expr, scope: Scope<'_>) -> bool {
         && !scope.columns.iter().chain(scope.aliases).any(|column| is_same_name(&column.name, "all"))
 }
 
+fn print_grouping_key(key: Value) -> SqlResult<String> {
+    // The default dialect would read a plain number as a position.
+    let is_plain_number = key.sql.trim_matches(['(', ')']).parse::<i64>().is_ok();
+    Ok(if is_plain_number { key.native_cast(&DataType::Int64).sql } else { key.into_grouping_key()?.sql })
+}
+
+/// Rejects a name in QUALIFY that is both a column and the alias of something else.
+fn check_qualify_names(condition: &Expr, scope: Scope<'_>) -> SqlResult<()> {
+    for expr in condition.descendants() {
+        if let ExprKind::Name(parts) = &expr.kind
+            && let Some((index, _)) = find_column(scope.aliases, parts)?
+        {
+            let namesakes: Vec<&Column> = scope.columns.iter().filter(|column| is_same_name(&column.name, &parts[0])).collect();
+            if !namesakes.is_empty() && namesakes.iter().all(|column| column.value.sql != scope.aliases[index].value.sql) {
+                let message = format!("`{}` in QUALIFY is both a column and an alias", parts[0]);
+                return Err(
+                    SparkSqlError::new(message, "rename the alias, or qualify the column with its table").at(expr.span.start)
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
 impl Translator<'_> {
     pub(super) fn select(&mut self, select: &Select, order_by: &[SortKey], outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
         let mut relation = select.from.as_ref().map(|from| self.relation(from, outer)).transpose()?.unwrap_or_default();
         self.join_time_windows(&mut relation, select)?;
-        let Relation { sql: mut from, columns, is_sorted } = relation;
-        let input = Scope { select: Some(select), has_sorted_input: is_sorted, ..Scope::new(&columns, outer) };
+        let input = Scope { select: Some(select), has_sorted_input: relation.is_sorted, ..Scope::new(&relation.columns, outer) };
+        let (mut items, mut from) = self.select_list(select, &relation.sql, input)?;
+        let mut keys = self.grouping_keys(select, Scope { aliases: &items, ..input })?;
+        // The keys can refer to the select list, so it is translated again if they have to be normalized.
+        let float_keys: Vec<Value> = keys.iter().filter(|key| has_nested_floats(&key.data_type)).cloned().collect();
+        let input = Scope { float_keys: &float_keys, ..input };
+        if !float_keys.is_empty() {
+            (items, from) = self.select_list(select, &relation.sql, input)?;
+            keys = self.grouping_keys(select, Scope { aliases: &items, ..input })?;
+        }
+        if select.is_distinct {
+            for item in &mut items {
+                item.value = item.value.clone().into_grouping_key()?;
+            }
+        }
+        let scope = Scope { aliases: &items, ..input };
+        let clauses = self.clauses(select, keys, scope)?;
+        let is_sorted = relation.is_sorted && !self.is_aggregation(select);
+        let (extended_items, ordering) = self.ordering(order_by, Scope { prefers_aliases: true, ..scope })?;
+        // An additional sort key would change which rows are distinct.
+        let sorts_afterwards = select.is_distinct && extended_items.len() > items.len();
+        let keyword = if select.is_distinct { "SELECT DISTINCT" } else { "SELECT" };
+        let mut rows = Rows { is_sorted, ..project(keyword, if sorts_afterwards { &items } else { &extended_items }, &from) };
+        rows.sql += &clauses;
+        if sorts_afterwards { self.sort_rows(rows, order_by, outer) } else { self.append_order(rows, items, &ordering) }
+    }
+
+    /// Returns the items of the select list, and the FROM clause with the joins of their generators.
+    fn select_list(&mut self, select: &Select, from: &str, input: Scope<'_>) -> SqlResult<(Vec<Column>, String)> {
         self.usage = Usage::default();
-        let mut items = Vec::new();
+        let (mut items, mut from) = (Vec::new(), from.to_owned());
         for item in &select.items {
             let added =
                 self.select_item(item, &mut from, Scope { aliases: &items, ..input }).map_err(|e| e.at(item.expr.span.start))?;
@@ -41,22 +93,12 @@ impl Translator<'_> {
         if items.is_empty() {
             return reject("the SELECT has no columns", "select at least one");
         }
-        if self.usage.has_window && select.items.iter().any(|item| as_generator(&item.expr).is_some()) {
+        if (self.usage.has_window || select.qualify.is_some())
+            && select.items.iter().any(|item| as_generator(&item.expr).is_some())
+        {
             return unsupported("a generator beside a window function", "move one of them to a subquery");
         }
-        let scope = Scope { aliases: &items, ..input };
-        let clauses = self.clauses(select, scope)?;
-        let is_sorted = is_sorted && select.group_by.is_empty();
-        let (extended_items, ordering) = self.ordering(order_by, Scope { prefers_aliases: true, ..scope })?;
-        if select.is_distinct {
-            items.iter().try_for_each(|item| check_comparable(&item.value.data_type))?;
-        }
-        // An additional sort key would change which rows are distinct.
-        let sorts_afterwards = select.is_distinct && extended_items.len() > items.len();
-        let keyword = if select.is_distinct { "SELECT DISTINCT" } else { "SELECT" };
-        let mut rows = Rows { is_sorted, ..project(keyword, if sorts_afterwards { &items } else { &extended_items }, &from) };
-        rows.sql += &clauses;
-        if sorts_afterwards { self.sort_rows(rows, order_by, outer) } else { self.append_order(rows, items, &ordering) }
+        Ok((items, from))
     }
 
     fn select_item(&mut self, item: &SelectItem, from: &mut String, scope: Scope<'_>) -> SqlResult<Vec<Column>> {
@@ -76,9 +118,7 @@ impl Translator<'_> {
     fn select_generator(&mut self, call: &Call, from: &mut String, scope: Scope<'_>) -> SqlResult<Vec<Column>> {
         let mut joined = from.clone();
         let columns = self.generate(&mut joined, call, /* is_outer */ false, scope)?;
-        let Some(select) =
-            scope.select.filter(|select| joined != *from && (self.usage.has_aggregate || !select.group_by.is_empty()))
-        else {
+        let Some(select) = scope.select.filter(|select| joined != *from && self.is_aggregation(select)) else {
             *from = joined;
             return Ok(columns);
         };
@@ -92,12 +132,12 @@ impl Translator<'_> {
     }
 
     /// Returns the SQL of WHERE, GROUP BY, HAVING and QUALIFY.
-    fn clauses(&mut self, select: &Select, scope: Scope<'_>) -> SqlResult<String> {
+    fn clauses(&mut self, select: &Select, keys: Vec<Value>, scope: Scope<'_>) -> SqlResult<String> {
         let mut sql = String::new();
         if let Some(filter) = &select.filter {
-            sql += &format!(" WHERE {}", self.condition(filter, Scope { aliases: &[], ..scope }, "WHERE")?.sql);
+            sql += &format!(" WHERE {}", self.row_filter(filter, Scope { aliases: &[], float_keys: &[], ..scope }, "WHERE")?.sql);
         }
-        let keys = self.grouping_keys(select, scope)?;
+        let keys = keys.into_iter().map(print_grouping_key).collect::<SqlResult<Vec<_>>>()?;
         let list = |positions: &[usize]| {
             let mut seen = HashSet::new();
             positions
@@ -113,6 +153,7 @@ impl Translator<'_> {
         } else if !keys.is_empty() {
             sql += &format!(" GROUP BY {}", list(&(0..keys.len()).collect::<Vec<_>>()));
         }
+        let mut group_filters = Vec::new();
         if let Some(having) = &select.having {
             // A name is first a grouping column, then an alias, and only then another column.
             let grouped: BTreeSet<String> = scope
@@ -126,32 +167,34 @@ impl Translator<'_> {
                     || (matches!(&item.value.form, Form::Column(name) if is_same_name(name, &item.name)))
             };
             let aliases: Vec<Column> = scope.aliases.iter().filter(is_visible).cloned().collect();
-            sql += &format!(
-                " HAVING {}",
-                self.condition(having, Scope { aliases: &aliases, prefers_aliases: true, ..scope }, "HAVING")?.sql
-            );
+            group_filters.push(self.row_filter(having, Scope { aliases: &aliases, prefers_aliases: true, ..scope }, "HAVING")?);
+            // HAVING alone makes the query an aggregation.
+            if keys.is_empty() && !self.usage.has_aggregate {
+                group_filters.push(Value::boolean("count(1) >= 0".to_owned()));
+            }
+        }
+        // In Spark, ROLLUP and CUBE have no grand total for an empty input.
+        if select.grouping_sets.as_ref().is_some_and(|sets| sets.len() > 1 && sets.iter().any(Vec::is_empty)) {
+            group_filters.push(Value::boolean("count(1) > 0".to_owned()));
+        }
+        if !group_filters.is_empty() {
+            sql += &format!(" HAVING {}", connect("AND", &group_filters).sql);
         }
         if let Some(qualify) = &select.qualify {
-            sql += &format!(" QUALIFY {}", self.condition(qualify, scope, "QUALIFY")?.sql);
+            check_qualify_names(qualify, scope)?;
+            sql += &format!(" QUALIFY {}", self.row_filter(qualify, Scope { prefers_aliases: true, ..scope }, "QUALIFY")?.sql);
         }
         Ok(sql)
     }
 
-    fn grouping_keys(&mut self, select: &Select, scope: Scope<'_>) -> SqlResult<Vec<String>> {
-        let keys: Vec<Value> = match &select.group_by[..] {
+    fn grouping_keys(&mut self, select: &Select, scope: Scope<'_>) -> SqlResult<Vec<Value>> {
+        match &select.group_by[..] {
             [only] if select.grouping_sets.is_none() && is_all(only, scope) => {
                 let items = scope.aliases.iter().filter(|item| item.usage.as_ref().is_none_or(|usage| !usage.has_aggregate));
-                items.map(|item| item.value.clone()).collect()
+                Ok(items.map(|item| item.value.clone()).collect())
             }
-            keys => keys.iter().map(|key| self.key(key, scope)).collect::<SqlResult<_>>()?,
-        };
-        keys.iter().try_for_each(|key| check_comparable(&key.data_type))?;
-        // The default dialect would read a plain number as a position.
-        let is_plain_number = |key: &Value| key.sql.trim_matches(['(', ')']).parse::<i64>().is_ok();
-        Ok(keys
-            .into_iter()
-            .map(|key| if is_plain_number(&key) { key.native_cast(&DataType::Int64).sql } else { key.sql })
-            .collect())
+            keys => keys.iter().map(|key| self.key(key, scope)).collect(),
+        }
     }
 
     /// Translates a key of GROUP BY or ORDER BY, where an integer is a position in the select list.

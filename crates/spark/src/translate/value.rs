@@ -97,8 +97,12 @@ impl Value {
     }
 
     pub fn field(&self, name: &str, data_type: &DataType) -> Self {
-        let value = Self::new(format!("get_field({}, {})", self.sql, Self::string(name).sql), data_type.clone());
-        // The field may be stored as an unsigned integer.
+        Self::part(format!("get_field({}, {})", self.sql, Self::string(name).sql), data_type)
+    }
+
+    /// Returns a part of a nested value. An integer is cast, because it may be stored without a sign.
+    pub fn part(sql: String, data_type: &DataType) -> Self {
+        let value = Self::new(sql, data_type.clone());
         if data_type.is_integer() { value.native_cast(data_type) } else { value }
     }
 
@@ -171,11 +175,26 @@ impl Value {
         }
     }
 
+    /// Returns a value that the default dialect groups as Spark groups this one.
+    pub fn into_grouping_key(self) -> SqlResult<Self> {
+        const FUNCTION: &str = "spark_op_grouping_key";
+        check_comparable(&self.data_type)?;
+        if !has_nested_floats(&self.data_type) || self.sql.starts_with(FUNCTION) {
+            return Ok(self);
+        }
+        Ok(Self::new(format!("{FUNCTION}({})", self.sql), self.data_type))
+    }
+
     /// Returns a value that compares and sorts in the default dialect as this one does in Spark.
     pub fn into_sort_key(self) -> SqlResult<Self> {
         check_comparable(&self.data_type)?;
         Ok(if self.data_type.is_nested() { Self::call("spark_sort_key", &[self], DataType::Binary) } else { self })
     }
+}
+
+/// Returns whether a type is an array or a struct with floats, which the default dialect groups by their bits.
+pub(super) fn has_nested_floats(data_type: &DataType) -> bool {
+    data_type.is_nested() && contains_type(data_type, DataType::is_floating)
 }
 
 pub(super) fn check_comparable(data_type: &DataType) -> SqlResult<()> {
