@@ -3,6 +3,7 @@
 import datetime
 import decimal
 import random
+import zlib
 
 import numpy as np
 import pyarrow as pa
@@ -76,6 +77,14 @@ class OrcFiles(FormatCase):
         self.assertIn(b"3 groups", self.sheaf(f"{line} --explain", given=query).stdout)
         answer = self.sheaf(f"{line} -o csv", given=query).stdout.decode()
         self.assertEqual(answer.split()[-1], f"{rows},{sum(range(rows))}")
+
+    def test_a_chunk_may_not_expand_beyond_the_largest_block(self):
+        zeros = bytes(9 << 20)
+        for codec, chunk in [(1, zlib.compress(zeros, wbits=-15)), (5, pa.compress(zeros, "zstd", asbytes=True))]:
+            footer = (2 * len(chunk)).to_bytes(3, "little") + chunk
+            postscript = bytes([0x08, len(footer) % 128 + 128, len(footer) // 128, 0x10, codec])
+            self.put("expanding.orc", b"ORC" + footer + postscript + bytes([len(postscript)]))
+            self.assertIn("compressed stream is damaged", self.error("data schema expanding.orc"))
 
     def test_damage_is_an_error(self):
         path = self.folder / "damaged.orc"

@@ -169,6 +169,12 @@ fn join_strategy_is_chosen_per_join() {
 
 #[test]
 #[ignore = "full tier"]
+fn generated_joins_of_mixed_strategies_match_duckdb() {
+    passes("test_join_strategy_full");
+}
+
+#[test]
+#[ignore = "full tier"]
 fn tpcds_matches_duckdb() {
     passes("test_tpcds_full");
 }
