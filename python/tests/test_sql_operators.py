@@ -6,7 +6,7 @@ from collections import Counter
 import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
-from program import Case
+from program import Case, stream
 
 # A query is one string, or a pair of Sheaf's spelling and DuckDB's.
 UNNEST = [
@@ -79,6 +79,7 @@ SIMPLIFICATIONS = [
     "SELECT id, n IN (0, 1, 7, 8) AND n IN (2, 3, 5, 6) FROM a",
     "SELECT id FROM (SELECT * FROM a WHERE n IN (0, 1, 2, 3)) WHERE n NOT IN (3, 4, 5, NULL)",
     "SELECT id FROM a WHERE x IN (0.0, 5.0, 6.0, 7.0, 8.0)",
+    "SELECT id, array_has([k, 1], n), array_contains([1, NULL], n), n = ANY ([1, NULL]) FROM a",
 ]
 REJECTED = {
     "SELECT * FROM a ASOF JOIN b ON a.k = b.k": "exactly one inequality",
@@ -175,3 +176,34 @@ class SqlOperators(Case):
         for statement, message in REJECTED.items():
             with self.subTest(message):
                 self.assertIn(message, self.run_sql(statement, 1, range(1, 10)).stderr.decode())
+
+
+class ScoringCase(Case):
+    """The label is twice the feature `f`, so a linear model of any sample predicts exactly that."""
+
+    def train_query(self, name, prepare):
+        rows = pa.table({"id": range(60), "x": [i * 7 % 11 for i in range(60)], "w": [2.0] * 60})
+        sections = {"columns": {"target": "y", "key": "id"}, "train": {"algorithm": "linear_regression"}}
+        self.train(name, rows.to_pandas(), prepare=prepare, **sections)
+
+    def check_scoring(self, name, prepare, features):
+        self.train_query(name, prepare)
+        absent = pa.table({"id": [1, 2, 3], "x": [5, 3, 8]})
+        pq.write_table(absent.append_column("w", pa.nulls(3, pa.float64())), self.folder / "null.parquet")
+        self.sheaf(f"predict {name} --table rows=null.parquet --to {name}_scores")
+        piped = self.sheaf(f"predict {name} --table rows=- --to -", given=stream(absent)).stdout
+        for scores in (
+            pq.read_table(self.folder / f"{name}_scores").sort_by("id"),
+            pa.ipc.open_stream(piped).read_all(),
+        ):
+            self.assertEqual([round(y / 2, 4) for y in scores["prediction"].to_pylist()], features)
+
+
+class Scoring(ScoringCase):
+    def test_a_sample_and_a_label_filter_below_an_asof_join_only_apply_to_training(self):
+        prepare = """
+            SELECT l.id, r.f, l.w * r.f AS y
+            FROM (SELECT * FROM rows TABLESAMPLE (50 PERCENT) WHERE w > 0) AS l
+            ASOF JOIN range(0, 12, 2) AS r(f) ON l.x >= r.f
+        """
+        self.check_scoring("asof", prepare, [4, 2, 8])

@@ -3,12 +3,13 @@
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{AsArray, IntervalMonthDayNanoArray};
-use arrow::datatypes::{DataType, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit};
+use arrow::datatypes::{DataType, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit, TimeUnit};
+use datafusion::common::tree_node::TreeNode;
 use datafusion::common::utils::take_function_args;
-use datafusion::common::{DFSchema, DataFusionError, Result};
+use datafusion::common::{DFSchema, DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
-    ColumnarValue, ExprSchemable, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, cast,
+    ColumnarValue, Expr, ExprSchemable, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, cast,
 };
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
@@ -22,7 +23,17 @@ const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 pub(crate) struct IntervalProduct;
 
 impl ExprPlanner for IntervalProduct {
-    fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+    fn plan_binary_op(&self, mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        if matches!(expr.op, BinaryOperator::Plus | BinaryOperator::Minus)
+            && (is_product_with_time(&expr.left)? || is_product_with_time(&expr.right)?)
+        {
+            // Date arithmetic would drop the time of day.
+            for operand in [&mut expr.left, &mut expr.right] {
+                if matches!(operand.get_type(schema), Ok(DataType::Date32)) {
+                    *operand = cast(std::mem::take(operand), DataType::Timestamp(TimeUnit::Microsecond, None));
+                }
+            }
+        }
         if expr.op != BinaryOperator::Multiply {
             return Ok(PlannerResult::Original(expr));
         }
@@ -68,6 +79,12 @@ impl ScalarUDFImpl for IntervalProduct {
         let products = pairs.map(|(interval, factor)| interval.zip(factor).map(product).transpose());
         Ok(ColumnarValue::Array(Arc::new(products.collect::<Result<IntervalMonthDayNanoArray>>()?)))
     }
+}
+
+/// Returns whether an expression is a multiple of an interval literal that has hours or a smaller unit.
+fn is_product_with_time(expr: &Expr) -> Result<bool> {
+    let has_time = |part: &Expr| matches!(part, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _) if interval.nanoseconds != 0);
+    Ok(matches!(expr, Expr::ScalarFunction(call) if call.name() == NAME) && expr.exists(|part| Ok(has_time(part)))?)
 }
 
 fn multiply(interval: IntervalMonthDayNano, factor: i64) -> Option<IntervalMonthDayNano> {

@@ -178,6 +178,9 @@ pub fn normalize_error_message(text: &str) -> String {
     if compares_duration || error_text.contains("Only intervals with the same data type are comparable") {
         return "a difference of timestamps is not a number; compare it with an interval, as in `> INTERVAL '3' DAY`".to_owned();
     }
+    if error_text.contains("annot automatically convert") && error_text.ends_with(" to Null") {
+        return "a NULL that determines the type of a column needs a cast, as in CAST(NULL AS BIGINT)".to_owned();
+    }
     if error_text.contains("Accumulator for (Null") {
         return "the average of an untyped NULL has no type; use avg(CAST(… AS DOUBLE))".to_owned();
     }

@@ -19,6 +19,7 @@ pub(crate) mod partition_predicates;
 mod planning_cost;
 pub mod prepare_diff;
 mod python_functions;
+mod recursive_ctes;
 pub(crate) mod rules;
 pub mod scoring;
 mod shape;
@@ -330,6 +331,7 @@ async fn plan_statement(
         return Ok(None);
     }
     let division_warnings = division::integer_division_warnings(&plan, path);
+    let recursion_warnings = recursive_ctes::check(&plan, path)?;
     syntax::check(&plan, path)?;
     let plan = rules::enforce_sql_semantics(plan, path)?;
     // The rewrite can enlarge the plan, so check the limits again.
@@ -349,6 +351,7 @@ async fn plan_statement(
     };
     query.params.extend(used_params.names);
     query.warnings.extend(division_warnings);
+    query.warnings.extend(recursion_warnings);
     query.warnings.extend(spark_warnings::find_warnings(&mut parse::parse(sql, path)?, path));
     Ok(Some(PlannedStatement { query, table_reference_count: references.table_reference_count }))
 }

@@ -1,10 +1,13 @@
-//! A wrapper for `array_has` that ignores null elements in every list.
+//! A wrapper for `array_has` that ignores null elements in every list, and finds -0.0 as 0.0.
 //!
 //! DataFusion 55 simplifies `array_has([a, b], x)` to `x IN (a, b)`, which is null instead of false if an element is null
 //! (<https://github.com/apache/datafusion/issues/24246>). `x = ANY ([a, b])` needs that meaning, and bypasses the wrapper.
 
-use arrow::array::Array;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, ListArray};
 use arrow::datatypes::DataType;
+use datafusion::common::utils::normalize_float_zero;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions_nested::array_has::ArrayHas;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
@@ -41,7 +44,24 @@ impl ScalarUDFImpl for GuardedArrayHas {
         if is_safe { self.0.simplify(args, context) } else { Ok(ExprSimplifyResult::Original(args)) }
     }
 
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    fn invoke_with_args(&self, mut args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        if args.args.last().is_some_and(|element| element.data_type().is_floating()) {
+            for value in &mut args.args {
+                match value {
+                    ColumnarValue::Array(array) => *array = normalize_zeros(array)?,
+                    ColumnarValue::Scalar(scalar) => {
+                        *scalar = ScalarValue::try_from_array(&normalize_zeros(&scalar.to_array()?)?, 0)?
+                    }
+                }
+            }
+        }
         self.0.invoke_with_args(args)
     }
+}
+
+/// Turns -0.0 into 0.0 in floats and in lists of floats.
+fn normalize_zeros(array: &ArrayRef) -> Result<ArrayRef> {
+    let Some(lists) = array.as_list_opt::<i32>() else { return Ok(normalize_float_zero(array)) };
+    let (field, offsets, values, nulls) = lists.clone().into_parts();
+    Ok(Arc::new(ListArray::try_new(field, offsets, normalize_float_zero(&values), nulls)?))
 }

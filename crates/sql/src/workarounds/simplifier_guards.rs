@@ -13,15 +13,27 @@ use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, binary_expr, lit};
 
+use super::decorrelation::contains_subquery;
 use super::keep_cast::{keep_cast, unwrap_keep_cast};
 
-/// Guards CASE and the bitwise operators, before optimization. Doing so twice changes nothing.
+/// Guards CASE, the bitwise operators and IN lists of columns, before optimization. Doing so twice is harmless.
 pub(crate) fn guard_expression(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|expr| {
         Ok(match expr {
             // The simplifier leaves `CASE true WHEN …` alone.
             Expr::Case(case) if must_stay_lazy(&case, schema)? => {
                 Transformed::yes(Expr::Case(Case { expr: Some(Box::new(lit(true))), ..case }))
+            }
+            // Adding zero turns -0.0 into 0.0. Constant lists are left to `match_both_zeros`, so that they still prune.
+            Expr::InList(mut list) if list.list.iter().any(Expr::any_column_refs) => {
+                let mut is_changed = false;
+                for value in list.list.iter_mut().chain([list.expr.as_mut()]) {
+                    if value.get_type(schema).is_ok_and(|data_type| data_type.is_floating()) {
+                        *value = std::mem::take(value) + lit(0.0_f32);
+                        is_changed = true;
+                    }
+                }
+                Transformed::new_transformed(Expr::InList(list), is_changed)
             }
             // The operands get different wrappers, so that they never look equal, whatever is inlined into them.
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_bitwise(op) && unwrap_keep_cast(&right).is_none() => {
@@ -82,6 +94,10 @@ fn combines_in_lists(expr: &Expr) -> bool {
 fn as_in_list(expr: &Expr) -> Option<(&Expr, bool)> {
     match expr {
         Expr::InList(list) => Some((without_cast(&list.expr), list.negated)),
+        Expr::ScalarFunction(call) if call.name() == "array_has" => Some((without_cast(call.args.last()?), false)),
+        // A constant operand, such as a test of a parameter, may be folded away.
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::And | Operator::Or, right }) if is_constant(right) => as_in_list(left),
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::And | Operator::Or, right }) if is_constant(left) => as_in_list(right),
         Expr::Not(inner) => as_in_list(inner).map(|(value, negated)| (value, !negated)),
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
             let test = as_alternative(right)?;
@@ -98,6 +114,14 @@ fn as_alternative(expr: &Expr) -> Option<(&Expr, bool)> {
             Some((without_cast(if left.any_column_refs() { left } else { right }), false))
         }
         other => as_in_list(other),
+    }
+}
+
+fn is_constant(expr: &Expr) -> bool {
+    match expr {
+        // Chains grow to the left, so this order finds a column early.
+        Expr::BinaryExpr(binary) => is_constant(&binary.right) && is_constant(&binary.left),
+        _ => !expr.any_column_refs() && !expr.contains_outer() && !contains_subquery(expr),
     }
 }
 

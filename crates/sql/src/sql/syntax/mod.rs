@@ -93,6 +93,7 @@ impl VisitorMut for SyntaxRewriter<'_> {
     type Break = SyntaxRejection;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SyntaxRejection> {
+        super::recursive_ctes::name_items(query);
         self.resolver.begin(query);
         ControlFlow::Continue(())
     }
