@@ -134,3 +134,10 @@ SELECT x FROM floats WHERE x > 5;
 -- actual: 3.0
 -- correct: NaN
 SELECT x FROM float_parts ORDER BY x DESC NULLS LAST LIMIT 1;
+
+-- case: comparison_in_window_key
+-- No sort satisfies a window whose key compares an expression of unknown range.
+-- workaround: crates/sql/src/workarounds/window_keys.rs
+-- actual: error: does not satisfy
+-- correct: 3; 3; 3
+SELECT count(*) OVER (PARTITION BY x % 7 > 0) FROM items;

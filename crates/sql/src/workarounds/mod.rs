@@ -26,3 +26,4 @@ pub(crate) mod reset_equivalence_properties;
 pub(crate) mod simplifier_guards;
 pub(crate) mod to_timestamp;
 pub mod window_ignore_nulls;
+pub(crate) mod window_keys;

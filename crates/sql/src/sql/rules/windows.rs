@@ -24,6 +24,7 @@ use super::tie_breaking::break_ties_by_columns;
 use crate::functions::{min_max_total_order, sorted_distinct_agg};
 use crate::optimizer::restore_schema;
 use crate::workarounds::window_ignore_nulls::with_null_treatment;
+use crate::workarounds::window_keys::ProjectedKeys;
 
 /// Window functions that number rows or select one.
 const ROW_BASED_FUNCTIONS: [&str; 8] =
@@ -45,13 +46,15 @@ enum OrderRequirement {
 pub(super) fn rewrite(node: Window, required: &RequiredColumns) -> Result<Transformed<LogicalPlan>> {
     let plan = LogicalPlan::Window(node);
     let required = required_input_columns(&plan, required).pop().unwrap_or(RequiredColumns::All);
-    let LogicalPlan::Window(node) = plan else { return Ok(Transformed::no(plan)) };
+    let LogicalPlan::Window(mut node) = plan else { return Ok(Transformed::no(plan)) };
     let name_preserver = NamePreserver::new_for_projection();
     let mut exprs = Vec::with_capacity(node.window_expr.len());
+    let mut keys = ProjectedKeys::default();
     for expr in &node.window_expr {
         let saved_name = name_preserver.save(expr);
-        exprs.push(saved_name.restore(rewrite_call(expr.clone(), &node, &required)?));
+        exprs.push(saved_name.restore(rewrite_call(expr.clone(), &node, &required, &mut keys)?));
     }
+    node.input = keys.append_to(node.input)?;
     match exprs == node.window_expr {
         true => Ok(Transformed::no(LogicalPlan::Window(node))),
         false => Ok(Transformed::yes(rebuild(node, exprs)?)),
@@ -59,7 +62,7 @@ pub(super) fn rewrite(node: Window, required: &RequiredColumns) -> Result<Transf
 }
 
 /// Makes one window call deterministic and serializable, or rejects it.
-fn rewrite_call(expr: Expr, node: &Window, required: &RequiredColumns) -> Result<Expr> {
+fn rewrite_call(expr: Expr, node: &Window, required: &RequiredColumns, keys: &mut ProjectedKeys) -> Result<Expr> {
     let mut call = match expr.unalias() {
         Expr::WindowFunction(call) => call,
         other => return Ok(other),
@@ -73,6 +76,7 @@ fn rewrite_call(expr: Expr, node: &Window, required: &RequiredColumns) -> Result
     if needs_total_order {
         make_order_total(&mut call, node, required)?;
     }
+    keys.extract(&mut call)?;
     adapt_for_sliding_frame(&mut call)?;
     sheaf_spark::aggregates::inline_window_options(&mut call, &node.window_expr)?;
     inline_call_options(&mut call)?;
