@@ -12,9 +12,9 @@ use datafusion::common::{Result, exec_err, plan_err};
 
 use crate::datum::{Datum, MICROS_PER_DAY, MICROS_PER_SECOND, build_array};
 use crate::types::{canonical_type, to_canonical, type_name};
-pub(crate) use numbers::{fit_integer, parse_number};
-pub(crate) use printing::format_value;
+pub(crate) use numbers::{fit_integer, parse_number, to_ascii_digits};
 pub use printing::{format_double, format_float};
+pub(crate) use printing::{format_java_value, format_value};
 pub(crate) use temporal::{add_months, format_date, to_epoch_days, to_year_month_day};
 pub use temporal::{parse_date, parse_timestamp};
 
@@ -155,7 +155,8 @@ fn parse_string(text: &str, to: &DataType) -> Option<Datum<'static>> {
         },
         DataType::Date32 => parse_date(text).map(|days| Datum::Integer(days.into())),
         DataType::Timestamp(_, zone) => parse_timestamp(text, zone.is_some()).map(Datum::Integer),
-        _ => parse_number(trim(text), to),
+        _ if to.is_integer() => parse_number(trim(text), to),
+        _ => parse_number(text.trim_matches(|c: char| c <= ' '), to),
     }
 }
 

@@ -13,6 +13,7 @@ use regex::{CaptureLocations, Regex};
 #[derive(Debug)]
 pub(crate) struct JavaRegex {
     regex: Regex,
+    is_empty: bool,
     /// The name of each of Java's groups, which may be empty, and its index in `regex`. The first is the whole match.
     groups: Vec<(String, usize)>,
     end_markers: Vec<usize>,
@@ -45,7 +46,7 @@ impl JavaRegex {
     pub(crate) fn split<'t>(&self, text: &'t str, limit: i64) -> Vec<&'t str> {
         let (mut parts, mut start) = (Vec::new(), 0);
         for found in self.matches(text).filter(|found| found.end > 0) {
-            if parts.len() as i64 + 1 == limit || (self.regex.as_str().is_empty() && found.end == text.len()) {
+            if parts.len() as i64 + 1 == limit || (self.is_empty && found.end == text.len()) {
                 break;
             }
             parts.push(&text[start..found.start]);

@@ -40,6 +40,7 @@ impl DateTimePattern {
         let (mut items, mut chars, mut is_quoted, mut depth) = (Vec::new(), pattern.chars().peekable(), false, 0_usize);
         while let Some(c) = chars.next() {
             match c {
+                '\'' if !is_quoted && chars.clone().take(2).eq(['\''; 2]) => is_quoted = true,
                 '\'' if chars.next_if_eq(&'\'').is_none() => is_quoted = !is_quoted,
                 _ if is_quoted => items.push(PatternItem::Literal(c)),
                 '[' => {

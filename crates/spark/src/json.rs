@@ -4,6 +4,8 @@ mod convert;
 mod document;
 mod path;
 
+use std::collections::BTreeSet;
+
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, plan_err};
@@ -94,7 +96,19 @@ fn resolve_from_json(call: &mut CallTypes<'_>) -> Result<DataType> {
         let name = type_name(&schema);
         return plan_err!("from_json cannot read {name}; it reads structs, arrays and maps with string keys, without intervals");
     }
+    if matches!(&schema, DataType::Struct(fields) if fields.find("_corrupt_record").is_some()) {
+        return plan_err!(
+            "from_json does not fill _corrupt_record; find malformed documents with get_json_object(json, '$') IS NULL"
+        );
+    }
+    if contains_type(&schema, repeats_field) {
+        return plan_err!("the schema {} of from_json repeats a field name; remove one of the fields", type_name(&schema));
+    }
     resolve_strings(call, schema)
+}
+
+fn repeats_field(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Struct(fields) if fields.iter().map(|field| field.name()).collect::<BTreeSet<_>>().len() < fields.len())
 }
 
 fn from_json(args: &[ArrayRef], schema: &DataType) -> Result<ArrayRef> {

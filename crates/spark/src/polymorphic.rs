@@ -17,7 +17,7 @@ use datafusion::logical_expr::{
 
 use crate::cast::cast_array;
 use crate::sort_keys::check_comparable;
-use crate::types::{canonical_type, common_type, list_of, map_types, type_name};
+use crate::types::{canonical_type, common_type, contains_type, list_of, map_types, type_name};
 
 /// The upper bound of the arity of a variadic function.
 pub(crate) const VARIADIC: usize = usize::MAX;
@@ -62,6 +62,15 @@ impl<K> FunctionEntry<K> {
     pub(crate) fn start_call<'a>(&self, types: &[DataType], constants: &'a [Option<&'a ScalarValue>]) -> Result<CallTypes<'a>> {
         if !self.arity.contains(&types.len()) {
             return plan_err!("{} cannot take {} arguments; write {}", self.name(), types.len(), self.usage);
+        }
+        // The canonical type is in UTC, so `dayofweek` would silently ignore the zone.
+        let is_local =
+            |part: &DataType| matches!(part, DataType::Timestamp(_, Some(zone)) if !["UTC", "+00:00"].contains(&&**zone));
+        if types.iter().any(|argument| contains_type(argument, is_local)) {
+            return plan_err!(
+                "{} takes timestamps in UTC; write from_utc_timestamp(t, zone) instead of AT TIME ZONE",
+                self.name()
+            );
         }
         Ok(CallTypes { usage: self.usage, types: types.iter().map(canonical_type).collect(), constants })
     }
@@ -124,8 +133,21 @@ impl<'a> CallTypes<'a> {
         plan_err!("argument {} of {} must be {expected}, but has the type {actual}", index + 1, self.usage)
     }
 
+    pub(crate) fn find_string_literal(&self, index: usize) -> Option<&'a str> {
+        self.constants.get(index).copied().flatten()?.try_as_str()?
+    }
+
+    /// Rejects the words that Spark reads as dates if they are constants, but not if they come from a column.
+    pub(crate) fn check_date_literal(&self, index: usize) -> Result<()> {
+        let word = self.find_string_literal(index).and_then(|text| text.split_whitespace().next()).unwrap_or_default();
+        if ["epoch", "now", "today", "tomorrow", "yesterday"].iter().any(|special| special.eq_ignore_ascii_case(word)) {
+            return plan_err!("the special date '{word}' is not supported; write current_date(), now() or the date itself");
+        }
+        Ok(())
+    }
+
     pub(crate) fn string_literal(&self, index: usize) -> Result<&'a str> {
-        match self.constants.get(index).copied().flatten().and_then(ScalarValue::try_as_str).flatten() {
+        match self.find_string_literal(index) {
             Some(text) => Ok(text),
             None => plan_err!("argument {} of {} must be a string literal", index + 1, self.usage),
         }

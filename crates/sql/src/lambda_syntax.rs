@@ -4,7 +4,7 @@
 //! parsed as a custom operator with the body in parentheses, and turned into a lambda afterwards.
 
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, LambdaFunction, LambdaFunctionParameter, LambdaSyntax, OneOrManyWithParens, Value,
+    BinaryOperator, Expr, Ident, LambdaFunction, LambdaFunctionParameter, LambdaSyntax, OneOrManyWithParens, Value,
 };
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -113,7 +113,10 @@ pub(crate) fn restore(expr: &mut Expr) {
     let Expr::BinaryOp { left, op: BinaryOperator::Custom(operator), right } = expr else { return };
     let (ARROW, Expr::Nested(body)) = (operator.as_str(), right.as_mut()) else { return };
     let parameter = |expr: &Expr| match expr {
-        Expr::Identifier(name) => Some(LambdaFunctionParameter { name: name.clone(), data_type: None }),
+        // DataFusion would lowercase an unquoted parameter, but not its uses.
+        Expr::Identifier(name) => {
+            Some(LambdaFunctionParameter { name: Ident { quote_style: Some('"'), ..name.clone() }, data_type: None })
+        }
         _ => None,
     };
     let params = match &**left {

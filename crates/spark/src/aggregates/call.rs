@@ -42,14 +42,14 @@ pub(super) struct AggregateCall {
 
 impl AggregateCall {
     pub(super) fn new(entry: &FunctionEntry<Kind>, args: &AccumulatorArgs<'_>) -> Result<Self> {
-        let (kind, (types, result_type)) = (entry.kernel, entry.resolve_types(&field_types(args.expr_fields), &[])?);
+        let (kind, (mut types, result_type)) = (entry.kernel, entry.resolve_types(&field_types(args.expr_fields), &[])?);
         let constant =
             |index: usize, to: &DataType| match args.exprs[index].evaluate(&RecordBatch::new_empty(Arc::new(Schema::empty()))) {
                 Ok(ColumnarValue::Scalar(value)) => cast_array(&value.to_array()?, to),
                 _ => plan_err!("argument {} of {} must be a constant, but is {}", index + 1, entry.usage, args.exprs[index]),
             };
         let string = |index: usize| -> Result<String> {
-            if index < types.len() {
+            if index < args.exprs.len() {
                 Ok(constant(index, &DataType::Utf8)?.as_string::<i32>().iter().flatten().collect())
             } else {
                 Ok(String::new())
@@ -57,15 +57,22 @@ impl AggregateCall {
         };
         let is_percentile = matches!(kind, Kind::ContinuousPercentile | Kind::DiscretePercentile);
         let (first_key, directions) = match kind {
+            // A null inside a key is the lowest value.
             Kind::MaxBy => (1, "d".to_owned()),
-            Kind::MinBy => (1, "a".to_owned()),
+            Kind::MinBy => (1, "A".to_owned()),
             Kind::List => (2, string(1)?),
             Kind::Concatenation => (3, string(2)?),
             _ => (types.len(), String::new()),
         };
+        // Times that are nanoseconds apart must not tie.
+        for (key, field) in types.iter_mut().zip(args.expr_fields).skip(first_key) {
+            if matches!(field.data_type(), DataType::Timestamp(..) | DataType::Duration(_)) {
+                *key = field.data_type().clone();
+            }
+        }
         let descending = is_percentile && types.get(2) == Some(&DataType::Boolean) && string(2)? == "true";
         let keys = types.iter().skip(first_key).zip(directions.chars().map(decode_direction));
-        let fields = keys.chain([(&types[0], SortOptions { descending, nulls_first: false })]);
+        let fields = keys.chain([(&types[0], SortOptions { descending, nulls_first: kind == Kind::Mode })]);
         let converter =
             RowConverter::new(fields.map(|(field, options)| SortField::new_with_options(field.clone(), options)).collect())?;
         let fractions = match types.get(1) {
@@ -97,7 +104,10 @@ impl AggregateCall {
 
     /// Passes the rows that count for this function to `sink`.
     pub(super) fn encode_rows(&self, args: &[ArrayRef], sink: &mut ItemSink<'_>) -> Result<()> {
-        let argument = |index: usize| cast_array(&args[index], &self.argument_types[index]);
+        let argument = |index: usize| match &self.argument_types[index] {
+            same if same == args[index].data_type() => Ok(Arc::clone(&args[index])),
+            other => cast_array(&args[index], other),
+        };
         let preserves_values = matches!(self.kind, Kind::List | Kind::MaxBy | Kind::MinBy | Kind::AnyValue) && !self.distinct;
         let values = if preserves_values { argument(0)? } else { normalize_floats(&argument(0)?)? };
         let keys = (self.first_key..self.argument_types.len()).map(|index| normalize_floats(&argument(index)?));

@@ -32,6 +32,9 @@ pub fn inline_aggregate_order(call: &mut AggregateFunction, siblings: &[Expr]) -
 /// Rewrites a call in a window operator that computes `siblings`. Calls of other crates' functions are left alone.
 pub fn inline_window_options(call: &mut WindowFunction, siblings: &[Expr]) -> Result<()> {
     let (WindowFunctionDefinition::AggregateUDF(function), params) = (&mut call.fun, &mut call.params) else { return Ok(()) };
+    if find_entry(function.name()).is_some() && params.null_treatment.is_some() {
+        return plan_err!("{} does not take IGNORE NULLS or RESPECT NULLS; remove it, or use FILTER", function.name());
+    }
     // FILTER is not serialized, so it becomes a null argument. These two skip a row only if its key is null.
     if find_entry(function.name()).is_some_and(|entry| matches!(entry.kernel, Kind::MaxBy | Kind::MinBy))
         && let Some(key) = params.args.get_mut(1)

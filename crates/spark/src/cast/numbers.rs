@@ -1,6 +1,10 @@
 //! Numeric casts: between integers, floats and decimals, and from strings.
 
+use std::borrow::Cow;
+use std::sync::LazyLock;
+
 use arrow::datatypes::DataType;
+use regex::Regex;
 
 use super::split_sign;
 use crate::datum::Datum;
@@ -61,9 +65,23 @@ fn convert_float(x: f64, to: &DataType) -> Option<Datum<'static>> {
 pub(crate) fn parse_number(text: &str, to: &DataType) -> Option<Datum<'static>> {
     match to {
         DataType::Float32 | DataType::Float64 => parse_float(text, *to == DataType::Float32).map(Datum::Float),
-        DataType::Decimal128(precision, scale) => fit_decimal(parse_decimal(text, *scale)?, *precision),
+        DataType::Decimal128(precision, scale) => fit_decimal(parse_decimal(&to_ascii_digits(text), *scale)?, *precision),
         _ => fit_integer(text.parse().ok()?, to),
     }
+}
+
+/// Replaces the decimal digits of other scripts, which most of Java's parsers accept.
+pub(crate) fn to_ascii_digits(text: &str) -> Cow<'_, str> {
+    static DIGIT: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"[\p{Nd}&&\x{80}-\x{ffff}]").expect("the pattern is valid"));
+    if text.is_ascii() {
+        return Cow::Borrowed(text);
+    }
+    // Unicode lists each script's digits from zero to nine.
+    let convert = |c: char| match ('\0'..=c).rev().take_while(|c| DIGIT.is_match(c.encode_utf8(&mut [0; 4]))).count() {
+        0 => c,
+        count => char::from(b'0' + ((count - 1) % 10) as u8),
+    };
+    Cow::Owned(text.chars().map(convert).collect())
 }
 
 fn parse_float(text: &str, single_precision: bool) -> Option<f64> {

@@ -77,6 +77,18 @@ pub(crate) fn format_value(value: &Datum<'_>, data_type: &DataType) -> Result<St
     })
 }
 
+/// Like [`format_value`], but prints a decimal below one millionth in scientific notation, as Java's `toString` does.
+pub(crate) fn format_java_value(value: &Datum<'_>, data_type: &DataType) -> Result<String> {
+    let (Datum::Decimal(unscaled), DataType::Decimal128(_, scale)) = (value, data_type) else {
+        return format_value(value, data_type);
+    };
+    let digits = unscaled.unsigned_abs().to_string();
+    let (first, rest) = digits.split_at(1);
+    let exponent = rest.len() as i32 - i32::from(*scale);
+    let (sign, point) = (if *unscaled < 0 { "-" } else { "" }, if rest.is_empty() { "" } else { "." });
+    if exponent < -6 { Ok(format!("{sign}{first}{point}{rest}E{exponent}")) } else { format_value(value, data_type) }
+}
+
 fn join(values: &[Datum<'_>], format: &dyn Fn(usize, &Datum<'_>) -> Result<String>) -> Result<String> {
     Ok(values.iter().enumerate().map(|(index, value)| format(index, value)).collect::<Result<Vec<_>>>()?.join(", "))
 }

@@ -12,7 +12,7 @@ use crate::cast::{cast_array, check_cast, try_cast_array};
 use crate::lists::{ListColumn, NULL_POSITION, is_null_at, take_positions};
 use crate::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, VARIADIC, scalar};
 use crate::sort_keys::{check_comparable, encode_sort_keys};
-use crate::types::{list_of, parse_type, struct_of};
+use crate::types::{common_type, list_of, map_types, parse_type, struct_of};
 
 #[rustfmt::skip]
 pub(super) const FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
@@ -34,6 +34,9 @@ pub(super) const FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
 fn resolve_cast(call: &mut CallTypes<'_>) -> Result<DataType> {
     let to = parse_type(call.string_literal(1)?)?;
     check_cast(&call.types[0], &to)?;
+    if to.is_temporal() {
+        call.check_date_literal(0)?;
+    }
     Ok(to)
 }
 
@@ -119,6 +122,13 @@ fn find_field(fields: &Fields, name: &str) -> Result<usize> {
 }
 
 fn resolve_subscript(call: &mut CallTypes<'_>) -> Result<DataType> {
+    // Unlike `element_at`, a subscript is cast to the type of the keys, even if that is narrower.
+    if let Some((key, _)) = map_types(&call.types[0])
+        && !key.is_null()
+        && common_type(key, &call.types[1]).is_some()
+    {
+        call.types[1] = key.clone();
+    }
     let Some(fields) = subscripted_fields(&call.types[0], &call.types[1]) else { return resolve_lookup(call) };
     Ok(list_of(fields[find_field(fields, call.string_literal(1)?)?].data_type().clone()))
 }

@@ -45,9 +45,15 @@ pub(super) fn make_lists(columns: &[ArrayRef]) -> Result<ListColumn> {
 /// Gives the elements of the first argument and the last argument the same type, and returns the array's type.
 pub(super) fn resolve_with_element(call: &mut CallTypes<'_>) -> Result<DataType> {
     let (element, last) = (call.element(0)?, call.types.len() - 1);
-    call.types[last] = call.widen(last, &element)?;
+    call.types[last] =
+        if mixes_float_and_integer(&element, &call.types[last]) { DataType::Float32 } else { call.widen(last, &element)? };
     call.types[0] = list_of(call.types[last].clone());
     Ok(call.types[0].clone())
+}
+
+/// Returns whether the types are FLOAT and an integer. Array functions widen these to FLOAT, and everything else to DOUBLE.
+pub(super) fn mixes_float_and_integer(left: &DataType, right: &DataType) -> bool {
+    matches!((left, right), (DataType::Float32, other) | (other, DataType::Float32) if other.is_integer())
 }
 
 fn insert(array: &ArrayRef, elements: &ArrayRef, index_at: &dyn Fn(usize) -> Option<i64>) -> Result<ArrayRef> {

@@ -6,7 +6,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array};
 use arrow::datatypes::DataType;
 use datafusion::common::{HashSet, Result};
 
-use super::arrays::resolve_with_element;
+use super::arrays::{mixes_float_and_integer, resolve_with_element};
 use crate::lists::{ListColumn, NULL_POSITION, is_null_at, take_positions};
 use crate::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, scalar};
 use crate::sort_keys::{encode_sort_keys, normalize_floats};
@@ -33,8 +33,9 @@ fn resolve_search(call: &mut CallTypes<'_>) -> Result<DataType> {
 }
 
 fn resolve_sets(call: &mut CallTypes<'_>) -> Result<DataType> {
-    for index in 0..call.types.len() {
-        call.comparable_element(index)?;
+    let last = call.types.len() - 1;
+    if mixes_float_and_integer(&call.comparable_element(0)?, &call.comparable_element(last)?) {
+        call.types.fill(list_of(DataType::Float32));
     }
     call.unify(0, 1)
 }
@@ -145,14 +146,17 @@ pub(crate) fn sort_lists(lists: &ListColumn, nulls_last: bool) -> Result<ListCol
 }
 
 fn sort(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
-    let sorted = sort_lists(&ListColumn::new(&args[0])?, /* nulls_last */ false)?;
-    let Some(ascending) = args.get(1) else { return sorted.into_array() };
-    let result = ListColumn::gather(&sorted.values, sorted.row_count(), &mut |row, positions| {
-        match sorted.range(row) {
-            Some(range) if ascending.as_boolean().value(row) => positions.extend(range),
-            Some(range) => positions.extend(range.rev()),
-            None => return Ok(false),
-        }
+    let lists = ListColumn::new(&args[0])?;
+    let Some(ascending) = args.get(1) else {
+        return sort_lists(&lists, /* nulls_last */ false)?.into_array();
+    };
+    let keys = encode_sort_keys(&lists.values)?;
+    let result = ListColumn::gather(&lists.values, lists.row_count(), &mut |row, positions| {
+        let Some(range) = lists.range(row) else { return Ok(false) };
+        let (start, is_ascending) = (positions.len(), ascending.as_boolean().value(row));
+        positions.extend(range);
+        positions[start..]
+            .sort_by(|&a, &b| if is_ascending { keys.row(a).cmp(&keys.row(b)) } else { keys.row(b).cmp(&keys.row(a)) });
         Ok(ascending.is_valid(row))
     });
     result?.into_array()

@@ -76,10 +76,11 @@ impl Parameter {
                 T::Utf8
             }
         };
-        match (self, find_string_literal(call, index)) {
+        match (self, call.find_string_literal(index)) {
             (Self::Regex, Some(pattern)) => drop(super::regular_expressions::compile(pattern)?),
             (Self::ParsePattern, Some(pattern)) => drop(super::timestamps::compile_parser(pattern)?),
             (Self::PrintPattern, Some(pattern)) => drop(super::timestamps::compile_printer(pattern)?),
+            (Self::Date | Self::Time | Self::TimeOrText, _) => call.check_date_literal(index)?,
             _ => {}
         }
         match (from, &to) {
@@ -88,10 +89,6 @@ impl Parameter {
         }
         Ok(())
     }
-}
-
-fn find_string_literal<'a>(call: &CallTypes<'a>, index: usize) -> Option<&'a str> {
-    call.constants.get(index).copied().flatten()?.try_as_str()?
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -10,7 +10,7 @@ use super::entry::Parameter::{Any, Int, Number, Text};
 use super::entry::{ScalarEntry, null_aware, strict};
 use super::rounding::{RoundingMode, ScaledNumber};
 use super::row::{Row, RowResult, value};
-use crate::cast::format_value;
+use crate::cast::format_java_value;
 use crate::datum::Datum;
 use crate::polymorphic::CallTypes;
 
@@ -95,7 +95,10 @@ fn format_number<'a>(r: &Row<'a>) -> RowResult<'a> {
     let magnitude = match r.values[0] {
         Datum::Float(x) if x.is_nan() => return value("NaN"),
         Datum::Float(x) if x.is_infinite() => return value(format!("{sign}∞")),
-        // Unlike `round`, this function rounds the exact binary value.
+        // Unlike `round`, this function rounds the exact binary value. Java treats only 5e-4, 5e-5, … as ties.
+        Datum::Float(_) if matches!(ScaledNumber::read(r, 0), ScaledNumber { unscaled: 5 | -5, scale: 4.. }) => {
+            ScaledNumber::read(r, 0).format_magnitude(digits, RoundingMode::HalfEven)
+        }
         Datum::Float(x) if ScaledNumber::read(r, 0).scale > digits as i64 => format!("{:.digits$}", x.abs()),
         _ => ScaledNumber::read(r, 0).format_magnitude(digits, RoundingMode::HalfEven),
     };
@@ -160,7 +163,10 @@ fn format_string<'a>(r: &Row<'a>) -> RowResult<'a> {
 impl FormatSpecifier<'_> {
     fn apply(&self, r: &Row<'_>, index: usize) -> Result<String> {
         let (argument, digits) = (&r.values[index], self.precision.unwrap_or(6));
-        let truncate = |text: &str| text.chars().take(self.precision.unwrap_or(usize::MAX)).collect::<String>();
+        let truncate = |text: &str| {
+            let units = text.encode_utf16().take(self.precision.unwrap_or(usize::MAX));
+            char::decode_utf16(units).map(|decoded| decoded.unwrap_or('?')).collect::<String>()
+        };
         let group = |number: String| group_digits(&number, if self.flags.contains(',') { 3 } else { 0 });
         let signed = |magnitude: String| self.add_sign(&magnitude, is_negative(argument));
         let unsigned = |x: i64| x as u64 & (u64::MAX >> (64 - 8 * r.data_type(index).primitive_width().unwrap_or(8)));
@@ -168,7 +174,7 @@ impl FormatSpecifier<'_> {
             (b'b', Datum::Null | Datum::Boolean(false)) => truncate("false"),
             (b'b', _) => truncate("true"),
             (_, Datum::Null) => truncate("null"),
-            (b's', _) => truncate(&format_value(argument, r.data_type(index))?),
+            (b's', _) => truncate(&format_java_value(argument, r.data_type(index))?),
             (b'd', Datum::Integer(x)) => signed(group(x.unsigned_abs().to_string())),
             (b'o', Datum::Integer(x)) => self.add_sign(&format!("{:o}", unsigned(*x)), false),
             (b'x', Datum::Integer(x)) => self.add_sign(&format!("{:x}", unsigned(*x)), false),

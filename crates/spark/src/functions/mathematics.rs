@@ -15,57 +15,58 @@ use crate::lists::is_null_at;
 use crate::polymorphic::CallTypes;
 use crate::sort_keys::{check_comparable, encode_sort_keys};
 
-pub(super) static FUNCTIONS: &[ScalarEntry] = &[
-    float("acos(x)", |x| Some(math::acos(x))),
-    float("acosh(x)", |x| Some(math::acosh(x))),
-    float("asin(x)", |x| Some(math::asin(x))),
-    float("asinh(x)", |x| Some(math::asinh(x))),
-    float("atan(x)", |x| Some(math::atan(x))),
-    float("atanh(x)", |x| Some(math::atanh(x))),
-    float("cbrt(x)", |x| Some(math::cbrt(x))),
-    float("cos(x)", |x| Some(math::cos(x))),
-    float("cosh(x)", |x| Some(math::cosh(x))),
-    float("cot(x)", |x| Some(math::cot(x))),
-    float("csc(x)", |x| Some(1.0 / math::sin(x))),
-    float("degrees(x)", |x| Some(x.to_degrees())),
-    float("exp(x)", |x| Some(math::exp(x))),
-    float("expm1(x)", |x| Some(math::expm1(x))),
-    float("ln(x)", |x| above(0.0, x).map(math::ln)),
-    float("log10(x)", |x| above(0.0, x).map(math::log10)),
-    float("log1p(x)", |x| above(-1.0, x).map(math::log1p)),
-    float("log2(x)", |x| above(0.0, x).map(|x| math::ln(x) / std::f64::consts::LN_2)),
-    float("radians(x)", |x| Some(x.to_radians())),
-    float("rint(x)", |x| Some(x.round_ties_even())),
-    float("sec(x)", |x| Some(1.0 / math::cos(x))),
-    float("signum(x)", |x| Some(if x == 0.0 { x } else { x.signum() })).aliased(&["sign"]),
-    float("sin(x)", |x| Some(math::sin(x))),
-    float("sinh(x)", |x| Some(math::sinh(x))),
-    float("sqrt(x)", |x| Some(x.sqrt())),
-    float("tan(x)", |x| Some(math::tan(x))),
-    float("tanh(x)", |x| Some(math::tanh(x))),
-    strict("e()", &[], DOUBLE, |_| value(std::f64::consts::E)),
-    strict("pi()", &[], DOUBLE, |_| value(std::f64::consts::PI)),
-    strict("abs(x)", &[Any], resolve_abs, abs),
-    // Adding zero turns -0.0 into 0.0.
-    strict("atan2(y, x)", &[Double, Double], DOUBLE, |r| value(math::atan2(r.float(0) + 0.0, r.float(1) + 0.0))),
-    strict("factorial(n)", &[Int], BIGINT, |r| value((0..=20).contains(&r.int(0)).then(|| (1..=r.int(0)).product::<i64>()))),
-    strict("hypot(x, y)", &[Double, Double], DOUBLE, |r| value(hypot(r.float(0), r.float(1))))
-        .described("sqrt(x² + y²), without overflow in the squares."),
-    strict("log([base, ]x)", &[Double, Double], DOUBLE, logarithm),
-    strict("pmod(a, b)", &[Any, Any], resolve_pmod, pmod)
-        .described("The remainder of a / b, which is not negative if b is positive."),
-    strict("power(x, y)", &[Double, Double], DOUBLE, |r| value(power(r.float(0), r.float(1)))).aliased(&["pow"]),
-    strict("width_bucket(x, start, end, buckets)", &[Double, Double, Double, Long], BIGINT, width_bucket)
-        .described("The number of the equal-width bucket that holds x; 0 before the start, and buckets + 1 from the end on."),
-    null_aware("isnan(x)", &[Double], BOOLEAN, |r| value(r.float(0).is_nan())),
-    null_aware("nanvl(x, replacement)", &[Number, Number], resolve_nanvl, |r| {
-        Ok(r.values[usize::from(r.float(0).is_nan())].clone())
-    }),
-    columnar("greatest(a, b, ...)", &[Any, Any], resolve_extreme, |arrays, _| {
-        select_extreme(arrays, std::cmp::Ordering::Greater)
-    }),
-    columnar("least(a, b, ...)", &[Any, Any], resolve_extreme, |arrays, _| select_extreme(arrays, std::cmp::Ordering::Less)),
-];
+pub(super) static FUNCTIONS: &[ScalarEntry] =
+    &[
+        float("acos(x)", |x| Some(math::acos(x))),
+        float("acosh(x)", |x| Some(math::acosh(x))),
+        float("asin(x)", |x| Some(math::asin(x))),
+        float("asinh(x)", |x| Some(math::asinh(x))),
+        float("atan(x)", |x| Some(math::atan(x))),
+        float("atanh(x)", |x| Some(math::atanh(x))),
+        float("cbrt(x)", |x| Some(math::cbrt(x))),
+        float("cos(x)", |x| Some(math::cos(x))),
+        float("cosh(x)", |x| Some(math::cosh(x))),
+        float("cot(x)", |x| Some(math::cot(x))),
+        float("csc(x)", |x| Some(1.0 / math::sin(x))),
+        float("degrees(x)", |x| Some(x.to_degrees())),
+        float("exp(x)", |x| Some(math::exp(x))),
+        float("expm1(x)", |x| Some(math::expm1(x))),
+        float("ln(x)", |x| above(0.0, x).map(math::ln)),
+        float("log10(x)", |x| above(0.0, x).map(math::log10)),
+        float("log1p(x)", |x| above(-1.0, x).map(math::log1p)),
+        float("log2(x)", |x| above(0.0, x).map(|x| math::ln(x) / std::f64::consts::LN_2)),
+        float("radians(x)", |x| Some(x.to_radians())),
+        float("rint(x)", |x| Some(x.round_ties_even())),
+        float("sec(x)", |x| Some(1.0 / math::cos(x))),
+        float("signum(x)", |x| Some(if x == 0.0 { x } else { x.signum() })).aliased(&["sign"]),
+        float("sin(x)", |x| Some(math::sin(x))),
+        float("sinh(x)", |x| Some(math::sinh(x))),
+        float("sqrt(x)", |x| Some(x.sqrt())),
+        float("tan(x)", |x| Some(math::tan(x))),
+        float("tanh(x)", |x| Some(math::tanh(x))),
+        strict("e()", &[], DOUBLE, |_| value(std::f64::consts::E)),
+        strict("pi()", &[], DOUBLE, |_| value(std::f64::consts::PI)),
+        strict("abs(x)", &[Any], resolve_abs, abs),
+        // Adding zero turns -0.0 into 0.0.
+        strict("atan2(y, x)", &[Double, Double], DOUBLE, |r| value(math::atan2(r.float(0) + 0.0, r.float(1) + 0.0))),
+        strict("factorial(n)", &[Int], BIGINT, |r| value((0..=20).contains(&r.int(0)).then(|| (1..=r.int(0)).product::<i64>()))),
+        strict("hypot(x, y)", &[Double, Double], DOUBLE, |r| value(hypot(r.float(0), r.float(1))))
+            .described("sqrt(x² + y²), without overflow in the squares."),
+        strict("log([base, ]x)", &[Double, Double], DOUBLE, logarithm),
+        strict("pmod(a, b)", &[Any, Any], resolve_pmod, pmod)
+            .described("The remainder of a / b, which is not negative if b is positive."),
+        strict("power(x, y)", &[Double, Double], DOUBLE, |r| value(power(r.float(0), r.float(1)))).aliased(&["pow"]),
+        strict("width_bucket(x, start, end, buckets)", &[Double, Double, Double, Long], BIGINT, width_bucket)
+            .described("The number of the equal-width bucket that holds x; 0 before the start, and buckets + 1 from the end on."),
+        null_aware("isnan(x)", &[Double], BOOLEAN, |r| value(r.float(0).is_nan())),
+        null_aware("nanvl(x, replacement)", &[Number, Any], resolve_nanvl, |r| {
+            Ok(r.values[usize::from(r.float(0).is_nan())].clone())
+        }),
+        columnar("greatest(a, b, ...)", &[Any, Any], resolve_extreme, |arrays, _| {
+            select_extreme(arrays, std::cmp::Ordering::Greater)
+        }),
+        columnar("least(a, b, ...)", &[Any, Any], resolve_extreme, |arrays, _| select_extreme(arrays, std::cmp::Ordering::Less)),
+    ];
 
 /// Restricts the argument of a logarithm to its domain. NaN passes.
 fn above(bound: f64, x: f64) -> Option<f64> {
@@ -112,14 +113,17 @@ fn abs<'a>(r: &Row<'a>) -> RowResult<'a> {
 }
 
 fn resolve_nanvl(call: &mut CallTypes<'_>) -> Result<DataType> {
-    if call.types.iter().any(|argument| *argument != DataType::Float32) {
-        call.types.fill(DataType::Float64);
-    }
+    let is_single = matches!(call.types[..], [DataType::Float32, DataType::Float32 | DataType::Null]);
+    Number.coerce(call, 1)?;
+    call.types.fill(if is_single { DataType::Float32 } else { DataType::Float64 });
     Ok(call.types[0].clone())
 }
 
 fn resolve_pmod(call: &mut CallTypes<'_>) -> Result<DataType> {
     let common = call.widen(1, &call.types[0])?;
+    if call.types.contains(&DataType::Null) {
+        call.types.fill(common.clone());
+    }
     if let (DataType::Decimal128(..), Some(a), Some(b)) =
         (&common, decimal_digits(&call.types[0]), decimal_digits(&call.types[1]))
     {
@@ -153,7 +157,10 @@ fn pmod<'a>(r: &Row<'a>) -> RowResult<'a> {
         }
         _ => {
             let (remainder, b) = (r.int(0).wrapping_rem(r.int(1)), r.int(1));
-            value(if remainder < 0 && b > 0 { remainder + b } else { remainder })
+            // Spark lets this sum overflow, even in ANSI mode.
+            let sum =
+                if *r.result_type == DataType::Int64 { remainder.wrapping_add(b) } else { i64::from((remainder + b) as i32) };
+            value(if remainder < 0 { sum.wrapping_rem(b) } else { remainder })
         }
     }
 }

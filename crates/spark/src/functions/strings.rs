@@ -8,6 +8,7 @@ use super::entry::Parameter::{Any, Bool, Int, Long, Text, TextOrBytes};
 use super::entry::{BOOLEAN, INT, STRING, ScalarEntry, columnar, null_aware, strict};
 use super::row::{Row, RowResult, evaluate_rows, value};
 use super::substrings::{count_units, text_or_bytes, unify_text};
+use crate::cast::to_ascii_digits;
 use crate::datum::Datum;
 use crate::lists::{concat_lists, reverse_lists};
 use crate::polymorphic::CallTypes;
@@ -34,7 +35,7 @@ pub(super) static FUNCTIONS: &[ScalarEntry] = &[
     strict("levenshtein(a, b[, limit])", &[Text, Text, Int], INT, levenshtein),
     strict("soundex(s)", &[Text], STRING, |r| value(soundex(r.text(0))))
         .described("The four-character Soundex code of an English name."),
-    strict("luhn_check(digits)", &[Text], BOOLEAN, |r| value(has_luhn_checksum(r.text(0)))),
+    strict("luhn_check(digits)", &[Text], BOOLEAN, |r| value(has_luhn_checksum(&to_ascii_digits(r.text(0))))),
     null_aware("mask(s[, upper[, lower[, digit[, other]]]])", &[Text; 5], STRING, mask),
     null_aware("concat_ws(separator[, part, ...])", &[Text, Any], resolve_concat_ws, concat_ws),
     null_aware("elt(n, s, ...)", &[Int, TextOrBytes], |call| unify_text(call, 1..usize::MAX), elt),
@@ -117,12 +118,13 @@ fn mask<'a>(r: &Row<'a>) -> RowResult<'a> {
     if (1..r.values.len()).any(|index| r.text_or(index, " ").chars().count() != 1) {
         return r.fail("each replacement must be one character, or NULL to keep the original");
     }
-    let decimal_digit = super::regular_expressions::compile(r"\p{Nd}")?;
+    let letter_or_digit = super::regular_expressions::compile(r"[\p{Lu}\p{Ll}\p{Nd}]")?;
     let replace = |c: char| {
         let (index, default) = match c {
+            _ if !c.is_ascii() && !letter_or_digit.is_match(c.encode_utf8(&mut [0; 4])) => (4, c),
             _ if c.is_uppercase() => (1, 'X'),
             _ if c.is_lowercase() => (2, 'x'),
-            _ if c.is_numeric() && decimal_digit.is_match(c.encode_utf8(&mut [0; 4])) => (3, 'n'),
+            _ if c.is_numeric() => (3, 'n'),
             _ => (4, c),
         };
         if r.has(index) { r.text(index).chars().next().unwrap_or(c) } else { default }

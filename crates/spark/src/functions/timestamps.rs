@@ -11,7 +11,7 @@ use super::dates::{days_to_micros, read_time};
 use super::entry::Parameter::{
     self, Any, Int, Integral, Long, Number, ParsePattern, PrintPattern, Seconds, Text, Time, TimeOrText,
 };
-use super::entry::{BIGINT, DATE, STRING, ScalarEntry, TIMESTAMP, TIMESTAMP_NTZ, columnar, strict};
+use super::entry::{BIGINT, DATE, STRING, ScalarEntry, TIMESTAMP, TIMESTAMP_NTZ, columnar, null_aware, strict};
 use super::rounding::{RoundingMode, ScaledNumber};
 use super::row::{PatternCache, Row, RowResult, evaluate_rows, value};
 use crate::cast::{cast_array, to_epoch_days, try_cast_array};
@@ -34,7 +34,7 @@ pub(super) static FUNCTIONS: &[ScalarEntry] = &[
     columnar("to_timestamp_ntz(s[, pattern])", &[TimeOrText, ParsePattern], TIMESTAMP_NTZ, convert),
     columnar("try_to_timestamp(s[, pattern])", &[Any, ParsePattern], resolve_to_timestamp, try_convert)
         .described("Parses a timestamp with a Java pattern, and gives null if it does not match."),
-    strict("unix_timestamp(t[, pattern])", &[TimeOrText, ParsePattern], BIGINT, parse)
+    null_aware("unix_timestamp(t[, pattern])", &[TimeOrText, ParsePattern], BIGINT, parse)
         .aliased(&["to_unix_timestamp"])
         .described("The seconds since 1970 of a timestamp, or of a string with a Java pattern."),
     strict("unix_seconds(t)", &[Time], BIGINT, |r| value(r.int(0).div_euclid(MICROS_PER_SECOND)))
@@ -111,20 +111,20 @@ fn resolve_to_timestamp(call: &mut CallTypes<'_>) -> Result<DataType> {
 
 fn convert(arrays: &[ArrayRef], to: &DataType) -> Result<ArrayRef> {
     let function = if *to == DataType::Date32 { "to_date" } else { "to_timestamp" };
-    if arrays.len() == 1 { cast_array(&arrays[0], to) } else { evaluate_rows(function, arrays, to, parse, true) }
+    if arrays.len() == 1 { cast_array(&arrays[0], to) } else { evaluate_rows(function, arrays, to, parse, false) }
 }
 
 fn try_convert(arrays: &[ArrayRef], to: &DataType) -> Result<ArrayRef> {
     if arrays.len() == 1 {
         try_cast_array(&arrays[0], to)
     } else {
-        evaluate_rows("try_to_timestamp", arrays, to, try_parse, true)
+        evaluate_rows("try_to_timestamp", arrays, to, try_parse, false)
     }
 }
 
 fn parse<'a>(r: &Row<'a>) -> RowResult<'a> {
     match try_parse(r)? {
-        Datum::Null => r.fail(format!(
+        Datum::Null if !r.values.iter().any(Datum::is_null) => r.fail(format!(
             "the string is not a valid {}; use try_to_timestamp to get null instead",
             r.text_or(1, DEFAULT_PATTERN)
         )),
@@ -136,6 +136,7 @@ fn try_parse<'a>(r: &Row<'a>) -> RowResult<'a> {
     let with_zone = !matches!(r.result_type, DataType::Timestamp(_, None));
     let micros = match r.values[0] {
         Datum::Integer(micros) => Some(micros),
+        _ if r.values.iter().any(Datum::is_null) => None,
         _ => compile_parser(r.text_or(1, DEFAULT_PATTERN))?.parse(r.text(0), with_zone)?,
     };
     value(micros.map(|micros| match r.result_type {

@@ -2,12 +2,13 @@
 
 use std::net::Ipv6Addr;
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::entry::Parameter::Text;
 use super::entry::{STRING, ScalarEntry, strict};
 use super::regular_expressions::compile;
 use super::row::{Row, RowResult, value};
+use crate::cast::to_ascii_digits;
 use crate::datum::Datum;
 
 const FORM_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'*').remove(b'-').remove(b'.').remove(b'_').remove(b' ');
@@ -38,8 +39,24 @@ fn has_valid_escapes(text: &str) -> bool {
 }
 
 fn decode(text: &str) -> Option<String> {
-    let spaced = text.replace('+', " ");
-    has_valid_escapes(text).then(|| percent_decode_str(&spaced).decode_utf8_lossy().into_owned())
+    let (mut bytes, mut chars) = (Vec::with_capacity(text.len()), text.chars());
+    while let Some(c) = chars.next() {
+        match c {
+            '+' => bytes.push(b' '),
+            // Java reads the two characters as a number, which may have a sign.
+            '%' => {
+                let digits = String::from_iter([chars.next()?, chars.next()?]);
+                bytes.push(u8::try_from(i16::from_str_radix(&to_ascii_digits(&digits), 16).ok()?).ok()?);
+            }
+            _ => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+        // An encoded surrogate counts as one invalid character.
+        if let [.., 0xed, 0xa0..=0xbf, 0x80..=0xbf] = bytes[..] {
+            bytes.truncate(bytes.len() - 3);
+            bytes.push(0xff);
+        }
+    }
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn extract<'a>(r: &Row<'a>, url: UrlParts<'a>) -> RowResult<'a> {
@@ -74,8 +91,15 @@ struct UrlParts<'a> {
 
 impl<'a> UrlParts<'a> {
     fn parse(text: &'a str) -> Option<Self> {
+        let url = Self::split(text)?;
+        // A % in a host starts the scope of an IPv6 address.
+        let is_valid_around = |(_, host): (Option<&str>, &str)| text.splitn(2, host).all(has_valid_escapes);
+        (has_valid_escapes(text) || url.authority.and_then(split_server).is_some_and(is_valid_around)).then_some(url)
+    }
+
+    fn split(text: &'a str) -> Option<Self> {
         let is_illegal = |c: char| c.is_control() || c.is_whitespace() || "\"<>\\^`{|}".contains(c);
-        if text.contains(is_illegal) || text.matches('#').count() > 1 || !has_valid_escapes(text) {
+        if text.contains(is_illegal) || text.matches('#').count() > 1 {
             return None;
         }
         let (mut rest, fragment) = split_suffix(text, '#');
@@ -132,7 +156,9 @@ fn split_server(authority: &str) -> Option<(Option<&str>, &str)> {
 
 fn is_host(host: &str) -> bool {
     if let Some(address) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-        return split_suffix(address, '%').0.parse::<Ipv6Addr>().is_ok();
+        let (address, scope) = split_suffix(address, '%');
+        return address.parse::<Ipv6Addr>().is_ok()
+            && scope.is_none_or(|scope| !scope.is_empty() && is_alphanumeric_or(scope, "_."));
     }
     if host.split('.').count() == 4 && host.split('.').all(|part| is_number_up_to(part, 255)) {
         return true;

@@ -79,7 +79,9 @@ struct ParseState<'a> {
 
 impl ParseState<'_> {
     fn eat(&mut self, expected: &str) -> bool {
-        let found = self.rest.get(..expected.len()).is_some_and(|start| start.eq_ignore_ascii_case(expected));
+        let found = self.rest.get(..expected.len()).is_some_and(|start| {
+            start.eq_ignore_ascii_case(expected) || (!start.is_ascii() && start.to_lowercase() == expected.to_lowercase())
+        });
         if found {
             self.rest = &self.rest[expected.len()..];
         }
@@ -152,7 +154,8 @@ impl ParseState<'_> {
     fn parse_zone(&mut self, letter: char) -> Result<bool> {
         let text = self.rest;
         let name = text.split(|c: char| !c.is_ascii_alphanumeric() && !"/_+-".contains(c)).next().unwrap_or_default();
-        let is_utc = !name.contains('/') && ["UTC", "GMT", "UT", "Z"].into_iter().any(|prefix| self.eat(prefix));
+        let prefix = name.split(['+', '-']).next().unwrap_or_default();
+        let is_utc = ["UTC", "GMT", "UT", "Z"].into_iter().any(|utc| utc.len() == prefix.len() && self.eat(utc));
         if is_utc || !name.starts_with(char::is_alphabetic) {
             let offset = if is_utc && !self.rest.starts_with(['+', '-']) { Some(0) } else { self.parse_offset(5) };
             self.zone = offset.map(ZoneRules::Fixed);

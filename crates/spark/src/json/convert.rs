@@ -1,11 +1,14 @@
 //! Conversion between JSON and typed values, with the default options of `from_json` and `to_json`.
 
 use arrow::datatypes::DataType;
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use datafusion::common::Result;
 
 use super::document::{JsonSyntax, JsonValue, NON_FINITE_NUMBERS, write_key, write_separator, write_string};
-use crate::cast::{fit_integer, format_date, format_value, parse_date, parse_number, parse_timestamp};
+use crate::cast::{
+    fit_integer, format_date, format_java_value, format_value, parse_date, parse_number, parse_timestamp, to_ascii_digits,
+};
 use crate::datum::{Datum, MICROS_PER_DAY, MICROS_PER_SECOND};
 use crate::types::map_types;
 
@@ -27,13 +30,14 @@ fn read_value<'a>(value: JsonValue<'a>, to: &DataType) -> Option<Datum<'a>> {
     Some(match (value, to) {
         (JsonValue::Null, _) => Datum::Null,
         (JsonValue::String(text), T::Utf8) => Datum::String(text),
-        (other, T::Utf8) => Datum::String(other.print().into()),
+        (other, T::Utf8) => Datum::String(other.print(/* escapes_emoji */ true).into()),
         (JsonValue::Boolean(value), T::Boolean) => Datum::Boolean(value),
         // Spark also accepts unsigned bytes.
         (JsonValue::Integer(text), T::Int8) => match text.parse::<i64>().ok()? {
             unsigned @ 128..=255 => Datum::Integer(unsigned - 256),
             other => fit_integer(other, to)?,
         },
+        (JsonValue::Integer("-0"), T::Float32 | T::Float64) => Datum::Float(0.0),
         (JsonValue::Integer(text) | JsonValue::Float(text, _), _) if to.is_numeric() => parse_number(text, to)?,
         (JsonValue::Integer(text), T::Timestamp(_, Some(_))) => {
             Datum::Integer(text.parse::<i64>().ok()?.checked_mul(MICROS_PER_SECOND)?)
@@ -41,10 +45,15 @@ fn read_value<'a>(value: JsonValue<'a>, to: &DataType) -> Option<Datum<'a>> {
         (JsonValue::String(text), T::Float32 | T::Float64) if NON_FINITE_NUMBERS.contains(&&*text) => parse_number(&text, to)?,
         (JsonValue::String(text), T::Decimal128(..)) => parse_number(&text.replace(',', ""), to)?,
         // Spark reads a string of digits that is not a year as days since 1970.
-        (JsonValue::String(text), T::Date32) => Datum::Integer(parse_date(&text).or_else(|| text.parse().ok())?.into()),
+        (JsonValue::String(text), T::Date32) => {
+            Datum::Integer(parse_date(&text.replacen("GMT", "", 1)).or_else(|| to_ascii_digits(&text).parse().ok())?.into())
+        }
         (JsonValue::String(text), T::Timestamp(_, None)) if has_zone(&text) => return None,
-        (JsonValue::String(text), T::Timestamp(_, zone)) => Datum::Integer(parse_timestamp(&text, zone.is_some())?),
-        (JsonValue::String(text), T::Binary) => Datum::Binary(BASE64_STANDARD.decode(text.as_bytes()).ok()?.into()),
+        (JsonValue::String(text), T::Timestamp(_, zone)) => {
+            let without_gmt = || zone.as_ref().and_then(|_| parse_timestamp(&text.replacen("GMT", "", 1), true));
+            Datum::Integer(parse_timestamp(&text, zone.is_some()).or_else(without_gmt)?)
+        }
+        (JsonValue::String(text), T::Binary) => Datum::Binary(decode_base64(&text)?.into()),
         (JsonValue::Array(items), T::List(item)) => {
             Datum::Nested(items.into_iter().map(|value| read_value(value, item.data_type())).collect::<Option<_>>()?)
         }
@@ -68,6 +77,17 @@ fn read_value<'a>(value: JsonValue<'a>, to: &DataType) -> Option<Datum<'a>> {
         }
         _ => return None,
     })
+}
+
+/// Decodes each group of four characters by itself. Whitespace may separate the groups.
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    static DECODER: GeneralPurpose =
+        GeneralPurpose::new(&base64::alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
+    let mut bytes = Vec::new();
+    for group in text.split(|c: char| c <= ' ').flat_map(|line| line.as_bytes().chunks(4)) {
+        DECODER.decode_vec(group, &mut bytes).ok()?;
+    }
+    Some(bytes)
 }
 
 fn has_zone(timestamp: &str) -> bool {
@@ -95,7 +115,7 @@ pub(super) fn write_value(value: &Datum<'_>, data_type: &DataType, out: &mut Str
         (Datum::Nested(entries), _, Some((key_type, value_type))) => {
             out.push('{');
             for entry in entries.iter().map(Datum::children) {
-                write_key(&format_value(&entry[0], key_type)?, out);
+                write_key(&format_java_value(&entry[0], key_type)?, out);
                 write_value(&entry[1], value_type, out)?;
             }
             out.push('}');
@@ -110,20 +130,7 @@ pub(super) fn write_value(value: &Datum<'_>, data_type: &DataType, out: &mut Str
             write_string(&format!("{date}T{hour:02}:{minute:02}:{second:02}.{:03}{zone}", millis % 1000), out);
         }
         (Datum::Float(x), ..) if !x.is_finite() => write_string(&format_value(value, data_type)?, out),
-        (Datum::Decimal(unscaled), DataType::Decimal128(_, scale), _) => match format_tiny_decimal(*unscaled, *scale) {
-            Some(text) => out.push_str(&text),
-            None => out.push_str(&format_value(value, data_type)?),
-        },
-        _ => out.push_str(&format_value(value, data_type)?),
+        _ => out.push_str(&format_java_value(value, data_type)?),
     }
     Ok(())
-}
-
-/// Formats a decimal below one millionth in scientific notation, like Java's `BigDecimal`.
-fn format_tiny_decimal(unscaled: i128, scale: i8) -> Option<String> {
-    let digits = unscaled.unsigned_abs().to_string();
-    let (first, rest) = digits.split_at(1);
-    let exponent = rest.len() as i32 - i32::from(scale);
-    let (sign, point) = (if unscaled < 0 { "-" } else { "" }, if rest.is_empty() { "" } else { "." });
-    (exponent < -6).then(|| format!("{sign}{first}{point}{rest}E{exponent}"))
 }

@@ -10,6 +10,8 @@ use crate::cast::format_double;
 /// The nesting depth beyond which a document is malformed, as in Spark.
 const MAX_DEPTH: usize = 1000;
 
+const WHITESPACE: [char; 4] = [' ', '\t', '\n', '\r'];
+
 /// The spellings of infinities and NaN.
 pub(super) const NON_FINITE_NUMBERS: [&str; 6] = ["NaN", "Infinity", "+Infinity", "-Infinity", "+INF", "-INF"];
 
@@ -41,14 +43,27 @@ pub(super) fn descend<T>(level: impl FnOnce() -> T) -> T {
 impl<'a> JsonValue<'a> {
     /// Parses the first value of `text`, or returns `None` if it is malformed.
     pub(super) fn parse(text: &'a str, syntax: JsonSyntax) -> Option<Self> {
-        JsonParser { rest: text, syntax }.parse_value(0)
+        let mut parser = JsonParser { rest: text, syntax };
+        let value = parser.parse_value(0)?;
+        let is_delimited = parser.rest.is_empty() || parser.rest.starts_with(WHITESPACE);
+        (is_delimited || !matches!(value, Self::Integer(_) | Self::Float(..))).then_some(value)
     }
 
-    /// Returns the value as JSON without whitespace.
-    pub(super) fn print(&self) -> String {
+    /// Returns the value as JSON without whitespace. `escapes_emoji` writes characters beyond U+FFFF as two `\u` escapes.
+    pub(super) fn print(&self, escapes_emoji: bool) -> String {
         let mut text = String::new();
         self.write(&mut text);
-        text
+        if !escapes_emoji || text.is_ascii() {
+            return text;
+        }
+        let mut escaped = String::with_capacity(text.len());
+        for character in text.chars() {
+            match *character.encode_utf16(&mut [0; 2]) {
+                [high, low] => escaped.push_str(&format!("\\u{high:04X}\\u{low:04X}")),
+                _ => escaped.push(character),
+            }
+        }
+        escaped
     }
 
     fn write(&self, out: &mut String) {
@@ -115,7 +130,7 @@ struct JsonParser<'a> {
 
 impl<'a> JsonParser<'a> {
     fn consume(&mut self, symbol: char) -> bool {
-        self.rest = self.rest.trim_start_matches([' ', '\t', '\n', '\r']);
+        self.rest = self.rest.trim_start_matches(WHITESPACE);
         let Some(rest) = self.rest.strip_prefix(symbol) else { return false };
         self.rest = rest;
         true
@@ -148,7 +163,9 @@ impl<'a> JsonParser<'a> {
         if self.rest.starts_with(['"', '\'']) {
             return self.parse_string().map(JsonValue::String);
         }
-        let length = self.rest.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte)).count();
+        let is_number = !self.rest.starts_with(char::is_alphabetic);
+        let length =
+            self.rest.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || (is_number && b"+-.".contains(byte))).count();
         match self.take(length)? {
             "null" => Some(JsonValue::Null),
             word @ ("true" | "false") => Some(JsonValue::Boolean(word == "true")),

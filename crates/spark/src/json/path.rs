@@ -12,11 +12,11 @@ pub(super) enum PathStep<'a> {
 /// Parses a path. An invalid path matches nothing, and so does a wildcard for keys.
 pub(super) fn parse(path: &str) -> Option<Vec<PathStep<'_>>> {
     let (mut rest, mut steps) = (path.strip_prefix('$')?, Vec::new());
-    while !rest.is_empty() {
-        let (step, after) = if let Some(text) = rest.strip_prefix('.') {
+    while !rest.trim_ascii().is_empty() {
+        let (step, after) = if let Some(text) = rest.strip_prefix('.').filter(|text| !text.starts_with('*')) {
             let (key, after) = text.split_at(text.find(['.', '[']).unwrap_or(text.len()));
             (PathStep::Key(key.trim_ascii_start()), after)
-        } else if let Some(text) = rest.strip_prefix("['") {
+        } else if let Some(text) = rest.trim_ascii_start().strip_prefix("['") {
             let (key, after) = text.split_once('\'')?;
             (PathStep::Key(key.trim_ascii_start()), after.strip_prefix(']')?)
         } else {
@@ -34,8 +34,14 @@ pub(super) fn parse(path: &str) -> Option<Vec<PathStep<'_>>> {
 
 /// Returns the text of what a path matches.
 pub(super) fn extract(document: &JsonValue<'_>, path: &[PathStep<'_>]) -> Option<String> {
-    let mut matches = Vec::new();
-    collect_matches(document, path, MatchContext::Root, &mut matches).then(|| matches.join(" "))
+    let mut matches = Matches { texts: Vec::new(), escapes_emoji: true };
+    collect_matches(document, path, MatchContext::Root, &mut matches).then(|| matches.texts.join(" "))
+}
+
+struct Matches {
+    texts: Vec<String>,
+    /// Spark escapes emoji, except below a wildcard whose single match would not be wrapped in an array.
+    escapes_emoji: bool,
 }
 
 /// The place where a match is written, which decides its format.
@@ -50,14 +56,14 @@ enum MatchContext {
 }
 
 /// Appends the matches to `out`, and returns whether there are any.
-fn collect_matches(value: &JsonValue<'_>, path: &[PathStep<'_>], context: MatchContext, out: &mut Vec<String>) -> bool {
+fn collect_matches(value: &JsonValue<'_>, path: &[PathStep<'_>], context: MatchContext, out: &mut Matches) -> bool {
     use PathStep::{Index, Key, Wildcard};
     descend(|| match (value, path) {
         (JsonValue::Array(items), []) if context == MatchContext::FlatArray => count_matching(items, path, context, out) > 0,
         (_, []) => {
-            out.push(match value {
+            out.texts.push(match value {
                 JsonValue::String(text) if context == MatchContext::Root => text.to_string(),
-                other => other.print(),
+                other => other.print(out.escapes_emoji),
             });
             true
         }
@@ -74,12 +80,12 @@ fn collect_matches(value: &JsonValue<'_>, path: &[PathStep<'_>], context: MatchC
                 (_, MatchContext::FlatArray) => (rest, context, false),
                 _ => (rest, MatchContext::Array, context == MatchContext::Array),
             };
-            let mut inner = Vec::new();
+            let mut inner = Matches { texts: Vec::new(), escapes_emoji: out.escapes_emoji && is_always_array };
             let count = count_matching(items, rest, inner_context, &mut inner);
             if is_always_array || count > 1 {
-                out.push(format!("[{}]", inner.join(",")));
+                out.texts.push(format!("[{}]", inner.texts.join(",")));
             } else if count == 1 {
-                out.push(inner.join(","));
+                out.texts.push(inner.texts.join(","));
             }
             count > 0
         }
@@ -87,6 +93,6 @@ fn collect_matches(value: &JsonValue<'_>, path: &[PathStep<'_>], context: MatchC
     })
 }
 
-fn count_matching(items: &[JsonValue<'_>], path: &[PathStep<'_>], context: MatchContext, out: &mut Vec<String>) -> usize {
+fn count_matching(items: &[JsonValue<'_>], path: &[PathStep<'_>], context: MatchContext, out: &mut Matches) -> usize {
     items.iter().filter(|item| collect_matches(item, path, context, out)).count()
 }

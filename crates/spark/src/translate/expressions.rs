@@ -1,6 +1,6 @@
 //! Translates expressions: the dispatch over all kinds, and CASE, casts, subscripts and structs.
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, IntervalUnit};
 
 use super::predicates::{compare, negate};
 use super::scope::{Scope, Usage, access_field, unknown_column};
@@ -147,7 +147,10 @@ impl Translator<'_> {
 
     pub(super) fn cast(&mut self, value: Value, target: &DataType, is_try: bool) -> SqlResult<Value> {
         // The result depends on the interval's units, which are known only in these cases.
-        if contains_type(&value.data_type, is_interval) && value.data_type != DAYS && !matches!(value.form, Form::Elapsed) {
+        if contains_type(&value.data_type, is_interval)
+            && ![DAYS, DataType::Interval(IntervalUnit::MonthDayNano)].contains(&value.data_type)
+            && !matches!(value.form, Form::Elapsed)
+        {
             return unsupported("a cast of this interval", "divide it by a unit, as in i DIV INTERVAL 1 HOUR");
         }
         if !can_cast(&value.data_type, target) {

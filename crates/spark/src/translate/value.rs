@@ -146,7 +146,7 @@ impl Value {
 
     /// Converts an integer to the decimal type that it has as an operand beside a decimal.
     pub fn into_decimal(self) -> Self {
-        if let Some(number) = self.as_integer() {
+        if let Some(number) = self.as_integer().filter(|_| self.data_type != DataType::Int8) {
             return Self::number(number, &DataType::Decimal128(number.unsigned_abs().to_string().len() as u8, 0));
         }
         match common_type(&self.data_type, &DataType::Decimal128(1, 0)) {
