@@ -122,6 +122,26 @@ class NestedTables(DeltaCase):
         expected = pa.table(duckdb.from_arrow(self.rows).query("t", sql)).to_pylist()
         self.assertEqual(self.sheaf_reads("rows.parquet", sql), expected)
 
+    def test_map_keys_can_be_computed_or_of_another_width(self):
+        names = pa.array([[(1, "a"), (0, "b")], [(1, None)], None, []] * 50, pa.map_(pa.int8(), pa.string()))
+        rows = self.rows.append_column("names", names)
+        pq.write_table(rows, self.folder / "maps.parquet")
+        sql = "SELECT id, names[1] AS a, names[id * 64] AS b, counts[names[person_id]] AS c FROM t ORDER BY id"
+        expected = pa.table(duckdb.from_arrow(rows).query("t", sql)).to_pylist()
+        self.assertEqual(self.sheaf_reads("maps.parquet", sql), expected)
+
+    def test_lists_of_integers_keep_their_width_in_sparks_dialect(self):
+        rows = pa.table({"a": pa.array([[7, None]], pa.list_(pa.int32()))})
+        pq.write_table(rows, self.folder / "narrow.parquet")
+        pyarrow.feather.write_feather(rows, self.folder / "narrow.arrow")
+        write_deltalake(self.folder / "narrow", rows)
+        tables = "--table p=narrow.parquet --table f=narrow.arrow --table d=narrow"
+        for dialect, element in [("spark", pa.int32()), ("default", pa.int64())]:
+            query = b"SELECT p.a AS p, f.a AS f, d.a AS d FROM p CROSS JOIN f CROSS JOIN d"
+            done = self.sheaf(f"sql - {tables} --dialect {dialect} --workers 1 -o arrow", given=query)
+            for values in pa.ipc.open_stream(done.stdout).read_all().columns:
+                self.assertEqual((values.type.value_type, values.to_pylist()), (element, [[7, None]]))
+
     def test_delta_writes(self):
         self.sheaf_writes("written", self.rows, format="delta")
         self.assertEqual(self.peer_reads("written"), self.rows.to_pylist())
@@ -177,7 +197,9 @@ class NestedModels(ScoringCase):
 
     def test_tf_idf(self):
         vectorizer = TfidfVectorizer(analyzer=lambda tags: [tag.lower() for tag in tags])
-        self.check_step("weighted", {"tf_idf": "tags"}, lambda lists: vectorizer.fit_transform(lists).toarray())
+        # Like a null text, a null list does not count as a document.
+        vectorizer.fit(list_tags(generate(150, 2).select(["tags"]).drop_null()))
+        self.check_step("weighted", {"tf_idf": "tags"}, lambda lists: vectorizer.transform(lists).toarray())
 
     def test_hash(self):
         def encode(lists):

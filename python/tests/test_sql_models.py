@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import subprocess
 import urllib.request
 
@@ -81,6 +82,13 @@ class SqlModels(Case):
         )
         assert_allclose(evaluated["log_loss"], [metrics.log_loss(y[200:], probabilities[200:])] * 2, atol=1e-5)
         assert_allclose(evaluated["f1_score"], metrics.f1_score(y[200:], peer.predict(x[200:]), pos_label="yes"))
+
+    def test_ml_predict_scores_each_row_once(self):
+        self.sql("CREATE MODEL once OPTIONS (model_type = 'logistic_reg') AS SELECT a, label FROM t")
+        query = b"SELECT * FROM ML.PREDICT(MODEL once, TABLE t)"
+        plans = self.sheaf("sql - --table t=t.parquet --workers 1 --explain", given=query).stdout.decode()
+        # One call is in the logical plan, and one in the physical plan.
+        self.assertEqual(len(re.findall(r"ml_predict_[0-9a-f]{16}\(", plans)), 2, plans)
 
     def test_a_trained_model_keeps_the_version_that_it_called(self):
         self.sql(f'CREATE MODEL base {LINEAR} AS SELECT a, "B c", city, y FROM t')

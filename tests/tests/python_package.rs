@@ -120,6 +120,18 @@ fn nested_data_matches_duckdb_and_scikit_learn() {
 }
 
 #[test]
+#[ignore = "full tier"]
+fn nested_columns_pass_through_every_operator() {
+    passes("test_nested_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn sql_trains_and_calls_every_model_type() {
+    passes("test_sql_models_full");
+}
+
+#[test]
 fn orc_files_match_pyarrow() {
     passes("test_orc");
 }

@@ -317,7 +317,7 @@ async fn renew_pin(stores: &StoreRegistry, file: PinnedFile) -> Result<PinnedFil
     if file.has_checksums() {
         return Ok(file);
     }
-    let current = PinnedFile::pin(stores, &file.location, file.path).await?;
+    let current = ColumnSpec { kind: "struct(Age int64)".into(), opaque_kind: Some(released.kind.clone()), ..released.clone() };
     if current.size == file.size { Ok(current) } else { Err(DataError::Corrupt { location: file.location }) }
 }
 

@@ -3,6 +3,7 @@
 //!
 //! An unsupported source type is *opaque*: a file may contain such a column as long as no query reads it.
 
+mod integer_lists;
 mod nested;
 mod opaque_names;
 
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use integer_lists::find_element_bits;
 pub use nested::{MAX_NESTING_DEPTH, is_composite};
 pub(crate) use nested::{contains_type, entry_types, map};
 pub(crate) use opaque_names::find_opaque_name;
@@ -50,12 +52,20 @@ pub struct ColumnSpec {
     /// The name of a nested type in the releases that could not read it, which data fingerprints still use.
     #[serde(default, rename = "opaque_type", skip_serializing_if = "Option::is_none")]
     pub opaque_kind: Option<String>,
+    /// For a list of integers, the width of its elements in the files, until [`Self::choose_list_width`] is called.
+    #[serde(skip)]
+    pub element_bits: Option<u8>,
 }
 
 impl ColumnSpec {
     /// Creates a column whose type has only one name.
     pub fn new(name: String, kind: String) -> Self {
-        Self { name, kind, opaque_kind: None }
+        Self { name, kind, opaque_kind: None, element_bits: None }
+    }
+
+    /// Creates a column that is read as the type `kind` from values of `file_type`.
+    pub(crate) fn from_file(name: String, kind: String, file_type: &DataType) -> Self {
+        Self { name, opaque_kind: find_opaque_name(file_type, &kind), kind, element_bits: find_element_bits(file_type) }
     }
 }
 

@@ -13,7 +13,7 @@ use datafusion::prelude::SessionConfig;
 use sheaf_formats::types;
 use sheaf_sql::optimizer;
 use sheaf_sql::physical::QuerySettings;
-use sheaf_sql::session::{SKIP_AGGREGATE_SCHEMA_CHECK, create_session};
+use sheaf_sql::session::{PUSH_DOWN_FIELD_ACCESSES, SKIP_AGGREGATE_SCHEMA_CHECK, create_session};
 use sheaf_storage::stores::StoreRegistry;
 
 use super::codec::SheafPhysicalCodec;
@@ -64,6 +64,7 @@ pub(super) fn base_config() -> SessionConfig {
     options.execution.enable_file_stream_work_stealing = false;
     options.sql_parser.enable_ident_normalization = false;
     options.execution.skip_physical_aggregate_schema_check = SKIP_AGGREGATE_SCHEMA_CHECK;
+    options.optimizer.enable_leaf_expression_pushdown = PUSH_DOWN_FIELD_ACCESSES;
     config
         .set_usize("ballista.client.io_retries_times", 2)
         .set_usize("ballista.client.io_retry_wait_time_ms", 200)

@@ -99,7 +99,12 @@ pub async fn open_pinned(stores: &StoreRegistry, table: &QueryTable) -> Result<O
         return Ok(restore_table(table, scan_summary));
     }
     let job_path = format!("tables.{}", table.name);
-    Ok(formats::file_format(table.format()).reopen(stores, table, &job_path).await?.with_partitions(&table.columns))
+    let mut reopened = formats::file_format(table.format()).reopen(stores, table, &job_path).await?;
+    for (column, planned) in reopened.columns.iter_mut().zip(&table.columns) {
+        let keeps_width = column.kind != planned.kind;
+        column.choose_list_width(keeps_width);
+    }
+    Ok(reopened.with_partitions(&table.columns))
 }
 
 /// Restores a table without any I/O. `scan_summary` holds the stored results of an earlier pass over its files.

@@ -25,6 +25,10 @@ use crate::{functions, optimizer, physical};
 /// `x IS NOT FALSE` are never null, but physical plans report them as nullable.
 pub const SKIP_AGGREGATE_SCHEMA_CHECK: bool = true;
 
+/// Whether DataFusion moves field accesses towards the scans. It does so by copying the expression of the struct into
+/// each access, which would score a model or parse a JSON document once for every field.
+pub const PUSH_DOWN_FIELD_ACCESSES: bool = false;
+
 /// Creates a session in which `now()` is fixed at `now_ns` nanoseconds since the Unix epoch. Identifiers are
 /// case-sensitive.
 pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
@@ -85,6 +89,7 @@ fn config() -> SessionConfig {
     options.optimizer.enable_physical_uncorrelated_scalar_subquery = false;
     options.sql_parser.enable_ident_normalization = false;
     options.execution.skip_physical_aggregate_schema_check = SKIP_AGGREGATE_SCHEMA_CHECK;
+    options.optimizer.enable_leaf_expression_pushdown = PUSH_DOWN_FIELD_ACCESSES;
     config
 }
 

@@ -114,8 +114,7 @@ pub(super) fn read_table_state(engine: &KernelEngine, table: &Url) -> KernelResu
         let physical_name = field.physical_name(mapping).to_owned();
         let field_id = field.column_mapping_id().filter(|_| mapping == ColumnMappingMode::Id);
         let kind = source_type_name(arrow_field.data_type());
-        let opaque_kind = types::find_opaque_name(arrow_field.data_type(), &kind);
-        let spec = ColumnSpec { name: field.name().clone(), kind, opaque_kind };
+        let spec = ColumnSpec::from_file(field.name().clone(), kind, arrow_field.data_type());
         let destination = if partition_names.iter().any(|name| name == field.name()) { &mut partitions } else { &mut columns };
         destination.push(DeltaColumn { spec, physical_name, field_id, delta_type: field.data_type().clone(), mapping });
     }

@@ -64,6 +64,8 @@ pub(super) struct RowColumnSummary {
     pub(super) evidence: TypeEvidence,
     /// The first [`types::ColumnSpec::opaque_kind`] among the files.
     pub(super) opaque_kind: Option<String>,
+    /// The largest [`types::ColumnSpec::element_bits`] among the files.
+    pub(super) element_bits: Option<u8>,
 }
 
 /// The evidence for a column's type.
@@ -128,6 +130,7 @@ impl RowColumnSummary {
     pub(super) fn merge(&mut self, next: Self) {
         self.has_values |= next.has_values;
         self.opaque_kind = self.opaque_kind.take().or(next.opaque_kind);
+        self.element_bits = self.element_bits.max(next.element_bits);
         match (&mut self.evidence, next.evidence) {
             (TypeEvidence::Inferred(values), TypeEvidence::Inferred(next)) => values.merge(*next),
             (_, TypeEvidence::Inferred(_)) => self.declare(types::name(&DataType::Utf8)),
@@ -177,7 +180,13 @@ impl RowSummary {
                     false => TypeEvidence::Declared(Vec::new()),
                 };
                 let opaque_kind = types::find_opaque_name(field.data_type(), &types::field_type_name(field));
-                self.columns.push(RowColumnSummary { name: field.name().clone(), has_values: false, evidence, opaque_kind });
+                self.columns.push(RowColumnSummary {
+                    name: field.name().clone(),
+                    has_values: false,
+                    evidence,
+                    opaque_kind,
+                    element_bits: types::find_element_bits(field.data_type()),
+                });
                 self.columns.len() - 1
             });
             let column = &mut self.columns[position];

@@ -182,5 +182,5 @@ fn choose_type(column: &RowColumnSummary, hints: &SchemaHints, warnings: &mut Ve
             types::name(&kind)
         }
     };
-    ColumnSpec { name: name.clone(), kind, opaque_kind: column.opaque_kind.clone() }
+    ColumnSpec { name: name.clone(), kind, opaque_kind: column.opaque_kind.clone(), element_bits: column.element_bits }
 }

@@ -53,8 +53,8 @@ pub struct ColumnSummary {
 pub(crate) struct FooterStats {
     /// The number of rows in each row group.
     row_groups: Vec<u64>,
-    /// The fields of each [`ColumnSpec`]. Postcard cannot encode that struct, because it skips a field.
-    specs: Vec<(String, String, Option<String>)>,
+    /// The fields of each [`ColumnSpec`]. Postcard cannot encode that struct, because it skips fields.
+    specs: Vec<(String, String, Option<String>, Option<u8>)>,
     columns: Vec<ColumnSummary>,
     is_retyped: bool,
 }
@@ -66,9 +66,9 @@ impl FooterStats {
             .into_iter()
             .enumerate()
             .map(|(index, name)| {
-                let kind = file.column_type_name(index);
-                let opaque_kind = types::find_opaque_name(file.declared_schema.field(index).data_type(), &kind);
-                (name, kind, opaque_kind)
+                let spec =
+                    ColumnSpec::from_file(name, file.column_type_name(index), file.declared_schema.field(index).data_type());
+                (spec.name, spec.kind, spec.opaque_kind, spec.element_bits)
             })
             .collect();
         let columns = file.schema().fields().iter().enumerate().map(|(index, field)| ColumnSummary {
@@ -204,8 +204,10 @@ impl FooterSummary {
             column.nulls = column.nulls.and_then(|nulls| nulls.checked_add(file_column.nulls?));
             column.has_reliable_statistics &= file_column.has_reliable_statistics;
         }
-        let specs: Vec<ColumnSpec> =
-            specs.into_iter().map(|(name, kind, opaque_kind)| ColumnSpec { name, kind, opaque_kind }).collect();
+        let specs: Vec<ColumnSpec> = specs
+            .into_iter()
+            .map(|(name, kind, opaque_kind, element_bits)| ColumnSpec { name, kind, opaque_kind, element_bits })
+            .collect();
         let previous_specs = self.file_columns.last().filter(|previous| previous[..] == specs[..]).cloned();
         self.file_columns.push(previous_specs.unwrap_or_else(|| specs.into()));
         self.is_retyped |= is_retyped;

@@ -38,6 +38,7 @@ pub(crate) fn merge_schemas(files: &[(&PinnedFile, &[ColumnSpec])]) -> Result<Me
             };
             *count += 1;
             let merged_column = &mut columns[*index];
+            merged_column.element_bits = merged_column.element_bits.max(column.element_bits);
             if merged_column.opaque_kind.is_none() {
                 merged_column.opaque_kind.clone_from(&column.opaque_kind);
             }
@@ -53,7 +54,10 @@ pub(crate) fn merge_schemas(files: &[(&PinnedFile, &[ColumnSpec])]) -> Result<Me
             })?;
         }
     }
-    let is_mixed = files.iter().any(|(_, file_columns)| *file_columns != columns.as_slice());
+    let is_same = |(a, b): (&ColumnSpec, &ColumnSpec)| a.name == b.name && a.kind == b.kind && a.opaque_kind == b.opaque_kind;
+    let is_mixed = files
+        .iter()
+        .any(|(_, file_columns)| file_columns.len() != columns.len() || !file_columns.iter().zip(&columns).all(is_same));
     let missing = |column: &&ColumnSpec| files.len().saturating_sub(positions.get(&column.name).map_or(0, |(_, count)| *count));
     let warnings =
         columns.iter().filter(|_| is_mixed).map(|column| (column, missing(&column))).filter(|(_, missing)| *missing > 0);

@@ -67,7 +67,8 @@ pub(super) fn canonicalize(data_type: &DataType, is_prepared: bool, depth: usize
     let child = |data_type: &DataType| canonicalize(data_type, is_prepared, depth + 1);
     match data_type {
         T::List(item) | T::LargeList(item) | T::FixedSizeList(item, _) => Some(list(match child(item.data_type())? {
-            integer if integer.is_integer() && integer != T::UInt64 => T::Int64,
+            // A column that is a list of integers is a vector.
+            integer if depth == 0 && integer.is_integer() && integer != T::UInt64 => T::Int64,
             other => other,
         })),
         T::Struct(fields) => {

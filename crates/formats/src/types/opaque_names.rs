@@ -46,7 +46,7 @@ impl ColumnSpec {
     /// Returns whether the column has the type that a model of any release recorded as `kind`.
     pub fn has_recorded_type(&self, kind: &str) -> bool {
         let kind = kind.strip_prefix(OPAQUE_PREFIX).unwrap_or(kind);
-        self.kind == kind || self.opaque_kind.as_deref() == Some(kind)
+        self.kind == kind || self.opaque_kind.as_deref() == Some(kind) || self.stored_list_kind().as_deref() == Some(kind)
     }
 }
 
@@ -71,7 +71,7 @@ mod tests {
             (spark_vector(), VECTOR),
         ] {
             let mut kind = field_type_name(&Field::new("c", file_type.clone(), true));
-            let column = ColumnSpec { name: "c".into(), kind: kind.clone(), opaque_kind: find_opaque_name(&file_type, &kind) };
+            let column = ColumnSpec::from_file("c".into(), kind.clone(), &file_type);
             assert_eq!(serde_json::json!(column.for_fingerprint()), serde_json::json!({"name": "c", "type": released}));
             assert_eq!(make_composite_opaque(&mut kind), parse(&kind).is_none());
             assert!(column.has_recorded_type(released) && column.has_recorded_type(&kind));

@@ -22,7 +22,7 @@ use sheaf_formats::table::{OpenTable, TablePartitions, planning_schema};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_job::python::PythonCall;
 use sheaf_job::sql_models::SqlModels;
-use sheaf_job::{JobParam, TableSpec};
+use sheaf_job::{JobParam, SqlDialect, TableSpec};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
@@ -81,6 +81,15 @@ pub fn open_for_query<'a>(
             } else {
                 *table = super::open_table(stores, tables[index]).await?;
             }
+        }
+        let uses_spark = query
+            .views
+            .iter()
+            .map(|view| view.sql.as_str())
+            .chain([query.sql])
+            .any(|sql| SqlDialect::split(sql).0 == SqlDialect::Spark);
+        for column in open_tables.iter_mut().flat_map(|(_, table)| &mut table.columns) {
+            column.choose_list_width(uses_spark);
         }
         Ok(open_tables)
     })

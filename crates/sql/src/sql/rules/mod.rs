@@ -9,6 +9,7 @@ mod distinct_on;
 pub(crate) mod distinct_rows;
 mod intervals;
 mod limit;
+mod map_keys;
 mod pitfalls;
 mod required_columns;
 pub(crate) mod subqueries;
@@ -89,6 +90,7 @@ fn rewrite_expr_semantics(expr: Expr, schema: &DFSchema) -> Result<Transformed<E
     let expr = expr.transform_data(|expr| timestamps::cast_numbers_as_seconds(expr, schema))?;
     let expr = expr.transform_data(|expr| distinct_rows::normalize_floats(expr, schema))?;
     expr.transform_data(|expr| arithmetic::rewrite_checked_arithmetic(expr, schema))?
+        .transform_data(|expr| map_keys::rewrite_subscripts(expr, schema))?
         .transform_data(crate::workarounds::null_struct_fields::guard_accesses)?
         .transform_data(|expr| crate::workarounds::simplifier_guards::guard_expression(expr, schema))?
         .transform_data(crate::python::keep_case_lazy)
