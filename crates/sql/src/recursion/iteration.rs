@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, RecordBatchOptions};
+use arrow::array::{BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::filter_record_batch;
-use arrow::datatypes::{Float32Type, Float64Type, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use arrow::row::{RowConverter, SortField};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::utils::memory::get_record_batch_memory_size;
@@ -18,7 +18,7 @@ use datafusion::physical_plan::execution_plan::reset_plan_states;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::{TryStreamExt, stream};
-use sheaf_formats::batches::cast_strict;
+use sheaf_formats::batches::{canonical_values, cast_strict};
 
 use super::exec::RecursionExec;
 
@@ -110,7 +110,8 @@ impl IterationState {
         let mut batch = with_schema(batch, &self.operator.schema())?;
         self.step_rows += if self.iteration > 0 { batch.num_rows() } else { 0 };
         if let Some(converter) = &self.converter {
-            batch = RecordBatch::try_new(batch.schema(), batch.columns().iter().map(normalize_floats).collect())?;
+            // Equal floats get the same bits, so that it does not matter which of them arrives first.
+            batch = RecordBatch::try_new(batch.schema(), batch.columns().iter().map(canonical_values).collect())?;
             let (mut is_new, mut bytes) = (Vec::with_capacity(batch.num_rows()), 0);
             for row in converter.convert_columns(batch.columns())?.iter() {
                 let inserted = self.seen.insert(Box::from(row.data()));
@@ -163,17 +164,6 @@ impl IterationState {
         self.running = execute_stream(reset_plan_states(step.data)?, Arc::clone(&self.context))?;
         Ok(())
     }
-}
-
-/// Gives equal floats the same bits, so that it does not matter which of them arrives first.
-fn normalize_floats(column: &ArrayRef) -> ArrayRef {
-    if let Some(values) = column.as_primitive_opt::<Float64Type>() {
-        return Arc::new(values.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN } else { x + 0.0 }));
-    }
-    if let Some(values) = column.as_primitive_opt::<Float32Type>() {
-        return Arc::new(values.unary::<_, Float32Type>(|x| if x.is_nan() { f32::NAN } else { x + 0.0 }));
-    }
-    Arc::clone(column)
 }
 
 /// Returns a batch with the names and types of `schema`.

@@ -3,15 +3,13 @@
 //! DataFusion 55 simplifies `array_has([a, b], x)` to `x IN (a, b)`, which is null instead of false if an element is null
 //! (<https://github.com/apache/datafusion/issues/24246>). `x = ANY ([a, b])` needs that meaning, and bypasses the wrapper.
 
-use std::sync::Arc;
-
-use arrow::array::{Array, ArrayRef, AsArray, ListArray};
+use arrow::array::Array;
 use arrow::datatypes::DataType;
-use datafusion::common::utils::normalize_float_zero;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions_nested::array_has::ArrayHas;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{ColumnarValue, Documentation, Expr, ScalarFunctionArgs, ScalarUDFImpl, Signature};
+use sheaf_formats::batches::canonical_values;
 
 /// Allows the simplification only for a constant list that has elements and no null.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
@@ -48,20 +46,13 @@ impl ScalarUDFImpl for GuardedArrayHas {
         if args.args.last().is_some_and(|element| element.data_type().is_floating()) {
             for value in &mut args.args {
                 match value {
-                    ColumnarValue::Array(array) => *array = normalize_zeros(array)?,
+                    ColumnarValue::Array(array) => *array = canonical_values(array),
                     ColumnarValue::Scalar(scalar) => {
-                        *scalar = ScalarValue::try_from_array(&normalize_zeros(&scalar.to_array()?)?, 0)?
+                        *scalar = ScalarValue::try_from_array(&canonical_values(&scalar.to_array()?), 0)?;
                     }
                 }
             }
         }
         self.0.invoke_with_args(args)
     }
-}
-
-/// Turns -0.0 into 0.0 in floats and in lists of floats.
-fn normalize_zeros(array: &ArrayRef) -> Result<ArrayRef> {
-    let Some(lists) = array.as_list_opt::<i32>() else { return Ok(normalize_float_zero(array)) };
-    let (field, offsets, values, nulls) = lists.clone().into_parts();
-    Ok(Arc::new(ListArray::try_new(field, offsets, normalize_float_zero(&values), nulls)?))
 }

@@ -24,6 +24,12 @@ pub(crate) fn guard_expression(expr: Expr, schema: &DFSchema) -> Result<Transfor
             Expr::Case(case) if must_stay_lazy(&case, schema)? => {
                 Transformed::yes(Expr::Case(Case { expr: Some(Box::new(lit(true))), ..case }))
             }
+            // The simplifier would turn this call into a CASE, and flatten that.
+            Expr::ScalarFunction(mut call) if call.name() == "coalesce" && has_fallible_fallback(&call.args, schema)? => {
+                let else_expr = call.args.pop().map(Box::new);
+                let branches = call.args.into_iter().map(|value| (Box::new(value.clone().is_not_null()), Box::new(value)));
+                Transformed::yes(Expr::Case(Case::new(Some(Box::new(lit(true))), branches.collect(), else_expr)))
+            }
             // Adding zero turns -0.0 into 0.0. Constant lists are left to `match_both_zeros`, so that they still prune.
             Expr::InList(mut list) if list.list.iter().any(Expr::any_column_refs) => {
                 let mut is_changed = false;
@@ -64,6 +70,21 @@ fn must_stay_lazy(case: &Case, schema: &DFSchema) -> Result<bool> {
         }
     }
     Ok(false)
+}
+
+/// Returns whether the arguments of `coalesce` are boolean, and one after the first can fail.
+fn has_fallible_fallback(args: &[Expr], schema: &DFSchema) -> Result<bool> {
+    // The CASE repeats arguments, which would grow exponentially with nesting.
+    let is_guard = |expr: &Expr| matches!(expr, Expr::Case(case) if case.expr.is_some());
+    let mut is_fallible = false;
+    for (index, arg) in args.iter().enumerate() {
+        let is_repeated = index + 1 < args.len();
+        if !matches!(arg.get_type(schema), Ok(DataType::Boolean)) || (is_repeated && arg.exists(|expr| Ok(is_guard(expr)))?) {
+            return Ok(false);
+        }
+        is_fallible |= index > 0 && arg.exists(|expr| Ok(may_fail(expr)))?;
+    }
+    Ok(is_fallible)
 }
 
 fn may_fail(expr: &Expr) -> bool {
