@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::{BooleanArray, RecordBatch, RecordBatchOptions};
-use arrow::compute::filter_record_batch;
+use arrow::compute::{concat_batches, filter_record_batch};
 use arrow::datatypes::SchemaRef;
 use arrow::row::{RowConverter, SortField};
 use datafusion::common::tree_node::{Transformed, TreeNode};
@@ -17,7 +17,8 @@ use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::execution_plan::reset_plan_states;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
-use futures::{TryStreamExt, stream};
+use futures::stream::{self, Fuse};
+use futures::{StreamExt, TryStreamExt};
 use sheaf_formats::batches::{canonical_values, cast_strict};
 
 use super::exec::RecursionExec;
@@ -28,6 +29,8 @@ const MAX_ITERATIONS: usize = 1_000;
 const MAX_ROWS: usize = 50_000_000;
 /// The estimated bytes for a row in a hash set, apart from its values.
 const SET_ENTRY_BYTES: usize = 48;
+/// Smaller batches are concatenated until they have this size. A cross join returns one for each row of its left side.
+const MIN_BATCH_BYTES: usize = 256 << 10;
 
 /// Returns the rows of a recursive CTE.
 pub(super) fn iterate(operator: RecursionExec, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
@@ -35,7 +38,7 @@ pub(super) fn iterate(operator: RecursionExec, context: Arc<TaskContext>) -> Res
     let memory = MemoryConsumer::new(format!("WITH RECURSIVE {}", operator.spec().name)).register(context.memory_pool());
     let sort_fields = schema.fields().iter().map(|field| SortField::new(field.data_type().clone()));
     let state = IterationState {
-        running: execute_stream(Arc::clone(&operator.inputs[0]), Arc::clone(&context))?,
+        running: execute_stream(Arc::clone(&operator.inputs[0]), Arc::clone(&context))?.fuse(),
         converter: operator.spec().is_distinct.then(|| RowConverter::new(sort_fields.collect())).transpose()?,
         seen: HashSet::new(),
         tables: vec![BufferedRows::new(&memory)],
@@ -71,7 +74,7 @@ struct IterationState {
     operator: RecursionExec,
     context: Arc<TaskContext>,
     /// The output of the anchor in iteration 0, and of the step afterwards.
-    running: SendableRecordBatchStream,
+    running: Fuse<SendableRecordBatchStream>,
     /// The rows of the previous iteration, followed by the loop invariants.
     tables: Vec<BufferedRows>,
     new_rows: BufferedRows,
@@ -90,7 +93,7 @@ impl IterationState {
         loop {
             // The step reads from memory and never waits, so give the task a chance to be cancelled.
             tokio::task::yield_now().await;
-            if let Some(batch) = self.running.try_next().await? {
+            if let Some(batch) = self.next_batch().await? {
                 let batch = self.accept(&batch)?;
                 if batch.num_rows() > 0 {
                     self.new_rows.push(batch.clone())?;
@@ -103,6 +106,18 @@ impl IterationState {
                 self.start_iteration()?;
             }
         }
+    }
+
+    /// Returns the next rows of the running iteration.
+    async fn next_batch(&mut self) -> Result<Option<RecordBatch>> {
+        let (mut batches, mut bytes) = (Vec::new(), 0);
+        while bytes < MIN_BATCH_BYTES
+            && let Some(batch) = self.running.try_next().await?
+        {
+            bytes += batch.get_array_memory_size();
+            batches.push(batch);
+        }
+        Ok(batches.first().map(|first| concat_batches(first.schema_ref(), &batches)).transpose()?)
     }
 
     /// Returns the new rows of a batch, or an error if it exceeds a limit.
@@ -161,7 +176,7 @@ impl IterationState {
             let scan: Arc<dyn ExecutionPlan> = MemorySourceConfig::try_new_exec(&[batches], schema, None)?;
             Ok(Transformed::yes(scan))
         })?;
-        self.running = execute_stream(reset_plan_states(step.data)?, Arc::clone(&self.context))?;
+        self.running = execute_stream(reset_plan_states(step.data)?, Arc::clone(&self.context))?.fuse();
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, JoinType, Result, ScalarValue};
 use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, binary_expr, cast, ident, lit, when,
+    BinaryExpr, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Window, binary_expr, cast, ident, lit, when,
 };
 use datafusion::sql::sqlparser::ast::{self, Join, JoinConstraint, JoinOperator};
 
@@ -71,9 +71,10 @@ pub(super) fn plan(left: LogicalPlan, join: Join, context: &mut dyn RelationPlan
     project(LogicalPlanBuilder::from(matched).join_on(partners, join_type, on)?.build()?, output)
 }
 
-/// Returns whether a node is the window over the timeline of an ASOF join. In it, no left row affects another one.
-pub(crate) fn is_timeline(node: &LogicalPlan) -> bool {
-    matches!(node, LogicalPlan::Window(window) if window.schema.fields().last().is_some_and(|field| field.name() == PARTNER_TIME))
+/// Returns whether a window is over the timeline of an ASOF join. In it, no left row affects another one, and the order of
+/// tied rows does not matter.
+pub(crate) fn is_timeline(window: &Window) -> bool {
+    window.schema.fields().last().is_some_and(|field| field.name() == PARTNER_TIME)
 }
 
 /// Returns the join type and the terms of the condition.
@@ -153,7 +154,6 @@ fn find_partner_times(
     let window = RunningWindow {
         partition_by: numbered_columns(LEFT_KEY, keys.len()),
         order_by: vec![ident(TIME).sort(looks_back, /* nulls_first */ true), ident(IS_LEFT).sort(matches_equal, false)],
-        includes_peers: true,
     };
     let nearest = window_aggregate(if looks_back { "max" } else { "min" }, when(!ident(IS_LEFT), ident(TIME)).end()?, context)?;
     filter(window.append(timeline, nearest, PARTNER_TIME)?, ident(IS_LEFT))

@@ -35,12 +35,10 @@ fn unregistered(name: &str) -> DataFusionError {
     DataFusionError::Internal(format!("the function `{name}` is not registered"))
 }
 
-/// A window whose frame reaches from the start of the partition to the current row.
+/// A window with a ROWS frame from the start of the partition to the current row. RANGE would buffer all tied rows.
 pub(super) struct RunningWindow {
     pub(super) partition_by: Vec<Expr>,
     pub(super) order_by: Vec<SortExpr>,
-    /// Whether the frame includes the rows that tie with the current one, as RANGE does.
-    pub(super) includes_peers: bool,
 }
 
 impl RunningWindow {
@@ -48,7 +46,7 @@ impl RunningWindow {
     pub(super) fn append(self, input: LogicalPlan, mut function: WindowFunction, name: &str) -> Result<LogicalPlan> {
         function.params.partition_by = self.partition_by;
         function.params.order_by = self.order_by;
-        function.params.window_frame = WindowFrame::new(Some(!self.includes_peers));
+        function.params.window_frame = WindowFrame::new(/* strict order */ Some(true));
         Window::try_new(vec![Expr::WindowFunction(Box::new(function)).alias(name)], Arc::new(input)).map(LogicalPlan::Window)
     }
 }
@@ -57,7 +55,7 @@ impl RunningWindow {
 pub(super) fn number_duplicates(input: LogicalPlan, keys: Vec<Expr>, name: &str) -> Result<LogicalPlan> {
     let order_by = keys.last().map(|key| key.clone().sort(true, false)).into_iter().collect();
     let function = WindowFunction::new(WindowFunctionDefinition::WindowUDF(row_number_udwf()), Vec::new());
-    RunningWindow { partition_by: keys, order_by, includes_peers: false }.append(input, function, name)
+    RunningWindow { partition_by: keys, order_by }.append(input, function, name)
 }
 
 /// Returns `input` with further columns.

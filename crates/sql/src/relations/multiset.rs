@@ -70,7 +70,7 @@ pub(super) fn plan(query: Query, context: &mut dyn RelationPlannerContext) -> Re
         project(input, [with_numbered_names(VALUE, values), vec![lit(weight).alias(WEIGHT)]].concat())
     };
     let rows = LogicalPlanBuilder::from(weigh(left, 1)?).union(weigh(right, -1)?)?.build()?;
-    let window = RunningWindow { partition_by, order_by: vec![ident(WEIGHT).sort(true, false)], includes_peers: false };
+    let window = RunningWindow { partition_by, order_by: vec![ident(WEIGHT).sort(true, false)] };
     let rows = window.append(rows, window_aggregate("sum", ident(WEIGHT), context)?, BALANCE)?;
     let is_kept = if op == SetOperator::Intersect { ident(BALANCE).lt_eq(lit(0_i64)) } else { ident(BALANCE).gt(lit(0_i64)) };
     project(filter(rows, ident(WEIGHT).gt(lit(0_i64)).and(is_kept))?, output)

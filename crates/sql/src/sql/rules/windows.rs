@@ -73,7 +73,7 @@ fn rewrite_call(expr: Expr, node: &Window, required: &RequiredColumns, keys: &mu
         OrderRequirement::Total => true,
         OrderRequirement::TotalForRows => is_bounded_rows_frame(&call.params.window_frame),
     };
-    if needs_total_order {
+    if needs_total_order && !crate::relations::asof::is_timeline(node) {
         make_order_total(&mut call, node, required)?;
     }
     keys.extract(&mut call)?;

@@ -192,7 +192,7 @@ impl ColumnLineage {
                 consumer
             }
             // The right side is read a second time, through a window.
-            _ if asof::is_timeline(plan) => consumer,
+            P::Window(window) if asof::is_timeline(window) => consumer,
             P::Subquery(_) => RowConsumer::Subquery,
             _ => consumer.max(RowConsumer::OtherRows),
         };
