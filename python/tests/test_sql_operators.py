@@ -47,6 +47,7 @@ MULTISETS = [
     "SELECT k FROM a UNION ALL SELECT n FROM a EXCEPT ALL SELECT k FROM b",
 ]
 RECURSION = [
+    "WITH RECURSIVE r(i, p, q) AS (SELECT 0, 0, 1 UNION ALL SELECT i + 1, q, p + q FROM r WHERE i < 9) SELECT p FROM r",
     "WITH RECURSIVE r(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM r WHERE i < 1000) SELECT count(*), max(i) FROM r",
     "WITH RECURSIVE s(k) AS (SELECT k FROM a WHERE id < 3 UNION SELECT b.n FROM s JOIN b USING (k)) SELECT k FROM s",
     "WITH RECURSIVE t(id, path) AS (SELECT id, 'r' FROM a WHERE id = 1 UNION ALL SELECT a.id, path || g "
@@ -73,6 +74,8 @@ SUBQUERIES = [
     "SELECT id FROM a WHERE id > 3 AND n >= (SELECT max(n) FROM b WHERE b.id < a.k OR a.k IS NULL)",
 ]
 SIMPLIFICATIONS = [
+    "SELECT id, coalesce(nullif(n = 0, false), 12 % n = 0), x IN (k, 5, 6, 7, 8), array_has([x, 1], 0.0) FROM a",
+    "SELECT id, n = ANY ([0, 1, 7, 8]) AND (1 = 0 OR n IN (2, 3, 5, 6)) FROM a",
     "SELECT id, CASE WHEN n > 0 THEN 12 / n > 3 ELSE false END FROM a",
     ("SELECT id, n ^ n FROM a", "SELECT id, xor(n, n) FROM a"),
     "SELECT -c & c FROM (SELECT count(*) AS c FROM a GROUP BY k)",
@@ -82,6 +85,8 @@ SIMPLIFICATIONS = [
     "SELECT id, array_has([k, 1], n), array_contains([1, NULL], n), n = ANY ([1, NULL]) FROM a",
 ]
 REJECTED = {
+    "WITH RECURSIVE r(i) AS (SELECT 1 UNION SELECT n FROM b WHERE k IN (FROM r)) FROM r": "must read itself in FROM",
+    "WITH RECURSIVE r(i) AS (SELECT NULL UNION SELECT 1 FROM r) FROM r": "CAST(NULL AS BIGINT)",
     "SELECT * FROM a ASOF JOIN b ON a.k = b.k": "exactly one inequality",
     "SELECT * FROM a ASOF JOIN b ON a.n > b.n OR a.k = b.k": "cannot contain OR",
     "SELECT * FROM a LEFT JOIN unnest(xs) AS u(v) ON v > 1": "only ON true",
@@ -104,7 +109,7 @@ def make_table(seed, count):
     return pa.table({"id": range(count)} | {name: generator.choices(of, k=count) for name, of in choices.items()})
 
 
-class SqlOperators(Case):
+class OperatorCase(Case):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
@@ -113,14 +118,16 @@ class SqlOperators(Case):
             pq.write_table(table, cls.folder / f"{name}.parquet", row_group_size=16)
             cls.duck.from_arrow(table).create(name)
 
-    def run_sql(self, statement, workers=2, codes=(0,)):
-        line = f"sql - --table a=a.parquet --table b=b.parquet --workers {workers} -o arrow"
+    def run_sql(self, statement, cluster="--workers 1", codes=(0,)):
+        line = f"sql - --table a=a.parquet --table b=b.parquet {cluster} -o arrow"
         return self.sheaf(line, codes, statement.encode())
 
-    def query(self, statement, workers=2):
-        table = pa.ipc.open_stream(self.run_sql(statement, workers).stdout).read_all()
+    def query(self, statement, cluster="--workers 2"):
+        table = pa.ipc.open_stream(self.run_sql(statement, cluster).stdout).read_all()
         return Counter(zip(*(column.to_pylist() for column in table.columns), strict=True))
 
+
+class SqlOperators(OperatorCase):
     def compare(self, queries):
         """Runs all queries as one statement, because starting a cluster takes longer than they do."""
         branches, expected = [], Counter()
@@ -149,6 +156,10 @@ class SqlOperators(Case):
     def test_recursive_ctes(self):
         self.compare(RECURSION)
 
+    def test_a_recursion_that_truncates_gives_a_warning(self):
+        done = self.run_sql("WITH RECURSIVE r(v) AS (SELECT 100 UNION SELECT v * 1.057 FROM r WHERE v < 110) FROM r")
+        self.assertIn("is truncated to", done.stderr.decode())
+
     def test_spellings(self):
         self.compare(SPELLINGS)
 
@@ -164,8 +175,8 @@ class SqlOperators(Case):
             "UNION ALL SELECT 'one', id FROM a TABLESAMPLE (9 ROWS) REPEATABLE (1) "
             "UNION ALL SELECT 'two', id FROM a TABLESAMPLE (9 ROWS) REPEATABLE (2)"
         )
-        rows = self.query(statement, workers=1)
-        self.assertEqual(rows, self.query(statement, workers=3))
+        rows = self.query(statement, "--workers 1")
+        self.assertEqual(rows, self.query(statement, "--workers 3"))
         (count,), one, two = ({v for kind, v in rows if kind == wanted} for wanted in ("equal", "one", "two"))
         # The count is binomial, with a standard deviation of 21.
         self.assertAlmostEqual(count, 600, delta=85)
@@ -175,7 +186,7 @@ class SqlOperators(Case):
     def test_rejections(self):
         for statement, message in REJECTED.items():
             with self.subTest(message):
-                self.assertIn(message, self.run_sql(statement, 1, range(1, 10)).stderr.decode())
+                self.assertIn(message, self.run_sql(statement, codes=range(1, 10)).stderr.decode())
 
 
 class ScoringCase(Case):

@@ -247,6 +247,12 @@ fn sql_operators_match_duckdb() {
 }
 
 #[test]
+#[ignore = "full tier"]
+fn edge_cases_of_sql_operators_match_duckdb() {
+    passes("test_sql_operators_full");
+}
+
+#[test]
 fn comparisons_of_casts_match_duckdb() {
     passes("test_cast_comparisons");
 }
