@@ -317,7 +317,7 @@ async fn renew_pin(stores: &StoreRegistry, file: PinnedFile) -> Result<PinnedFil
     if file.has_checksums() {
         return Ok(file);
     }
-    let current = ColumnSpec { kind: "struct(Age int64)".into(), opaque_kind: Some(released.kind.clone()), ..released.clone() };
+    let current = PinnedFile::pin(stores, &file.location, file.path).await?;
     if current.size == file.size { Ok(current) } else { Err(DataError::Corrupt { location: file.location }) }
 }
 
@@ -420,7 +420,8 @@ pub(crate) mod tests {
     #[test]
     fn nested_columns_keep_their_released_fingerprint() {
         let released = ColumnSpec::new("s".into(), r#"struct("age": int64)"#.into());
-        let current = ColumnSpec { name: "s".into(), kind: "struct(Age int64)".into(), opaque_kind: Some(released.kind.clone()) };
+        let current =
+            ColumnSpec { kind: "struct(Age int64)".into(), opaque_kind: Some(released.kind.clone()), ..released.clone() };
         let fingerprint = |column: ColumnSpec| Dataset { table_columns: vec![column], ..dataset(&[8], 4) }.fingerprint();
         assert_eq!(fingerprint(current), fingerprint(released));
     }
