@@ -25,11 +25,13 @@ QUERIES = [
             ("aggregate(a, id, (s, v) -> s + coalesce(v, 0))", "(id + coalesce(list_sum(a), len(a) * 0))::BIGINT"),
             ("get_json_object(js, '$.tags[1]')", "js ->> '$.tags[1]'"),
             ("from_json(js, 'n BIGINT')['n']", "(js ->> '$.n')::BIGINT"),
+            ("rank() OVER (ORDER BY size(a) > 2)", "rank() OVER (ORDER BY len(a) > 2)"),
+            ("lag(k) OVER (PARTITION BY size(a) > 2 ORDER BY id)", "lag(k) OVER (PARTITION BY len(a) > 2 ORDER BY id)"),
             (f"collect_list(-id) {FRAME}", f"list(-id) {FRAME}"),
             (f"max_by(id, -id) FILTER (WHERE x > 0) {FRAME}", f"min(id) FILTER (WHERE x > 0) {FRAME}"),
         ],
     ),
-    (WIDE_FILTER, [("transform(a, v -> v + 1)", "list_transform(a, lambda v: v + 1)")]),
+    (WIDE_FILTER, [("transform(a, V -> V + 1)", "list_transform(a, lambda v: v + 1)")]),
     (
         "FROM t GROUP BY k ORDER BY k",
         [
@@ -38,6 +40,7 @@ QUERIES = [
             ("kurtosis(x)", "kurtosis_pop(x)"),
             ("percentile(x, 0.9)", "quantile_cont(x, 0.9)"),
             ("min_by(id, id % 3)", "first(id ORDER BY id % 3, id)"),
+            ("max_by(id, to_timestamp_nanos(id))", "max(id)"),
             ("collect_set(id % 7)", "list_sort(list(DISTINCT id % 7))"),
             ("collect_list(id ORDER BY x DESC NULLS LAST)", "list(id ORDER BY x DESC NULLS LAST, id)"),
         ],

@@ -49,3 +49,9 @@ class RecordedAnswers(SparkComparison):
         table = self.cluster.query(f"SELECT {', '.join(calls.values())} FROM t ORDER BY id", "--table=t=t.parquet")
         for (topic, call), column in zip(calls.items(), table.columns, strict=True):
             self.assertTrue(is_close(encode_value(column.to_pylist()), read_answers(topic)[call]["values"]), call)
+
+    def test_default_dialect_rejects_what_the_functions_would_ignore(self):
+        calls = {"dayofweek(ts AT TIME ZONE 'Asia/Tokyo')": "in UTC", "max_by(s, id) IGNORE NULLS OVER ()": "FILTER"}
+        for call, message in calls.items():
+            with self.assertRaisesRegex(AssertionError, message):
+                self.cluster.query(f"SELECT {call} FROM t", "--table=t=t.parquet")

@@ -25,3 +25,6 @@ SELECT v, string(try_cast(v AS DATE)) d, string(try_cast(v AS TIMESTAMP)) t, str
 each: error: CAST({s|l|x|d|a} AS INT)
 rejected today: CAST('12:30:00' AS TIMESTAMP)
 rejected hex: CAST(X'FF' AS STRING)
+each: string(try_cast('1\u007f' AS {INT|DOUBLE|DECIMAL(5, 1)}))
+string(try_cast('１２' AS DECIMAL(20, 8)))
+rejected special: try_cast('today' AS DATE)

@@ -39,3 +39,5 @@ sequence(DATE '2024-03-31', DATE '2023-12-31', INTERVAL -1 MONTH)
 each: error: {a[9]|element_at(a, 0)|slice(a, 0, 1)|map(1, 2, 1, 3)|map(s, 1)|sequence(1, 5, -1)|sort_array(array(mp))}
 rejected elements: sequence(1, 2000000000)
 rejected elements: array_repeat(id, 2000000000)
+each: string({array_append(array(1), 2.6F)|array_union(array(1), array(2.6F))|sort_array(array(0D, -0.0D, NULL), false)})
+each: string({map(2,1,1,5)[2.6F]|try_element_at(map(2,1,1,5), 2.6F)})

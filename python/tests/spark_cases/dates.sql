@@ -37,3 +37,7 @@ each: error: {to_date(s)|to_date('2023-02-30', 'yyyy-MM-dd')|date_format(d, 'YYY
 each: try_to_timestamp({'20240102030405678', 'yyyyMMddHHmmssSSS'|'02012024', 'ddMMyyyy'|'930', 'Hmm'|'2024-01-02 ', 'yyyy-MM-dd'|'2024-1-2', 'yyyy-MM-dd'|'13 AM', 'HH a'|'10 UTC', 'HH z'|'10 +01', 'HH X'|'10Z', 'HHZ'|'05.', 'ss.SSS'|'+5', 'd'|'02024', 'yyyy'})
 date_format(make_date(i, 1, 1), 'y yy yyy yyyy')
 date_format(make_date(i, 1, 1), 'yyyy G')
+each: string({to_timestamp|unix_timestamp}(DATE'2024-03-01', NULL))
+each: string(date_format(DATE'2024-03-09', {"''"|"''''"|"'a''b'"|"'''a'"}))
+string(try_to_timestamp('2024É', 'yyyyé'))
+rejected Zulu: try_to_timestamp('10 Zulu', 'HH z')

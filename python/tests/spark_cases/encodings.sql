@@ -22,3 +22,6 @@ each: error: {hash(mp)|unbase64('a')|encode(s, 'US-ASCII')|url_decode('%')|parse
 each: parse_url('http://a.com/?a1b=1&a.b=2&c[]=3', 'QUERY', {'a.b'|'c..'})
 each: try_parse_url({''|'http://'|'a:'|'//a.com:'|'http://a.com.:x'|'http://12/'|'http://a@b@c/'}, {'HOST'|'PATH'})
 error: format_string('%.2f', m)
+each: string(format_string({'%s'|'%.3s'}, {0.00000001|'😀é😀'}))
+each: string(format_number({0.005D|0.0005D}, {2|3}))
+each: string(try_url_decode({'%+1'|'%ED%A0%80'|'%E2%82'}))

@@ -20,3 +20,10 @@ SELECT v, from_json(v, 'p INT, a ARRAY<INT>, s STRUCT<x: INT, y: INT>, m MAP<STR
   '{"p":1,"s":{"x":"x","y":2},"q":2}', '{"p":1,"m":{"x":"x","y":2},"q":2}', '{"p":[1],"q":2}', '[{"p":"x","q":2},null]', '[{"p":1},5]')) v)
 each: error: {from_json(js, 'INT')|from_json(js, 'a NOTHING')|to_json(i)}
 rejected from_json: from_json(js, 'a INT', map('mode', 'FAILFAST'))
+string(get_json_object('{"a":"😀"}', '$'))
+string(get_json_object('{"a":["😀","😀"]}', '$.a[*]'))
+string(get_json_object('{"*a":1}', "$.*a"))
+each: string(get_json_object({'1 x'|'1,'|'true.'}, '$'))
+string(to_json(map(0.00000001, 1)))
+rejected _corrupt_record: from_json(js, 'a INT, _corrupt_record STRING')
+rejected repeats: from_json(js, 'a INT, a INT')

@@ -20,3 +20,5 @@ SELECT t.id, u.v FROM t JOIN u ON t.k = u.k AND exists(t.a, z -> z < u.v)
 SELECT id, transform(a, v -> v + 1L) AS r FROM t WHERE x > 0 OR s = '' OR forall(words, w -> w > p)
 SELECT k, filter(sort_array(collect_list(id)), v -> v > k) AS r FROM t GROUP BY k
 each: error: {aggregate(a, 0, (z, v) -> z + 0.5)|filter(a, v -> v)|transform_keys(map(1, 1, 2, 2), (key, v) -> 0)}
+SELECT id, sum(size(filter(a, v -> v > n))) OVER (PARTITION BY exists(a, v -> v > 2)) r FROM t
+SELECT transform(a, v -> v + k) r, sum(aggregate(a, 0, (z, v) -> z + v)) s FROM t GROUP BY 1

@@ -22,3 +22,4 @@ each: {bit_get|getbit}(i, 2)
 each: {bin|hex}({i|l})
 each: conv({num|i|s}, {10, 2|16, -10|36, 16|1, 2})
 each: error: {ceil(x)|pmod(i, n)|abs(-2147483648)|round(127Y, -1)|round(m, n)|bit_get(i, 32)|sqrt(d)|conv('FFFFFFFFFFFFFFFFF', 16, 10)}
+each: string({pmod(-1, -2147483648)|log10(1000)|log(10, 1000)|log2(8)|cbrt(27)|pow(10, 22)})

@@ -19,3 +19,6 @@ each: SELECT id, collect_list(n) OVER w a, max_by(s, id) OVER w b, kurtosis(n) O
   percentile(n, 0.5) OVER w e FROM t WINDOW w AS (ORDER BY id DESC {|ROWS BETWEEN 3 PRECEDING AND 1 PRECEDING})
 SELECT approx_count_distinct(id % 300) a, approx_count_distinct(id % 1000) b, approx_count_distinct(id) c FROM range(5000)
 each: agg: error: {percentile(n, 2)|percentile(n, y)|percentile(n, 0.5, -1)}
+each: agg: {max_by|min_by}(id, {x|a|struct(st, id)})
+SELECT id, any_value(n, true) OVER (ORDER BY id DESC) r FROM t
+agg: rejected RESPECT: collect_list(k) RESPECT NULLS

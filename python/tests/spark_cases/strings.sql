@@ -30,3 +30,4 @@ each: luhn_check({num|'79927398713'})
 assert_true(id > 0)
 each: error: {split_part(s, p, 0)|elt(4, s)|upper(a)|raise_error('stop')|assert_true(b, 'stop')}
 rejected MiB: repeat(s, 2000000000)
+string(mask('ªⅧⓐ'))
