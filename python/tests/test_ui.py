@@ -6,6 +6,7 @@ import ssl
 import subprocess
 import sys
 
+from program import PROGRAM
 from ui_case import MARKUP, WEB, ApiClient, UiCase
 
 
@@ -36,7 +37,7 @@ class Api(UiCase):
         link = self.start_server(*command.split())
         self.assertRegex(link, r"^https://127.0.0.1:\d+/$")
         admin = f"--addr {(self.folder / 'address').read_text()} --tls-ca ca.pem --tls-cert ada.pem --tls-key ada.key"
-        run(f"roles grant eve editor --namespace default {admin}")
+        run(f"roles grant eve editor --namespace '*' {admin}")
         token = self.cluster.ask(f"tokens create --user eve {admin}")
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.load_verify_locations(self.folder / "ca.pem")
@@ -58,11 +59,11 @@ class Api(UiCase):
 
     def test_python_prints_a_link(self):
         job = self.write_job("notebook", 1)
-        script = f"import sheaf; sheaf.Job('{job}').run(on=sheaf.Cluster('{self.cluster.addresses[0]}'))"
+        script = f"import sheaf; sheaf.Job('{job}').run(on=sheaf.cluster(address='{self.cluster.addresses[0]}'))"
         done = subprocess.run(
             [sys.executable, "-c", script],
             cwd=self.folder,
-            env=self.cluster.environment,
+            env=self.cluster.environment | {"SHEAF_PROGRAM": PROGRAM},
             capture_output=True,
             text=True,
         )
@@ -88,7 +89,7 @@ class Api(UiCase):
             [found] = api.call("/jobs?search=LARGE+demo")["jobs"]
             self.assertEqual((found["id"], found["metric"]["value"]), (job, result["metrics"]["test"]["log_loss"]))
             self.assertEqual([job["name"] for job in api.call("/jobs?search=demo&offset=1")["jobs"]], ["small"])
-            self.assertEqual(len(api.call(f"/jobs/{job}")["run"]["curve"]), len(result["training"]["loss"]))
+            self.assertEqual([point[0] for point in api.call(f"/jobs/{job}")["run"]["curve"]], list(range(7)))
             self.assertEqual(len(api.call(f"/jobs/{job}/execution")["timeline"]["lanes"]), 1)
             self.assertEqual(api.call(f"/jobs/{job}/logs")["items"][0]["text"], "job succeeded")
             for path in (f"/jobs/{job}/report", "/models/demo/versions/2/card"):

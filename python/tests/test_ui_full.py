@@ -107,7 +107,7 @@ class Browser(UiCase):
         for path, tabs in {
             f"jobs/{job}": "overview sql-stages tuning logs settings report",
             "models/demo": "versions monitoring",
-            "models/demo/1": "overview model-card",
+            "models/demo/1": "overview settings model-card",
             "cluster": "overview triggers audit-log",
         }.items():
             paths += [f"{path}?tab={tab}" for tab in tabs.split()]

@@ -104,7 +104,7 @@ impl EventLoop {
             return;
         };
         self.metrics.record_step(&step_timings.totals);
-        self.feeds.timelines.record_waits(&stage.job, &step_timings.idle_ns);
+        self.feeds.timelines.record_step(&stage.job, step_timings.idle_ns.keys().copied(), step_timings.totals.wall_ns);
         for (worker, ns) in step_timings.idle_ns {
             if let Some(worker) = self.workers.get_mut(&WorkerId(worker)) {
                 worker.activity.totals.wait_ns += ns;

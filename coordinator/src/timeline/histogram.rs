@@ -61,8 +61,7 @@ impl ActivityHistogram {
         }
     }
 
-    /// Converts times to percentages of an interval. With concurrent stages they add up to more than the interval: a
-    /// worker that waits in one stage while it works in another counts as working.
+    /// Converts times to percentages of an interval. Waiting overlaps with work, and gets only the time that work leaves.
     pub fn to_percentages(&self, [read, compute, exchange, wait, sql]: ActivityTimes) -> [u8; 5] {
         let busy = read + compute + exchange + sql;
         let whole = self.interval_us.max(busy);

@@ -151,12 +151,12 @@ impl JobTimelines {
         }
     }
 
-    /// Records the idle time of each worker in a step that has just ended.
-    pub fn record_waits(&self, job: &JobId, idle_ns: &BTreeMap<u64, u64>) {
+    /// Marks a step that has just ended as waiting time of its workers. Their work takes precedence, so only the gaps show.
+    pub fn record_step(&self, job: &JobId, workers: impl Iterator<Item = u64>, wall_ns: u64) {
         if let Some(recording) = self.lock().jobs.get_mut(job) {
             let now_ms = now().0;
-            for (worker, ns) in idle_ns {
-                recording.histogram.add(LaneKey::Worker(*worker), now_ms, ns / 1000, [0, 0, 0, ns / 1000, 0]);
+            for worker in workers {
+                recording.histogram.add(LaneKey::Worker(worker), now_ms, wall_ns / 1000, [0, 0, 0, wall_ns / 1000, 0]);
             }
         }
     }
@@ -165,7 +165,7 @@ impl JobTimelines {
     pub fn record_loss(&self, job: &JobId, reports: &[Vec<ProgressMetric>]) {
         let find = |name: &str| reports.last()?.iter().find(|metric| metric.name == name).map(|metric| metric.value);
         let Some(loss) = find("loss") else { return };
-        let iteration = find("trees").or_else(|| find("epochs")).map_or(reports.len() as u64, |rounds| rounds as u64);
+        let iteration = find("trees").map_or(reports.len() as u64, |rounds| rounds as u64);
         if let Some(recording) = self.lock().jobs.get_mut(job) {
             let curve = &mut recording.activity.curve;
             // A round can take several steps, and a new stage or a resumed one goes back to an earlier iteration.

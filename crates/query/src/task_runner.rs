@@ -17,7 +17,7 @@ use ballista_executor::execution_engine::{DefaultExecutionEngine, ExecutionEngin
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::metrics::MetricsSet;
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
 use datafusion::prelude::SessionConfig;
 use sheaf_dataflow::query::INPUT_CHANGED_PREFIX;
 use sheaf_learn::user_code::UserCodeError;
@@ -194,10 +194,20 @@ impl QueryStageExecutor for TaskRunner {
         Ok(partitions)
     }
 
-    /// Returns no metrics. Sheaf does not use them, and Ballista's scheduler discards the status of a task whose plan
-    /// has a different number of operators than its siblings', as happens with a UNION.
+    /// Returns only the task's total spill, if any, as one set. Ballista's scheduler discards the status of a task that
+    /// has a different number of sets than its siblings, as happens with the operators of a UNION.
     fn collect_plan_metrics(&self) -> Vec<MetricsSet> {
-        Vec::new()
+        let operators = self.inner.collect_plan_metrics();
+        let values = operators.iter().flat_map(|metrics| metrics.iter()).map(|metric| metric.value());
+        // DataFusion's operators use the first name, and Ballista's shuffle writer the second.
+        let spills = values.filter(|value| matches!(value.name(), "spilled_bytes" | "spill_bytes"));
+        let bytes: usize = spills.map(|value| value.as_usize()).sum();
+        if bytes == 0 {
+            return Vec::new();
+        }
+        let total = ExecutionPlanMetricsSet::new();
+        MetricBuilder::new(&total).spilled_bytes(/* partition */ 0).add(bytes);
+        vec![total.clone_inner()]
     }
 
     fn collect_runtime_stats_reports(&self) -> Vec<RuntimeStatsReport> {

@@ -66,15 +66,13 @@ fn stage_progress(stage_number: usize, stage: &ExecutionStage, now_ms: u128) -> 
 }
 
 fn count_spilled_bytes(stage: &ExecutionStage) -> u64 {
-    let operators = match stage {
+    let metrics = match stage {
         ExecutionStage::Running(stage) => stage.stage_metrics.as_deref().unwrap_or_default(),
         ExecutionStage::Failed(stage) => stage.stage_metrics.as_deref().unwrap_or_default(),
         ExecutionStage::Successful(stage) => stage.stage_metrics.as_slice(),
         ExecutionStage::UnResolved(_) | ExecutionStage::Resolved(_) => return 0,
     };
-    // DataFusion's operators use the first name, and Ballista's shuffle writer the second.
-    let values = operators.iter().flat_map(|metrics| metrics.iter()).map(|metric| metric.value());
-    values.filter(|value| matches!(value.name(), "spilled_bytes" | "spill_bytes")).map(|value| value.as_usize() as u64).sum()
+    metrics.first().and_then(|totals| totals.spilled_bytes()).unwrap_or(0) as u64
 }
 
 fn collect_executor_spans(stage: &ExecutionStage, now_ms: u128) -> BTreeMap<String, ExecutorSpan> {

@@ -14,7 +14,9 @@ const MAX_SETTING_CHARS: usize = 3_000;
 pub fn summarize_run(job: &Job, result: &JobResult, mut curve: Vec<LossPoint>) -> Value {
     if let Some(training) = result.training.get().filter(|training| !training.loss.is_empty()) {
         let read = |losses: &[Option<f64>], index: usize| losses.get(index).copied().flatten().map(|loss| loss as f32);
-        let to_point = |index: usize| (index as u64 + 1, read(&training.loss, index), read(&training.validation_loss, index));
+        // Boosting also reports the loss before its first tree.
+        let first = u64::from(training.unit.as_deref() != Some("trees"));
+        let to_point = |index: usize| (index as u64 + first, read(&training.loss, index), read(&training.validation_loss, index));
         curve = (0..training.loss.len()).map(to_point).collect();
         thin_curve(&mut curve);
     }

@@ -35,7 +35,7 @@ export async function request(path, options = {}) {
   if (response.ok) return body;
   const isSignIn = path === "/session" && "body" in options;
   if (response.status === 401 && !isSignIn && token === getToken()) setToken("");
-  throw new Error(body.error);
+  throw new Error(body.error, { cause: response.status });
 }
 
 export const post = (path, body = {}, options = {}) =>
@@ -66,13 +66,13 @@ export function usePolling(key, load, seconds = 0) {
       controller = new AbortController();
       const { signal } = controller;
       const outcome = await load({ signal }).then(
-        (data) => ({ key, data, error: "" }),
-        (error) => ({ key, error: error.message }),
+        (data) => ({ key, data, error: "", isFinal: false }),
+        (error) => ({ key, error: error.message, isFinal: [400, 403, 404].includes(error.cause) }),
       );
       if (signal.aborted) return;
       // A failed refresh keeps the data on screen, unless it belongs to another request.
       setState((old) => ("key" in old && old.key === key ? { ...old, ...outcome } : outcome));
-      if (seconds) schedule();
+      if (seconds && !outcome.isFinal) schedule();
     };
     update();
     addEventListener("refresh", update);

@@ -70,11 +70,15 @@ export const lineChart = (label, series, xAxis, overrides = {}, height = 250) =>
     label,
     {
       grid: { left: 52, right: 20, top: 34, bottom: 40 },
-      legend: { type: "scroll", top: 0, icon: "roundRect", itemHeight: 4, itemWidth: 16 },
+      legend: { type: "scroll", top: 0, icon: "circle", itemHeight: 12, itemWidth: 9 },
       tooltip: { trigger: "axis" },
       xAxis: { nameLocation: "middle", nameGap: 24, splitLine: { show: false }, ...xAxis },
       yAxis: { type: "value", scale: true },
-      series: series.map((line) => ({ type: "line", showSymbol: line.data.length < 30, ...line })),
+      series: series.map((line) => ({
+        type: "line",
+        showSymbol: line.data.length < 2 || series.every(({ data }) => data.length < 30),
+        ...line,
+      })),
       ...overrides,
     },
     height,
@@ -90,7 +94,7 @@ export function lossChart(lines) {
     }))
     .filter((line) => line.data.length);
   return series.length
-    ? lineChart("Loss by iteration", series, { type: "value", name: "iteration", minInterval: 1 })
+    ? lineChart("Loss by iteration", series, { type: "value", name: "iteration", minInterval: 1, max: "dataMax" })
     : empty("The curve appears when training reports this loss.");
 }
 

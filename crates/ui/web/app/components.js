@@ -5,6 +5,7 @@ import { number } from "./format.js";
 import { param, setParams, withParams } from "./router.js";
 
 const PAGE_SIZE = 50;
+const SPLITS = ["train", "folds", "validation", "test"];
 const TONES = {
   good: ["succeeded", "done", "ready", "healthy", "resolved"],
   bad: ["failed", "error", "unreachable", "active", "refused"],
@@ -72,21 +73,26 @@ export function table(list, fields, emptyText = "None.") {
   </table></div>${note}`;
 }
 
-export const settingsTable = (list) =>
-  table(list, [
-    ["Name", (item) => item.name],
-    ["Value", (item) => pre(item.value)],
-  ]);
+export const properties = (items) =>
+  html`<dl class="properties">${items.map(({ name, value }) => html`<dt>${name}</dt><dd>${pre(value)}</dd>`)}</dl>`;
+
+/** Shows a job's settings, with one panel for each section of its file. */
+export function settingsView(list) {
+  const sectionOf = ({ name }) => name.match(/^\w+(?=[.[])/)?.[0] ?? "job";
+  const shorten = ({ name, value }) => ({ name: name.replace(/^\w+(\.|(?=\[))/, ""), value });
+  const sections = unique(list.items.map(sectionOf)).map((section) =>
+    panel(section, properties(list.items.filter((item) => sectionOf(item) === section).map(shorten))),
+  );
+  return html`<div class="masonry">${sections}</div>${omitted(list)}`;
+}
 
 /** @param {Schemas["Run"]} run */
 export function metricsTable({ metrics }) {
   const find = (split, name) => metrics.items.find((item) => item.split === split && item.name === name)?.value;
   /** @type {any[]} */
-  const splits = unique(metrics.items.map((item) => item.split)).map((split) => [
-    split,
-    (name) => number(find(split, name)),
-    "number",
-  ]);
+  const splits = unique(metrics.items.map((item) => item.split))
+    .sort((a, b) => SPLITS.indexOf(a) - SPLITS.indexOf(b))
+    .map((split) => [split, (name) => number(find(split, name)), "number"]);
   return [
     table(
       unique(metrics.items.map((item) => item.name)),
@@ -110,10 +116,11 @@ export function tabs(views) {
   const names = Object.keys(views).filter((name) => views[name]);
   const current = names.find((name) => slug(name) === param("tab")) ?? names[0];
   return [
-    navigation(
-      "Sections",
-      names.map((name) => [name, withParams({ tab: slug(name) }), name === current]),
-    ),
+    names.length > 1 &&
+      navigation(
+        "Sections",
+        names.map((name) => [name, withParams({ tab: slug(name) }), name === current]),
+      ),
     html`<div class="stack" key=${current}>${views[current]()}</div>`,
   ];
 }

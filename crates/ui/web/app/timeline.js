@@ -8,7 +8,7 @@ const ACTIVITIES = [
   ["read", COLORS[2]],
   ["compute", COLORS[0]],
   ["exchange", COLORS[1]],
-  ["wait", "#8994a666"],
+  ["wait", "#8994a644"],
   ["SQL", COLORS[3]],
 ];
 const LANE_FILL = 0.78;
@@ -63,9 +63,18 @@ export function timelineView({ lanes, start_ms, interval_ms, truncated }) {
     label: { show: true, position: "right", formatter: "{b}", color: "inherit", fontWeight: "bold" },
     data: departures.map(({ name, value }) => ({ name, value })),
   };
+  const times = Object.fromEntries(series.map(({ name, data }) => [name, sum(data.map((cell) => cell[4]))]));
+  const withShare = (name) => `${name} ${Math.round((100 * times[name]) / Math.max(1, sum(Object.values(times))))}%`;
   const option = {
     grid: { left: 10, right: 30, top: 30, bottom: 24 },
-    legend: { top: 0, data: ACTIVITIES.map(([name]) => name), itemWidth: 12, itemHeight: 12 },
+    legend: {
+      type: "scroll",
+      formatter: withShare,
+      top: 0,
+      data: ACTIVITIES.map(([name]) => name),
+      itemWidth: 12,
+      itemHeight: 12,
+    },
     xAxis: {
       type: "value",
       min: 0,

@@ -47,6 +47,7 @@ function Usage({ cluster, total }) {
   });
   const xAxis = {
     type: "time",
+    splitNumber: 3,
     max: ({ min, max }) => Math.max(max, min + 30000),
     axisLabel: { formatter: "{HH}:{mm}:{ss}" },
   };
@@ -103,7 +104,7 @@ const Overview = () =>
             [
               "CPU",
               (worker) =>
-                meter(worker.cpu_cores, worker.threads, `${worker.cpu_cores?.toFixed(1) ?? "–"} / ${worker.threads}`),
+                meter(worker.cpu_cores, worker.threads, `${worker.cpu_cores?.toFixed(2) ?? "–"} / ${worker.threads}`),
             ],
             [
               "Memory",
@@ -148,7 +149,7 @@ const Triggers = () =>
         ["Next", (trigger) => time(trigger.next_ms)],
         [
           "Last firing",
-          ({ last, message }) => [last && [badge(last.state), time(last.time_ms)], small(message)],
+          ({ last, message }) => [last ? [badge(last.state), time(last.time_ms)] : "never", small(message)],
           "wrap",
         ],
         ["Job", ({ last }) => jobLink(last?.job)],

@@ -77,11 +77,11 @@ function comparison(runs) {
       "",
       sideBySide("Job", Object.keys(RUN_FACTS), (name, index) => RUN_FACTS[name](runs[index].job)),
     ),
+    columns(panel("Training loss", curves(1)), panel("Validation loss", curves(2))),
     panel(
       "Metrics",
       sideBySide("Metric", listKeys(metrics), metricCell, "Metrics appear when a job has evaluated a model."),
     ),
-    columns(panel("Training loss", curves(1)), panel("Validation loss", curves(2))),
     panel(
       "Settings",
       row(

@@ -20,7 +20,7 @@ import {
   row,
   searchBox,
   select,
-  settingsTable,
+  settingsView,
   small,
   spacer,
   table,
@@ -79,7 +79,10 @@ const Timeline = ({ path, seconds }) =>
 function skew(spread, format) {
   if (!spread) return null;
   const ratio = spread[2] / Math.max(spread[1], 1);
-  return [badge(`${ratio.toFixed(1)}×`, ratio >= 3 ? "warn" : "quiet"), small(spread.map(format).join(" / "))];
+  return [
+    badge(ratio > 100 ? "over 100×" : `${ratio.toFixed(1)}×`, ratio >= 3 ? "warn" : "quiet"),
+    small(spread.map(format).join(" / ")),
+  ];
 }
 
 const Stages = ({ path, seconds }) =>
@@ -145,7 +148,7 @@ export function JobPage({ segments: [id] }) {
         spacer(),
         jobAction(job),
       ),
-      notice(job.error),
+      notice(job.error && [job.error, "\n", link(`${path}?tab=logs`, "See the log")]),
       notice(job.waiting, "warn"),
       facts({
         Owner: job.owner,
@@ -161,6 +164,7 @@ export function JobPage({ segments: [id] }) {
           columns(
             panel("Phases", phasesTable(details)),
             job.algorithm &&
+              (!hasEnded || run.curve.length > 0) &&
               panel(
                 "Learning curve",
                 lossChart([
@@ -180,7 +184,7 @@ export function JobPage({ segments: [id] }) {
         "SQL stages": () => show(Stages),
         Tuning: details.has_trials && (() => show(Tuning)),
         Logs: () => show(Logs),
-        Settings: () => panel("", settingsTable(run.settings)),
+        Settings: () => settingsView(run.settings),
         Report: details.has_report && (() => html`<${DocumentFrame} path="${path}/report" title="Report" />`),
       }),
     ];

@@ -1,7 +1,7 @@
 // The model registry: the list of models, one model, and one version.
 import { html } from "../../vendor/preact.js";
 import { currentNamespace, findDenial, post, session, useApi } from "../api.js";
-import { lineChart } from "../charts.js";
+import { barChart, lineChart } from "../charts.js";
 import {
   action,
   badge,
@@ -17,10 +17,11 @@ import {
   omitted,
   pager,
   panel,
+  properties,
   row,
   searchBox,
   select,
-  settingsTable,
+  settingsView,
   small,
   spacer,
   table,
@@ -216,9 +217,10 @@ export function VersionPage({ segments: [name, version] }) {
       }),
       tabs({
         Overview: () => [
-          columns(panel("Lineage", settingsTable(lineage), omitted(tables)), panel("Metrics", metricsTable(run))),
-          panel("Settings", settingsTable(run.settings)),
+          columns(panel("Lineage", properties(lineage), omitted(tables)), panel("Metrics", metricsTable(run))),
+          run.features.total > 0 && panel("Top features", barChart("Top features", run.features.items.slice(0, 10))),
         ],
+        Settings: () => settingsView(run.settings),
         "Model card": () => html`<${DocumentFrame} path=${url(`${path}/card`, { namespace })} title="Model card" />`,
       }),
     ];

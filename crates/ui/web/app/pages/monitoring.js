@@ -25,6 +25,10 @@ export function Monitoring({ name, namespace }) {
           ]
         : empty(emptyText);
     };
+    // Quality metrics have different scales, so one is shown at a time.
+    const qualityNames = quality.items.map((line) => line.name).filter((name) => name !== "rows");
+    const qualityName = param("quality") || qualityNames[0];
+    const qualityLines = { items: quality.items.filter((line) => line.name === qualityName), total: 1 };
     return [
       facts({
         "Last check": time(last.at),
@@ -49,12 +53,13 @@ export function Monitoring({ name, namespace }) {
       columns(
         panel(
           "Drift",
-          plot("Drift over time", drift, "Nothing matches. Choose another metric or column."),
           row(select("Drift metric", "metric", metrics, metric), searchBox("Search columns")),
+          plot("Drift over time", drift, "Nothing matches. Choose another metric or column."),
         ),
         panel(
           "Quality",
-          plot("Quality over time", quality, "Quality needs labels. Run `sheaf monitor` with `--labels`."),
+          qualityName && row(select("Quality metric", "quality", qualityNames, qualityName)),
+          plot("Quality over time", qualityLines, "Quality needs labels. Run `sheaf monitor` with `--labels`."),
         ),
       ),
     ];

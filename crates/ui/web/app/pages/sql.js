@@ -2,20 +2,7 @@
 import { html, useEffect, useState } from "../../vendor/preact.js";
 import { currentNamespace, findDenial, post, session, usePolling } from "../api.js";
 import { barChart, chart } from "../charts.js";
-import {
-  badge,
-  empty,
-  heading,
-  loaded,
-  notice,
-  panel,
-  pre,
-  select,
-  small,
-  spacer,
-  table,
-  tabs,
-} from "../components.js";
+import { badge, empty, heading, loaded, notice, panel, select, small, spacer, table, tabs } from "../components.js";
 import { SqlEditor } from "../editor.js";
 import { duration, number } from "../format.js";
 import { param, setParams, url } from "../router.js";
@@ -33,7 +20,12 @@ function profileCard({ name, type, nulls, distinct, frequent, numbers }) {
       `Histogram of ${name}`,
       {
         grid: { left: 4, right: 4, top: 4, bottom: 22 },
-        xAxis: { type: "category", data: counts.map((_, bin) => number(min + ((max - min) * bin) / counts.length)) },
+        tooltip: { trigger: "axis" },
+        xAxis: {
+          type: "category",
+          axisLabel: { interval: 4 },
+          data: counts.map((_, bin) => number(min + ((max - min) * bin) / counts.length)),
+        },
         yAxis: { show: false },
         series: [{ type: "bar", barCategoryGap: 1, data: counts }],
       },
@@ -50,17 +42,25 @@ function profileCard({ name, type, nulls, distinct, frequent, numbers }) {
   );
 }
 
+/** Shows a plan without wrapping, which would hide its indentation, and emphasizes the operators. */
+function planView(plan) {
+  const parts = (plan ?? "")
+    .split(/^( *[A-Z][\w ]*(?=:|$))/m)
+    .map((part, index) => (index % 2 ? html`<b class="accent">${part}</b>` : part));
+  return html`<pre class="plan scroll" tabindex="0">${parts}</pre>`;
+}
+
 function Plan({ query: { path, body } }) {
   const state = usePolling(body, (options) => post(path, { ...body, explain: true }, options));
   return panel(
     "",
-    loaded(state, ({ plan }) => pre(plan)),
+    loaded(state, ({ plan }) => planView(plan)),
   );
 }
 
 /** @param {Schemas["SqlResult"]} result */
 function resultView(result, query) {
-  if (result.plan != null) return panel("Plan", pre(result.plan));
+  if (result.plan != null) return panel("Plan", planView(result.plan));
   const fields = result.columns.items;
   return [
     result.warnings.items.map((text) => notice(text, "warn")),
