@@ -20,7 +20,7 @@ pub fn register_functions(session: &SessionContext, is_reserved: fn(&str) -> boo
         json::FUNCTIONS,
         json::TUPLE_MEMBER,
         operators::plain_names::FUNCTIONS,
-        operators::grouping_key::GROUPING_KEY,
+        operators::aggregation::ADJUSTMENTS,
     ]);
     for function in tables.flat_map(|table| scalar_functions(table, &is_taken)).chain(functions::scalar_functions(&is_taken)) {
         session.register_udf(function);

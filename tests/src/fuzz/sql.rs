@@ -24,6 +24,9 @@ const SEEDS: &[&[u8]] = &[
     b"SELECT DISTINCT ON (g) g, round(x, 1), substr(g, 1, 2) FROM t ORDER BY g, id NULLS FIRST",
     b"SELECT v[1], t.v[1][2], CAST(v AS ARRAY<STRUCT<a INT, b INT[]>>) FROM t",
     b"FROM t |> WHERE x > 0 |> SELECT id, x",
+    br"SET dialect = spark; SELECT `ID` / 1.5BD AS h, h + v[0], 'a\u00e9' RLIKE r'\d', transform(v, e -> (e, 1L)) FROM T ORDER BY ALL",
+    b"SET dialect = spark; SELECT p, max(date(day) + INTERVAL '1 2' DAY TO HOUR) FROM t LATERAL VIEW posexplode(v) w AS p, e GROUP BY CUBE (1)",
+    b"SET dialect = spark; WITH u AS (SELECT * EXCEPT (v) FROM t) SELECT lag(a) OVER (ORDER BY id) FROM u PIVOT (sum(x) FOR g IN ('a'))",
     b"x BETWEEN 1 AND 2 OR g IS NOT NULL -- a condition",
 ];
 

@@ -1,7 +1,7 @@
 //! The functions that translated operators and syntax call. The translator has already cast their arguments.
 
+pub(crate) mod aggregation;
 pub(crate) mod arithmetic;
-pub(crate) mod grouping_key;
 pub(crate) mod plain_names;
 mod range_value;
 mod time;

@@ -3,7 +3,7 @@
 use super::Parser;
 use super::ast::{Call, Expr, ExprKind, Frame, FrameBound, Literal, SortKey, Window, WindowSpec};
 use super::lexer::TokenKind;
-use crate::error::{SqlResult, reject};
+use crate::error::{SqlResult, reject, unsupported};
 
 impl Parser<'_> {
     /// Parses the arguments and clauses that follow a function's name.
@@ -22,6 +22,9 @@ impl Parser<'_> {
         call.filter = self.expression_after("filter ( where")?;
         if call.filter.is_some() {
             self.expect(")")?;
+        }
+        if self.is_at("respect nulls") && super::is_listed("array_agg collect_list collect_set", name) {
+            return unsupported(&format!("{name} with RESPECT NULLS"), &format!("write {name}(struct(x)).x"));
         }
         call.ignores_nulls |= !self.eat("respect nulls") && self.eat("ignore nulls");
         call.window = self.eat("over").then(|| self.window()).transpose()?;

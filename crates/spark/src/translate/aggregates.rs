@@ -83,9 +83,10 @@ impl Translator<'_> {
         let counts_rows = name == "count"
             && !call.is_distinct
             && matches!(&call.args[..], [only] if matches!(&only.kind, ExprKind::Star { target, except } if target.is_empty() && except.is_empty()));
-        let mut args = if counts_rows { vec![Value::number(1, &DataType::Int64)] } else { self.exprs(&call.args, inner)? };
         let mut filters: Vec<Value> = scope.pivot_filter.map(|sql| Value::boolean(sql.to_owned())).into_iter().collect();
         filters.extend(call.filter.as_ref().map(|filter| self.condition(filter, inner, "FILTER")).transpose()?);
+        let mut args =
+            if counts_rows { vec![Value::number(1, &DataType::Int64)] } else { self.filtered_arguments(call, &filters, inner)? };
         let mut suffix =
             if filters.is_empty() { String::new() } else { format!(" FILTER (WHERE {})", connect("AND", &filters).sql) };
         if let Some(window) = &call.window {
@@ -102,6 +103,23 @@ impl Translator<'_> {
         }
         let function = format!("spark_{name}");
         Ok(clauses.apply(&function, &args, self.typed_call(&function, &args)?.data_type))
+    }
+
+    /// Translates the arguments. One that may fail is evaluated only for the rows that pass the filters.
+    fn filtered_arguments(&mut self, call: &Call, filters: &[Value], scope: Scope<'_>) -> SqlResult<Vec<Value>> {
+        if filters.is_empty() || call.args.iter().any(|arg| matches!(arg.kind, ExprKind::Star { .. })) {
+            return self.exprs(&call.args, scope);
+        }
+        let mut args = Vec::new();
+        for arg in &call.args {
+            let (mut value, usage) = self.tracked_expr(arg, scope)?;
+            if usage.may_fail && !usage.columns.is_empty() {
+                value = case(&[connect("AND", filters)], vec![value], "FILTER")?;
+                self.charge(value.sql.len())?;
+            }
+            args.push(value);
+        }
+        Ok(args)
     }
 
     /// Turns WITHIN GROUP into arguments, or returns it as the ORDER BY clause of the call.
@@ -155,6 +173,9 @@ fn expand(name: &str, mut args: Vec<Value>, clauses: &Clauses) -> SqlResult<Valu
     if args.len() != 1 + usize::from(is_listed(BIVARIATE, name)) {
         return wrong_argument_count(name, args.len());
     }
+    if clauses.is_distinct && name != "count" {
+        args = args.into_iter().map(Value::normalize_float).collect();
+    }
     let (value, data_type) = (args[0].clone(), args[0].data_type.clone());
     Ok(match name {
         "count" => clauses.apply(
@@ -199,6 +220,21 @@ fn expand(name: &str, mut args: Vec<Value>, clauses: &Clauses) -> SqlResult<Valu
                 .collect::<SqlResult<Vec<_>>>()?;
             match name {
                 "regr_count" => clauses.apply(name, &args, DataType::UInt64).native_cast(&DataType::Int64),
+                // The default dialect gives null for a NaN in one column, but NaN for an infinity.
+                "corr" => {
+                    let replace_nan =
+                        |arg: &Value| Value::new(format!("nanvl({}, CAST('inf' AS DOUBLE))", arg.sql), DataType::Float64);
+                    clauses.apply(name, &[replace_nan(&args[0]), replace_nan(&args[1])], DataType::Float64)
+                }
+                // A horizontal line fits a constant perfectly.
+                "regr_r2" => {
+                    let [r2, sxx, syy] =
+                        [name, "regr_sxx", "regr_syy"].map(|part| clauses.apply(part, &args, DataType::Float64).sql);
+                    Value::new(
+                        format!("CASE WHEN {syy} = 0 AND {sxx} <> 0 THEN CAST(1 AS DOUBLE) ELSE {r2} END"),
+                        DataType::Float64,
+                    )
+                }
                 "std" => clauses.apply("stddev", &args, DataType::Float64),
                 "variance" => clauses.apply("var_samp", &args, DataType::Float64),
                 _ => clauses.apply(name, &args, DataType::Float64),
@@ -210,7 +246,9 @@ fn expand(name: &str, mut args: Vec<Value>, clauses: &Clauses) -> SqlResult<Valu
 fn sum(value: Value, clauses: &Clauses) -> Value {
     match value.data_type {
         DataType::Decimal128(precision, scale) => {
-            clauses.apply("sum", &[value], DataType::Decimal128((precision + 10).min(38), scale))
+            let data_type = DataType::Decimal128((precision + 10).min(38), scale);
+            let total = clauses.apply("sum", &[value], data_type.clone());
+            if precision > 28 { Value::call("spark_op_checked_sum", &[total], data_type) } else { total }
         }
         DataType::Float32 | DataType::Float64 => clauses.apply("sum", &[value.coerce(&DataType::Float64)], DataType::Float64),
         _ => clauses.apply("sum", &[value.coerce(&DataType::Int64)], DataType::Int64),

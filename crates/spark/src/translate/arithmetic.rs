@@ -22,6 +22,7 @@ pub(super) fn unary(operator: &str, operand: Value) -> SqlResult<Value> {
         "~" => reject(format!("`~` needs an integer, but got {}", type_name(&data_type)), "cast the operand to BIGINT"),
         // Unlike negation, multiplication detects overflow and keeps NaN the greatest value.
         _ if data_type.is_integer() || data_type.is_floating() => Ok(native("*", &operand, &Value::number(-1, &data_type))),
+        _ if data_type == DURATION => binary("*", operand, Value::number(-1, &DataType::Int32), /* is_try */ false),
         _ => Ok(Value::new(format!("(- {})", operand.sql), data_type)),
     }
 }

@@ -34,7 +34,7 @@ impl Translator<'_> {
         let (name, session) = (call.name.as_str(), self.catalog.session());
         let function = format!("spark_{}", if name == "extract" { "date_part" } else { name });
         let is_user_function = name == "hash_random" || self.catalog.is_user_function(name);
-        if !is_user_function && is_listed(windows::WINDOW_FUNCTIONS, name) {
+        if !is_user_function && windows::is_window_function(call, scope)? {
             return self.window_function(call, scope);
         }
         if self.is_aggregate(name) {

@@ -35,7 +35,9 @@ pub(super) fn output_name(input: &[Column], expr: &Expr) -> String {
             {
                 return format!("{}()", parts[0].to_lowercase());
             }
-            ExprKind::Name(parts) => return parts[parts.len() - 1].clone(),
+            ExprKind::Name(parts) if std::ptr::eq(inner, expr) || without_table(input, parts).len() == 1 => {
+                return parts[parts.len() - 1].clone();
+            }
             ExprKind::Cast { value, .. } => value,
             ExprKind::Call(call) if call.args.len() == 1 && find_simple_type(&call.name).is_some() => &call.args[0],
             _ => return describe(input, expr),
@@ -46,6 +48,16 @@ pub(super) fn output_name(input: &[Column], expr: &Expr) -> String {
 /// Returns an expression over the columns `input` as Spark prints it in a column name.
 pub(super) fn describe(input: &[Column], expr: &Expr) -> String {
     with_stack(|| describe_kind(input, &expr.kind))
+}
+
+fn without_table<'a>(input: &[Column], parts: &'a [String]) -> &'a [String] {
+    &parts[usize::from(parts.len() > 1 && input.iter().any(|column| is_same_name(&column.table, &parts[0])))..]
+}
+
+fn is_struct_column(input: &[Column], expr: &Expr) -> bool {
+    let ExprKind::Name(parts) = &expr.kind else { return false };
+    let [name] = without_table(input, parts) else { return false };
+    input.iter().any(|column| is_same_name(&column.name, name) && matches!(column.value.data_type, DataType::Struct(_)))
 }
 
 fn describe_all(input: &[Column], exprs: &[Expr]) -> String {
@@ -65,12 +77,12 @@ fn describe_kind(input: &[Column], kind: &ExprKind) -> String {
         ExprKind::Literal(Literal::Interval(amount, unit)) => {
             format!("INTERVAL '{amount}' {}", unit.trim_end_matches('s').to_uppercase())
         }
-        ExprKind::Name(parts) => {
-            let has_table = parts.len() > 1 && input.iter().any(|column| is_same_name(&column.table, &parts[0]));
-            parts[usize::from(has_table)..].join(".")
-        }
+        ExprKind::Name(parts) => without_table(input, parts).join("."),
         ExprKind::Star { .. } => "*".to_owned(),
         ExprKind::Field(value, name) => format!("{}.{name}", describe(input, value)),
+        ExprKind::Subscript(value, name) if is_struct_column(input, value) => {
+            format!("{}.{}", describe(input, value), describe(input, name))
+        }
         ExprKind::Subscript(value, index) => format!("{}[{}]", describe(input, value), describe(input, index)),
         ExprKind::Unary("~", operand) => format!("~{}", describe(input, operand)),
         ExprKind::Unary(operator, operand) => format!("({operator} {})", describe(input, operand)),
@@ -115,7 +127,13 @@ fn describe_kind(input: &[Column], kind: &ExprKind) -> String {
             )
         }
         ExprKind::Call(call) => describe_call(input, call),
-        ExprKind::Row(items) => format!("struct({})", describe_all(input, items)),
+        ExprKind::Row(items) => {
+            let field = |(item, number): (&Expr, usize)| {
+                let name = item.as_identifier().map_or_else(|| format!("col{number}"), str::to_owned);
+                format!("{name}, {}", describe(input, item))
+            };
+            format!("named_struct({})", items.iter().zip(1..).map(field).collect::<Vec<_>>().join(", "))
+        }
         ExprKind::Named(value, name) => format!("{} AS {name}", describe(input, value)),
         ExprKind::Lambda(parameters, body) => format!("lambdafunction({}, {})", describe(input, body), parameters.join(", ")),
         ExprKind::Exists(_) => "exists()".to_owned(),

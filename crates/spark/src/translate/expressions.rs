@@ -15,7 +15,7 @@ use crate::types::{contains_type, type_name};
 
 impl Translator<'_> {
     pub(super) fn expr(&mut self, expr: &Expr, scope: Scope<'_>) -> SqlResult<Value> {
-        let value = with_stack(|| self.dispatch(&expr.kind, scope)).map_err(|e| e.at(expr.span.start))?;
+        let value = with_stack(|| self.dispatch(&expr.kind, scope.enter(&expr.kind))).map_err(|e| e.at(expr.span.start))?;
         self.charge(value.sql.len())?;
         scope.match_key(value)
     }
@@ -49,6 +49,9 @@ impl Translator<'_> {
 
     fn dispatch(&mut self, kind: &ExprKind, scope: Scope<'_>) -> SqlResult<Value> {
         match kind {
+            ExprKind::Literal(literal @ Literal::Temporal(text, target)) => {
+                Ok(Value { form: Form::Literal(literal.clone()), ..self.cast(Value::string(text), target, /* is_try */ false)? })
+            }
             ExprKind::Literal(literal) => Ok(Value::literal(literal.clone())),
             ExprKind::Parameter(name) => self.parameter(name),
             ExprKind::Name(parts) => {
@@ -152,6 +155,11 @@ impl Translator<'_> {
             && !matches!(value.form, Form::Elapsed)
         {
             return unsupported("a cast of this interval", "divide it by a unit, as in i DIV INTERVAL 1 HOUR");
+        }
+        if let Some(word) =
+            value.as_string().filter(|text| target.is_temporal() && is_listed("epoch now today tomorrow yesterday", text.trim()))
+        {
+            return unsupported(&format!("the special time '{word}'"), "write a date, current_date or now()");
         }
         if !can_cast(&value.data_type, target) {
             return reject(

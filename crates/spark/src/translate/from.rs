@@ -207,10 +207,15 @@ impl Translator<'_> {
                 join.condition,
                 JoinCondition::Absent | JoinCondition::On(Expr { kind: ExprKind::Literal(Literal::Boolean(true)), .. })
             );
-            if !is_unconditional || !matches!(join.kind, "INNER" | "LEFT") || table.sample.is_some() {
-                return unsupported("this join with a lateral generator", "write LATERAL VIEW, and move the condition to WHERE");
+            // Whether Spark's LEFT JOIN keeps a row without elements depends on its optimizer.
+            let is_inner = join.kind == "INNER" || (join.kind == "LEFT" && call.name.ends_with("_outer"));
+            if !is_unconditional || !is_inner || table.sample.is_some() {
+                return unsupported(
+                    "this join with a lateral generator",
+                    "write LATERAL VIEW [OUTER], and move any condition to WHERE",
+                );
             }
-            let columns = self.generate(&mut left.sql, call, join.kind == "LEFT", left_scope)?;
+            let columns = self.generate(&mut left.sql, call, /* is_outer */ false, left_scope)?;
             let (name, names) =
                 table.alias.as_ref().map_or(("", &[][..]), |alias| (alias.name.as_str(), alias.columns.as_slice()));
             left.columns.extend(rename(columns, name, names)?);

@@ -54,10 +54,12 @@ pub struct TranslatedQuery {
     pub sql: String,
     /// The result's columns, with [canonical types](crate::types::canonical_type).
     pub schema: Schema,
+    /// Whether Spark might return the rows in the order of a subquery, which the translation does not.
+    pub loses_order: bool,
 }
 
-/// Translates one Spark query, which is given without the dialect marker.
-pub fn translate(sql: &str, catalog: &dyn SparkCatalog) -> Result<TranslatedQuery, SparkSqlError> {
+/// Translates one Spark query, which is given without the dialect marker. `is_result` is false for a view.
+pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Result<TranslatedQuery, SparkSqlError> {
     let (query, _) = syntax::parse(sql)?;
     let mut translator = Translator {
         catalog,
@@ -66,13 +68,19 @@ pub fn translate(sql: &str, catalog: &dyn SparkCatalog) -> Result<TranslatedQuer
         aliases: UniqueNames::default(),
         usage: Usage::default(),
         work_bytes: 0,
+        is_result,
+        query_depth: 0,
     };
     for (name, _) in catalog.tables() {
         translator.cte_names.add(name);
     }
     let rows = translator.query(&query, None)?;
     let fields: Vec<Field> = rows.columns.into_iter().map(|column| Field::new(column.sql_name, column.data_type, true)).collect();
-    Ok(TranslatedQuery { sql: rows.sql, schema: Schema::new(fields) })
+    Ok(TranslatedQuery {
+        sql: rows.sql,
+        schema: Schema::new(fields),
+        loses_order: rows.is_sorted && !queries::has_own_order(&query),
+    })
 }
 
 struct Translator<'a> {
@@ -85,6 +93,10 @@ struct Translator<'a> {
     /// The properties of the expression that is being translated, so far.
     usage: Usage,
     work_bytes: usize,
+    /// Whether no other query reads the rows.
+    is_result: bool,
+    /// The nesting level of the current query, from 1.
+    query_depth: usize,
 }
 
 impl Translator<'_> {

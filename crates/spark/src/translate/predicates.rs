@@ -37,6 +37,8 @@ fn to_comparable(values: Vec<Value>, place: &str) -> SqlResult<Vec<Value>> {
 pub(super) fn compare(operator: &str, left: Value, right: Value) -> SqlResult<Value> {
     let has_decimal = left.data_type.is_decimal() || right.data_type.is_decimal();
     let sides = [left, right].map(|side| if has_decimal && side.as_integer().is_some() { side.into_decimal() } else { side });
+    // A file may hold a NaN with a sign, which would be less than all numbers.
+    let sides = if matches!(operator, "=" | "<=>") { sides } else { sides.map(Value::normalize_float) };
     let sides = to_comparable(sides.into(), &format!("`{operator}`"))?;
     Ok(Value::boolean(format!(
         "({} {} {})",
@@ -100,7 +102,7 @@ impl Translator<'_> {
     pub(super) fn row_filter(&mut self, condition: &Expr, scope: Scope<'_>, place: &str) -> SqlResult<Value> {
         let (mut earlier, mut terms) = (Vec::<(Value, Usage)>::new(), Vec::new());
         for conjunct in condition.conjuncts() {
-            let (value, usage) = self.tracked_expr(conjunct, scope)?;
+            let (value, usage) = self.tracked_expr(conjunct, Scope { is_filter: true, ..scope })?;
             let value = value.into_boolean(place).map_err(|e| e.at(conjunct.span.start))?;
             let has_two_tables = usage.columns.first().map(|column| &column.0) != usage.columns.last().map(|column| &column.0);
             let is_join_key = has_two_tables && matches!(conjunct.kind, ExprKind::Binary("=" | "<=>", ..));
@@ -127,7 +129,10 @@ impl Translator<'_> {
     }
 
     pub(super) fn in_query(&mut self, value: &Expr, query: &Query, scope: Scope<'_>) -> SqlResult<Value> {
-        let (values, rows) = (self.exprs(value.row_items(), scope)?, self.query(query, Some(&scope))?);
+        let (values, rows) = (
+            self.exprs(value.row_items(), Scope { is_filter: false, is_negated: false, ..scope })?,
+            self.query(query, Some(&scope))?,
+        );
         check_width(values.len(), rows.columns.len(), "the subquery of IN")?;
         let (mut subquery, mut relation, mut keys) = (rows.sql.clone(), self.derived_table(rows, None)?, Vec::new());
         for (value, column) in values.into_iter().zip(&mut relation.columns) {
@@ -138,7 +143,13 @@ impl Translator<'_> {
         if relation.columns.iter().any(|column| !matches!(column.value.form, Form::Column(_))) {
             subquery = relation.into_rows().sql;
         }
-        Ok(Value::boolean(format!("(({}) IN ({subquery}))", join_sql(&keys))))
+        let test = format!("(({}) IN ({subquery}))", join_sql(&keys));
+        // Where standard SQL gives null, Spark gives false, for both IN and NOT IN. A filter cannot tell the difference.
+        Ok(Value::boolean(if scope.is_filter {
+            test
+        } else {
+            format!("({test} IS {})", if scope.is_negated { "NOT FALSE" } else { "TRUE" })
+        }))
     }
 
     pub(super) fn like(&mut self, like: &Like, scope: Scope<'_>) -> SqlResult<Value> {

@@ -56,14 +56,16 @@ pub(super) fn project(keyword: &str, columns: &[Column], from: &str) -> Rows {
     Rows { sql, columns: outputs, is_sorted: false }
 }
 
-fn has_own_order(query: &Query) -> bool {
+pub(super) fn has_own_order(query: &Query) -> bool {
     !query.order_by.is_empty() || matches!(&query.body, QueryBody::Nested(inner) if has_own_order(inner))
 }
 
 impl Translator<'_> {
     pub(super) fn query(&mut self, query: &Query, outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
         let (usage, cte_count) = (std::mem::take(&mut self.usage), self.ctes.len());
+        self.query_depth += 1;
         let rows = with_stack(|| self.query_clauses(query, outer));
+        self.query_depth -= 1;
         self.usage = Usage { spans_queries: true, ..usage };
         self.ctes.truncate(cte_count);
         rows

@@ -8,7 +8,7 @@ use sheaf_learn::suggest::closest_name;
 use super::Translator;
 use super::value::{Form, Value};
 use crate::error::{SparkSqlError, SqlResult, reject};
-use crate::syntax::ast::Select;
+use crate::syntax::ast::{ExprKind, Literal, Select};
 use crate::syntax::is_same_name;
 use crate::types::{list_of, map_types, type_name};
 
@@ -73,11 +73,31 @@ pub(super) struct Scope<'a> {
     pub pivot_filter: Option<&'a str>,
     /// The keys of GROUP BY that have nested floats. Outside aggregates, they are normalized.
     pub float_keys: &'a [Value],
+    /// Whether only AND, OR and NOT lie between the expression and a clause such as WHERE.
+    pub is_filter: bool,
+    /// Whether an odd number of NOTs is among the AND, OR and NOT directly around the expression.
+    pub is_negated: bool,
 }
 
 impl<'a> Scope<'a> {
     pub fn new(columns: &'a [Column], outer: Option<&'a Scope<'a>>) -> Self {
         Self { columns, outer, ..Self::default() }
+    }
+
+    /// Returns the context inside an expression.
+    pub fn enter(self, kind: &ExprKind) -> Self {
+        let negates = match kind {
+            ExprKind::Unary("NOT", _) => Some(true),
+            ExprKind::Chain("AND" | "OR", _) | ExprKind::InQuery(..) => Some(false),
+            ExprKind::Binary("=", left, right) => match (&left.kind, &right.kind) {
+                (_, ExprKind::Literal(Literal::Boolean(truth))) | (ExprKind::Literal(Literal::Boolean(truth)), _) => {
+                    Some(!*truth)
+                }
+                _ => None,
+            },
+            _ => None,
+        };
+        Self { is_filter: self.is_filter && negates.is_some(), is_negated: negates == Some(!self.is_negated), ..self }
     }
 
     /// Returns a value as it is spelled in GROUP BY, if it is a key.

@@ -15,6 +15,7 @@ use super::value::{Form, Value, has_nested_floats, quote_name};
 use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Select, SelectItem, SortKey};
 use crate::syntax::is_same_name;
+use crate::syntax::types::{DAYS, DURATION, is_interval};
 
 /// The keys of ORDER BY: the position of each in the select list, and its direction.
 type Ordering = Vec<(usize, String)>;
@@ -26,6 +27,9 @@ fn is_all(expr: &Expr, scope: Scope<'_>) -> bool {
 }
 
 fn print_grouping_key(key: Value) -> SqlResult<String> {
+    if key.sql.starts_with("unnest(") {
+        return unsupported("GROUP BY a generator of the select list", "move the generator to LATERAL VIEW");
+    }
     // The default dialect would read a plain number as a position.
     let is_plain_number = key.sql.trim_matches(['(', ')']).parse::<i64>().is_ok();
     Ok(if is_plain_number { key.native_cast(&DataType::Int64).sql } else { key.into_grouping_key()?.sql })
@@ -63,8 +67,12 @@ impl Translator<'_> {
             (items, from) = self.select_list(select, &relation.sql, input)?;
             keys = self.grouping_keys(select, Scope { aliases: &items, ..input })?;
         }
-        if select.is_distinct {
-            for item in &mut items {
+        for item in &mut items {
+            // Spark gives clients a duration, and few of them can read Arrow's interval of days.
+            if self.is_result && self.query_depth == 1 && item.value.data_type == DAYS {
+                item.value = item.value.clone().coerce(&DURATION);
+            }
+            if select.is_distinct {
                 item.value = item.value.clone().into_grouping_key()?;
             }
         }
@@ -174,7 +182,11 @@ impl Translator<'_> {
             }
         }
         // In Spark, ROLLUP and CUBE have no grand total for an empty input.
-        if select.grouping_sets.as_ref().is_some_and(|sets| sets.len() > 1 && sets.iter().any(Vec::is_empty)) {
+        if select
+            .grouping_sets
+            .as_ref()
+            .is_some_and(|sets| (sets.len() > 1 || !keys.is_empty()) && sets.iter().any(Vec::is_empty))
+        {
             group_filters.push(Value::boolean("count(1) > 0".to_owned()));
         }
         if !group_filters.is_empty() {
@@ -233,8 +245,10 @@ impl Translator<'_> {
         if ordering.is_empty() {
             return Ok(rows);
         }
-        let is_wrapped =
-            ordering.iter().any(|(position, _)| items.get(*position).is_none_or(|item| item.value.data_type.is_nested()));
+        let needs_key = |item: &Column| {
+            item.value.data_type.is_nested() || item.value.data_type.is_floating() || is_interval(&item.value.data_type)
+        };
+        let is_wrapped = ordering.iter().any(|(position, _)| items.get(*position).is_none_or(needs_key));
         if is_wrapped {
             let relation = self.derived_table(rows, None)?;
             rows = project("SELECT", &relation.columns[..items.len()], &relation.sql);

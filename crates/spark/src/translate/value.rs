@@ -4,7 +4,7 @@ use arrow::datatypes::DataType;
 
 use crate::error::{SqlResult, reject};
 use crate::syntax::ast::Literal;
-use crate::syntax::types::{DAYS, DURATION, MONTHS, type_ddl};
+use crate::syntax::types::{DAYS, DURATION, MONTHS, is_interval, type_ddl};
 use crate::types::{common_type, contains_type, list_of, struct_of, type_name};
 
 /// An expression in the default dialect. Its SQL can be used as an operand without further parentheses.
@@ -188,7 +188,16 @@ impl Value {
     /// Returns a value that compares and sorts in the default dialect as this one does in Spark.
     pub fn into_sort_key(self) -> SqlResult<Self> {
         check_comparable(&self.data_type)?;
-        Ok(if self.data_type.is_nested() { Self::call("spark_sort_key", &[self], DataType::Binary) } else { self })
+        let is_encoded = self.data_type.is_nested() || is_interval(&self.data_type);
+        Ok(if is_encoded { Self::call("spark_sort_key", &[self], DataType::Binary) } else { self.normalize_float() })
+    }
+
+    /// Adds zero to a float, which turns -0.0 into 0.0, and any NaN into the one that is greater than all numbers.
+    pub fn normalize_float(self) -> Self {
+        if !self.data_type.is_floating() || matches!(self.form, Form::Literal(_)) {
+            return self;
+        }
+        Self::new(format!("({} + {})", self.sql, Self::number(0, &self.data_type).sql), self.data_type)
     }
 }
 

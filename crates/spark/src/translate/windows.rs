@@ -9,6 +9,7 @@ use super::scope::Scope;
 use super::value::{Form, Value, join_sql};
 use crate::error::{SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, ExprKind, FrameBound, Literal, SortKey, Window, WindowSpec};
+use crate::syntax::is_listed;
 
 /// The functions that need a window.
 pub(super) const WINDOW_FUNCTIONS: &str =
@@ -27,6 +28,14 @@ fn find_definition<'a>(mut window: &'a Window, scope: Scope<'a>) -> SqlResult<&'
         };
     }
     reject("a window is defined through a chain of other names", "write its definition")
+}
+
+/// Returns whether a call is of one of [`WINDOW_FUNCTIONS`]. Over an ordered window, `any_value` means `first`.
+pub(super) fn is_window_function(call: &Call, scope: Scope<'_>) -> SqlResult<bool> {
+    Ok(match &call.window {
+        Some(window) if call.name == "any_value" => !find_definition(window, scope)?.order_by.is_empty(),
+        _ => is_listed(WINDOW_FUNCTIONS, &call.name),
+    })
 }
 
 fn frame_bound(bound: &FrameBound) -> SqlResult<String> {
@@ -76,7 +85,7 @@ impl Translator<'_> {
     }
 
     pub(super) fn window_function(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Value> {
-        let name = call.name.as_str();
+        let name = if call.name == "any_value" { "first" } else { call.name.as_str() };
         let picks_an_end = name.starts_with("first") || name.starts_with("last");
         let window = match &call.window {
             Some(window) => window,

@@ -23,7 +23,7 @@ pub(super) fn is_used(views: &[SqlView], sql: &str) -> bool {
     views.iter().map(|view| view.sql.as_str()).chain([sql]).any(|sql| strip_spark_prefix(sql).is_some())
 }
 
-/// Returns the views and the query in the default dialect.
+/// Returns the views and the query in the default dialect, and whether the query loses the order of a subquery.
 pub(super) async fn translate_all(
     session: &SessionContext,
     tables: &[SqlTable],
@@ -31,7 +31,7 @@ pub(super) async fn translate_all(
     (sql, path): (&str, &str),
     job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
-) -> Result<(Vec<SqlView>, String), JobError> {
+) -> Result<(Vec<SqlView>, String, bool), JobError> {
     let schemas: Vec<(String, SchemaRef)> = tables
         .iter()
         .map(|table| {
@@ -42,7 +42,7 @@ pub(super) async fn translate_all(
     let mut views = views.to_vec();
     for index in 0..views.len() {
         let mut known_schema = None;
-        if let Some(translated) = catalog.translate(&views[index].sql, &views[index].path)? {
+        if let Some(translated) = catalog.translate(&views[index].sql, &views[index].path, /* is_result */ false)? {
             views[index].sql = translated.sql;
             known_schema = views[index].python.is_none().then_some(translated.schema);
         }
@@ -63,7 +63,10 @@ pub(super) async fn translate_all(
         catalog.tables.retain(|(name, _)| *name != view.name);
         catalog.tables.push((view.name.clone(), Arc::new(schema)));
     }
-    Ok((views, catalog.translate(sql, path)?.map_or_else(|| sql.to_owned(), |translated| translated.sql)))
+    Ok(match catalog.translate(sql, path, /* is_result */ true)? {
+        Some(translated) => (views, translated.sql, translated.loses_order),
+        None => (views, sql.to_owned(), false),
+    })
 }
 
 struct JobCatalog<'a> {
@@ -74,9 +77,9 @@ struct JobCatalog<'a> {
 
 impl JobCatalog<'_> {
     /// Returns `None` if the statement is already in the default dialect.
-    fn translate(&self, sql: &str, path: &str) -> Result<Option<TranslatedQuery>, JobError> {
+    fn translate(&self, sql: &str, path: &str, is_result: bool) -> Result<Option<TranslatedQuery>, JobError> {
         let Some(sql) = strip_spark_prefix(sql) else { return Ok(None) };
-        translate(sql, self).map(Some).map_err(|error| {
+        translate(sql, self, is_result).map(Some).map_err(|error| {
             // A one-line ad-hoc query needs no position.
             let position = error.position(sql).filter(|_| path != JOB_PATH || sql.trim().contains('\n'));
             JobError {

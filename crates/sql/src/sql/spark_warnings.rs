@@ -11,10 +11,12 @@ use datafusion::sql::sqlparser::ast::{
 use crate::walk::visit_expressions;
 
 const SUFFIX: &str = ", or use the Spark dialect";
+/// The only warning about a query in the Spark dialect.
+pub(super) const LOST_ORDER: &str = "the result does not keep the order of a subquery; add ORDER BY to the outer query";
 
 /// Returns whether a warning is one of this module's. They do not depend on the types of columns.
 pub(crate) fn is_dialect_warning(warning: &str) -> bool {
-    warning.ends_with(SUFFIX)
+    warning.ends_with(SUFFIX) || warning.ends_with(LOST_ORDER)
 }
 
 /// Returns one warning for each kind of such an expression in a statement as it was written.

@@ -121,7 +121,7 @@ pub fn adapt<'a>(
             let views = &query.views[..visible_view_count];
             let translated =
                 spark::translate_all(session, &training_tables, views, (&input.query, ""), &job.params, now_ns).await;
-            let Ok((views, sql)) = translated else { return ScoringAdaptation::default() };
+            let Ok((views, sql, _)) = translated else { return ScoringAdaptation::default() };
             model_sql.clone_from(&sql);
             for (statement, translation) in
                 model_statements(query, model_view).zip(views.into_iter().map(|view| view.sql).chain([sql]))
