@@ -27,6 +27,8 @@ struct TimelineState {
     jobs: BTreeMap<JobId, JobRecording>,
     /// The names of the connected workers.
     worker_names: BTreeMap<u64, String>,
+    /// The time at which each connected worker joined.
+    joined_ms: BTreeMap<u64, u64>,
 }
 
 #[derive(Debug, Clone)]
@@ -117,14 +119,17 @@ impl JobTimelines {
         self.lock().jobs.keys().cloned().collect()
     }
 
-    /// Records the name of a new worker.
+    /// Records a new worker.
     pub fn record_join(&self, worker: u64, name: &str) {
-        self.lock().worker_names.insert(worker, abbreviate(name, MAX_WORKER_NAME_CHARS));
+        let mut state = self.lock();
+        state.joined_ms.insert(worker, now().0);
+        state.worker_names.insert(worker, abbreviate(name, MAX_WORKER_NAME_CHARS));
     }
 
     /// Marks a worker's departure in every running job, because it may have had work that it never reported.
     pub fn record_departure(&self, worker: u64, is_drained: bool) {
         let (mut state, key, now_ms) = (self.lock(), LaneKey::Worker(worker), now().0);
+        state.joined_ms.remove(&worker);
         let Some(name) = state.worker_names.remove(&worker) else { return };
         let left_reason = Some(if is_drained { "drained" } else { "lost" }.to_owned());
         let lane = WorkerLane { worker, name, left_ms: Some(now_ms), left_reason, intervals: Vec::new() };
@@ -153,11 +158,13 @@ impl JobTimelines {
 
     /// Marks a step that has just ended as waiting time of its workers. Their work takes precedence, so only the gaps show.
     pub fn record_step(&self, job: &JobId, workers: impl Iterator<Item = u64>, wall_ns: u64) {
-        if let Some(recording) = self.lock().jobs.get_mut(job) {
-            let now_ms = now().0;
-            for worker in workers {
-                recording.histogram.add(LaneKey::Worker(worker), now_ms, wall_ns / 1000, [0, 0, 0, wall_ns / 1000, 0]);
-            }
+        let (mut state, now_ms) = (self.lock(), now().0);
+        let TimelineState { jobs, joined_ms, .. } = &mut *state;
+        let Some(recording) = jobs.get_mut(job) else { return };
+        for worker in workers {
+            let connected_us = joined_ms.get(&worker).map_or(0, |joined| now_ms.saturating_sub(*joined) * 1000);
+            let span_us = connected_us.min(wall_ns / 1000);
+            recording.histogram.add(LaneKey::Worker(worker), now_ms, span_us, [0, 0, 0, span_us, 0]);
         }
     }
 
