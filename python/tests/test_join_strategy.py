@@ -20,17 +20,37 @@ SMALL_JOINS = [
     "JOIN (SELECT x, count(*) AS n FROM facts GROUP BY x) f ON s.k = f.x GROUP BY f.x ORDER BY 1",
     "SELECT s.id, count(f.id) FROM shops s LEFT JOIN facts f ON s.k = f.k AND s.x < f.x GROUP BY 1 ORDER BY 1",
 ]
+BRANCH = "SELECT a.id, b.id AS other, a.k + a.x + b.k + b.x AS x FROM medium a JOIN large b ON a.id = b.id WHERE"
+EQUAL_KEYS = (
+    "SELECT count(*), sum(n) FROM (SELECT b.id, count(*) OVER (PARTITION BY b.id) AS n "
+    "FROM (SELECT * FROM medium WHERE id = 5) a JOIN (SELECT *, id * 1 AS key FROM medium WHERE id = 5) b "
+    "ON a.id = b.key) t JOIN medium USING (id)"
+)
 
 
 class JoinStrategy(Case):
-    def test_small_build_sides_are_hashed(self):
+    def test_replanned_stages_keep_their_partitioning(self):
+        peer, flags = self.write_tables(medium=150_000, large=700_000)
+        # Both filters have the same estimate, but only the sides of the first join are swapped.
+        union = f"{BRANCH} b.id % 3 = 1 UNION ALL {BRANCH} b.id % 500 = 1"
+        # In EQUAL_KEYS, only an earlier stage knows that the keys of the window and of the join are equal.
+        for memory, query in [("256MiB", f"SELECT sum(id), sum(other), sum(x) FROM ({union})"), ("64MiB", EQUAL_KEYS)]:
+            with self.subTest(query), start_cluster(self.folder, 1, 2, memory) as cluster:
+                rows = [tuple(row.values()) for row in cluster.query(query, *flags).to_pylist()]
+                self.assertEqual(rows, peer.sql(query).fetchall())
+
+    def write_tables(self, **sizes):
         rng, peer, flags = np.random.default_rng(49), self.enterContext(duckdb.connect()), []
-        for name, rows in [("shops", 30), ("facts", 2000), ("large", 3_000_000)]:
+        for name, rows in sizes.items():
             k, x = (pa.array(rng.integers(0, top, rows), mask=rng.random(rows) < 0.1) for top in (20, 4))
             table = pa.table({"id": np.arange(rows), "k": k, "x": x})
             pq.write_table(table, self.folder / f"{name}.parquet")
             peer.register(name, table)
             flags.append(f"--table={name}={name}.parquet")
+        return peer, flags
+
+    def test_small_build_sides_are_hashed(self):
+        peer, flags = self.write_tables(shops=30, facts=2000, large=3_000_000)
         for workers, threads in [(1, 1), (2, 2)]:
             with start_cluster(self.folder, workers, threads, "256MiB") as cluster:
                 for query in SMALL_JOINS:

@@ -62,6 +62,8 @@ pub(super) fn base_config() -> SessionConfig {
     options.execution.time_zone = Some(types::UTC.to_owned());
     // Work stealing is on by default, but here it would make a task read files that belong to other tasks.
     options.execution.enable_file_stream_work_stealing = false;
+    // An interleaved union needs equally partitioned branches. If Ballista swaps a join in one, the query never ends.
+    options.optimizer.prefer_existing_union = true;
     options.sql_parser.enable_ident_normalization = false;
     options.execution.skip_physical_aggregate_schema_check = SKIP_AGGREGATE_SCHEMA_CHECK;
     options.optimizer.enable_leaf_expression_pushdown = PUSH_DOWN_FIELD_ACCESSES;

@@ -1,8 +1,8 @@
-//! Resets ordering and equivalence properties above shuffles, and inserts the sorts that are then missing.
+//! Resets ordering and equivalence properties above shuffles, and inserts the sorts and shuffles that are then missing.
 //!
 //! A Ballista shuffle preserves neither the order of rows within a partition nor the knowledge that a column is
-//! constant. DataFusion assumes that both survive a repartition, and can omit a sort that a window or join above it
-//! needs.
+//! constant or equal to another. DataFusion assumes that these survive a repartition, and can omit a sort or a shuffle
+//! that a window or join above it needs.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,9 +12,10 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::{Distribution, EquivalenceProperties, LexOrdering, OrderingRequirements};
+use datafusion::physical_expr::{Distribution, EquivalenceProperties, LexOrdering, OrderingRequirements, Partitioning};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
@@ -27,7 +28,7 @@ use sheaf_sql::unary;
 
 type OptimizerRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
-/// Wraps the DataFusion rule that plans repartitions and sorts, and adds the sorts that are needed once shuffles lose
+/// Wraps the DataFusion rule that plans repartitions and sorts, and adds those that are needed once shuffles lose
 /// their properties.
 #[derive(Debug)]
 pub(crate) struct ResetPropertiesAfterShuffle(pub(crate) OptimizerRule);
@@ -36,10 +37,14 @@ impl PhysicalOptimizerRule for ResetPropertiesAfterShuffle {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let plan = plan.transform_up(|node| hide_small_row_counts(node, config))?.data;
         let plan = self.0.optimize(plan, config)?;
-        // Wrap each shuffle so that the operators above it see no inherited properties, and add the missing sorts
+        // Wrap each shuffle so that the operators above it see no inherited properties, and add what is missing
         // bottom-up.
         let sorted = plan.transform_up(|node| {
-            let node = insert_missing_sorts(node)?;
+            let mut node = insert_missing_sorts(insert_missing_shuffles(node)?)?;
+            // Ballista may move either side of a hash join into a stage of its own.
+            if node.is::<HashJoinExec>() {
+                node = node.map_children(|side| Ok(Transformed::yes(Arc::new(ResetPropertiesExec::new(side)) as _)))?.data;
+            }
             let is_shuffle =
                 node.is::<RepartitionExec>() || node.is::<CoalescePartitionsExec>() || node.is::<SortPreservingMergeExec>();
             Ok(Transformed::yes(if is_shuffle { Arc::new(ResetPropertiesExec::new(node)) } else { node }))
@@ -83,6 +88,25 @@ fn hide_small_row_counts(node: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -
             })?;
         Ok(if should_hide { Transformed::yes(Arc::new(ResetPropertiesExec::new(input)) as _) } else { Transformed::no(input) })
     })
+}
+
+/// Inserts a shuffle below `node` for each input that is not known to be partitioned by the required keys.
+///
+/// Ballista would add a repartition inside the stage instead, which changes the number of partitions within a task.
+fn insert_missing_shuffles(node: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let mut requirements = node.input_distribution_requirements().into_per_child().into_iter();
+    // The sides of a join must be partitioned by all their keys.
+    let allow_subset = node.children().len() == 1;
+    let transformed = node.map_children(|input| {
+        let partitioning = input.output_partitioning().clone();
+        let unmet = requirements
+            .next()
+            .filter(|required| !partitioning.satisfaction(required, input.equivalence_properties(), allow_subset).is_satisfied());
+        let Some(Distribution::KeyPartitioned(keys)) = unmet else { return Ok(Transformed::no(input)) };
+        let shuffle = RepartitionExec::try_new(input, Partitioning::Hash(keys, partitioning.partition_count()))?;
+        Ok(Transformed::yes(Arc::new(ResetPropertiesExec::new(Arc::new(shuffle))) as Arc<dyn ExecutionPlan>))
+    });
+    Ok(transformed?.data)
 }
 
 /// Inserts a sort below `node` for each input that does not satisfy a hard ordering requirement.
