@@ -218,6 +218,9 @@ class NestedModels(ScoringCase):
         with self.served("tagged") as url:
             np.testing.assert_array_equal(self.invoke(url, "tagged", json={"dataframe_records": records}), expected)
             np.testing.assert_array_equal(self.invoke(url, "tagged", data=stream(rows), headers=ARROW), expected)
+            texts = {name: [json.dumps(record[name]) for record in records] for name in records[0]}
+            csv = {"data": pl.DataFrame(texts).write_csv(), "headers": {"Content-Type": "text/csv"}}
+            np.testing.assert_array_equal(self.invoke(url, "tagged", **csv), expected)
             for person, message in [({"agee": 3}, "`agee` but no `age`"), ({"age": 0.5}, "row 2"), ([], "row 2")]:
                 body = {"dataframe_records": [records[0], {**records[1], "person": person}]}
                 self.assertIn(message, self.post(f"{url}/models/tagged/invocations", 400, json=body).text)

@@ -6,6 +6,7 @@ import pyarrow as pa
 from numpy.testing import assert_allclose
 from program import Case, stream
 from query_cluster import start_cluster
+from sklearn.utils import murmurhash3_32
 
 # The options of each model, and the columns that it is trained on.
 MODELS = [
@@ -44,6 +45,22 @@ class SqlModelLifecycle(Case):
                     self.assertNotIn(None, evaluated.to_pylist()[0].values())
             calls = " + ".join(["predict('m2', *)"] * 101)
             self.assertIn("more than 100", cluster.run(f'sql "SELECT {calls} FROM t" {table}', code=2).stderr)
+
+    def test_a_spark_model_scores_lists_at_their_training_width(self):
+        codes = pa.array([[number] for number in range(200)], pa.list_(pa.int32()))
+        rows = pa.table({"codes": codes, "y": self.rows["y"]})
+        # Spark's `hash` of an INT differs from that of a BIGINT.
+        prepare = "SELECT pmod(hash(codes[0]), 10) AS bucket, y FROM rows"
+        linear = {"columns": {"target": "y"}, "train": {"algorithm": "linear"}}
+        buckets = [murmurhash3_32(number, seed=42) % 10 for number in range(200)]
+        expected = np.polyval(np.polyfit(buckets, self.rows["y"], 1), buckets)
+        # A LIMIT makes the query engine read the file.
+        for name, suffix in [("engine", " ORDER BY y LIMIT 200"), ("direct", "")]:
+            self.train(name, rows.to_pandas(), dialect="spark", prepare=prepare + suffix, **linear)
+            self.sheaf(f"predict {name} --table rows={name}.parquet --to {name}")
+            assert_allclose(sorted(pd.read_parquet(self.folder / name)["prediction"]), sorted(expected), atol=1e-5)
+        piped = self.sheaf("predict direct --table rows=- --to -", given=stream(rows)).stdout
+        assert_allclose(pa.ipc.open_stream(piped).read_all()["prediction"], expected, atol=1e-5)
 
     def test_called_models_are_previewed_reproduced_and_exported(self):
         linear = {"columns": {"target": "y"}, "train": {"algorithm": "linear"}}
