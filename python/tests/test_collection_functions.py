@@ -11,7 +11,7 @@ from query_cluster import start_cluster
 from spark_harness import is_close
 
 ROWS = 600
-WIDE_FILTER = "FROM t WHERE k > 1 OR x > 0 OR js IS NULL ORDER BY id"
+WIDE_FILTER = "FROM t WHERE k > 1 OR x > 0 OR js IS NULL ORDER BY length(js) > 30, id"
 FRAME = "OVER (PARTITION BY k ORDER BY id ROWS 3 PRECEDING)"
 # Each entry has the clauses after the SELECT list, and pairs of equivalent expressions for Sheaf and DuckDB.
 QUERIES = [
@@ -75,9 +75,10 @@ class CollectionFunctions(Case):
             folder = self.folder / str(workers)
             folder.mkdir()
             generator.shuffle(rows)
-            pq.write_table(pa.Table.from_pylist(rows), folder / "t.parquet", row_group_size=100)
+            for part in range(workers):
+                pq.write_table(pa.Table.from_pylist(rows[part::workers]), folder / f"{part}.parquet")
             with start_cluster(folder, workers, workers, "512MiB") as cluster:
-                tables = [cluster.query(write_query(*query, 0), "--table=t=t.parquet") for query in QUERIES]
+                tables = [cluster.query(write_query(*query, 0), "--table=t=*.parquet") for query in QUERIES]
             results.append([table.to_pydict() for table in tables])
         self.assertEqual(*results)
         with duckdb.connect() as peer:

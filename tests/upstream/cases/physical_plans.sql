@@ -137,7 +137,7 @@ SELECT x FROM float_parts ORDER BY x DESC NULLS LAST LIMIT 1;
 
 -- case: comparison_in_window_key
 -- No sort satisfies a window whose key compares an expression of unknown range.
--- workaround: crates/sql/src/workarounds/window_keys.rs
+-- workaround: crates/sql/src/workarounds/sort_key_ranges.rs
 -- actual: error: does not satisfy
 -- correct: 3; 3; 3
 SELECT count(*) OVER (PARTITION BY x % 7 > 0) FROM items;

@@ -24,6 +24,6 @@ pub(crate) mod pushdown_guards;
 pub(crate) mod require_single_partition;
 pub(crate) mod reset_equivalence_properties;
 pub(crate) mod simplifier_guards;
+pub(crate) mod sort_key_ranges;
 pub(crate) mod to_timestamp;
 pub mod window_ignore_nulls;
-pub(crate) mod window_keys;

@@ -51,7 +51,8 @@ impl AnalyzerRule for DeterminismRule {
             allow_unordered_limit: self.allow_unordered_limit,
         };
         let plan = plan.rewrite_with_subqueries(&mut rewriter)?.data;
-        limit::make_result_order_total(plan)
+        let plan = limit::make_result_order_total(plan)?;
+        Ok(plan.transform_up_with_subqueries(crate::workarounds::sort_key_ranges::rewrite_sort)?.data)
     }
 }
 

@@ -23,8 +23,8 @@ use super::required_columns::{RequiredColumns, required_input_columns};
 use super::tie_breaking::break_ties_by_columns;
 use crate::functions::{min_max_total_order, sorted_distinct_agg};
 use crate::optimizer::restore_schema;
+use crate::workarounds::sort_key_ranges::ProjectedKeys;
 use crate::workarounds::window_ignore_nulls::with_null_treatment;
-use crate::workarounds::window_keys::ProjectedKeys;
 
 /// Window functions that number rows or select one.
 const ROW_BASED_FUNCTIONS: [&str; 8] =
@@ -76,7 +76,7 @@ fn rewrite_call(expr: Expr, node: &Window, required: &RequiredColumns, keys: &mu
     if needs_total_order && !crate::relations::asof::is_timeline(node) {
         make_order_total(&mut call, node, required)?;
     }
-    keys.extract(&mut call)?;
+    keys.extract(&mut call.params.partition_by, &mut call.params.order_by)?;
     adapt_for_sliding_frame(&mut call)?;
     sheaf_spark::aggregates::inline_window_options(&mut call, &node.window_expr)?;
     inline_call_options(&mut call)?;

@@ -1,24 +1,37 @@
-//! Computes the window keys that contain a comparison in a projection below the window.
+//! Computes the keys that contain a comparison in a projection below their sort or window.
 //!
 //! To decide whether its input is sorted by a key such as `length(s) > 2`, DataFusion 55 compares the ranges of the two
-//! operands. That fails if one range is unknown, so no sort satisfies the window and the plan is rejected (unreported).
+//! operands. That fails if one range is unknown, so no sort satisfies a window or a merge, and planning fails (unreported).
 
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::TreeNode;
-use datafusion::logical_expr::expr::WindowFunction;
-use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, ident};
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, SortExpr, ident};
 
-/// The keys that the calls of one window node read from extra columns.
+use crate::optimizer::restore_schema::restore_columns;
+
+/// Rewrites a sort, and leaves other nodes alone.
+pub(crate) fn rewrite_sort(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let LogicalPlan::Sort(mut sort) = plan else { return Ok(Transformed::no(plan)) };
+    let mut keys = ProjectedKeys::default();
+    keys.extract(&mut [], &mut sort.expr)?;
+    if keys.0.is_empty() {
+        return Ok(Transformed::no(LogicalPlan::Sort(sort)));
+    }
+    let original_schema = Arc::clone(sort.input.schema());
+    sort.input = keys.append_to(sort.input)?;
+    restore_columns(LogicalPlan::Sort(sort), &original_schema).map(Transformed::yes)
+}
+
+/// The keys that one node reads from extra columns.
 #[derive(Default)]
 pub(crate) struct ProjectedKeys(Vec<Expr>);
 
 impl ProjectedKeys {
-    /// Replaces the affected keys of a call by columns.
-    pub(crate) fn extract(&mut self, call: &mut WindowFunction) -> Result<()> {
-        let order_keys = call.params.order_by.iter_mut().map(|key| &mut key.expr);
-        for key in call.params.partition_by.iter_mut().chain(order_keys) {
+    /// Replaces the affected keys by columns.
+    pub(crate) fn extract(&mut self, partition_by: &mut [Expr], order_by: &mut [SortExpr]) -> Result<()> {
+        for key in partition_by.iter_mut().chain(order_by.iter_mut().map(|key| &mut key.expr)) {
             if key.exists(|part| Ok(compares_ranges(part)))? && !key.contains_outer() {
                 let index = self.0.iter().position(|known| *known == *key).unwrap_or(self.0.len());
                 let original = std::mem::replace(key, ident(column_name(index)));
@@ -30,7 +43,7 @@ impl ProjectedKeys {
         Ok(())
     }
 
-    /// Adds the extra columns to the input of the window.
+    /// Adds the extra columns to the input of the node.
     pub(crate) fn append_to(self, input: Arc<LogicalPlan>) -> Result<Arc<LogicalPlan>> {
         if self.0.is_empty() {
             return Ok(input);
@@ -42,7 +55,7 @@ impl ProjectedKeys {
 }
 
 fn column_name(index: usize) -> String {
-    format!("__window_key_{index}")
+    format!("__projected_key_{index}")
 }
 
 /// Returns whether an expression is, or may be simplified to, an operator that needs the ranges of its operands.
