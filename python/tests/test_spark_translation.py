@@ -1,9 +1,11 @@
 """The Spark dialect with the rest of Sheaf: scoring, partition pruning, limits, and the default dialect's warnings."""
 
 import subprocess
+from math import nan
 
 import pandas as pd
 import pyarrow as pa
+import pyarrow.parquet as pq
 from numpy.testing import assert_allclose
 from program import PROGRAM, Case, stream
 
@@ -39,6 +41,15 @@ class SparkTranslation(Case):
         ]:
             with self.subTest(message):
                 self.assertIn(message, self.sql(statement, "--dialect=spark", code=2).stderr.decode())
+
+    def test_signed_nan_and_unsigned_integers_compare_as_in_spark(self):
+        pq.write_table(pa.table({"x": [-nan, 1.0], "u": pa.array([1, 2], pa.uint8())}), self.folder / "odd.parquet")
+        done = self.sql("SELECT x > 5 AS a, u - 3 AS b FROM t ORDER BY x", "--dialect=spark", "--table=t=odd.parquet")
+        self.assertEqual(pa.ipc.open_stream(done.stdout).read_all().to_pydict(), {"a": [False, True], "b": [-1, -2]})
+
+    def test_losing_the_order_of_a_subquery_is_a_warning(self):
+        done = self.sql("SELECT * FROM (SELECT id FROM range(3) ORDER BY id DESC)", "--dialect=spark")
+        self.assertIn(b"order of a subquery", done.stderr)
 
     def test_only_the_default_dialect_warns(self):
         statement = r"SELECT log(10) AS a, regexp_replace('a1', '\\d', '') AS b, substring('abc', 0, 2) AS c"

@@ -23,6 +23,13 @@ SELECT k, explode(sequence(min(n), max(n))) FROM t GROUP BY k
 SELECT window.start, window.end, count(*) AS c FROM t GROUP BY window(ts, '1 day', '10 hours', '5 minutes')
 SELECT * FROM (SELECT b, k, i FROM t) PIVOT (count(i) AS c, sum(i) FOR k IN (1 AS one, 3, NULL))
 SELECT * FROM (SELECT id, k, l FROM t) UNPIVOT (v FOR name IN (k, l AS big))
+-- One sample of each larger rewrite; edge_cases_full has more.
+each: {rank() OVER (ORDER BY x - x)|rank() OVER (ORDER BY y * 0)|count(*) OVER (PARTITION BY y * 0)|count(*) OVER (PARTITION BY array(y * 0))}
+rejected in quotes: SELECT 'a${absent}b' AS c, '$\{x}' AS z
+SELECT count_if(k IN (SELECT k FROM u)) AS c, avg(int(k IN (SELECT k FROM u))) AS z FROM t
+SELECT id FROM (SELECT id, b, if(b, num, s) AS z FROM t) WHERE b AND int(z) > 0 AND z < 5
+each: {n <> 0 AND i / n > 1 AND b AND 1 / n < 1|b OR n = 0 OR i / n > 10 OR k = 1|n = 0 OR (b AND i / n > 4)}
+SELECT g.z, size(array(g)) AS w, count(*) AS c FROM (SELECT struct(y * 0 AS z) AS g FROM t) GROUP BY g HAVING g.z = 0
 -- Rejections.
 error: SELECT k FROM t, u
 rejected hash_random: SELECT rand()
