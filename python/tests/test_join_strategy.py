@@ -30,9 +30,9 @@ EQUAL_KEYS = (
 
 class JoinStrategy(Case):
     def test_replanned_stages_keep_their_partitioning(self):
-        peer, flags = self.write_tables(medium=150_000, large=700_000)
+        peer, flags = self.write_tables(medium=200_000, large=900_000)
         # Both filters have the same estimate, but only the sides of the first join are swapped.
-        union = f"{BRANCH} b.id % 3 = 1 UNION ALL {BRANCH} b.id % 500 = 1"
+        union = f"{BRANCH} b.x % 3 = 0 UNION ALL {BRANCH} b.k % 50 = 1"
         # In EQUAL_KEYS, only an earlier stage knows that the keys of the window and of the join are equal.
         for memory, query in [("256MiB", f"SELECT sum(id), sum(other), sum(x) FROM ({union})"), ("64MiB", EQUAL_KEYS)]:
             with self.subTest(query), start_cluster(self.folder, 1, 2, memory) as cluster:
