@@ -23,7 +23,7 @@ class SparkTranslation(Case):
         sections = {"columns": {"target": "y"}, "train": {"algorithm": "linear"}}
         self.train("halves", rows, dialect="spark", prepare=prepare, **sections)
         piped = self.sheaf("predict halves --table rows=- --to -", given=stream(pd.DataFrame({"Size": [1, 0, 7]})))
-        assert_allclose(pa.ipc.open_stream(piped.stdout).read_pandas()["prediction"], [1.5, 10.5], atol=1e-4)
+        assert_allclose(pa.ipc.open_stream(piped.stdout).read_pandas()["prediction"], [1.5, nan, 10.5], atol=1e-4)
 
     def test_partitions_are_pruned_with_fractional_division(self):
         pd.DataFrame({"part": [2, 3, 4], "v": [20, 30, 40]}).to_parquet(self.folder / "t", partition_cols=["part"])
