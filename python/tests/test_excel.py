@@ -2,6 +2,7 @@
 
 import datetime
 import random
+import struct
 import zipfile
 
 import openpyxl
@@ -35,6 +36,30 @@ def to_cells(rows):
     return [list(rows[0]), *(list(map(naive, row.values())) for row in rows)]
 
 
+def write_binary_workbook(path, name, numbers):
+    """Writes one column as .xlsb, which neither library can. The record types are those of MS-XLSB."""
+
+    def record(kind, content=b""):
+        return bytes([kind] if kind < 128 else [kind, 1]) + bytes([len(content)]) + content
+
+    def text(value):
+        return struct.pack("<I", len(value)) + value.encode("utf-16-le")
+
+    def link(kind, target):
+        kind = f"http://schemas.openxmlformats.org/officeDocument/2006/relationships/{kind}"
+        return f'<Relationships><Relationship Id="r" Type="{kind}" Target="{target}"/></Relationships>'
+
+    cells = [record(6, bytes(8) + text(name)), *(record(5, struct.pack("<8xd", number)) for number in numbers)]
+    rows = b"".join(record(0, struct.pack("<I13x", row)) + cell for row, cell in enumerate(cells))
+    start = record(129) + record(148, struct.pack("<4I", 0, len(numbers), 0, 0)) + record(145)
+    sheets = record(143) + record(156, bytes(8) + text("r") + text("rows")) + record(144)
+    with zipfile.ZipFile(path, "w") as book:
+        book.writestr("_rels/.rels", link("officeDocument", "xl/workbook.bin"))
+        book.writestr("xl/_rels/workbook.bin.rels", link("worksheet", "worksheets/sheet1.bin"))
+        book.writestr("xl/workbook.bin", record(131) + sheets + record(132))
+        book.writestr("xl/worksheets/sheet1.bin", start + rows + record(146) + record(130))
+
+
 class Workbooks(FormatCase):
     def save(self, name, epoch=None, **sheets):
         book = openpyxl.Workbook()
@@ -59,6 +84,10 @@ class Workbooks(FormatCase):
         book.save(self.folder / "books/old.xls")
         self.put("books/~$windows.xlsx", b"the lock file of an open workbook")
         self.assertEqual(self.query("SELECT * FROM t ORDER BY id", "books")[0], [row for part in parts for row in part])
+
+    def test_a_binary_workbook(self):
+        write_binary_workbook(self.folder / "binary.xlsb", "é", [1.5, -2.25])
+        self.assertEqual(self.sheaf("data head binary.xlsb -o csv").stdout.decode().split(), ["é", "1.5", "-2.25"])
 
     def test_sheet_and_header_options(self):
         cells = [["Sales"], [], ["a", "a", None], [1, "#DIV/0!", datetime.time(9, 30)], [], [2, 2.5, None]]
