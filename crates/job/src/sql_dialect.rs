@@ -1,4 +1,4 @@
-//! SQL dialects. A query in Spark's dialect starts with a marker, so its dialect is stored wherever its text is.
+//! SQL dialects. A query or expression in Spark's dialect starts with a marker, so its dialect is stored with its text.
 
 /// The dialect of a query.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -37,6 +37,12 @@ impl SqlDialect {
             }
         }
         (Self::Spark, rest.strip_prefix(' ').unwrap_or(rest))
+    }
+
+    /// Puts an expression between two pieces of SQL that are valid in its dialect. The marker stays at the start.
+    pub fn enclose(before: &str, expression: &str, after: &str) -> String {
+        let (dialect, text) = Self::split(expression);
+        dialect.mark(&format!("{before}{text}{after}"))
     }
 
     /// Returns whether a name occurs anywhere in a query. Spark's dialect ignores case.

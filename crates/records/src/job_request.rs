@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_dataflow::score::{pipeline_features, set_scoring_input};
 use sheaf_job::features::python::max_shard_rows;
-use sheaf_job::{ColumnRoles, EvaluateSpec, Job, JobError, JobParam, LabelUse, PredictSection, TableSpec, WriteMode, WriteSpec};
+use sheaf_job::{ColumnRoles, EvaluateSpec, Job, JobError, JobParam, LabelUse, PredictSection, SqlDialect, TableSpec, WriteMode, WriteSpec};
 
 pub use crate::predict_request::PredictRequest;
 pub use crate::registry::ModelId;
@@ -354,10 +354,11 @@ fn prediction_input_job(job: &Job, section: &PredictSection) -> Result<Job, JobE
         }
         (None, Some(_), None) => input_job.tables.last().map(|t| t.name.clone()).unwrap_or_default(),
     };
-    let select_all = format!("SELECT * FROM \"{source_table}\"");
+    let (dialect, _) = SqlDialect::split(section.filter.as_deref().unwrap_or_default());
+    let select_all = format!("SELECT * FROM {}", dialect.quote(&source_table));
     // The predicate gets its own lines, so that a trailing SQL comment cannot hide the closing parenthesis.
     input_job.prepare = Some(match &section.filter {
-        Some(predicate) => format!("{select_all} WHERE (\n{predicate}\n)"),
+        Some(predicate) => SqlDialect::enclose(&format!("{select_all} WHERE (\n"), predicate, "\n)"),
         None => select_all,
     });
     if let (Some(input), Some(_), Some(query)) = (&mut input_job.scoring, &section.from, &input_job.prepare) {

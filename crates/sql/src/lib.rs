@@ -5,6 +5,7 @@
 pub mod blocking;
 pub mod bundle_schema;
 mod column_references;
+pub mod conditional_calls;
 pub mod deadline;
 pub mod functions;
 mod lambda_syntax;

@@ -4,15 +4,20 @@
 //! change the structure of that query.
 
 use sheaf_job::JobError;
+use sheaf_spark::dialect::strip_spark_prefix;
+use sheaf_spark::syntax::check_expression;
 
 use crate::nesting_limit;
 use crate::nesting_limit::MAX_SQL_BYTES;
-use crate::sql::message;
+use crate::sql::{message, spark};
 use crate::workarounds::distinct_from_precedence;
 
 /// Checks that `sql` is a single SQL expression. `path` is the job file key that errors point to. Column and function
 /// names are resolved later, when the query is planned.
 pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
+    if let Some(sql) = strip_spark_prefix(sql) {
+        return check_expression(sql).map_err(|e| spark::to_job_error(e, path));
+    }
     if sql.len() > MAX_SQL_BYTES {
         return Err(JobError::at(
             path,
@@ -42,6 +47,7 @@ mod tests {
             ["", "a >", "a > 1) OR (1 = 1", "a > 1; SELECT 2", "a > 1 UNION SELECT 2", "a > 1 AS b", "a /* b", "a ORDER BY b"]
         {
             assert!(check(bad, "p").is_err(), "{bad}");
+            assert!(check(&sheaf_job::SqlDialect::Spark.mark(bad), "p").is_err(), "{bad}");
         }
     }
 }

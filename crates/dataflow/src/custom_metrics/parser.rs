@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use datafusion::sql::parser::DFParserBuilder;
 use datafusion::sql::sqlparser::ast::{DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, UnaryOperator};
-use sheaf_job::{JobError, JobParam};
+use sheaf_job::{JobError, JobParam, SqlDialect};
 use sheaf_learn::metrics::formula::{FUNCTIONS, MetricFormula};
 use sheaf_sql::nesting_limit::MAX_SQL_DEPTH;
 use sheaf_sql::predicate;
-use sheaf_sql::sql::message;
+use sheaf_sql::sql::{message, spark};
 
 const AGGREGATES: [&str; 6] = ["sum", "avg", "mean", "count", "min", "max"];
 /// Maximum nesting depth of a formula, which is serialized as JSON.
@@ -24,13 +24,17 @@ pub fn parse_formula(
     params: &BTreeMap<String, JobParam>,
     terms: &mut Vec<String>,
 ) -> Result<MetricFormula, JobError> {
+    let (dialect, sql) = SqlDialect::split(sql);
+    let quoted = (dialect == SqlDialect::Spark).then(|| spark::quote_metric_terms(sql, path)).transpose()?;
+    let sql = quoted.as_deref().unwrap_or(sql);
     predicate::check(sql, path).map_err(|error| error.hint("write one expression, as in `avg(abs(prediction - target))`"))?;
     let parser = DFParserBuilder::new(sql).with_recursion_limit(MAX_SQL_DEPTH).build();
     let parsed = parser.and_then(|mut parser| parser.parse_into_expr()).map_err(|e| JobError::at(path, message(&e)))?;
-    FormulaParser { path, params, terms }.parse(&parsed.expr, 0)
+    FormulaParser { dialect, path, params, terms }.parse(&parsed.expr, 0)
 }
 
 struct FormulaParser<'a> {
+    dialect: SqlDialect,
     path: &'a str,
     params: &'a BTreeMap<String, JobParam>,
     terms: &'a mut Vec<String>,
@@ -88,6 +92,9 @@ impl FormulaParser<'_> {
         let filter = function.filter.as_deref();
         if AGGREGATES.contains(&name.as_str()) {
             return Ok(match (&list.args[..], name.as_str()) {
+                ([FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Value(term)))], _) if self.dialect == SqlDialect::Spark => {
+                    term.value.clone().into_string().map(|term| self.aggregate(&name, &SqlDialect::Spark.mark(&term), None))
+                }
                 ([FunctionArg::Unnamed(FunctionArgExpr::Wildcard)], "count") => Some(self.aggregate(&name, "1", filter)),
                 ([FunctionArg::Unnamed(FunctionArgExpr::Expr(inner))], "count") => {
                     Some(self.aggregate(&name, &format!("CASE WHEN ({inner}) IS NOT NULL THEN 1 END"), filter))
@@ -118,6 +125,11 @@ impl FormulaParser<'_> {
             self.terms.len() - 1
         });
         match name {
+            // In Spark, the sum of no values is null, as is 0 / 0 in a formula.
+            "sum" if self.dialect == SqlDialect::Spark => {
+                let zero_or_null = MetricFormula::Call("/".to_owned(), vec![MetricFormula::Number(0.0), MetricFormula::Count(term)]);
+                MetricFormula::Call("+".to_owned(), vec![MetricFormula::Sum(term), zero_or_null])
+            }
             "sum" => MetricFormula::Sum(term),
             "count" => MetricFormula::Count(term),
             "min" => MetricFormula::Min(term),

@@ -17,11 +17,13 @@ use datafusion::prelude::SessionContext;
 use sheaf_formats::types::UTC;
 use sheaf_job::features::schema::{format_name_list, suggest_name};
 use sheaf_job::features::{PlannedExpression, SqlExpressionPlanner};
-use sheaf_job::{JobError, JobParam};
+use sheaf_job::{JobError, JobParam, SqlDialect};
 use sheaf_sql::functions::CLOCK_FUNCTIONS;
 use sheaf_sql::nesting_limit;
 use sheaf_sql::session::create_session;
 use sheaf_sql::sql::plan_expression;
+use sheaf_sql::sql::spark::{self, BoundExpression};
+use sheaf_sql::conditional_calls::expand_conditional_calls;
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
 use crate::features::FitError;
@@ -65,8 +67,8 @@ pub(crate) fn plan(
     params: &BTreeMap<String, JobParam>,
 ) -> Result<PlannedExpression, JobError> {
     let schema = schema_of(columns);
-    let (expr, used_params) = bind(session, path, sql, &schema, params)?;
-    let mut reads: Vec<String> = Vec::new();
+    let (dialect, sql) = SqlDialect::split(sql);
+    let BoundExpression { expr, params: used_params, named_columns: mut reads } = bind(session, path, dialect, sql, &schema, params)?;
     expr.apply(|e| {
         if let Expr::Column(column) = e
             && !reads.contains(&column.name)
@@ -95,7 +97,8 @@ pub(crate) fn compile(
     ty: FeatureType,
 ) -> Result<CompiledExpression, FitError> {
     let schema = schema_of(columns);
-    let (expr, _) = bind(session, path, sql, &schema, params)?;
+    let (dialect, sql) = SqlDialect::split(sql);
+let expr = bind(session, path, dialect, sql, &schema, params)?.expr;
     let physical = to_physical(session, expr, &schema).map_err(|e| planning_error(path, sql, &e, columns))?;
     Ok(CompiledExpression { text: sql.to_string(), schema, physical, ty })
 }
@@ -117,26 +120,32 @@ fn schema_of(columns: &[(String, FeatureType)]) -> SchemaRef {
     Arc::new(Schema::new(columns.iter().map(|(n, t)| Field::new(n, t.to_arrow(), true)).collect::<Vec<_>>()))
 }
 
-/// Parses `sql`, rejects anything that is not row-wise, and substitutes parameter values. Also returns the names of the
-/// parameters used.
+/// Parses `sql`, rejects anything that is not row-wise, and substitutes parameter values.
 fn bind(
     session: &SessionContext,
     path: &str,
+    dialect: SqlDialect,
     sql: &str,
     schema: &SchemaRef,
     params: &BTreeMap<String, JobParam>,
-) -> Result<(Expr, Vec<String>), JobError> {
+) -> Result<BoundExpression, JobError> {
     if sql.len() > MAX_EXPRESSION_BYTES {
         return Err(JobError::at(path, format!("expression of {} bytes is too long", sql.len())).hint("at most 64 KiB"));
     }
-    nesting_limit::check(sql, path)?;
     let columns: Vec<(String, FeatureType)> =
         schema.fields().iter().filter_map(|f| Some((f.name().clone(), FeatureType::from_arrow(f.data_type())?))).collect();
     let df_schema = DFSchema::try_from(Arc::clone(schema)).map_err(|e| planning_error(path, sql, &e, &columns))?;
-    let parsed = plan_expression(session, sql, &df_schema);
-    let expr = parsed.map_err(|e| planning_error(path, sql, &e, &columns))?;
+    let bound = match dialect {
+        SqlDialect::Spark => spark::bind_expression(session, sql, &df_schema, params, path)?,
+        SqlDialect::Sheaf => {
+            nesting_limit::check(sql, path)?;
+            let expr = plan_expression(session, sql, &df_schema).map_err(|e| planning_error(path, sql, &e, &columns))?;
+            let (expr, params) = substitute_params(expr, path, sql, params, &columns)?;
+            BoundExpression { expr, params, named_columns: Vec::new() }
+        }
+    };
     let mut rejection = None;
-    expr.apply(|e| {
+    bound.expr.apply(|e| {
         rejection = rejection.take().or_else(|| unsupported_reason(e));
         Ok(if rejection.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })
@@ -144,7 +153,7 @@ fn bind(
     if let Some((message, hint)) = rejection {
         return Err(JobError::at(path, message).hint(hint));
     }
-    substitute_params(expr, path, sql, params, &columns)
+    Ok(bound)
 }
 
 /// Replaces `$name` placeholders with literals. Also returns the names of the parameters used.
@@ -206,7 +215,8 @@ fn unsupported_reason(expr: &Expr) -> Option<(String, &'static str)> {
 }
 
 fn to_physical(session: &SessionContext, expr: Expr, schema: &SchemaRef) -> Result<Arc<dyn PhysicalExpr>, DataFusionError> {
-    session.create_physical_expr(expr, &DFSchema::try_from(Arc::clone(schema))?)
+    let schema = DFSchema::try_from(Arc::clone(schema))?;
+    session.create_physical_expr(expand_conditional_calls(expr, &schema)?, &schema)
 }
 
 /// Converts a DataFusion error to a job error at `path`, without the backtrace.

@@ -15,7 +15,6 @@ use super::suggest::{did_you_mean, normalize_name};
 use super::yaml::{YamlEntry, YamlNode, YamlScalar, YamlScalarStyle, YamlValue, describe_scalar, resolve_scalar, shorten};
 use super::{JobDiagnostic, JobOverrides, SourceSpan, SpanMap};
 use crate::SqlDialect;
-use crate::checks::is_query;
 use crate::features::step::ParsedArguments;
 
 /// The keys that a YAML map may contain.
@@ -88,7 +87,7 @@ pub struct JobFileReader<'s> {
     text: &'s str,
     pub overrides: &'s JobOverrides,
     pub params: ParamScope,
-    /// The dialect of the job's queries.
+    /// The dialect of the job's queries and expressions.
     pub dialect: SqlDialect,
     /// The errors found so far.
     pub diagnostics: Vec<JobDiagnostic>,
@@ -347,25 +346,12 @@ impl<'s> JobFileReader<'s> {
             self.report_expected(node, path, "a SQL string");
             return None;
         }
-        let sql = self.apply_dialect(text.trim(), node, path);
+        let sql = self.dialect.mark(text.trim());
         for (name, message, hint) in self.params.placeholder_errors(&sql) {
             let span = self.locate(node, &name).unwrap_or_else(|| self.span_of(path, node));
             self.error(span, path, message).set_hint(hint);
         }
         Some(sql)
-    }
-
-    /// Marks a query with the job's dialect. An expression is always in the default dialect, which a note points out.
-    fn apply_dialect(&mut self, sql: &str, node: &YamlNode, path: &str) -> String {
-        let is_check_query = path.starts_with("checks") && !path.ends_with(".where") && is_query(sql);
-        if is_check_query || path == "prepare" || path.starts_with("tables.") || path.starts_with("predict.tables.") {
-            return self.dialect.mark(sql);
-        }
-        if self.dialect == SqlDialect::Spark {
-            let span = self.span_of(path, node);
-            self.note(span, path, "this expression is in the default dialect, because `dialect` applies only to whole queries");
-        }
-        sql.to_owned()
     }
 
     /// Finds the source location of a substring of a scalar.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::duration::JobDuration;
 use crate::features::time_zone::TimeZoneSpec;
-use crate::{JobError, TableSpec};
+use crate::{JobError, SqlDialect, TableSpec};
 
 /// The name of the section in job files and messages.
 pub(crate) const SECTION: &str = "point_in_time";
@@ -136,7 +136,7 @@ pub struct HistoryQuery {
 
 impl HistorySpec {
     /// Returns the view that a job stores.
-    pub(crate) fn to_view(&self) -> Result<TableSpec, JobError> {
+    pub fn to_view(&self) -> Result<TableSpec, JobError> {
         let spec = serde_json::to_string(self).map_err(|e| JobError::at(NAME, e.to_string()))?;
         let generic_sql = self.to_sql(&|_, _| None)?.sql;
         let names = self.sources.iter().flat_map(|source| source.features.iter().map(|f| f.column_name(&source.table.name)));
@@ -156,6 +156,13 @@ impl HistorySpec {
             JobError::at(NAME, format!("cannot read the stored `{SECTION}` section: {e}"))
                 .hint("use the version of Sheaf that stored it, or a newer one")
         })
+    }
+
+    /// Returns the filters that are in Spark's dialect, each with the name of its table. They must be translated before
+    /// the view is planned.
+    pub fn spark_filters(&mut self) -> Vec<(&str, &mut String)> {
+        let filters = self.sources.iter_mut().filter_map(|source| Some((source.table.name.as_str(), source.filter.as_mut()?)));
+        filters.filter(|(_, filter)| SqlDialect::split(filter).0 == SqlDialect::Spark).collect()
     }
 
     /// Generates the view's SQL for the given column types.

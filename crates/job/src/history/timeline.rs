@@ -9,7 +9,7 @@
 use super::calendar::WeeklyOffsets;
 use super::columns::ColumnReader;
 use super::{ColumnTypes, EventFeature, EventSource, HistorySpec, LookbackWindow, NAME, quote_name, quote_string};
-use crate::JobError;
+use crate::{JobError, SqlDialect};
 use crate::features::time_zone::TimeZoneSpec;
 
 /// Helper column that orders the timeline by timestamp.
@@ -100,7 +100,11 @@ impl Timeline<'_> {
         columns.push(format!("{time} + INTERVAL '1 nanosecond' AS {axis}"));
         columns.push(format!("false AS {IS_ROW}"));
         predicates.push(format!("{} IS NOT NULL", events.value_sql(&source.table.time)));
-        predicates.extend(source.filter.as_ref().map(|filter| format!("({filter})")));
+        predicates.extend(source.filter.as_ref().map(|filter| match SqlDialect::split(filter) {
+            (SqlDialect::Sheaf, _) => format!("({filter})"),
+            // Until the planner has translated the filter, a true condition holds its text.
+            (SqlDialect::Spark, _) => format!("{} IS NOT NULL", quote_string(filter)),
+        }));
 
         // Features with the same argument share a helper column.
         let (first_argument_index, mut expressions) = (self.arguments.len(), Vec::new());

@@ -6,6 +6,7 @@
 pub(crate) mod ast;
 mod calls;
 mod expressions;
+pub mod formula;
 mod lexer;
 pub(crate) mod literals;
 pub mod outline;
@@ -13,7 +14,7 @@ mod queries;
 mod tables;
 pub(crate) mod types;
 
-use ast::Query;
+use ast::{Expr, Query};
 use lexer::{Token, TokenKind};
 use outline::QueryOutline;
 
@@ -67,6 +68,19 @@ pub(crate) fn parse(sql: &str) -> SqlResult<(Query, QueryOutline)> {
     while parser.eat(";") {}
     parser.expect_end()?;
     Ok((query, parser.outline))
+}
+
+/// Parses exactly one expression.
+pub(crate) fn parse_expression(sql: &str) -> SqlResult<Expr> {
+    let mut parser = Parser::new(sql)?;
+    let expr = parser.expression()?;
+    parser.expect_end()?;
+    Ok(expr)
+}
+
+/// Checks that `sql` is exactly one expression, without resolving its names.
+pub fn check_expression(sql: &str) -> Result<(), SparkSqlError> {
+    parse_expression(sql).map(drop)
 }
 
 struct Parser<'a> {

@@ -155,7 +155,11 @@ impl Translator<'_> {
             };
             let (mut variables, mut names) = (scope.variables.to_vec(), Vec::new());
             for (parameter, data_type) in parameters.iter().zip(types) {
-                let name = quote_name(&format!("lambda_{}", variables.len()));
+                let mut name = format!("lambda_{}", variables.len());
+                while self.aliases.taken.contains(&name) {
+                    name.push('_');
+                }
+                let name = quote_name(&name);
                 variables.push(Column::new("", parameter.clone(), Value::new(name.clone(), data_type)));
                 names.push(name);
             }

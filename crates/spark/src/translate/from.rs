@@ -55,6 +55,16 @@ pub(super) fn rename(mut columns: Vec<Column>, table: &str, names: &[String]) ->
     Ok(columns)
 }
 
+/// Returns the value of the column that `sql` refers to. Spark reads an unsigned integer as the next wider signed type.
+pub(super) fn read_column(sql: String, name: String, stored_type: &DataType) -> Value {
+    let value = Value { sql, data_type: canonical_type(stored_type), form: Form::Column(name) };
+    match stored_type {
+        DataType::UInt64 => value.native_cast(&DataType::Decimal128(20, 0)),
+        DataType::UInt8 | DataType::UInt16 | DataType::UInt32 => value.native_cast(&value.data_type),
+        _ => value,
+    }
+}
+
 impl Translator<'_> {
     pub(super) fn relation(&mut self, from: &FromClause, outer: Option<&Scope<'_>>) -> SqlResult<Relation> {
         let mut relation = self.table(&from.first, outer)?;
@@ -90,14 +100,7 @@ impl Translator<'_> {
         self.charge(table.columns.iter().map(|column| sql_alias.len() + column.sql_name.len()).sum())?;
         let to_column = |column: OutputColumn| {
             let sql = format!("{sql_alias}.{}", quote_name(&column.sql_name));
-            let value = Value { sql, data_type: canonical_type(&column.data_type), form: Form::Column(column.sql_name) };
-            // Spark reads an unsigned integer as the next wider signed type.
-            let value = match column.data_type {
-                DataType::UInt64 => value.native_cast(&DataType::Decimal128(20, 0)),
-                DataType::UInt8 | DataType::UInt16 | DataType::UInt32 => value.native_cast(&value.data_type),
-                _ => value,
-            };
-            Column::new("", column.name, value)
+            Column::new("", column.name, read_column(sql, column.sql_name, &column.data_type))
         };
         let columns =
             rename(table.columns.into_iter().map(to_column).collect(), name, alias.map_or(&[][..], |alias| &alias.columns))?;

@@ -25,9 +25,10 @@ use std::collections::{HashMap, HashSet};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::execution::SessionState;
 use queries::Rows;
-use scope::Usage;
+use scope::{Column, Scope, Usage};
 
 use crate::error::{SparkSqlError, SqlResult, reject};
+use crate::syntax::ast::ExprKind;
 use crate::syntax::{self, MAX_SQL_BYTES};
 
 /// The maximum total length of all intermediate results. Aliases and `*` can make it grow much faster than the query.
@@ -61,16 +62,7 @@ pub struct TranslatedQuery {
 /// Translates one Spark query, which is given without the dialect marker. `is_result` is false for a view.
 pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Result<TranslatedQuery, SparkSqlError> {
     let (query, _) = syntax::parse(sql)?;
-    let mut translator = Translator {
-        catalog,
-        ctes: Vec::new(),
-        cte_names: UniqueNames::default(),
-        aliases: UniqueNames::default(),
-        usage: Usage::default(),
-        work_bytes: 0,
-        is_result,
-        query_depth: 0,
-    };
+    let mut translator = Translator::new(catalog, is_result);
     for (name, _) in catalog.tables() {
         translator.cte_names.add(name);
     }
@@ -81,6 +73,33 @@ pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Resu
         schema: Schema::new(fields),
         loses_order: rows.is_sorted && !queries::has_own_order(&query),
     })
+}
+
+/// Translates an expression over one row of a table. Returns its text, in which columns are not qualified, and the columns
+/// that the original names.
+pub fn translate_expression(
+    sql: &str,
+    catalog: &dyn SparkCatalog,
+    table: &str,
+    schema: &Schema,
+) -> Result<(String, Vec<String>), SparkSqlError> {
+    const HINT: &str = "this expression sees one row at a time; compute the value in `prepare` or in a view";
+    let expr = syntax::parse_expression(sql)?;
+    if expr.descendants().iter().any(|part| matches!(part.kind, ExprKind::Subquery(_) | ExprKind::Exists(_) | ExprKind::InQuery(..))) {
+        return reject("a subquery is not allowed here", HINT);
+    }
+    let (mut translator, mut columns) = (Translator::new(catalog, /* is_result */ false), Vec::new());
+    for field in schema.fields() {
+        let name = field.name();
+        // No lambda variable may get the name of a column.
+        translator.aliases.add(name);
+        columns.push(Column::new(table, name.clone(), from::read_column(value::quote_name(name), name.clone(), field.data_type())));
+    }
+    let (value, usage) = translator.tracked_expr(&expr, Scope::new(&columns, None))?;
+    if usage.has_aggregate || usage.has_window {
+        return reject("an aggregate or a window function is not allowed here", HINT);
+    }
+    Ok((value.sql, usage.columns.into_iter().filter(|(qualifier, _)| qualifier == table).map(|(_, name)| name).collect()))
 }
 
 struct Translator<'a> {
@@ -99,7 +118,20 @@ struct Translator<'a> {
     query_depth: usize,
 }
 
-impl Translator<'_> {
+impl<'a> Translator<'a> {
+    fn new(catalog: &'a dyn SparkCatalog, is_result: bool) -> Self {
+        Self {
+            catalog,
+            ctes: Vec::new(),
+            cte_names: UniqueNames::default(),
+            aliases: UniqueNames::default(),
+            usage: Usage::default(),
+            work_bytes: 0,
+            is_result,
+            query_depth: 0,
+        }
+    }
+
     /// Accounts for an intermediate result of this length, and enforces the limits on size.
     fn charge(&mut self, bytes: usize) -> SqlResult<()> {
         self.work_bytes += bytes + 64;

@@ -22,7 +22,7 @@ use sheaf_formats::table::{OpenTable, TablePartitions, planning_schema};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_job::python::PythonCall;
 use sheaf_job::sql_models::SqlModels;
-use sheaf_job::{JobParam, SqlDialect, TableSpec};
+use sheaf_job::{JobParam, TableSpec};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
@@ -87,7 +87,7 @@ pub fn open_for_query<'a>(
             .iter()
             .map(|view| view.sql.as_str())
             .chain([query.sql])
-            .any(|sql| SqlDialect::split(sql).0 == SqlDialect::Spark);
+            .any(sql::spark::needs_translation);
         for column in open_tables.iter_mut().flat_map(|(_, table)| &mut table.columns) {
             column.choose_list_width(uses_spark);
         }

@@ -23,7 +23,7 @@ mod recursive_ctes;
 pub(crate) mod rules;
 pub mod scoring;
 mod shape;
-mod spark;
+pub mod spark;
 pub(crate) mod spark_warnings;
 mod syntax;
 #[cfg(test)]

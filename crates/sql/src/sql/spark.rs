@@ -1,4 +1,4 @@
-//! Translation of queries and views in Spark's dialect to the default dialect, before anything else reads their SQL.
+//! Translation of queries, views and expressions in Spark's dialect to the default dialect, before they are planned.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,21 +6,82 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::{DFSchema, DataFusionError};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::ExprSchemable;
+use datafusion::logical_expr::{Expr, ExprSchemable};
+use datafusion::sql::sqlparser::ast::{ExprWithAlias, SelectItem, Statement};
+use sheaf_job::history::{self, HistorySpec};
+use sheaf_spark::error::SparkSqlError;
+use sheaf_spark::syntax::formula::quote_aggregate_arguments;
 use datafusion::prelude::SessionContext;
-use sheaf_job::{ErrorKind, JobError, JobParam};
+use sheaf_job::{ErrorKind, JobError, JobParam, SqlDialect};
 use sheaf_spark::dialect::strip_spark_prefix;
-use sheaf_spark::translate::{SparkCatalog, TranslatedQuery, translate};
+use sheaf_spark::translate::{SparkCatalog, TranslatedQuery, translate, translate_expression};
 use sheaf_spark::types::timestamp_type;
 
-use super::{JOB_PATH, PlanRequest, SqlTable, SqlView, bundles, message, params, plan_request, select_all_sql};
+use super::{JOB_PATH, PlanRequest, SqlTable, SqlView, bundles, message, params, parse, plan_request, planning_cost, rules, select_all_sql};
 use crate::models::ModelFunc;
 use crate::python::PythonFunc;
 use crate::workarounds::distinct_from_precedence;
 
 /// Returns whether the query or one of the views is in Spark's dialect.
 pub(super) fn is_used(views: &[SqlView], sql: &str) -> bool {
-    views.iter().map(|view| view.sql.as_str()).chain([sql]).any(|sql| strip_spark_prefix(sql).is_some())
+    views.iter().map(|view| view.sql.as_str()).chain([sql]).any(needs_translation)
+}
+
+/// Returns whether a statement is in Spark's dialect, or is the view of a `point_in_time` section with such a filter.
+pub(crate) fn needs_translation(sql: &str) -> bool {
+    // The planner reports a section that cannot be read.
+    strip_spark_prefix(sql).is_some()
+        || HistorySpec::from_view(sql).ok().flatten().is_some_and(|mut spec| !spec.spark_filters().is_empty())
+}
+
+/// A planned expression whose parameters are replaced by their values.
+pub struct BoundExpression {
+    /// The expression.
+    pub expr: Expr,
+    /// The parameters that it uses.
+    pub params: Vec<String>,
+    /// Columns that are needed to plan it again even if it does not read them, as in `typeof(x)`.
+    pub named_columns: Vec<String>,
+}
+
+/// Plans a Spark expression, which is given without the dialect marker, over one row of `schema`.
+pub fn bind_expression(
+    session: &SessionContext,
+    sql: &str,
+    schema: &DFSchema,
+    job_params: &BTreeMap<String, JobParam>,
+    path: &str,
+) -> Result<BoundExpression, JobError> {
+    let catalog = JobCatalog { state: session.state(), tables: Vec::new(), job_params };
+    let (translated, named_columns) =
+        translate_expression(sql, &catalog, sheaf_job::checks::PREPARED, schema.as_arrow()).map_err(|e| to_job_error(e, path))?;
+    let mut statement = parse::parse(&format!("SELECT {translated}"), path)?;
+    planning_cost::check_statement(&mut statement, path)?;
+    let used_params = params::bind(&mut statement, job_params, /* now_ns */ 0, path)?;
+    // An accepted job has `now` among its parameters.
+    if used_params.uses_now {
+        return Err(JobError::at(path, "parameter `$now` has no value here").hint("compute the value in `prepare`"));
+    }
+    let select = if let Statement::Query(query) = &statement { query.body.as_select() } else { None };
+    let Some([SelectItem::UnnamedExpr(parsed)]) = select.map(|select| &select.projection[..]) else {
+        return Err(JobError::at(path, format!("`{sql}` is not a single expression")));
+    };
+    let expr = catalog
+        .state
+        .create_logical_expr_from_sql_expr(ExprWithAlias { expr: parsed.clone(), alias: None }, schema)
+        .and_then(|expr| rules::enforce_expr_semantics(expr, schema))
+        .map_err(|e| JobError::at(path, format!("`{sql}` cannot be planned: {}", message(&e))))?;
+    Ok(BoundExpression { expr, params: used_params.names.into_iter().collect(), named_columns })
+}
+
+/// Returns a custom metric in the default dialect's syntax, with the Spark expression inside each aggregate as a string.
+pub fn quote_metric_terms(sql: &str, path: &str) -> Result<String, JobError> {
+    quote_aggregate_arguments(sql).map_err(|e| to_job_error(e, path))
+}
+
+pub(crate) fn to_job_error(error: SparkSqlError, path: &str) -> JobError {
+    let kind = error.unknown_column.map_or(ErrorKind::Other, ErrorKind::UnknownColumn);
+    JobError { path: path.to_owned(), message: error.message, hint: error.hint, kind }
 }
 
 /// Returns the views and the query in the default dialect, and whether the query loses the order of a subquery.
@@ -45,6 +106,10 @@ pub(super) async fn translate_all(
         if let Some(translated) = catalog.translate(&views[index].sql, &views[index].path, /* is_result */ false)? {
             views[index].sql = translated.sql;
             known_schema = views[index].python.is_none().then_some(translated.schema);
+        } else if needs_translation(&views[index].sql)
+            && let Some(spec) = HistorySpec::from_view(&views[index].sql)?
+        {
+            views[index].sql = catalog.translate_event_filters(spec)?;
         }
         if !is_used(&views[index..], sql) {
             break;
@@ -82,13 +147,21 @@ impl JobCatalog<'_> {
         translate(sql, self, is_result).map(Some).map_err(|error| {
             // A one-line ad-hoc query needs no position.
             let position = error.position(sql).filter(|_| path != JOB_PATH || sql.trim().contains('\n'));
-            JobError {
-                path: position.map_or_else(|| path.to_owned(), |(line, column)| format!("{path}[{line}:{column}]")),
-                message: error.message,
-                hint: error.hint,
-                kind: error.unknown_column.map_or(ErrorKind::Other, ErrorKind::UnknownColumn),
-            }
+            to_job_error(error, &position.map_or_else(|| path.to_owned(), |(line, column)| format!("{path}[{line}:{column}]")))
         })
+    }
+
+    /// Returns the SQL of a `point_in_time` section whose filters are all in the default dialect.
+    fn translate_event_filters(&self, mut spec: HistorySpec) -> Result<String, JobError> {
+        for (table, filter) in spec.spark_filters() {
+            let path = format!("{}.{table}.where", history::NAME);
+            let Some((_, schema)) = self.tables.iter().find(|(name, _)| name == table) else {
+                return Err(JobError::at(path, format!("table `{table}` not found")));
+            };
+            let translated = translate_expression(SqlDialect::split(filter).1, self, table, schema);
+            *filter = translated.map_err(|e| to_job_error(e, &path))?.0;
+        }
+        Ok(spec.to_view()?.sql.unwrap_or_default())
     }
 
     fn plan_type(&self, sql: &str, columns: Schema) -> Result<DataType, DataFusionError> {

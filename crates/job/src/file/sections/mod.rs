@@ -312,7 +312,7 @@ pub fn schema() -> Value {
             "name": {"type": "string", "pattern": publish::NAME_PATTERN, "description": "Experiment name; also the registered model name, unless publish.model overrides it"},
             "seed": {"type": "integer", "minimum": 0, "default": 0},
             "params": params::schema(),
-            "dialect": {"enum": SqlDialect::NAMES, "description": "SQL dialect of prepare, of views and of the queries of checks"},
+            "dialect": {"enum": SqlDialect::NAMES, "description": "SQL dialect of all queries and expressions"},
             "model": predict::model_schema(),
             "python": python::schema(),
             "functions": python::functions_schema(),
