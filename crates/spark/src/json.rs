@@ -1,4 +1,4 @@
-//! JSON functions over strings. As in Spark, a malformed document gives null and is never an error.
+//! JSON functions over strings. As in Spark, a malformed document gives null.
 
 mod convert;
 mod document;
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::DataType;
-use datafusion::common::{Result, plan_err};
+use datafusion::common::{Result, exec_err, plan_err};
 
 use crate::datum::{Datum, build_array};
 use crate::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, scalar};
@@ -28,9 +28,9 @@ pub(crate) const FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
     scalar("to_json(x)", 1..=1, resolve_to_json, to_json, "Writes a struct, an array or a map as JSON, without null struct fields."),
 ];
 
-/// The function that computes one column of the generator `json_tuple`.
-pub(crate) const TUPLE_MEMBER: &[FunctionEntry<ScalarKernel>] =
-    &[scalar("op_json_tuple(json, key)", 2..=2, |call| resolve_strings(call, DataType::Utf8), tuple_member, "")];
+/// The functions that only the translator calls: one column of the generator `json_tuple`, and `from_json`.
+pub(crate) const OPERATORS: &[FunctionEntry<ScalarKernel>] =
+    &[scalar("op_json_tuple(json, key)", 2..=2, |call| resolve_strings(call, DataType::Utf8), tuple_member, ""), scalar("op_from_json(json, schema)", 2..=2, resolve_from_json, from_json_or_fail, "")];
 
 fn resolve_strings(call: &mut CallTypes<'_>, result: DataType) -> Result<DataType> {
     (0..2).try_for_each(|index| call.coerce(index, DataType::Utf8))?;
@@ -112,7 +112,30 @@ fn repeats_field(data_type: &DataType) -> bool {
 }
 
 fn from_json(args: &[ArrayRef], schema: &DataType) -> Result<ArrayRef> {
-    map_documents(&args[0], schema, &mut |_, text| convert::read_document(text, schema))
+    map_documents(&args[0], schema, &mut |_, text| convert::read_document(text, JsonValue::parse(text, JsonSyntax::NonFiniteNumbers), schema))
+}
+
+/// Does the same as [`from_json`], but fails for a malformed document of which Spark might keep some fields.
+fn from_json_or_fail(args: &[ArrayRef], schema: &DataType) -> Result<ArrayRef> {
+    let is_read = |text: &str, key: &str| match schema {
+        DataType::Struct(fields) => text.trim_ascii_start().starts_with('{') && fields.find(key).is_some(),
+        _ => contains_type(schema, |part| matches!(part, DataType::Struct(_) | DataType::Map(..))),
+    };
+    let mut damaged_key = None;
+    let values = map_documents(&args[0], schema, &mut |_, text| {
+        let parsed = JsonValue::parse(text, JsonSyntax::NonFiniteNumbers);
+        if parsed.is_none() && damaged_key.is_none() {
+            damaged_key = document::find_resumable_error(text).filter(|key| is_read(text, key));
+        }
+        convert::read_document(text, parsed, schema)
+    });
+    match damaged_key {
+        None => values,
+        Some(key) => exec_err!(
+            "from_json found a syntax error inside the value of `{key:.60}`, after which Spark may keep some fields; to read such a \
+             document as null, write from_json(get_json_object(json, '$'), schema)"
+        ),
+    }
 }
 
 fn resolve_to_json(call: &mut CallTypes<'_>) -> Result<DataType> {

@@ -18,7 +18,7 @@ pub fn register_functions(session: &SessionContext, is_reserved: fn(&str) -> boo
     let is_taken = |name: &str| names.contains(name) || is_reserved(name);
     let tables = collections::TABLES.into_iter().chain([
         json::FUNCTIONS,
-        json::TUPLE_MEMBER,
+        json::OPERATORS,
         operators::plain_names::FUNCTIONS,
         operators::aggregation::ADJUSTMENTS,
     ]);

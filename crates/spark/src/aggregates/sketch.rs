@@ -1,6 +1,7 @@
 //! HyperLogLog with Spark's hash function and number of registers.
 //!
-//! Spark subtracts a tabulated bias from estimates between 2.5 and 5 times the number of registers. This sketch does not.
+//! Estimates between 2.5 and 5 times the number of registers are biased. Spark looks the bias up in a table of simulation
+//! results, and this sketch computes it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -13,6 +14,9 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF};
 use sheaf_learn::math;
 
 use crate::functions::scalar_functions;
+
+/// Spark's table of biases ends at this size.
+const MAX_CORRECTED_INDEX_BITS: u32 = 18;
 
 #[derive(Debug, Clone)]
 pub(super) struct DistinctSketch {
@@ -52,8 +56,26 @@ impl DistinctSketch {
         };
         let raw = alpha * size * size / harmonic_sum;
         // Linear counting is more accurate for small sets.
-        (if empty > 0.0 && raw <= 2.5 * size { size * math::ln(size / empty) } else { raw }).round() as i64
+        let estimate = if empty > 0.0 && raw <= 2.5 * size {
+            size * math::ln(size / empty)
+        } else if raw < 5.0 * size && self.index_bits <= MAX_CORRECTED_INDEX_BITS {
+            size * remove_bias(raw / size)
+        } else {
+            raw
+        };
+        estimate.round() as i64
     }
+}
+
+/// Returns the number of values per register at which the expected raw estimate per register is `raw`.
+fn remove_bias(raw: f64) -> f64 {
+    // With `load` values per register, a register's rank is at most k with the probability exp(-load / 2^k).
+    let expected_raw = |load: f64| {
+        let weights = (0..32).map(|rank| 1.0 / (1_u64 << rank) as f64);
+        std::f64::consts::LOG2_E / weights.map(|weight| weight * math::exp(-load * weight)).sum::<f64>()
+    };
+    // The slope is close to 1, so this converges quickly.
+    (0..6).fold(raw, |load, _| load + raw - expected_raw(load))
 }
 
 /// Returns `xxhash64` of each value.

@@ -5,7 +5,7 @@ use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use datafusion::common::Result;
 
-use super::document::{JsonSyntax, JsonValue, NON_FINITE_NUMBERS, write_key, write_separator, write_string};
+use super::document::{JsonValue, NON_FINITE_NUMBERS, write_key, write_separator, write_string};
 use crate::cast::{
     fit_integer, format_date, format_java_value, format_value, parse_date, parse_number, parse_timestamp, to_ascii_digits,
 };
@@ -13,8 +13,8 @@ use crate::datum::{Datum, MICROS_PER_DAY, MICROS_PER_SECOND};
 use crate::types::map_types;
 
 /// Reads a document. A malformed one gives a struct of nulls, or no array or map.
-pub(super) fn read_document<'a>(text: &'a str, schema: &DataType) -> Option<Datum<'a>> {
-    match (JsonValue::parse(text, JsonSyntax::NonFiniteNumbers), schema) {
+pub(super) fn read_document<'a>(text: &str, parsed: Option<JsonValue<'a>>, schema: &DataType) -> Option<Datum<'a>> {
+    match (parsed, schema) {
         (Some(object @ JsonValue::Object(_)), DataType::List(item)) if matches!(item.data_type(), DataType::Struct(_)) => {
             read_value(JsonValue::Array(vec![object]), schema)
         }

@@ -43,7 +43,7 @@ pub(super) fn descend<T>(level: impl FnOnce() -> T) -> T {
 impl<'a> JsonValue<'a> {
     /// Parses the first value of `text`, or returns `None` if it is malformed.
     pub(super) fn parse(text: &'a str, syntax: JsonSyntax) -> Option<Self> {
-        let mut parser = JsonParser { rest: text, syntax };
+        let mut parser = JsonParser { rest: text, syntax, damaged_member: None };
         let value = parser.parse_value(0)?;
         let is_delimited = parser.rest.is_empty() || parser.rest.starts_with(WHITESPACE);
         (is_delimited || !matches!(value, Self::Integer(_) | Self::Float(..))).then_some(value)
@@ -95,6 +95,20 @@ impl<'a> JsonValue<'a> {
     }
 }
 
+/// Returns the key of the outermost member that has a syntax error inside its value, if Spark's `from_json` might read on.
+///
+/// Spark catches such an error, and continues from wherever its tokenizer stopped. It gives up if no `}` follows, as in a
+/// truncated document, or if the rest of a damaged string cannot be taken for the rest of the object.
+pub(super) fn find_resumable_error(text: &str) -> Option<Cow<'_, str>> {
+    let mut parser = JsonParser { rest: text, syntax: JsonSyntax::NonFiniteNumbers, damaged_member: None };
+    parser.parse_value(0);
+    let (key, value) = parser.damaged_member?;
+    let rest = parser.rest.trim_start_matches(WHITESPACE);
+    let may_resume = value.starts_with(['[', '{'])
+        || (value.starts_with(['"', '\'']) && (rest.starts_with([',', '}']) || rest.starts_with("\\u")));
+    (may_resume && rest.contains('}')).then_some(key)
+}
+
 /// Writes a comma, except at the start of an array or object.
 pub(super) fn write_separator(out: &mut String) {
     if !out.ends_with(['[', '{']) {
@@ -126,6 +140,8 @@ pub(super) fn write_string(text: &str, out: &mut String) {
 struct JsonParser<'a> {
     rest: &'a str,
     syntax: JsonSyntax,
+    /// The key of the outermost member whose value is malformed, and the text from that value on.
+    damaged_member: Option<(Cow<'a, str>, &'a str)>,
 }
 
 impl<'a> JsonParser<'a> {
@@ -156,7 +172,12 @@ impl<'a> JsonParser<'a> {
             while !self.consume('}') {
                 (depth < MAX_DEPTH && (members.is_empty() || self.consume(','))).then_some(())?;
                 let key = self.parse_string().filter(|_| self.consume(':'))?;
-                members.push((key, descend(|| self.parse_value(depth + 1))?));
+                let start = self.rest;
+                let Some(value) = descend(|| self.parse_value(depth + 1)) else {
+                    self.damaged_member = Some((key, start.trim_start_matches(WHITESPACE)));
+                    return None;
+                };
+                members.push((key, value));
             }
             return Some(JsonValue::Object(members));
         }
@@ -181,8 +202,8 @@ impl<'a> JsonParser<'a> {
         let lowest = if self.syntax == JsonSyntax::ControlCharacters { 0 } else { b' ' };
         let mut text = Cow::Borrowed("");
         loop {
-            let length = self.rest.bytes().position(|byte| byte == quote as u8 || byte == b'\\' || byte < lowest)?;
-            text += self.take(length)?;
+            let length = self.rest.bytes().position(|byte| byte == quote as u8 || byte == b'\\' || byte < lowest);
+            text += self.take(length.unwrap_or(self.rest.len()))?;
             if self.rest.starts_with("\\u") {
                 self.parse_code_units(text.to_mut())?;
                 continue;
@@ -191,7 +212,7 @@ impl<'a> JsonParser<'a> {
             if symbol != "\\" {
                 return symbol.starts_with(quote).then_some(text);
             }
-            text += match self.take(1)? {
+            text += match self.take(self.rest.chars().next()?.len_utf8())? {
                 "b" => "\u{8}",
                 "f" => "\u{c}",
                 "n" => "\n",
@@ -207,8 +228,9 @@ impl<'a> JsonParser<'a> {
     fn parse_code_units(&mut self, out: &mut String) -> Option<()> {
         let mut units = Vec::new();
         while self.rest.starts_with("\\u") {
-            let digits = self.take(6)?.get(2..).filter(|digits| !digits.starts_with('+'))?;
+            let digits = self.rest.get(2..6).filter(|digits| !digits.starts_with('+'))?;
             units.push(u16::from_str_radix(digits, 16).ok()?);
+            self.take(6)?;
         }
         out.extend(char::decode_utf16(units).map(|decoded| decoded.unwrap_or('?')));
         Some(())

@@ -88,6 +88,9 @@ impl Translator<'_> {
             _ => {}
         }
         let result = self.typed_call(function, &args)?;
+        if name == "from_json" {
+            return Ok(Value::call("spark_op_from_json", &args, result.data_type));
+        }
         let has_unknown_units =
             |arg: &Value| is_interval(&arg.data_type) && arg.data_type != DAYS && !matches!(arg.form, Form::Elapsed);
         if result.data_type == DataType::Utf8 && args.iter().any(has_unknown_units) {
