@@ -19,7 +19,7 @@ mod lists;
 pub mod operators;
 mod polymorphic;
 pub mod registry;
-mod sort_keys;
+pub mod sort_keys;
 pub mod syntax;
 mod time_zones;
 pub mod translate;

@@ -26,7 +26,7 @@ pub(crate) fn check_comparable(data_type: &DataType) -> Result<()> {
 }
 
 /// Replaces -0.0 by 0.0, and every NaN by the same one, at any depth.
-pub(crate) fn normalize_floats(values: &ArrayRef) -> Result<ArrayRef> {
+pub fn normalize_floats(values: &ArrayRef) -> Result<ArrayRef> {
     match values.data_type() {
         DataType::Float32 => {
             let normalize = |x: f32| if x.is_nan() { f32::NAN } else { x + 0.0 };

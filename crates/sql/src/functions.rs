@@ -20,6 +20,7 @@ pub(crate) mod interval_length;
 pub(crate) mod interval_product;
 mod mathematics;
 pub mod min_max_total_order;
+pub(crate) mod normalize_floats;
 pub(crate) mod scalar_subquery;
 mod similarity;
 pub(crate) mod sorted_distinct_agg;
@@ -62,6 +63,7 @@ pub(crate) fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
         ScalarUDF::from(crate::workarounds::array_has::GuardedArrayHas::default()),
         ScalarUDF::from(crate::workarounds::keep_cast::KeepCast),
         ScalarUDF::from(crate::workarounds::null_fields::NullFields),
+        ScalarUDF::from(normalize_floats::NormalizeFloats),
         ScalarUDF::from(scalar_subquery::OnlyValue),
     ];
     let timestamps = crate::workarounds::to_timestamp::wrappers().map(ScalarUDF::from);

@@ -43,6 +43,7 @@ const HIDDEN: &[&str] = &[
     "interval_product",
     "keep_cast",
     "normalize_bundle",
+    "normalize_floats",
     "null_fields",
     "only_row",
     "only_value",

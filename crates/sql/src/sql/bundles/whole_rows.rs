@@ -7,7 +7,8 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::StructArray;
+use arrow::array::{ArrayRef, StructArray};
+use sheaf_spark::sort_keys::normalize_floats;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::utils::{normalize_float_zero, take_function_args};
@@ -89,7 +90,8 @@ impl ScalarUDFImpl for NormalizeBundle {
         let DataType::Struct(fields) = bundle.data_type() else {
             return internal_err!("a bundle has the type {}", bundle.data_type());
         };
-        let columns = expand_array(&bundle)?.iter().map(normalize_float_zero).collect();
+        let normalize = |column: &ArrayRef| if column.data_type().is_nested() { normalize_floats(column) } else { Ok(normalize_float_zero(column)) };
+        let columns = expand_array(&bundle)?.iter().map(normalize).collect::<Result<_>>()?;
         Ok(ColumnarValue::Array(Arc::new(StructArray::try_new(fields.clone(), columns, None)?)))
     }
 }
