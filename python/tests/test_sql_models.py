@@ -92,11 +92,16 @@ class SqlModels(Case):
 
     def test_a_trained_model_keeps_the_version_that_it_called(self):
         self.sql(f'CREATE MODEL base {LINEAR} AS SELECT a, "B c", city, y FROM t')
-        prepare = "SELECT predict('base', *) AS score, y FROM rows"
-        self.train("stack", self.rows, prepare=prepare, columns={"target": "y"}, train={"algorithm": "linear"})
+        prepare = "SELECT predict($called, *) AS score, y FROM rows"
+        sections = {"params": {"called": "base"}, "columns": {"target": "y"}, "train": {"algorithm": "linear"}}
+        self.train("stack", self.rows, prepare=prepare, **sections)
         self.assertEqual(self.sql(f"CREATE OR REPLACE MODEL base {LINEAR} AS SELECT a, y FROM t")["version"][0], 2)
         # Least squares on fitted values reproduces them.
         self.assert_scores("stack", self.expected)
+        for place in ["t.parquet --to swapped", "t.parquet --to swapped --workers 1", "- --to -"]:
+            done = self.sheaf(f"predict stack --set called=base@2 --table rows={place}", codes=(2,), given=b"")
+            self.assertIn(b"--set called: this parameter names a model", done.stderr)
+        self.sheaf("predict stack --set called=base --table rows=t.parquet --to unchanged")
 
     def test_the_dialect_is_stored_with_the_model(self):
         prepare = r"SELECT `b C` / 2 AS half, y FROM `ROWS` WHERE CITY <> 'it\'s $not'"

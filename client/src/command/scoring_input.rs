@@ -11,6 +11,7 @@ use sheaf_dataflow::plan::{DatasetPlan, RequiredPass};
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::sink::materialize;
 use sheaf_job::{Job, JobParam, TableSpec};
+use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::job_request::prepare_only;
 use sheaf_records::registry::ModelRecord;
@@ -54,6 +55,7 @@ impl ScoringDataFlags<'_> {
                 job.tables.iter().map(|t| t.name.as_str()).collect::<Vec<_>>().join(", ")
             )));
         }
+        let model_calls = job.list_model_calls().map_err(ExecutionError::from)?;
         for (name, value) in self.set {
             let Some(param) = job.params.get_mut(name) else {
                 let param_names: Vec<&str> = record.job.params.keys().map(String::as_str).collect();
@@ -63,6 +65,12 @@ impl ScoringDataFlags<'_> {
                 )));
             };
             *param = parse_as_same_type(param, value).map_err(|e| CommandError::usage(format!("--set {name}: {e}")))?;
+            if job.list_model_calls().map_err(ExecutionError::from)? != model_calls {
+                return Err(CommandError::usage(format!(
+                    "--set {name}: this parameter names a model that the SQL calls, which was pinned in training\n  \
+                     hint: to call another model, train again with this --set"
+                )));
+            }
         }
         Ok((job, roots))
     }
