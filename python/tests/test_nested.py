@@ -122,6 +122,29 @@ class NestedTables(DeltaCase):
         expected = pa.table(duckdb.from_arrow(self.rows).query("t", sql)).to_pylist()
         self.assertEqual(self.sheaf_reads("rows.parquet", sql), expected)
 
+    def test_nested_zeros_are_equal_as_in_duckdb(self):
+        values = [0.0, -0.0, -0.0, 1.5, np.nan, -np.nan]
+        zeros = pa.table({"id": range(6), "s": [{"x": x, "deep": [x]} for x in values], "l": [[x] for x in values]})
+        pq.write_table(zeros, self.folder / "zeros.parquet", row_group_size=2)
+        queries = [
+            "SELECT @ FROM zeros GROUP BY @",
+            "SELECT @, grouping(@) AS g FROM zeros GROUP BY ROLLUP (@)",
+            "SELECT DISTINCT @ FROM zeros",
+            "SELECT DISTINCT ON (@) id FROM zeros ORDER BY @, id",
+            "SELECT 1 FROM zeros HAVING count(DISTINCT @) = 3",
+            "SELECT id FROM zeros QUALIFY count(*) OVER (PARTITION BY @) = 3",
+            "SELECT id FROM zeros JOIN (SELECT DISTINCT @ FROM zeros) AS d USING (@)",
+            "SELECT id FROM zeros WHERE @ IN (SELECT @ FROM zeros WHERE id = 1)",
+        ]
+        for operator in ["UNION", "INTERSECT", "EXCEPT", "EXCEPT ALL"]:
+            queries.append(f"SELECT @ FROM zeros WHERE id <> 1 {operator} SELECT @ FROM zeros WHERE id IN (1, 2)")
+        counts = " UNION ALL ".join(f"SELECT {n} AS n, count(*) AS c FROM ({query})" for n, query in enumerate(queries))
+        for name in "sl":
+            query = counts.replace("@", name) + " ORDER BY n"
+            done = self.sheaf("sql - --table zeros=zeros.parquet --workers 2 -o arrow", given=query.encode())
+            found = pa.ipc.open_stream(done.stdout).read_all()["c"].to_pylist()
+            self.assertEqual(found, [count for _, count in duckdb.sql(query).fetchall()], name)
+
     def test_map_keys_can_be_computed_or_of_another_width(self):
         names = pa.array([[(1, "a"), (0, "b")], [(1, None)], None, []] * 50, pa.map_(pa.int8(), pa.string()))
         rows = self.rows.append_column("names", names)

@@ -110,6 +110,73 @@ class SqlModels(Case):
         x = self.rows[["B c"]] / 2
         self.assert_scores("halves", LinearRegression().fit(x, self.rows["y"]).predict(x))
 
+    def test_single_expressions_have_sparks_meaning(self):
+        rows = self.rows.assign(lambda_0=self.rows["id"] % 5)
+        expressions = {
+            "half": "ID / :divisor",
+            "filled": "nvl(A, log(id + 1)) + length(typeof(label))",
+            "scaled": "transform(array(1, 2), x -> x * lambda_0)[1]",
+        }
+        custom = {
+            "halves": r"sum((ID + 1) / 2) FILTER (WHERE city = 'it\'s') / count(*) - -1L",
+            "logs": 'avg(log(id + 1)) + count(A) + coalesce(sum(id) FILTER (WHERE city = "city"), $divisor)',
+        }
+        self.rows = rows
+        result = self.train(
+            "single",
+            rows,
+            dialect="spark",
+            params={"divisor": 2},
+            columns={"target": "y"},
+            checks=[{"sql": "id / 2 * 2 = id"}, {"sql": "ID = 2", "where": "id / 2 = 1"}],
+            features=[{"sql": expressions}, {"drop": list(rows.columns.drop("y"))}],
+            train={"algorithm": "linear"},
+            evaluate={"metrics": ["rmse", custom]},
+            predict={"where": 'ID / ${divisor} <= 1 AND city <> "city"', "keep": ["id"], "to": "single"},
+        )
+        logs = np.log(rows["id"] + 1)
+        x = np.column_stack([rows["id"] / 2, rows["a"].fillna(logs), rows["lambda_0"]])
+        self.assert_scores("single", LinearRegression().fit(x, rows["y"]).predict(x))
+        self.assertEqual(sorted(pd.read_parquet(self.folder / "single")["id"]), [0, 1, 2])
+        found = result["metrics"]["train"]
+        assert_allclose(found["halves"], ((rows["id"] + 1) / 2)[rows["city"] == "it's"].sum() / len(rows) + 1)
+        assert_allclose(found["logs"], logs.mean() + rows["a"].count() + 2)
+
+    def test_event_filters_have_sparks_meaning(self):
+        events = pd.DataFrame({"k": 1, "at": pd.date_range("2024-01-01", periods=6), "n": range(6)})
+        events.to_parquet(self.folder / "events.parquet")
+        self.write(
+            "filtered",
+            dialect="spark",
+            tables={name: {"path": "events.parquet", "time": "at"} for name in ("days", "events")},
+            point_in_time={
+                "rows": "days",
+                "by": "k",
+                "windows": ["all"],
+                "events": {"where": "N / 2 > 1", "count": True},
+            },
+            write={"prepared": "filtered"},
+        )
+        self.sheaf("run filtered.yaml --workers 1")
+        counts = pd.read_parquet(self.folder / "filtered").sort_values("n")["events_count_all"]
+        self.assertEqual(list(counts), [0, 0, 0, 0, 1, 2])
+
+    def test_expressions_of_the_default_dialect_can_call_coalesce(self):
+        checks = [{"sql": "coalesce(a, id) IS NOT NULL AND ifnull(a, 0) = nvl2(a, a, 0)"}]
+        self.write("filled", tables={"t": "t.parquet"}, checks=checks)
+        self.sheaf("run filled.yaml --workers 1")
+
+    def test_single_expressions_are_rejected_by_name(self):
+        job = {"tables": {"t": "t.parquet"}, "columns": {"target": "y"}, "train": {"algorithm": "linear"}}
+        for sections, message in [
+            ({"features": [{"sql": {"x": "strpos(city, 'a')"}}]}, "strpos"),
+            ({"features": [{"sql": {"x": "Y + 1"}}]}, "reads the target"),
+            ({"checks": [{"sql": "sum(a) > 0"}]}, "one row at a time"),
+            ({"evaluate": {"metrics": [{"m": "sum(id) DIV 2"}]}}, "`sum(id) DIV 2` is not"),
+        ]:
+            self.write("wrong", dialect="spark", **job, **sections)
+            self.assertIn(message, self.sheaf("plan wrong.yaml", codes=(2,)).stderr.decode())
+
     def test_models_can_be_called_in_sparks_dialect(self):
         query = """SELECT predicted_y, predict("shop.line", A, `b c`, City) AS p
                    FROM ML.PREDICT(MODEL shop.line, (SELECT * FROM T)) ORDER BY ID"""

@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_dataflow::score::{pipeline_features, set_scoring_input};
 use sheaf_job::features::python::max_shard_rows;
-use sheaf_job::{ColumnRoles, EvaluateSpec, Job, JobError, JobParam, LabelUse, PredictSection, SqlDialect, TableSpec, WriteMode, WriteSpec};
+use sheaf_job::{
+    ColumnRoles, EvaluateSpec, Job, JobError, JobParam, LabelUse, PredictSection, SqlDialect, TableSpec, WriteMode, WriteSpec,
+};
 
 pub use crate::predict_request::PredictRequest;
 pub use crate::registry::ModelId;

@@ -29,8 +29,10 @@ pub(crate) const FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
 ];
 
 /// The functions that only the translator calls: one column of the generator `json_tuple`, and `from_json`.
-pub(crate) const OPERATORS: &[FunctionEntry<ScalarKernel>] =
-    &[scalar("op_json_tuple(json, key)", 2..=2, |call| resolve_strings(call, DataType::Utf8), tuple_member, ""), scalar("op_from_json(json, schema)", 2..=2, resolve_from_json, from_json_or_fail, "")];
+pub(crate) const OPERATORS: &[FunctionEntry<ScalarKernel>] = &[
+    scalar("op_json_tuple(json, key)", 2..=2, |call| resolve_strings(call, DataType::Utf8), tuple_member, ""),
+    scalar("op_from_json(json, schema)", 2..=2, resolve_from_json, from_json_or_fail, ""),
+];
 
 fn resolve_strings(call: &mut CallTypes<'_>, result: DataType) -> Result<DataType> {
     (0..2).try_for_each(|index| call.coerce(index, DataType::Utf8))?;
@@ -112,7 +114,9 @@ fn repeats_field(data_type: &DataType) -> bool {
 }
 
 fn from_json(args: &[ArrayRef], schema: &DataType) -> Result<ArrayRef> {
-    map_documents(&args[0], schema, &mut |_, text| convert::read_document(text, JsonValue::parse(text, JsonSyntax::NonFiniteNumbers), schema))
+    map_documents(&args[0], schema, &mut |_, text| {
+        convert::read_document(text, JsonValue::parse(text, JsonSyntax::NonFiniteNumbers), schema)
+    })
 }
 
 /// Does the same as [`from_json`], but fails for a malformed document of which Spark might keep some fields.

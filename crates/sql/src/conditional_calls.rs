@@ -35,7 +35,9 @@ pub fn expand_conditional_calls(expr: Expr, schema: &DFSchema) -> Result<Expr> {
             Ok(TreeNodeRecursion::Continue)
         })?;
         if operations > MAX_OPERATIONS {
-            return plan_err!("nested calls of coalesce expand to more than {MAX_OPERATIONS} operations; write one call with all values");
+            return plan_err!(
+                "nested calls of coalesce expand to more than {MAX_OPERATIONS} operations; write one call with all values"
+            );
         }
         Ok(Transformed::yes(expanded))
     };

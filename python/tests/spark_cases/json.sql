@@ -27,3 +27,7 @@ each: string(get_json_object({'1 x'|'1,'|'true.'}, '$'))
 string(to_json(map(0.00000001, 1)))
 rejected _corrupt_record: from_json(js, 'a INT, _corrupt_record STRING')
 rejected repeats: from_json(js, 'a INT, a INT')
+SELECT v, from_json(v, 'p INT, a ARRAY<INT>, s STRING') r FROM (SELECT explode(array('{"p":1,"a":[1,', '{"p":1,"s":"x}',
+  '{"p":1,"other":[1 2]}', '{"p":1,"s":"\\q"}', '{"a":[1],"p":x}')) v)
+from_json(get_json_object('{"p":1,"a":[1,x]}', '$'), 'p INT, a ARRAY<INT>')
+rejected syntax error inside: from_json('{"p":1,"a":[1,x]}', 'p INT, a ARRAY<INT>')

@@ -49,7 +49,7 @@ impl CustomMetricPlan {
                 let planned_term =
                     expression::plan(&expression::planning_session(), &path, sql, &columns, &job.params).map_err(add_hint)?;
                 if !planned_term.ty.is_numeric_feature() {
-let sql = SqlDialect::split(sql).1;
+                    let sql = SqlDialect::split(sql).1;
                     return Err(JobError::at(
                         path,
                         format!("`{sql}` is {}, but a metric can only aggregate numbers", planned_term.ty.name()),

@@ -127,7 +127,8 @@ impl FormulaParser<'_> {
         match name {
             // In Spark, the sum of no values is null, as is 0 / 0 in a formula.
             "sum" if self.dialect == SqlDialect::Spark => {
-                let zero_or_null = MetricFormula::Call("/".to_owned(), vec![MetricFormula::Number(0.0), MetricFormula::Count(term)]);
+                let zero_or_null =
+                    MetricFormula::Call("/".to_owned(), vec![MetricFormula::Number(0.0), MetricFormula::Count(term)]);
                 MetricFormula::Call("+".to_owned(), vec![MetricFormula::Sum(term), zero_or_null])
             }
             "sum" => MetricFormula::Sum(term),

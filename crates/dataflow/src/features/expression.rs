@@ -18,12 +18,12 @@ use sheaf_formats::types::UTC;
 use sheaf_job::features::schema::{format_name_list, suggest_name};
 use sheaf_job::features::{PlannedExpression, SqlExpressionPlanner};
 use sheaf_job::{JobError, JobParam, SqlDialect};
+use sheaf_sql::conditional_calls::expand_conditional_calls;
 use sheaf_sql::functions::CLOCK_FUNCTIONS;
 use sheaf_sql::nesting_limit;
 use sheaf_sql::session::create_session;
 use sheaf_sql::sql::plan_expression;
 use sheaf_sql::sql::spark::{self, BoundExpression};
-use sheaf_sql::conditional_calls::expand_conditional_calls;
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
 use crate::features::FitError;
@@ -68,7 +68,8 @@ pub(crate) fn plan(
 ) -> Result<PlannedExpression, JobError> {
     let schema = schema_of(columns);
     let (dialect, sql) = SqlDialect::split(sql);
-    let BoundExpression { expr, params: used_params, named_columns: mut reads } = bind(session, path, dialect, sql, &schema, params)?;
+    let BoundExpression { expr, params: used_params, named_columns: mut reads } =
+        bind(session, path, dialect, sql, &schema, params)?;
     expr.apply(|e| {
         if let Expr::Column(column) = e
             && !reads.contains(&column.name)
@@ -98,7 +99,7 @@ pub(crate) fn compile(
 ) -> Result<CompiledExpression, FitError> {
     let schema = schema_of(columns);
     let (dialect, sql) = SqlDialect::split(sql);
-let expr = bind(session, path, dialect, sql, &schema, params)?.expr;
+    let expr = bind(session, path, dialect, sql, &schema, params)?.expr;
     let physical = to_physical(session, expr, &schema).map_err(|e| planning_error(path, sql, &e, columns))?;
     Ok(CompiledExpression { text: sql.to_string(), schema, physical, ty })
 }
@@ -145,11 +146,13 @@ fn bind(
         }
     };
     let mut rejection = None;
-    bound.expr.apply(|e| {
-        rejection = rejection.take().or_else(|| unsupported_reason(e));
-        Ok(if rejection.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    })
-    .map_err(|e| planning_error(path, sql, &e, &columns))?;
+    bound
+        .expr
+        .apply(|e| {
+            rejection = rejection.take().or_else(|| unsupported_reason(e));
+            Ok(if rejection.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        })
+        .map_err(|e| planning_error(path, sql, &e, &columns))?;
     if let Some((message, hint)) = rejection {
         return Err(JobError::at(path, message).hint(hint));
     }

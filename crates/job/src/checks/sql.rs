@@ -70,7 +70,7 @@ impl CheckArguments for SqlCheckArgs {
         if !is_query(&text) {
             planner.validate_predicate(&text);
             let condition = RowPredicate::Sql(SqlDialect::enclose("NOT (", &text, ")"));
-let text = SqlDialect::split(&text).1.to_owned();
+            let text = SqlDialect::split(&text).1.to_owned();
             return CheckPlan::new(CheckCounts::Rows(vec![(String::new(), condition)]), move |counts| {
                 let violations = counts.violations.iter().sum();
                 CheckVerdict { violations, message: format!("`{text}` is false in {violations} of {} rows", counts.rows) }

@@ -9,8 +9,8 @@
 use super::calendar::WeeklyOffsets;
 use super::columns::ColumnReader;
 use super::{ColumnTypes, EventFeature, EventSource, HistorySpec, LookbackWindow, NAME, quote_name, quote_string};
-use crate::{JobError, SqlDialect};
 use crate::features::time_zone::TimeZoneSpec;
+use crate::{JobError, SqlDialect};
 
 /// Helper column that orders the timeline by timestamp.
 const TIME: &str = "__history_time";

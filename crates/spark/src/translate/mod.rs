@@ -85,7 +85,11 @@ pub fn translate_expression(
 ) -> Result<(String, Vec<String>), SparkSqlError> {
     const HINT: &str = "this expression sees one row at a time; compute the value in `prepare` or in a view";
     let expr = syntax::parse_expression(sql)?;
-    if expr.descendants().iter().any(|part| matches!(part.kind, ExprKind::Subquery(_) | ExprKind::Exists(_) | ExprKind::InQuery(..))) {
+    if expr
+        .descendants()
+        .iter()
+        .any(|part| matches!(part.kind, ExprKind::Subquery(_) | ExprKind::Exists(_) | ExprKind::InQuery(..)))
+    {
         return reject("a subquery is not allowed here", HINT);
     }
     let (mut translator, mut columns) = (Translator::new(catalog, /* is_result */ false), Vec::new());
@@ -93,7 +97,11 @@ pub fn translate_expression(
         let name = field.name();
         // No lambda variable may get the name of a column.
         translator.aliases.add(name);
-        columns.push(Column::new(table, name.clone(), from::read_column(value::quote_name(name), name.clone(), field.data_type())));
+        columns.push(Column::new(
+            table,
+            name.clone(),
+            from::read_column(value::quote_name(name), name.clone(), field.data_type()),
+        ));
     }
     let (value, usage) = translator.tracked_expr(&expr, Scope::new(&columns, None))?;
     if usage.has_aggregate || usage.has_window {

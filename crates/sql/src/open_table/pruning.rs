@@ -82,12 +82,7 @@ pub fn open_for_query<'a>(
                 *table = super::open_table(stores, tables[index]).await?;
             }
         }
-        let uses_spark = query
-            .views
-            .iter()
-            .map(|view| view.sql.as_str())
-            .chain([query.sql])
-            .any(sql::spark::needs_translation);
+        let uses_spark = query.views.iter().map(|view| view.sql.as_str()).chain([query.sql]).any(sql::spark::needs_translation);
         for column in open_tables.iter_mut().flat_map(|(_, table)| &mut table.columns) {
             column.choose_list_width(uses_spark);
         }

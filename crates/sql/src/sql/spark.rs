@@ -7,17 +7,19 @@ use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::{DFSchema, DataFusionError};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, ExprSchemable};
+use datafusion::prelude::SessionContext;
 use datafusion::sql::sqlparser::ast::{ExprWithAlias, SelectItem, Statement};
 use sheaf_job::history::{self, HistorySpec};
-use sheaf_spark::error::SparkSqlError;
-use sheaf_spark::syntax::formula::quote_aggregate_arguments;
-use datafusion::prelude::SessionContext;
 use sheaf_job::{ErrorKind, JobError, JobParam, SqlDialect};
 use sheaf_spark::dialect::strip_spark_prefix;
+use sheaf_spark::error::SparkSqlError;
+use sheaf_spark::syntax::formula::quote_aggregate_arguments;
 use sheaf_spark::translate::{SparkCatalog, TranslatedQuery, translate, translate_expression};
 use sheaf_spark::types::timestamp_type;
 
-use super::{JOB_PATH, PlanRequest, SqlTable, SqlView, bundles, message, params, parse, plan_request, planning_cost, rules, select_all_sql};
+use super::{
+    JOB_PATH, PlanRequest, SqlTable, SqlView, bundles, message, params, parse, plan_request, planning_cost, rules, select_all_sql,
+};
 use crate::models::ModelFunc;
 use crate::python::PythonFunc;
 use crate::workarounds::distinct_from_precedence;

@@ -8,7 +8,6 @@
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{ArrayRef, StructArray};
-use sheaf_spark::sort_keys::normalize_floats;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::utils::{normalize_float_zero, take_function_args};
@@ -17,6 +16,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Distinct, Expr, Join, LogicalPlan, Projection, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
     Volatility,
 };
+use sheaf_spark::sort_keys::normalize_floats;
 
 use super::exec::expand_array;
 use super::has_bundles;
@@ -90,7 +90,9 @@ impl ScalarUDFImpl for NormalizeBundle {
         let DataType::Struct(fields) = bundle.data_type() else {
             return internal_err!("a bundle has the type {}", bundle.data_type());
         };
-        let normalize = |column: &ArrayRef| if column.data_type().is_nested() { normalize_floats(column) } else { Ok(normalize_float_zero(column)) };
+        let normalize = |column: &ArrayRef| {
+            if column.data_type().is_nested() { normalize_floats(column) } else { Ok(normalize_float_zero(column)) }
+        };
         let columns = expand_array(&bundle)?.iter().map(normalize).collect::<Result<_>>()?;
         Ok(ColumnarValue::Array(Arc::new(StructArray::try_new(fields.clone(), columns, None)?)))
     }

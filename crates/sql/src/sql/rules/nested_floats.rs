@@ -17,7 +17,9 @@ use crate::workarounds::decorrelation::columns;
 /// Normalizes the keys of GROUP BY, DISTINCT and the set operations.
 pub(super) fn rewrite_keys(mut node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let is_changed = match &mut node {
-        LogicalPlan::Aggregate(aggregate) => return Ok(rewrite_groups(aggregate)?.map_or(Transformed::no(node), Transformed::yes)),
+        LogicalPlan::Aggregate(aggregate) => {
+            return Ok(rewrite_groups(aggregate)?.map_or(Transformed::no(node), Transformed::yes));
+        }
         LogicalPlan::Distinct(Distinct::All(input)) => normalize_columns(input)?,
         LogicalPlan::Distinct(Distinct::On(distinct)) => {
             let sort_keys = distinct.sort_expr.iter_mut().flatten().take(distinct.on_expr.len()).map(|key| &mut key.expr);
