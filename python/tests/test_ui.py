@@ -122,6 +122,8 @@ class Api(UiCase):
         self.assertAlmostEqual(a["numbers"]["mean"], self.rows.a.mean())
         self.assertEqual((a["distinct"], y["nulls"]), (self.rows.a.nunique(), (self.rows.y == 0).sum()))
         self.assertTrue(self.api.call("/sql", query | {"explain": True})["plan"])
+        spark = self.api.call("/sql", {"sql": "SET dialect = spark; SELECT 7 / 2 AS n"})
+        self.assertEqual(spark["rows"]["items"], [["3.5"]])
         self.assertEqual(self.api.call("/sql", query | {"sql": "SELECT a FROM t WHERE a > 99"})["rows"]["total"], 0)
         self.assertIn("sheaf sql", self.api.call("/sql", {"sql": "CREATE MODEL m AS SELECT 1"}, 400)["error"])
 

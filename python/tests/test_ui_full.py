@@ -176,12 +176,21 @@ class PageSizes(UiCase):
         line = f"worker --join {cluster.addresses[0]} --threads 1 --memory 256MiB --allow store"
         cluster.workers += [cluster.start(line) for _ in range(199)]
         cluster.wait_until(lambda: len(self.api.call("/cluster")["workers"]["items"]) == 200, "the workers")
-        self.rows.sample(410_000, replace=True, random_state=1).to_parquet(
-            self.folder / "many.parquet", index=False, row_group_size=1024
-        )
-        job = cluster.submit(self.write_job("wide", 5, tables={"t": "many.parquet"}, shard_rows=1024))
-        cluster.finish(job)
-        self.assertGreater(len(self.api.call(f"/jobs/{job}/execution")["timeline"]["lanes"]), 100)
-        self.assertLess(
-            sum(len(self.api.send(f"/api/v1/jobs/{job}{part}")[1]) for part in ("", "/execution")), MAX_PAGE_BYTES
-        )
+
+    def test_the_largest_timeline(self):
+        # The coordinator's unit tests check that it records no more than this.
+        job = self.runs[1]["job"]
+        file = self.cluster.root / f"store/jobs/{job}/activity.json"
+        activity = json.loads(self.cluster.wait_until(lambda: file.exists() and file.read_text(), "the activity"))
+        lane = {
+            "name": "é" * 64,
+            "left_ms": activity["updated_ms"],
+            "left_reason": "lost",
+            "intervals": [[20] * 5] * 30,
+        }
+        activity["timeline"]["lanes"] = [lane | {"worker": worker} for worker in range(400)]
+        activity["stages"] = [{"description": "é" * 300, "state": "done"}] * 1000
+        file.write_text(json.dumps(activity))
+        self.assertEqual(len(self.api.call(f"/jobs/{job}/execution")["timeline"]["lanes"]), 400)
+        sizes = [len(self.api.send(f"/api/v1/jobs/{job}{part}")[1]) for part in ("", "/execution")]
+        self.assertLess(sum(sizes), MAX_PAGE_BYTES)

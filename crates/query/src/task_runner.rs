@@ -198,10 +198,8 @@ impl QueryStageExecutor for TaskRunner {
     /// has a different number of sets than its siblings, as happens with the operators of a UNION.
     fn collect_plan_metrics(&self) -> Vec<MetricsSet> {
         let operators = self.inner.collect_plan_metrics();
-        let values = operators.iter().flat_map(|metrics| metrics.iter()).map(|metric| metric.value());
-        // DataFusion's operators use the first name, and Ballista's shuffle writer the second.
-        let spills = values.filter(|value| matches!(value.name(), "spilled_bytes" | "spill_bytes"));
-        let bytes: usize = spills.map(|value| value.as_usize()).sum();
+        // This omits the shuffle writer's `spill_bytes`: it flushes its small buffer however much memory is free.
+        let bytes: usize = operators.iter().filter_map(MetricsSet::spilled_bytes).sum();
         if bytes == 0 {
             return Vec::new();
         }

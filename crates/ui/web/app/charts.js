@@ -70,7 +70,7 @@ export const lineChart = (label, series, xAxis, overrides = {}, height = 250) =>
     label,
     {
       grid: { left: 52, right: 20, top: 34, bottom: 40 },
-      legend: { type: "scroll", top: 0, icon: "circle", itemHeight: 12, itemWidth: 9 },
+      legend: { type: "scroll", top: 0, icon: "circle", itemHeight: 12, itemWidth: 12 },
       tooltip: { trigger: "axis" },
       xAxis: { nameLocation: "middle", nameGap: 24, splitLine: { show: false }, ...xAxis },
       yAxis: { type: "value", scale: true },
