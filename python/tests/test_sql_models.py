@@ -121,7 +121,7 @@ class SqlModels(Case):
             "halves": r"sum((ID + 1) / 2) FILTER (WHERE city = 'it\'s') / count(*) - -1L",
             "logs": 'avg(log(id + 1)) + count(A) + coalesce(sum(id) FILTER (WHERE city = "city"), $divisor)',
         }
-        self.rows = rows
+        self.rows = rows  # `assert_scores` sends these.
         result = self.train(
             "single",
             rows,
@@ -172,7 +172,10 @@ class SqlModels(Case):
             ({"features": [{"sql": {"x": "strpos(city, 'a')"}}]}, "strpos"),
             ({"features": [{"sql": {"x": "Y + 1"}}]}, "reads the target"),
             ({"checks": [{"sql": "sum(a) > 0"}]}, "one row at a time"),
-            ({"evaluate": {"metrics": [{"m": "sum(id) DIV 2"}]}}, "`sum(id) DIV 2` is not"),
+            (
+                {"prepare": "SELECT id, y FROM t", "evaluate": {"metrics": [{"m": "sum(id) DIV 2"}]}},
+                "`sum(id) DIV 2` is not",
+            ),
         ]:
             self.write("wrong", dialect="spark", **job, **sections)
             self.assertIn(message, self.sheaf("plan wrong.yaml", codes=(2,)).stderr.decode())

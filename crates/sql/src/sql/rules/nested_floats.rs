@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::{Aggregate, Distinct, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF};
+use datafusion::logical_expr::{Aggregate, Distinct, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, lit};
 use sheaf_spark::types::contains_type;
 
 use crate::bundle_schema::BUNDLE_PREFIX;
@@ -127,7 +127,10 @@ fn rewrite_groups(node: &Aggregate) -> Result<Option<LogicalPlan>> {
         calls.push(if is_grouping { call.map_children(normalize_key)?.data } else { call });
     }
     let groups = LogicalPlan::Aggregate(Aggregate::try_new(Arc::clone(&node.input), keys, calls)?);
-    project_as(columns(&groups), Arc::new(groups), &node.schema).map(Some)
+    // DataFusion removes its internal column when it resolves `grouping`. A constant keeps the positions of the others.
+    let is_internal = |value: &Expr| value.try_as_col().is_some_and(|column| column.name == Aggregate::INTERNAL_GROUPING_ID);
+    let values = columns(&groups).into_iter().map(|value| if is_internal(&value) { lit(0_u8) } else { value });
+    project_as(values.collect(), Arc::new(groups), &node.schema).map(Some)
 }
 
 /// Returns a projection whose columns are named as in `names`.
