@@ -31,3 +31,4 @@ SELECT v, from_json(v, 'p INT, a ARRAY<INT>, s STRING') r FROM (SELECT explode(a
   '{"p":1,"other":[1 2]}', '{"p":1,"s":"\\q"}', '{"a":[1],"p":x}')) v)
 from_json(get_json_object('{"p":1,"a":[1,x]}', '$'), 'p INT, a ARRAY<INT>')
 rejected syntax error inside: from_json('{"p":1,"a":[1,x]}', 'p INT, a ARRAY<INT>')
+rejected syntax error inside: from_json('{"b": [], "a": {"b":', 'a MAP<STRING, INT>, b STRING')

@@ -97,16 +97,19 @@ impl<'a> JsonValue<'a> {
 
 /// Returns the key of the outermost member that has a syntax error inside its value, if Spark's `from_json` might read on.
 ///
-/// Spark catches such an error, and continues from wherever its tokenizer stopped. It gives up if no `}` follows, as in a
-/// truncated document, or if the rest of a damaged string cannot be taken for the rest of the object.
+/// Spark catches such an error, and continues from wherever its tokenizer stopped. It is known to give up only at a bad number
+/// or word, in a truncated array without objects, and in a string whose rest cannot be taken for the rest of the object.
 pub(super) fn find_resumable_error(text: &str) -> Option<Cow<'_, str>> {
     let mut parser = JsonParser { rest: text, syntax: JsonSyntax::NonFiniteNumbers, damaged_member: None };
     parser.parse_value(0);
     let (key, value) = parser.damaged_member?;
     let rest = parser.rest.trim_start_matches(WHITESPACE);
-    let may_resume = value.starts_with(['[', '{'])
-        || (value.starts_with(['"', '\'']) && (rest.starts_with([',', '}']) || rest.starts_with("\\u")));
-    (may_resume && rest.contains('}')).then_some(key)
+    let may_resume = match value.chars().next()? {
+        '[' | '{' => value.contains(['{', '}']),
+        '"' | '\'' => rest.starts_with([',', '}']) || rest.starts_with("\\u"),
+        _ => false,
+    };
+    may_resume.then_some(key)
 }
 
 /// Writes a comma, except at the start of an array or object.
