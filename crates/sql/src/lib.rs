@@ -21,6 +21,7 @@ pub mod python;
 pub mod recursion;
 mod rejection;
 mod relations;
+mod restore_schema;
 pub mod rowwise;
 pub mod scan;
 pub mod session;

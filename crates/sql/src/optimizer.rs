@@ -5,8 +5,6 @@
 //! * Predicates are rewritten where DataFusion would infer wrong column bounds from them.
 //! * Casts and functional dependencies are handled by wrappers from `crate::workarounds`.
 
-pub(crate) mod restore_schema;
-
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;

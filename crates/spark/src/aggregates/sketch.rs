@@ -88,7 +88,7 @@ pub(super) fn hash_values(values: &ArrayRef) -> Result<ArrayRef> {
         args: vec![ColumnarValue::Array(Arc::clone(values))],
         arg_fields: vec![Arc::new(Field::new("value", values.data_type().clone(), true))],
         number_rows: values.len(),
-        return_field: Arc::new(Field::new("hash", DataType::Int64, true)),
+        return_field: Arc::new(Field::new("xxhash64", DataType::Int64, true)),
         config_options: Arc::clone(&OPTIONS),
     })?;
     hashes.into_array(values.len())

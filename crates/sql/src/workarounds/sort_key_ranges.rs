@@ -9,7 +9,7 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, SortExpr, ident};
 
-use crate::optimizer::restore_schema::restore_columns;
+use crate::restore_schema::restore_columns;
 
 /// Rewrites a sort, and leaves other nodes alone.
 pub(crate) fn rewrite_sort(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {

@@ -16,7 +16,7 @@ use datafusion::logical_expr::{Aggregate, AggregateUDF, Expr, ExprSchemable, Log
 use super::tie_breaking::break_ties_by_exprs;
 use super::{intervals, reject};
 use crate::functions;
-use crate::optimizer::restore_schema;
+use crate::restore_schema;
 
 /// Aggregates whose result depends on the order of their rows.
 pub(super) const ORDERED: [&str; 5] = ["array_agg", "string_agg", "first_value", "last_value", "nth_value"];

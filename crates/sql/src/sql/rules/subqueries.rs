@@ -27,7 +27,7 @@ use datafusion::logical_expr::{
 
 use super::super::shape::without_order;
 use crate::functions::{min_max_total_order, scalar_subquery};
-use crate::optimizer::restore_schema;
+use crate::restore_schema;
 use crate::workarounds::correlated_aggregates;
 use crate::workarounds::decorrelation::{DuplicateRows, lift_predicates, project};
 

@@ -22,7 +22,7 @@ use super::reject;
 use super::required_columns::{RequiredColumns, required_input_columns};
 use super::tie_breaking::break_ties_by_columns;
 use crate::functions::{min_max_total_order, sorted_distinct_agg};
-use crate::optimizer::restore_schema;
+use crate::restore_schema;
 use crate::workarounds::sort_key_ranges::ProjectedKeys;
 use crate::workarounds::window_ignore_nulls::with_null_treatment;
 
