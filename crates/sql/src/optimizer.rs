@@ -16,6 +16,7 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
 use crate::deadline::DeadlineRule;
 use crate::logical_rule::Rule;
+use crate::restore_schema;
 
 /// The name of DataFusion's filter pushdown rule.
 const FILTER_PUSHDOWN_RULE: &str = "push_down_filter";
