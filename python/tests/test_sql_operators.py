@@ -55,6 +55,7 @@ RECURSION = [
 ]
 SPELLINGS = [
     "SELECT id, CAST(TIMESTAMP '2024-01-31' + n * INTERVAL '1 month' - INTERVAL '9 hours' * k AS DATE) FROM a",
+    "SELECT id, hour(DATE '2024-01-31' + INTERVAL 5 HOUR), minute(DATE '2024-01-31' - INTERVAL '90 minutes') FROM a",
     ("SELECT count(DISTINCT k, g) FROM a", "SELECT count(DISTINCT k || '/' || g) FROM a"),
     ("SELECT count(DISTINCT id >= 0, x) FROM a", "SELECT count(DISTINCT x) FROM a"),
     "SELECT n + 1 AS m, m * 2 AS k, k + CAST(m AS LONG) AS z FROM a",
@@ -83,6 +84,10 @@ SIMPLIFICATIONS = [
     "SELECT id FROM (SELECT * FROM a WHERE n IN (0, 1, 2, 3)) WHERE n NOT IN (3, 4, 5, NULL)",
     "SELECT id FROM a WHERE x IN (0.0, 5.0, 6.0, 7.0, 8.0)",
     "SELECT id, array_has([k, 1], n), array_contains([1, NULL], n), n = ANY ([1, NULL]) FROM a",
+]
+SIGNED_ZEROS = [
+    "SELECT id, count(*) OVER (PARTITION BY x), rank() OVER (ORDER BY x), row_number() OVER (ORDER BY x, id) FROM a",
+    "SELECT count(DISTINCT x), count(DISTINCT n), round(avg(DISTINCT x), 6) FROM a",
 ]
 REJECTED = {
     "WITH RECURSIVE r(i) AS (SELECT 1 UNION SELECT n FROM b WHERE k IN (FROM r)) FROM r": "must read itself in FROM",
@@ -168,6 +173,9 @@ class SqlOperators(OperatorCase):
 
     def test_simplifications_keep_the_result(self):
         self.compare(SIMPLIFICATIONS)
+
+    def test_signed_zeros_are_equal(self):
+        self.compare(SIGNED_ZEROS)
 
     def test_samples_are_repeatable_and_independent_for_equal_rows(self):
         statement = (

@@ -4,6 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::array::{AsArray, IntervalMonthDayNanoArray};
 use arrow::datatypes::{DataType, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit, TimeUnit};
+use arrow::temporal_conversions::NANOSECONDS_IN_DAY;
 use datafusion::common::tree_node::TreeNode;
 use datafusion::common::utils::take_function_args;
 use datafusion::common::{DFSchema, DataFusionError, Result, ScalarValue};
@@ -25,7 +26,7 @@ pub(crate) struct IntervalProduct;
 impl ExprPlanner for IntervalProduct {
     fn plan_binary_op(&self, mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         if matches!(expr.op, BinaryOperator::Plus | BinaryOperator::Minus)
-            && (is_product_with_time(&expr.left)? || is_product_with_time(&expr.right)?)
+            && (has_time_of_day(&expr.left, schema)? || has_time_of_day(&expr.right, schema)?)
         {
             // Date arithmetic would drop the time of day.
             for operand in [&mut expr.left, &mut expr.right] {
@@ -81,10 +82,10 @@ impl ScalarUDFImpl for IntervalProduct {
     }
 }
 
-/// Returns whether an expression is a multiple of an interval literal that has hours or a smaller unit.
-fn is_product_with_time(expr: &Expr) -> Result<bool> {
-    let has_time = |part: &Expr| matches!(part, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _) if interval.nanoseconds != 0);
-    Ok(matches!(expr, Expr::ScalarFunction(call) if call.name() == NAME) && expr.exists(|part| Ok(has_time(part)))?)
+/// Returns whether an expression is an interval that is computed from a literal with a fraction of a day.
+fn has_time_of_day(expr: &Expr, schema: &DFSchema) -> Result<bool> {
+    let has_time = |part: &Expr| matches!(part, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _) if interval.nanoseconds % NANOSECONDS_IN_DAY != 0);
+    Ok(expr.exists(|part| Ok(has_time(part)))? && matches!(expr.get_type(schema), Ok(DataType::Interval(_))))
 }
 
 fn multiply(interval: IntervalMonthDayNano, factor: i64) -> Option<IntervalMonthDayNano> {

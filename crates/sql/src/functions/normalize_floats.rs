@@ -1,4 +1,4 @@
-//! The internal function `normalize_floats(x)`, which turns -0.0 into 0.0, and all NaNs into one, inside a nested value.
+//! The internal function `normalize_floats(x)`, which turns -0.0 into 0.0, and all NaNs into one, at any depth.
 
 use std::sync::LazyLock;
 

@@ -7,10 +7,10 @@ mod aggregates;
 mod arithmetic;
 mod distinct_on;
 pub(crate) mod distinct_rows;
+mod float_keys;
 mod intervals;
 mod limit;
 mod map_keys;
-mod nested_floats;
 mod pitfalls;
 mod required_columns;
 pub(crate) mod subqueries;
@@ -72,7 +72,7 @@ pub(super) fn apply(
 /// Rewrites a plan so that comparisons, arithmetic and subqueries follow standard SQL semantics. This may duplicate
 /// subqueries.
 pub(super) fn enforce_sql_semantics(plan: LogicalPlan, path: &str) -> Result<LogicalPlan, JobError> {
-    let plan = plan.transform_up_with_subqueries(nested_floats::rewrite_keys).map_err(|e| to_job_error(&e, path))?.data;
+    let plan = plan.transform_up_with_subqueries(float_keys::rewrite_keys).map_err(|e| to_job_error(&e, path))?.data;
     let rewritten = plan.transform_up_with_subqueries(|node| {
         let node = intervals::rewrite_sort_keys(node)?.transform_data(rewrite_node_expressions)?;
         let node = node
@@ -94,7 +94,7 @@ fn rewrite_expr_semantics(expr: Expr, schema: &DFSchema) -> Result<Transformed<E
     let expr = expr.transform_data(|expr| distinct_rows::normalize_floats(expr, schema))?;
     expr.transform_data(|expr| arithmetic::rewrite_checked_arithmetic(expr, schema))?
         .transform_data(|expr| map_keys::rewrite_subscripts(expr, schema))?
-        .transform_data(|expr| nested_floats::rewrite_operands(expr, schema))?
+        .transform_data(|expr| float_keys::rewrite_operands(expr, schema))?
         .transform_data(crate::workarounds::null_struct_fields::guard_accesses)?
         .transform_data(|expr| crate::workarounds::simplifier_guards::guard_expression(expr, schema))?
         .transform_data(crate::python::keep_case_lazy)

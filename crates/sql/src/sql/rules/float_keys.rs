@@ -1,4 +1,5 @@
-//! Makes 0.0 equal to -0.0, and all NaNs equal, inside structs and lists. DataFusion compares them by their bits.
+//! Makes 0.0 equal to -0.0, and all NaNs equal, where DataFusion compares floats by their bits: inside structs and
+//! lists, in the keys of windows, and in DISTINCT aggregates.
 //!
 //! Comparisons and joins are normalized as well as grouping keys, so that a group still matches the rows that it came from.
 
@@ -34,10 +35,12 @@ pub(super) fn rewrite_keys(mut node: LogicalPlan) -> Result<Transformed<LogicalP
     Ok(Transformed::new_transformed(node, is_changed))
 }
 
-/// Normalizes the operands of comparisons, the arguments of DISTINCT aggregates, and the keys of PARTITION BY.
+/// Normalizes the operands of comparisons, the arguments of DISTINCT aggregates, and the keys of windows.
 pub(super) fn rewrite_operands(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|mut expr| {
         let mut is_changed = false;
+        let is_affected =
+            if matches!(expr, Expr::AggregateFunction(_) | Expr::WindowFunction(_)) { has_floats } else { has_nested_floats };
         let operands: Vec<&mut Expr> = match &mut expr {
             Expr::BinaryExpr(binary) if is_comparison(binary.op) => vec![binary.left.as_mut(), binary.right.as_mut()],
             Expr::Between(range) => vec![range.expr.as_mut(), range.low.as_mut(), range.high.as_mut()],
@@ -55,11 +58,12 @@ pub(super) fn rewrite_operands(expr: Expr, schema: &DFSchema) -> Result<Transfor
             }
             Expr::WindowFunction(call) => {
                 let params = &mut call.params;
-                params.args.iter_mut().take(usize::from(params.distinct)).chain(&mut params.partition_by).collect()
+                let keys = params.order_by.iter_mut().map(|key| &mut key.expr).chain(&mut params.partition_by);
+                params.args.iter_mut().take(usize::from(params.distinct)).chain(keys).collect()
             }
             _ => Vec::new(),
         };
-        is_changed |= normalize(operands, schema);
+        is_changed |= normalize_types(operands, schema, is_affected);
         Ok(Transformed::new_transformed(expr, is_changed))
     })
 }
@@ -69,23 +73,31 @@ fn is_comparison(operator: Operator) -> bool {
     matches!(operator, O::Eq | O::NotEq | O::Lt | O::LtEq | O::Gt | O::GtEq | O::IsDistinctFrom | O::IsNotDistinctFrom)
 }
 
-fn has_nested_floats(data_type: &DataType) -> bool {
-    data_type.is_nested() && contains_type(data_type, DataType::is_floating)
+fn has_floats(data_type: &DataType) -> bool {
+    contains_type(data_type, DataType::is_floating)
 }
 
-fn needs_normalizing(value: &Expr, schema: &DFSchema) -> bool {
+fn has_nested_floats(data_type: &DataType) -> bool {
+    data_type.is_nested() && has_floats(data_type)
+}
+
+fn needs_normalizing(value: &Expr, schema: &DFSchema, is_affected: fn(&DataType) -> bool) -> bool {
     match value {
-        Expr::Alias(alias) => needs_normalizing(&alias.expr, schema),
+        Expr::Alias(alias) => needs_normalizing(&alias.expr, schema, is_affected),
         Expr::ScalarFunction(call) if [NAME, "spark_op_grouping_key"].contains(&call.name()) => false,
         // `normalize_bundle` handles these.
         Expr::Column(column) if column.name.starts_with(BUNDLE_PREFIX) => false,
-        _ => value.get_type(schema).is_ok_and(|data_type| has_nested_floats(&data_type)),
+        _ => value.get_type(schema).is_ok_and(|data_type| is_affected(&data_type)),
     }
 }
 
 /// Normalizes the values that have nested floats, and returns whether there were any.
-fn normalize(mut values: Vec<&mut Expr>, schema: &DFSchema) -> bool {
-    values.retain(|value| needs_normalizing(value, schema));
+fn normalize(values: Vec<&mut Expr>, schema: &DFSchema) -> bool {
+    normalize_types(values, schema, has_nested_floats)
+}
+
+fn normalize_types(mut values: Vec<&mut Expr>, schema: &DFSchema, is_affected: fn(&DataType) -> bool) -> bool {
+    values.retain(|value| needs_normalizing(value, schema, is_affected));
     let is_changed = !values.is_empty();
     for value in values {
         *value = ScalarUDF::from(NormalizeFloats).call(vec![std::mem::take(value)]);
