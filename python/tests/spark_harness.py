@@ -16,7 +16,7 @@ from pathlib import Path
 import pyarrow as pa
 from program import Case
 from query_cluster import start_cluster
-from spark_tables import write_tables
+from spark_tables import TABLES, write_tables
 
 CASES = Path(__file__).with_name("spark_cases")
 EXPRESSIONS_PER_QUERY = 40
@@ -163,7 +163,7 @@ class SparkPeer:
         }
         self.session = SparkSession.builder.master("local[1]").config(map=settings).getOrCreate()
         self.session.sparkContext.setLogLevel("OFF")
-        for name in "tu":
+        for name in TABLES:
             self.session.read.parquet(str(folder / f"{name}.parquet")).createOrReplaceTempView(name)
 
     def run(self, statement):
@@ -194,7 +194,9 @@ class SparkComparison(Case):
 
     def run_in_sheaf(self, statement):
         try:
-            return self.cluster.query(statement, "--dialect=spark", "--table=t=t.parquet", "--table=u=u.parquet")
+            return self.cluster.query(
+                statement, "--dialect=spark", *(f"--table={name}={name}.parquet" for name in TABLES)
+            )
         except AssertionError as error:
             raise QueryError(str(error)) from error
 

@@ -12,6 +12,7 @@ DAYS = "2024-01-31 2024-02-29 1969-12-31 2021-01-03 2018-12-31 1900-03-01 2023-1
 # The second time is skipped in New York, and the third occurs twice in Berlin.
 TIMES = """2024-01-31T12:34:56.789012 2024-03-10T02:30:00 2023-10-29T02:30:00.500 1969-12-31T23:59:59.999999
            2021-01-03T00:00:00 2150-07-01T18:05:09.010 2024-02-29T12:34:56"""
+TABLES = ["t", "u", "nans"]
 ZONES = "UTC America/New_York Europe/Berlin +05:30 Australia/Lord_Howe PST GMT-3"
 DOCUMENTS = ['{"a":1,"b":{"c":"x"},"d":[1,2]}', "{}", '{"a":null}', '[{"a":2}]', "{bad", '{"a":"é","d":[]}', ""]
 MAPS = [{"a": 1, "b": 2}, {}, {"a": None}, {"z": -1, "a": 0}, {"": 5}, {"b": 7}, {"é": 3}]
@@ -52,7 +53,7 @@ def create_columns():
 
 
 def write_tables(folder, seed=None):
-    """Writes `t` and `u`. With a seed, `t` gets 200 more rows, which combine its values at random."""
+    """Writes `t`, `u` and `nans`. With a seed, `t` gets 200 more rows, which combine its values at random."""
     extra, generator = 0 if seed is None else 200, random.Random(seed)
     t = {"id": pa.array(range(1, 9 + extra), pa.int32())}
     for name, (kind, values) in create_columns().items():
@@ -64,3 +65,5 @@ def write_tables(folder, seed=None):
     }
     pq.write_table(pa.table(t), folder / "t.parquet")
     pq.write_table(pa.table(u), folder / "u.parquet")
+    nans = {"x": [nan, -nan, 0.0, -0.0, 1.0, None], "y": [-nan, nan, -0.0, 2.0, nan, 1.0], "id": range(6)}
+    pq.write_table(pa.table(nans), folder / "nans.parquet", use_dictionary=False)

@@ -187,7 +187,7 @@ fn expand(name: &str, mut args: Vec<Value>, clauses: &Clauses) -> SqlResult<Valu
             check_comparable(&data_type)?;
             clauses.apply(&format!("spark_{name}_by"), &[value.clone(), value], data_type)
         }
-        "min" | "max" => clauses.apply(name, &args, data_type),
+        "min" | "max" => clauses.apply(name, &[value.normalize_nan()], data_type),
         "every" | "bool_and" => clauses.apply("bool_and", &[value.into_boolean(name)?], DataType::Boolean),
         "any" | "some" | "bool_or" => clauses.apply("bool_or", &[value.into_boolean(name)?], DataType::Boolean),
         "bit_and" | "bit_or" | "bit_xor" if data_type.is_integer() => clauses.apply(name, &args, data_type),

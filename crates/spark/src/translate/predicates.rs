@@ -24,10 +24,17 @@ fn without_field_names(data_type: &DataType) -> DataType {
     }
 }
 
+fn is_number_literal(value: &Value) -> bool {
+    value.data_type.is_numeric() && matches!(value.form, Form::Literal(_))
+}
+
 /// Converts values to one type in which the default dialect compares them as Spark does.
 fn to_comparable(values: Vec<Value>, place: &str) -> SqlResult<Vec<Value>> {
     if !values.iter().any(|value| value.data_type.is_nested()) {
-        return unify(values, place);
+        // Two NaNs are equal whatever their bits are.
+        let may_compare_nans = values.iter().filter(|value| !is_number_literal(value)).count() > 1;
+        let values = unify(values, place)?;
+        return Ok(if may_compare_nans { values.into_iter().map(Value::normalize_float).collect() } else { values });
     }
     let common =
         values.iter().try_fold(DataType::Null, |common, value| widen(&common, &without_field_names(&value.data_type), place))?;
@@ -38,7 +45,8 @@ pub(super) fn compare(operator: &str, left: Value, right: Value) -> SqlResult<Va
     let has_decimal = left.data_type.is_decimal() || right.data_type.is_decimal();
     let sides = [left, right].map(|side| if has_decimal && side.as_integer().is_some() { side.into_decimal() } else { side });
     // A file may hold a NaN with a sign, which would be less than all numbers.
-    let sides = if matches!(operator, "=" | "<=>") { sides } else { sides.map(Value::normalize_float) };
+    let is_range_test = !matches!(operator, "=" | "<=>") && sides.iter().any(is_number_literal);
+    let sides = if is_range_test { sides.map(Value::normalize_float) } else { sides };
     let sides = to_comparable(sides.into(), &format!("`{operator}`"))?;
     Ok(Value::boolean(format!(
         "({} {} {})",

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use arrow::datatypes::DataType;
 
 use super::scope::{Column, Scope, Usage};
-use super::value::{Form, check_comparable, check_width, has_nested_floats, quote_name, widen};
+use super::value::{Form, check_comparable, check_width, has_floats, quote_name, widen};
 use super::{Translator, UniqueNames};
 use crate::error::{SqlResult, reject};
 use crate::syntax::ast::{Query, QueryBody, SortKey, TableAlias};
@@ -164,7 +164,7 @@ impl Translator<'_> {
     }
 
     fn coerce_rows(&mut self, rows: Rows, types: &[DataType], are_keys: bool) -> SqlResult<Rows> {
-        if rows.types() == types && !(are_keys && types.iter().any(has_nested_floats)) {
+        if rows.types() == types && !(are_keys && types.iter().any(has_floats)) {
             return Ok(rows);
         }
         let mut relation = self.derived_table(rows, None)?;

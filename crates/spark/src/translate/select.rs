@@ -11,7 +11,7 @@ use super::generators::as_generator;
 use super::predicates::connect;
 use super::queries::{Rows, project};
 use super::scope::{Column, Scope, Usage, find_column};
-use super::value::{Form, Value, has_nested_floats, quote_name};
+use super::value::{Form, Value, has_floats, quote_name};
 use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Select, SelectItem, SortKey};
 use crate::syntax::is_same_name;
@@ -61,7 +61,7 @@ impl Translator<'_> {
         let (mut items, mut from) = self.select_list(select, &relation.sql, input)?;
         let mut keys = self.grouping_keys(select, Scope { aliases: &items, ..input })?;
         // The keys can refer to the select list, so it is translated again if they have to be normalized.
-        let float_keys: Vec<Value> = keys.iter().filter(|key| has_nested_floats(&key.data_type)).cloned().collect();
+        let float_keys: Vec<Value> = keys.iter().filter(|key| has_floats(&key.data_type)).cloned().collect();
         let input = Scope { float_keys: &float_keys, ..input };
         if !float_keys.is_empty() {
             (items, from) = self.select_list(select, &relation.sql, input)?;
@@ -230,7 +230,9 @@ impl Translator<'_> {
         }
         for key in order_by {
             let value = self.key(&key.expr, scope)?;
-            let position = items.iter().position(|item| item.value.sql == value.sql).unwrap_or(items.len());
+            // SELECT DISTINCT has normalized its items.
+            let spellings = [value.sql.clone(), value.clone().into_grouping_key()?.sql];
+            let position = items.iter().position(|item| spellings.contains(&item.value.sql)).unwrap_or(items.len());
             if position == items.len() {
                 items.push(Column::new("", "sort_key".to_owned(), value));
                 check_column_count(&items)?;

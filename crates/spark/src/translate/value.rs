@@ -179,7 +179,7 @@ impl Value {
     pub fn into_grouping_key(self) -> SqlResult<Self> {
         const FUNCTION: &str = "spark_op_grouping_key";
         check_comparable(&self.data_type)?;
-        if !has_nested_floats(&self.data_type) || self.sql.starts_with(FUNCTION) {
+        if !has_floats(&self.data_type) || self.sql.starts_with(FUNCTION) {
             return Ok(self);
         }
         Ok(Self::new(format!("{FUNCTION}({})", self.sql), self.data_type))
@@ -192,6 +192,14 @@ impl Value {
         Ok(if is_encoded { Self::call("spark_sort_key", &[self], DataType::Binary) } else { self.normalize_float() })
     }
 
+    /// Multiplies a float by one, which changes only a NaN, as [`Self::normalize_float`] does.
+    pub fn normalize_nan(self) -> Self {
+        if !self.data_type.is_floating() {
+            return self;
+        }
+        Self::new(format!("({} * {})", self.sql, Self::number(1, &self.data_type).sql), self.data_type)
+    }
+
     /// Adds zero to a float, which turns -0.0 into 0.0, and any NaN into the one that is greater than all numbers.
     pub fn normalize_float(self) -> Self {
         if !self.data_type.is_floating() || matches!(self.form, Form::Literal(_)) {
@@ -201,9 +209,9 @@ impl Value {
     }
 }
 
-/// Returns whether a type is an array or a struct with floats, which the default dialect groups by their bits.
-pub(super) fn has_nested_floats(data_type: &DataType) -> bool {
-    data_type.is_nested() && contains_type(data_type, DataType::is_floating)
+/// Returns whether a type is or contains a float. The default dialect groups NaNs by their bits.
+pub(super) fn has_floats(data_type: &DataType) -> bool {
+    contains_type(data_type, DataType::is_floating)
 }
 
 pub(super) fn check_comparable(data_type: &DataType) -> SqlResult<()> {
