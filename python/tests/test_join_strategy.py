@@ -39,6 +39,16 @@ class JoinStrategy(Case):
                 rows = [tuple(row.values()) for row in cluster.query(query, *flags).to_pylist()]
                 self.assertEqual(rows, peer.sql(query).fetchall())
 
+    def test_one_task_reads_a_small_broadcast_table(self):
+        peer, flags = self.write_tables(small=120_000, large=900_000)
+        # DataFusion splits only files of some size.
+        pq.write_table(peer.sql("FROM small").to_arrow_table(), self.folder / "small.parquet", 9000, compression=None)
+        query = "SELECT count(*), sum(s.k * l.x) FROM large l JOIN small s USING (id) WHERE s.x > 0"
+        with start_cluster(self.folder, 1, 4, "2GiB") as cluster:
+            self.assertEqual(tuple(cluster.query(query, *flags).to_pylist()[0].values()), peer.sql(query).fetchall()[0])
+            [stages] = (found["stages"] for found in cluster.ask("jobs list --queries"))
+        self.assertEqual([stage["tasks"] for stage in stages[:2]], [1, 4], stages)
+
     def write_tables(self, **sizes):
         rng, peer, flags = np.random.default_rng(49), self.enterContext(duckdb.connect()), []
         for name, rows in sizes.items():

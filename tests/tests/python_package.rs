@@ -175,6 +175,11 @@ fn workbooks_match_their_writers() {
 }
 
 #[test]
+fn runtime_filters_and_stage_reuse_match_duckdb() {
+    passes("test_runtime_filters");
+}
+
+#[test]
 fn join_strategy_is_chosen_per_join() {
     passes("test_join_strategy");
 }

@@ -10,7 +10,6 @@ use async_trait::async_trait;
 use ballista_core::client_pool::BallistaClientPool;
 use ballista_core::serde::scheduler::{PartitionLocation, ShuffleLayout};
 use ballista_core::utils::GrpcClientConfig;
-use ballista_scheduler::scheduler_server::event::SubmitPlan;
 use datafusion::common::tree_node::TreeNode;
 use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
 use datafusion::prelude::SessionContext;
@@ -102,7 +101,7 @@ impl DistributedQueryRunner {
         let mut losses = self.scheduler.subscribe_losses();
         let (context, query_plan, physical) = self.plan_adhoc(request, mode, &mut report).await?;
         let (schema, warnings) = (Arc::new(query_plan.logical.schema().as_arrow().clone()), query_plan.warnings(request));
-        let mut query = self.scheduler.submit_adhoc(context, &SubmitPlan::Physical(physical), &self.tracker).await?;
+        let mut query = self.scheduler.submit_adhoc(context, physical, &self.tracker).await?;
         let Some(locations) = wait_unless_data_is_lost(&mut query, &mut losses, &mut report).await? else { return Ok(None) };
         let batches = self.read_result(locations).await?;
         let result_schema = Arc::clone(&schema);

@@ -27,6 +27,7 @@ use sheaf_sql::physical::{
 };
 
 use super::semi_join_reduction::SemiJoinReduction;
+use crate::small_broadcasts::MergeSmallBroadcasts;
 use crate::workarounds::join_barrier::insert_join_barriers;
 use crate::workarounds::reset_properties_after_shuffle::ResetPropertiesAfterShuffle;
 use crate::workarounds::stage_replanning::{is_probe_driven, scheduler_size_estimate};
@@ -47,6 +48,7 @@ pub(super) fn distributed_rules() -> PhysicalRules {
     rules.insert(position_after_join_selection(&rules), Arc::new(ChooseJoins));
     // Semi-join reduction runs just before join selection.
     rules.insert(position_after_join_selection(&rules).saturating_sub(1), Arc::new(SemiJoinReduction));
+    rules.push(Arc::new(MergeSmallBroadcasts));
     rules
 }
 

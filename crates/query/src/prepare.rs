@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{DistributedQueryRunner, QueryWorker};
-use ballista_scheduler::scheduler_server::event::SubmitPlan;
 use datafusion::common::DataFusionError;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::repartition::RepartitionExec;
@@ -171,7 +170,7 @@ impl DistributedQueryRunner {
         };
         let plan = plan_shard_writer(physical, &dataset_plan.dataset, options, committed, tuning.partitions)
             .map_err(|e| to_data_error(&e))?;
-        let mut query = self.scheduler.submit("prepare", context, &SubmitPlan::Physical(plan), &self.tracker).await?;
+        let mut query = self.scheduler.submit("prepare", context, plan, &self.tracker).await?;
         query.wait(report).await?;
         query.final_stage_input_rows().await
     }

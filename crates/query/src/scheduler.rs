@@ -20,11 +20,12 @@ use ballista_scheduler::cluster::BallistaCluster;
 use ballista_scheduler::config::{SchedulerConfig, TaskDistributionPolicy};
 use ballista_scheduler::scheduler_process::create_scheduler;
 use ballista_scheduler::scheduler_server::JobIdGenerator;
-use ballista_scheduler::scheduler_server::event::SubmitPlan;
-use ballista_scheduler::state::execution_graph::ExecutionGraphBox;
+use ballista_scheduler::state::execution_graph::{ExecutionGraphBox, StaticExecutionGraph};
 use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
 use sheaf_cluster::WorkerCapabilities;
+use sheaf_sql::blocking::run_blocking;
 use sheaf_sql::session::create_session;
 use tokio::sync::{RwLock, broadcast, mpsc, watch};
 use tonic::service::Routes;
@@ -37,6 +38,8 @@ use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::placement::{TaskPlacement, placeholder_metadata};
 use crate::progress::graph::task_rows;
 use crate::scheduler_handle::SchedulerHandle;
+use crate::stage_reuse::ReusingStagePlanner;
+use crate::workarounds::graph_submission::{SharedExecutionGraph, submit_graph};
 use sheaf_dataflow::query::QueryProgress;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
@@ -69,6 +72,7 @@ pub struct QueryScheduler {
     pub(super) server: SchedulerHandle,
     workers: QueryWorkerRegistry,
     placement: Arc<TaskPlacement>,
+    query_ids: Arc<QueryIdGenerator>,
     /// The workers that get no tasks for a while after a worker-local failure.
     excluded: Arc<ExcludedExecutors>,
     signals: broadcast::Sender<QuerySignal>,
@@ -80,9 +84,6 @@ pub struct QueryScheduler {
     adhoc_queries: Arc<Mutex<BTreeMap<String, SharedExecutionGraph>>>,
 }
 
-/// Ballista's execution graph of a query, which holds its stages and tasks.
-type SharedExecutionGraph = Arc<RwLock<ExecutionGraphBox>>;
-
 impl QueryScheduler {
     /// Starts the scheduler, initially without workers.
     pub async fn start(stores: &StoreRegistry) -> Result<Self, DataError> {
@@ -91,6 +92,7 @@ impl QueryScheduler {
         let session_stores = stores.clone();
         let session_builder: SessionBuilder = Arc::new(move |config| Ok(config::session_state(&session_stores, config, 0)));
         let placement = Arc::new(TaskPlacement::default());
+        let query_ids = Arc::new(QueryIdGenerator::new());
         let settings = SchedulerConfig {
             scheduling_policy: TaskSchedulingPolicy::PullStaged,
             executor_timeout_seconds: NEVER_SECONDS,
@@ -105,7 +107,7 @@ impl QueryScheduler {
             override_physical_codec: Some(Arc::new(SheafPhysicalCodec::with_roundtrip_check(&create_session(stores, 0)))),
             override_config_producer: Some(Arc::new(config::base_config)),
             override_session_builder: Some(Arc::clone(&session_builder)),
-            job_id_generator: Some(Arc::new(QueryIdGenerator::new())),
+            job_id_generator: Some(Arc::<QueryIdGenerator>::clone(&query_ids)),
             // Sending fails while there is no worker to receive the signal, which is harmless.
             on_work_available: Some(Arc::new(move |_| drop(sender.send(QuerySignal::TasksAvailable)))),
             ..SchedulerConfig::default()
@@ -117,6 +119,7 @@ impl QueryScheduler {
             server: SchedulerHandle::new(server),
             workers: Arc::new(RwLock::new(BTreeMap::new())),
             placement,
+            query_ids,
             excluded: Arc::default(),
             signals,
             membership_changes: watch::Sender::new(0),
@@ -258,14 +261,11 @@ impl QueryScheduler {
     pub(super) async fn submit_adhoc(
         &self,
         context: SessionContext,
-        plan: &SubmitPlan,
+        plan: Arc<dyn ExecutionPlan>,
         tracker: &QueryProgressTracker,
     ) -> Result<RunningQuery, DataError> {
-        // The job name "question" identifies an ad-hoc query inside Ballista.
-        let query = self.submit("question", context, plan, tracker).await?;
-        if let Some(graph) = &query.graph {
-            self.lock_adhoc_queries().insert(query.id.to_string(), Arc::clone(graph));
-        }
+        let query = self.submit("ad hoc", context, plan, tracker).await?;
+        self.lock_adhoc_queries().insert(query.id.to_string(), Arc::clone(&query.graph));
         Ok(query)
     }
 
@@ -274,23 +274,29 @@ impl QueryScheduler {
         &self,
         name: &str,
         context: SessionContext,
-        plan: &SubmitPlan,
+        plan: Arc<dyn ExecutionPlan>,
         tracker: &QueryProgressTracker,
     ) -> Result<RunningQuery, DataError> {
-        let to_data_error = |e: ballista_core::error::BallistaError| DataError::internal("query engine", e);
+        let (id, config) = (JobId::from(self.query_ids.next_id().await), Arc::new(context.copied_config()));
+        let graph = run_blocking(|| {
+            let (scheduler, session, planner) = (&self.server.scheduler_id, context.session_id(), &mut ReusingStagePlanner);
+            StaticExecutionGraph::new(scheduler, &id, name, &session, plan, /* queued_at */ 0, config, planner, None)
+                .map_err(|e| super::parse_task_error(&e.to_string()))
+        })?;
         let (sender, statuses) = mpsc::channel(16);
-        let id = self.server.submit_plan(name, Arc::new(context), plan, Some(sender)).await.map_err(to_data_error)?;
-        let mut query = RunningQuery {
-            id,
-            statuses,
-            scheduler: self.clone(),
-            graph: None,
-            tracker: tracker.clone(),
-            outcome: None,
-            has_ended: false,
-        };
-        query.capture_graph().await;
-        Ok(query)
+        let (scheduler, tracker) = (self.clone(), tracker.clone());
+        // The submission is a task of its own, so that a canceled caller cannot leave a query without a handle.
+        let submission = tokio::spawn(async move {
+            // Polls hold this lock while they assign tasks.
+            let workers = scheduler.workers.write().await;
+            let graph = submit_graph(&scheduler.server, Box::new(graph), context, sender).await;
+            let graph = graph.map_err(|e| DataError::internal("query engine", e))?;
+            drop(workers);
+            // Sending fails while there is no worker to receive the signal, which is harmless.
+            drop(scheduler.signals.send(QuerySignal::TasksAvailable));
+            Ok(RunningQuery { id, statuses, scheduler, graph, tracker, outcome: None, has_ended: false })
+        });
+        submission.await.map_err(|e| DataError::internal("query engine", e))?
     }
 }
 
@@ -367,7 +373,7 @@ pub(super) struct RunningQuery {
     pub(super) id: JobId,
     statuses: mpsc::Receiver<JobStatus>,
     scheduler: QueryScheduler,
-    graph: Option<SharedExecutionGraph>,
+    graph: SharedExecutionGraph,
     tracker: QueryProgressTracker,
     /// The locations of the final stage's output, or the error, once the query has ended.
     outcome: Option<Result<Vec<PartitionLocation>, DataError>>,
@@ -390,53 +396,35 @@ impl RunningQuery {
                 return outcome;
             }
             tokio::select! {
-                            status = self.statuses.recv() => match status.and_then(|s| s.status) {
-                                Some(job_status::Status::Successful(done)) => {
-                                    self.has_ended = true;
-                                    let locations = done.partition_location.into_iter().map(TryInto::try_into).collect::<Result<_, _>>();
-                                    let failed = |e: ballista_core::error::BallistaError| DataError::internal("query engine", e);
-                                    self.outcome = Some(locations.map_err(failed));
-                                    progress(self.update_progress().await);
-                                }
-                                Some(job_status::Status::Failed(failed)) => {
-                                    self.has_ended = true;
-                                    self.outcome = Some(Err(super::parse_task_error(&failed.error)));
-            self.update_progress().await;
-                                }
-                                Some(_) => {}
-                                None => return Err(DataError::internal("query engine", "the scheduler dropped the query without reporting a result")),
-                            },
-                            _ = ticks.tick() => progress(self.update_progress().await),
-                        }
-        }
-    }
-
-    /// Waits until the query is planned and retains its execution graph, which Ballista drops when the query ends.
-    ///
-    /// If planning fails there is no graph, and the status channel either receives the error or closes.
-    async fn capture_graph(&mut self) {
-        while self.graph.is_none() && self.statuses.is_empty() && !self.statuses.is_closed() {
-            let jobs = self.scheduler.server.state.task_manager.get_running_job_cache();
-            self.graph = jobs.get(&self.id).map(|job| Arc::clone(&job.execution_graph));
-            tokio::time::sleep(Duration::from_micros(100)).await;
-        }
-    }
-
-    /// Returns whether the worker holds shuffle data of this query. Assumes that it does if the graph is unknown.
-    pub(super) async fn has_data_on(&self, executor_id: &str) -> bool {
-        match &self.graph {
-            Some(graph) => {
-                let graph = graph.read().await;
-                holds_shuffle_data(&graph, executor_id)
+                status = self.statuses.recv() => match status.and_then(|s| s.status) {
+                    Some(job_status::Status::Successful(done)) => {
+                        self.has_ended = true;
+                        let locations = done.partition_location.into_iter().map(TryInto::try_into).collect::<Result<_, _>>();
+                        let failed = |e: ballista_core::error::BallistaError| DataError::internal("query engine", e);
+                        self.outcome = Some(locations.map_err(failed));
+                        progress(self.update_progress().await);
+                    }
+                    Some(job_status::Status::Failed(failed)) => {
+                        self.has_ended = true;
+                        self.outcome = Some(Err(super::parse_task_error(&failed.error)));
+                        self.update_progress().await;
+                    }
+                    Some(_) => {}
+                    None => return Err(DataError::internal("query engine", "the scheduler dropped the query without reporting a result")),
+                },
+                _ = ticks.tick() => progress(self.update_progress().await),
             }
-            None => true,
         }
+    }
+
+    /// Returns whether the worker holds shuffle data of this query.
+    pub(super) async fn has_data_on(&self, executor_id: &str) -> bool {
+        holds_shuffle_data(&*self.graph.read().await, executor_id)
     }
 
     /// Returns the query's current progress, and publishes its stages to the progress tracker.
     async fn update_progress(&self) -> QueryProgress {
-        let Some(graph) = &self.graph else { return QueryProgress::default() };
-        let stages = progress::collect_stage_progress(&*graph.read().await);
+        let stages = progress::collect_stage_progress(&*self.graph.read().await);
         let progress = QueryProgress {
             stages: stages.len() as u32,
             stages_done: stages.iter().filter(|stage| stage.state == StageState::Done).count() as u32,
@@ -450,8 +438,7 @@ impl RunningQuery {
     /// Returns the number of rows that were shuffled into the final stage. The query must have succeeded.
     pub(super) async fn final_stage_input_rows(&self) -> Result<u64, DataError> {
         let missing = || DataError::internal("query engine", "the stages of a finished query are not known");
-        let graph = self.graph.as_ref().ok_or_else(missing)?;
-        let graph = graph.read().await;
+        let graph = self.graph.read().await;
         let final_stage = graph.stages().values().find(|stage| stage.output_links().is_empty()).ok_or_else(missing)?;
         let ExecutionStage::Successful(final_stage) = final_stage else { return Err(missing()) };
         let mut rows = 0;
@@ -471,7 +458,7 @@ impl Drop for RunningQuery {
         // Sending fails if there is no worker, in which case there is nothing to cancel.
         drop(scheduler.signals.send(QuerySignal::Cancel(id.to_string())));
         tokio::spawn(async move {
-            // A query that is still being planned cannot be canceled yet, so retry until it has ended.
+            // Cancellation is asynchronous, and a task may start in the meantime, so repeat it until the query has ended.
             for _ in 0..if has_ended { 0 } else { MAX_CANCEL_ATTEMPTS } {
                 if let Err(error) = scheduler.server.cancel_job(id.clone()).await {
                     tracing::warn!(%error, query = %id, "failed to cancel a query");

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use ballista_scheduler::scheduler_server::event::SubmitPlan;
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::plan::{DatasetPlan, SingleTaskPlan};
 use sheaf_dataflow::query::{QueryProgress, to_data_error};
@@ -50,7 +49,7 @@ impl DistributedQueryRunner {
             shard_rows: input.shard_rows,
             single_task_bucket_bits: Some(dataset_bucket_bits(input)),
         };
-        let plan = SubmitPlan::Physical(Arc::new(ShardsExec::new(Arc::new(bucketed.map_err(|e| to_data_error(&e))?), options)));
+        let plan = Arc::new(ShardsExec::new(Arc::new(bucketed.map_err(|e| to_data_error(&e))?), options));
         let session = self
             .session(dataset_plan, &QueryTuning { partitions: 1, task_bytes, mode: MemoryMode::HashJoins, replica_dir: None });
         // Hold back the final progress report until the row count has been read from the commit marker.
@@ -59,7 +58,7 @@ impl DistributedQueryRunner {
                 report(progress);
             }
         };
-        match self.scheduler.submit("prepare", session, &plan, &self.tracker).await?.wait(report_unfinished).await {
+        match self.scheduler.submit("prepare", session, plan, &self.tracker).await?.wait(report_unfinished).await {
             Err(DataError::Memory { message, .. }) => {
                 tracing::info!(
                     reason = message,

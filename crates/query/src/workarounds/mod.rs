@@ -5,6 +5,7 @@
 
 pub(crate) mod cancellable_exec;
 pub(crate) mod deep_plans;
+pub(crate) mod graph_submission;
 pub(crate) mod join_barrier;
 pub(crate) mod large_blocks;
 pub(crate) mod plan_roundtrip_check;

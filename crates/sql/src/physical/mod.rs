@@ -1,6 +1,7 @@
 //! Physical optimizer rules and custom operators, shared by single-process and distributed execution.
 
 mod operator_substitution;
+mod runtime_filter;
 mod sequential_union;
 pub(crate) mod short_circuit;
 mod sliding;

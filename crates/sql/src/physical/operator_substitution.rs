@@ -11,6 +11,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::coalesce_batches::CoalesceBatchesExec;
 use datafusion::physical_plan::joins::CrossJoinExec;
 
+use super::runtime_filter::add_runtime_filters;
 use super::sliding::{restrict_window_to_marked_rows, substitute_sliding_window};
 use super::string_view_filter::substitute_string_view_filter;
 use super::timestamp_arithmetic::substitute_timestamp_arithmetic;
@@ -24,7 +25,7 @@ pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
     let substituted = plan.transform_up(|node| {
         let substituted = match substitute_sliding_window(&node).or_else(|| coalesce_cross_join(&node)) {
             Some(substituted) => Some(substituted),
-            None => restrict_window_to_marked_rows(&node)?,
+            None => restrict_window_to_marked_rows(&node)?.or(add_runtime_filters(&node)?),
         };
         Ok(substituted.map_or_else(|| Transformed::no(node), Transformed::yes))
     })?;

@@ -49,7 +49,7 @@ pub(super) fn substitute_string_view_filter(node: &Arc<dyn ExecutionPlan>) -> Re
 }
 
 /// Matches a Parquet scan that returns its columns unchanged and without renaming them.
-fn plain_scan(node: &dyn ExecutionPlan) -> Option<(&FileScanConfig, &ParquetSource)> {
+pub(super) fn plain_scan(node: &dyn ExecutionPlan) -> Option<(&FileScanConfig, &ParquetSource)> {
     let config = crate::scan::row_source::file_scan_config(node)?;
     let source = config.file_source().downcast_ref::<ParquetSource>()?;
     let mut columns = source.projection()?.iter();
