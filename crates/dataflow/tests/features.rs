@@ -297,7 +297,7 @@ fn sql_steps_bind_parameters_and_must_be_row_wise() {
         ("$nothing", "parameter `$nothing` is unknown"),
         ("age +", "cannot be planned"),
         ("age, 1", "cannot be planned"),
-        ("['a']", "not supported for features"),
+        ("named_struct('a', 1)", "not supported for features"),
     ] {
         let text = refused(expression);
         assert!(text.contains(part), "{expression}: {text}");
