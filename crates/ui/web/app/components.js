@@ -48,11 +48,12 @@ export function facts(values) {
 /**
  * Shows the error and the data of a request.
  * @template T
- * @param {{data?: T, error?: string}} state
+ * @param {{data?: T, error?: string, isFinal?: boolean}} state
  * @param {(data: T) => unknown} view
  */
-export const loaded = ({ data, error }, view) => [
+export const loaded = ({ data, error, isFinal }, view) => [
   notice(error && [error, " ", html`<button onClick=${refresh}>Try again</button>`]),
+  isFinal && !data && row(link("/jobs", "Browse the jobs"), link("/models", "Browse the models")),
   data ? view(data) : !error && empty("Loading…"),
 ];
 
