@@ -19,18 +19,17 @@ HERE = Path(__file__).resolve().parent
 SHAPES = {"sheaf": (2, 1, "2GiB"), "low memory": (3, 4, "256MiB")}
 
 
-def read_cpu_seconds(processes):
-    """Returns the CPU time of this process, of its finished children and of `processes`."""
-    fields = [Path(f"/proc/{process.pid}/stat").read_text().rsplit(")", 1)[1].split() for process in processes]
-    return sum(os.times()[:4]) + sum(int(stat[11]) + int(stat[12]) for stat in fields) / os.sysconf("SC_CLK_TCK")
+def read_cpu_seconds(cluster):
+    """Returns the CPU time of this process, of its finished children and of the cluster, if any."""
+    return sum(os.times()[:4]) + (sum(cluster.read_cpu_seconds()) if cluster else 0)
 
 
-def measure(rounds, processes, run, *arguments):
+def measure(rounds, cluster, run, *arguments):
     seconds = []
     for _ in range(rounds):
-        before = read_cpu_seconds(processes)
+        before = read_cpu_seconds(cluster)
         result = run(*arguments)
-        seconds.append(read_cpu_seconds(processes) - before)
+        seconds.append(read_cpu_seconds(cluster) - before)
     return statistics.median(seconds), result
 
 
@@ -67,12 +66,14 @@ def main():
         for number in options.queries:
             query = queries[number]
             expected[number] = peer.sql(query).fetchall()
-            times["datafusion"][number], _ = measure(options.rounds, [], lambda sql: context.sql(sql).collect(), query)
+            times["datafusion"][number], _ = measure(
+                options.rounds, None, lambda sql: context.sql(sql).collect(), query
+            )
     for name, shape in SHAPES.items():
         with start_cluster(options.data.resolve(), *shape) as cluster:
             for number in options.queries:
                 query = [queries[number], *tpcds.list_table_flags(tables, queries[number])]
-                times[name][number], result = measure(options.rounds, cluster.list_processes(), cluster.query, *query)
+                times[name][number], result = measure(options.rounds, cluster, cluster.query, *query)
                 if difference := tpcds.find_difference(result, expected[number]):
                     differences.append(f"q{number} ({name}): {difference}")
     print_times(times)

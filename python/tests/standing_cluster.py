@@ -130,6 +130,15 @@ class StandingCluster:
         """Returns the processes that the test has not killed."""
         return [process for process in (*self.workers, *self.coordinators.values()) if process.returncode is None]
 
+    def read_cpu_seconds(self):
+        """Returns the CPU time of the workers and that of the coordinators."""
+
+        def read(process):
+            fields = Path(f"/proc/{process.pid}/stat").read_text().rsplit(")", 1)[1].split()
+            return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+        return sum(map(read, self.workers)), sum(map(read, self.coordinators.values()))
+
     def stop(self):
         for process in self.list_processes():
             self.kill(process)
