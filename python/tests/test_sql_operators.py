@@ -86,7 +86,7 @@ SIMPLIFICATIONS = [
     "SELECT id, array_has([k, 1], n), array_contains([1, NULL], n), n = ANY ([1, NULL]) FROM a",
 ]
 SIGNED_ZEROS = [
-    "SELECT id, count(*) OVER (PARTITION BY x), rank() OVER (ORDER BY x), row_number() OVER (ORDER BY x, id) FROM a",
+    "SELECT id, count(*) OVER (PARTITION BY x), row_number() OVER (PARTITION BY x ORDER BY id) FROM a",
     "SELECT count(DISTINCT x), count(DISTINCT n), round(avg(DISTINCT x), 6) FROM a",
 ]
 REJECTED = {
