@@ -95,8 +95,9 @@ pub fn stage_cells(stage: &v1::QueryStage, count: fn(u64) -> String) -> [String;
 
 /// Summarizes the progress of the first running stage.
 pub fn running_stage_summary(stages: &[v1::QueryStage]) -> Option<String> {
-    let current = stages.iter().find(|stage| stage.state == "running")?;
-    Some(format!("stage {} of {}, {} of {} tasks", current.stage, stages.len(), current.tasks_done, current.tasks))
+    // Stage numbers have gaps where a repeated stage was removed.
+    let (position, current) = (1..).zip(stages).find(|(_, stage)| stage.state == "running")?;
+    Some(format!("stage {position} of {}, {} of {} tasks", stages.len(), current.tasks_done, current.tasks))
 }
 
 /// Returns the authenticated identity that submitted the query, followed by the self-reported user name if it differs.
