@@ -49,6 +49,20 @@ class RuntimeFilters(Case):
             with self.subTest(join):
                 self.compare(f"SELECT count(*), sum(f.id) FROM {join}")
 
+    def test_keys_may_be_partitions_or_differ_between_files(self):
+        facts = pq.read_table(self.folder / "facts.parquet", columns=["id", "k"])
+        ids, key = facts.select(["id"]), facts["k"].cast(pa.int64())
+        files = {"mixed/a": facts, "mixed/b": ids.append_column("k", key), "mixed/c": ids}
+        files |= {f"hive/k={value}/a": ids[index * 99 :] for index, value in enumerate([-5, 1, 2, 70])}
+        for name, table in files.items():
+            (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+            pq.write_table(table, self.folder / f"{name}.parquet")
+        query = "SELECT count(*), sum(f.id) FROM {} f JOIN keys d ON f.k = d.id % 4"
+        for name in ("mixed", "hive"):
+            [row] = self.cluster.query(query.format("t"), f"--table=t={name}", "--table=keys=keys.parquet").to_pylist()
+            source = f"read_parquet('{self.folder / name}/**/*.parquet', union_by_name = true)"
+            self.assertEqual([tuple(row.values())], self.peer.sql(query.format(source)).fetchall(), name)
+
     def test_row_groups_outside_the_keys_are_not_read(self):
         content = bytearray((self.folder / "facts.parquet").read_bytes())
         start = pq.read_metadata(self.folder / "facts.parquet").row_group(15).column(0).data_page_offset

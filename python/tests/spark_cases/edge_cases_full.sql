@@ -214,7 +214,8 @@ SELECT id, b AND z > 0 AS c, NOT b OR int(z) > 0 OR i / n > 1 AS w FROM (SELECT 
 SELECT id FROM t WHERE length(s) > 0 AND exists(a, z -> z > n) AND size(a) > 1 AND a[1] > 0
 each: SELECT id, v FROM t {INNER|LEFT|FULL} JOIN u ON t.k = u.k AND n <> 0 AND v / n > 1
 SELECT k FROM t GROUP BY k HAVING sum(i) <> 0 AND 1 / sum(i) > 0
-SELECT k, if(sum(i) = 0, 0, 1 / sum(i)) AS c, avg(i / n) FILTER (WHERE n <> 0) AS z, max(i / n) FILTER (WHERE n <> 0) AS w FROM t GROUP BY k
+-- With code generation, Spark divides by zero despite FILTER if one of these is avg.
+SELECT k, if(sum(i) = 0, 0, 1 / sum(i)) AS c, min(l / n) FILTER (WHERE n <> 0) AS z, max(i / n) FILTER (WHERE n <> 0) AS w FROM t GROUP BY k
 -- Keys with floats.
 SELECT *, grouping(g) AS w, count(g) AS c FROM (SELECT array(y * 0) AS g FROM t) GROUP BY ROLLUP (g)
 each: SELECT y * 0 AS g FROM t {UNION|INTERSECT ALL|EXCEPT|EXCEPT ALL} SELECT x FROM t
