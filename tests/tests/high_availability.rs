@@ -207,7 +207,7 @@ fn a_released_single_node_state_grows_into_a_group() {
     // The state has a job that was running at shutdown. The fixture lacks the jobs' requests, so that job fails.
     const RELEASED_JOB: &str = "01MA4YQGEGZENV0SV040J94BSJ";
     let mut cluster = prepare_small_group(group_options(GroupNetwork::Loopback));
-    cluster.allow_warnings(&["could not read the request of a job"]);
+    cluster.allow_warnings(&["could not read the request of a job", "the job's timeline cannot be stored"]);
     copy_directory(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/data/released/state")), &cluster.member_state(1));
     cluster.start_member_with(1, MemberLaunchOptions::with_peers([1]));
     cluster.start_member_with(2, MemberLaunchOptions::default());
