@@ -22,8 +22,8 @@ use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::statistics::StatisticsContext;
-use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions, StatisticsArgs};
-use sheaf_sql::physical::{QuerySettings, estimate_output_bytes};
+use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs};
+use sheaf_sql::physical::{QuerySettings, column_index, estimate_output_bytes, with_inputs};
 
 type PlanRef = Arc<dyn ExecutionPlan>;
 
@@ -69,7 +69,7 @@ impl PhysicalOptimizerRule for SemiJoinReduction {
                     }
                 }
             }
-            Ok(if changed { Transformed::yes(with_children(node, sides.into())?) } else { Transformed::no(node) })
+            Ok(if changed { Transformed::yes(with_inputs(node, sides.into())?) } else { Transformed::no(node) })
         });
         Ok(transformed?.data)
     }
@@ -108,11 +108,6 @@ fn reducible_sides(join: &HashJoinExec) -> &'static [usize] {
         JoinType::Left | JoinType::LeftAnti => &[1],
         _ => &[],
     }
-}
-
-/// Returns the column index if the expression is a plain column reference.
-fn column_index(expression: &Arc<dyn PhysicalExpr>) -> Option<usize> {
-    expression.downcast_ref::<Column>().map(Column::index)
 }
 
 /// Traces an output column to its origin, and returns the index of the input and the index of the column in that input.
@@ -229,9 +224,5 @@ fn insert_semi_join(
         return Ok(None);
     };
     inputs[input] = reduced_input;
-    with_children(Arc::clone(node), inputs).map(Some)
-}
-
-fn with_children(node: PlanRef, inputs: Vec<PlanRef>) -> Result<PlanRef> {
-    node.replace_children(inputs, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
+    with_inputs(Arc::clone(node), inputs).map(Some)
 }

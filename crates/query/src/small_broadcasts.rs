@@ -13,11 +13,12 @@ use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig, FileScanC
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::ScalarFunctionExpr;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use datafusion::physical_plan::projection::ProjectionExec;
-use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
+use sheaf_sql::physical::with_inputs;
 
 type PlanRef = Arc<dyn ExecutionPlan>;
 
@@ -38,7 +39,7 @@ impl PhysicalOptimizerRule for MergeSmallBroadcasts {
                 && join.left().is::<CoalescePartitionsExec>()
                 && let Some(build) = merge_scan(join.left())?
             {
-                return with_children(&node, vec![build, Arc::clone(join.right())]).map(Transformed::yes);
+                return with_inputs(Arc::clone(&node), vec![build, Arc::clone(join.right())]).map(Transformed::yes);
             }
             Ok(Transformed::no(node))
         });
@@ -61,7 +62,7 @@ fn merge_scan(node: &PlanRef) -> Result<Option<PlanRef>> {
         return Ok(None);
     }
     if node.is::<CoalescePartitionsExec>() || node.is::<FilterExec>() || node.is::<ProjectionExec>() {
-        return merge_scan(node.children()[0])?.map(|input| with_children(node, vec![input])).transpose();
+        return merge_scan(node.children()[0])?.map(|input| with_inputs(Arc::clone(node), vec![input])).transpose();
     }
     let scan = node.downcast_ref::<DataSourceExec>().and_then(|scan| scan.data_source().downcast_ref::<FileScanConfig>());
     let Some(scan) = scan.filter(|scan| scan.file_source().is::<ParquetSource>()) else { return Ok(None) };
@@ -84,8 +85,4 @@ fn calls_function(node: &PlanRef) -> Result<bool> {
         Ok(TreeNodeRecursion::Continue)
     })?;
     Ok(is_found)
-}
-
-fn with_children(node: &PlanRef, inputs: Vec<PlanRef>) -> Result<PlanRef> {
-    Arc::clone(node).replace_children(inputs, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
 }

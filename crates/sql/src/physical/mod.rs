@@ -1,6 +1,7 @@
 //! Physical optimizer rules and custom operators, shared by single-process and distributed execution.
 
 mod operator_substitution;
+mod rewriting;
 mod runtime_filter;
 mod sequential_union;
 pub(crate) mod short_circuit;
@@ -24,6 +25,7 @@ pub use crate::workarounds::reset_equivalence_properties::ENSURE_REQUIREMENTS_RU
 pub use crate::workarounds::reset_equivalence_properties::ResetEquivalencesExec;
 use crate::workarounds::reset_equivalence_properties::with_property_resets;
 pub use operator_substitution::substitute_operators;
+pub use rewriting::{column_index, with_inputs};
 pub use sequential_union::SequentialUnionExec;
 use sequential_union::SequentialUnionRule;
 

@@ -21,8 +21,9 @@ use datafusion::physical_plan::joins::NestedLoopJoinExec;
 use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
-use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ExecutionPlanProperties, ReplaceChildrenOptions};
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 
+use crate::physical::with_inputs;
 use crate::settings::QuerySettings;
 use crate::size_estimate::estimate_output_bytes;
 use crate::workarounds::require_single_partition::RequireSinglePartitionExec;
@@ -107,8 +108,4 @@ fn require_ordering(input: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Exe
 
 fn require_single_partition(input: &Arc<dyn ExecutionPlan>, order: Option<LexOrdering>) -> Arc<dyn ExecutionPlan> {
     Arc::new(RequireSinglePartitionExec::new(Arc::clone(input), order))
-}
-
-fn with_inputs(node: Arc<dyn ExecutionPlan>, inputs: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-    node.replace_children(inputs, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
 }

@@ -14,13 +14,14 @@ use arrow::datatypes::DataType;
 use datafusion::common::{JoinType, NullEquality, Result};
 use datafusion::datasource::physical_plan::{FileScanConfigBuilder, FileSource};
 use datafusion::datasource::source::DataSourceExec;
+use datafusion::physical_expr::conjunction;
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_expr::{PhysicalExpr, conjunction};
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ExecutionPlanProperties, ReplaceChildrenOptions};
 
+use super::column_index;
 use super::string_view_filter::plain_scan;
 use build_keys::{BuildKeys, CollectKeysExec};
 use probe::RuntimeFilterExec;
@@ -43,7 +44,7 @@ pub(super) fn add_runtime_filters(node: &PlanRef) -> Result<Option<PlanRef>> {
             (build, probe) = (Arc::new(CollectKeysExec { input: build, key: Arc::clone(build_key), keys }), filtered);
         }
     }
-    (!Arc::ptr_eq(&build, join.left())).then(|| with_children(node, vec![build, probe])).transpose()
+    (!Arc::ptr_eq(&build, join.left())).then(|| with_filtered_inputs(node, vec![build, probe])).transpose()
 }
 
 /// Returns whether a join reads its build side as one stream, and drops the probe rows that have no equal key.
@@ -71,7 +72,7 @@ fn push_to_scan(node: &PlanRef, column: usize, distance: usize) -> Result<Option
     let push = if node.is::<HashJoinExec>() { filter_probe_side } else { push_to_scan };
     let Some((input, keys)) = push(&input, input_column, distance + 1)? else { return Ok(None) };
     inputs.push(input);
-    Ok(Some((with_children(node, inputs)?, keys)))
+    Ok(Some((with_filtered_inputs(node, inputs)?, keys)))
 }
 
 /// Does the same as [`push_to_scan`] for the input of a join. Below the lowest join, one operator applies all bitmaps.
@@ -100,10 +101,7 @@ fn trace_column(node: &PlanRef, column: usize) -> Option<usize> {
     }
 }
 
-fn column_index(expression: &Arc<dyn PhysicalExpr>) -> Option<usize> {
-    expression.downcast_ref::<Column>().map(Column::index)
-}
-
-fn with_children(node: &PlanRef, inputs: Vec<PlanRef>) -> Result<PlanRef> {
+/// Replaces the inputs of `node` by ones that have the same ordering and partitioning.
+fn with_filtered_inputs(node: &PlanRef, inputs: Vec<PlanRef>) -> Result<PlanRef> {
     Arc::clone(node).replace_children(inputs, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep))
 }
