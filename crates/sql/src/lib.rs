@@ -16,6 +16,7 @@ pub mod nesting_limit;
 pub mod open_table;
 pub mod optimizer;
 pub mod physical;
+mod plan_rewriting;
 pub mod predicate;
 pub mod python;
 pub mod recursion;

@@ -1,7 +1,6 @@
 //! Physical optimizer rules and custom operators, shared by single-process and distributed execution.
 
 mod operator_substitution;
-mod rewriting;
 mod runtime_filter;
 mod sequential_union;
 pub(crate) mod short_circuit;
@@ -15,6 +14,7 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 
 use crate::deadline::DeadlineRule;
+pub use crate::plan_rewriting::{column_index, with_inputs};
 pub use crate::settings::QuerySettings;
 pub use crate::size_estimate::{estimate_output_bytes, estimate_row_bytes, estimate_row_width};
 use crate::workarounds::distribution_requirements::DeclareRequirementsRule;
@@ -25,7 +25,6 @@ pub use crate::workarounds::reset_equivalence_properties::ENSURE_REQUIREMENTS_RU
 pub use crate::workarounds::reset_equivalence_properties::ResetEquivalencesExec;
 use crate::workarounds::reset_equivalence_properties::with_property_resets;
 pub use operator_substitution::substitute_operators;
-pub use rewriting::{column_index, with_inputs};
 pub use sequential_union::SequentialUnionExec;
 use sequential_union::SequentialUnionRule;
 

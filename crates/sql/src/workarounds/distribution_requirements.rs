@@ -23,7 +23,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 
-use crate::physical::with_inputs;
+use crate::plan_rewriting::with_inputs;
 use crate::settings::QuerySettings;
 use crate::size_estimate::estimate_output_bytes;
 use crate::workarounds::require_single_partition::RequireSinglePartitionExec;
