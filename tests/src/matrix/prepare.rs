@@ -186,7 +186,9 @@ pub fn coordinator_killed_in_prepare(config: &ScenarioConfig) -> ScenarioMeasure
 pub fn killed_while_preparing(config: &ScenarioConfig) -> ScenarioMeasurements {
     let shop = shop_dataset(config);
     let expected = baseline_hash(config, shop);
-    let (interval, min_kills) = config.pick((Duration::from_millis(500), 2), (Duration::from_secs(10), 5));
+    let (max_interval, min_kills) = config.pick((Duration::from_millis(500), 2), (Duration::from_secs(10), 5));
+    // An optimized build prepares the small dataset in less than a second, so its first kills follow each other quickly.
+    let mut interval = config.pick(Duration::from_millis(25), max_interval);
     let setup = ClusterOptions::workers(0).with_restart_after(Duration::from_millis(200));
     let mut cluster = start_cluster(config, 3, setup, shop);
     let job = cluster.submit("job.yaml", &[]);
@@ -204,6 +206,7 @@ pub fn killed_while_preparing(config: &ScenarioConfig) -> ScenarioMeasurements {
             if cluster.worker(worker).exit_status().is_none() {
                 cluster.kill_worker(worker);
                 (kills, last_kill) = (kills + 1, Instant::now());
+                interval = max_interval.min(2 * interval);
             }
         }
         std::thread::sleep(POLL_INTERVAL);
