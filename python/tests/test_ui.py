@@ -7,6 +7,7 @@ import subprocess
 import sys
 
 from program import PROGRAM
+from standing_cluster import find_free_addresses
 from ui_case import MARKUP, WEB, ApiClient, UiCase
 
 
@@ -46,6 +47,16 @@ class Api(UiCase):
         self.assertEqual(api.call("/cluster")["workers"]["total"], 0)
         run(f"tokens revoke {token['id']} {admin}")
         api.call("/jobs", status=401)
+
+    def test_a_public_url_is_the_only_other_origin(self):
+        [address], public = find_free_addresses(1), "https://sheaf.invalid"
+        # The link has no secret. The requests go to loopback, with the headers that a TLS proxy forwards.
+        self.assertEqual(self.start_server("ui", "--listen", address, "--ui-url", public), f"{public}/")
+        api, headers = ApiClient(f"http://{address}", self.viewer.token), {"Host": "sheaf.invalid", "Origin": public}
+        self.assertEqual(api.call("/session", headers=headers)["roles"], {"*": "viewer"})
+        ApiClient(api.url).call("/jobs", status=401, headers=headers)
+        for other in ({"Host": "other.invalid"}, {"Origin": "http://sheaf.invalid"}, {"Origin": f"{public}:8443"}):
+            api.call("/jobs", status=403, headers=headers | other)
 
     def test_other_namespaces_are_hidden(self):
         self.cluster.run("namespaces create red")
