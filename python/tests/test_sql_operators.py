@@ -74,6 +74,12 @@ SUBQUERIES = [
     "SELECT id, (SELECT count(*) FROM b WHERE b.k = a.k AND b.x < a.x) AS c FROM a",
     "SELECT id FROM a WHERE id > 3 AND n >= (SELECT max(n) FROM b WHERE b.id < a.k OR a.k IS NULL)",
 ]
+ORDERED_AGGREGATES = [
+    "SELECT array_agg(id ORDER BY abs(n) > 2, id), count(*) FROM a",
+    "SELECT k, string_agg(g, '/' ORDER BY n % 2 > 0 DESC NULLS FIRST, id) FROM a GROUP BY ROLLUP (k)",
+    "SELECT k, array_agg(DISTINCT abs(n) > 2 ORDER BY abs(n) > 2) FROM a WHERE n IS NOT NULL GROUP BY k",
+    "SELECT id, (SELECT array_agg(b.id ORDER BY abs(b.n) > 2, b.id) FROM b WHERE b.k = a.k) AS ids FROM a",
+]
 SIMPLIFICATIONS = [
     "SELECT id, coalesce(nullif(n = 0, false), 12 % n = 0), x IN (k, 5, 6, 7, 8), array_has([x, 1], 0.0) FROM a",
     "SELECT id, n = ANY ([0, 1, 7, 8]) AND (1 = 0 OR n IN (2, 3, 5, 6)) FROM a",
@@ -145,6 +151,9 @@ class SqlOperators(OperatorCase):
             expected.update(self.duck.sql(branch.format(theirs)).fetchall())
         found = self.query(" UNION ALL ".join(branches))
         self.assertEqual((found - expected, expected - found), ({}, {}))
+
+    def test_aggregates_ordered_by_a_comparison(self):
+        self.compare(ORDERED_AGGREGATES)
 
     def test_unnest_and_series(self):
         self.compare(UNNEST + SERIES)

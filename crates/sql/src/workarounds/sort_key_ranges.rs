@@ -1,4 +1,4 @@
-//! Computes the keys that contain a comparison in a projection below their sort or window.
+//! Computes the keys that contain a comparison in a projection below their sort, window or ordered aggregate.
 //!
 //! To decide whether its input is sorted by a key such as `length(s) > 2`, DataFusion 55 compares the ranges of the two
 //! operands. That fails if one range is unknown, so no sort satisfies a window or a merge, and planning fails (unreported).
@@ -7,13 +7,39 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, SortExpr, ident};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Operator, Projection, Sort, SortExpr, ident};
 
 use crate::restore_schema::restore_columns;
 
-/// Rewrites a sort, and leaves other nodes alone.
-pub(crate) fn rewrite_sort(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    let LogicalPlan::Sort(mut sort) = plan else { return Ok(Transformed::no(plan)) };
+/// Rewrites a sort or an aggregate, and leaves other nodes alone.
+pub(crate) fn project_keys(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    match plan {
+        LogicalPlan::Sort(sort) => rewrite_sort(sort),
+        LogicalPlan::Aggregate(aggregate) => rewrite_aggregate(aggregate),
+        other => Ok(Transformed::no(other)),
+    }
+}
+
+fn rewrite_aggregate(mut aggregate: Aggregate) -> Result<Transformed<LogicalPlan>> {
+    let mut keys = ProjectedKeys::default();
+    for expr in &mut aggregate.aggr_expr {
+        let Expr::AggregateFunction(mut call) = expr.clone().unalias() else { continue };
+        let params = &mut call.params;
+        let original_order = params.order_by.clone();
+        // With DISTINCT, the argument must remain the same expression as the sort key.
+        let args = if params.distinct && !original_order.is_empty() { &mut params.args[..] } else { &mut [] };
+        keys.extract(args, &mut params.order_by)?;
+        if params.order_by != original_order {
+            *expr = NamePreserver::new_for_projection().save(expr).restore(Expr::AggregateFunction(call));
+        }
+    }
+    let is_changed = !keys.0.is_empty();
+    aggregate.input = keys.append_to(aggregate.input)?;
+    Ok(Transformed::new_transformed(LogicalPlan::Aggregate(aggregate), is_changed))
+}
+
+fn rewrite_sort(mut sort: Sort) -> Result<Transformed<LogicalPlan>> {
     let mut keys = ProjectedKeys::default();
     keys.extract(&mut [], &mut sort.expr)?;
     if keys.0.is_empty() {

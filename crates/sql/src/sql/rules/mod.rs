@@ -53,7 +53,7 @@ impl AnalyzerRule for DeterminismRule {
         };
         let plan = plan.rewrite_with_subqueries(&mut rewriter)?.data;
         let plan = limit::make_result_order_total(plan)?;
-        Ok(plan.transform_up_with_subqueries(crate::workarounds::sort_key_ranges::rewrite_sort)?.data)
+        Ok(plan.transform_up_with_subqueries(crate::workarounds::sort_key_ranges::project_keys)?.data)
     }
 }
 
