@@ -51,6 +51,15 @@ class SparkTranslation(Case):
         done = self.sql("SELECT * FROM (SELECT id FROM range(3) ORDER BY id DESC)", "--dialect=spark")
         self.assertIn(b"order of a subquery", done.stderr)
 
+    def test_collecting_a_sorted_view_is_rejected(self):
+        pq.write_table(pa.table({"x": [1, 2], "at": [2, 1]}), self.folder / "events.parquet")
+        for order, code in [("", 0), ("ORDER BY at", 2)]:
+            views = {"sorted": {"sql": f"SELECT * FROM events {order}"}, "recent": {"sql": "SELECT x FROM Sorted"}}
+            tables, prepare = {"events": "events.parquet"} | views, "SELECT collect_list(x) AS xs FROM recent"
+            self.write("lists", dialect="spark", tables=tables, prepare=prepare)
+            done = self.sheaf("run lists.yaml --workers 1", codes=(code,))
+        self.assertIn(b"collect_list does not keep the order of a subquery or view", done.stderr)
+
     def test_only_the_default_dialect_warns(self):
         statement = r"SELECT log(10) AS a, regexp_replace('a1', '\\d', '') AS b, substring('abc', 0, 2) AS c"
         self.assertEqual(self.sql(statement).stderr.count(b"Spark dialect"), 3)

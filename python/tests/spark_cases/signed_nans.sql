@@ -11,3 +11,7 @@ SELECT a.id, b.id AS other FROM nans a JOIN nans b USING (x)
 SELECT id FROM nans WHERE x IN (SELECT y FROM nans WHERE id = 0)
 SELECT id, (SELECT count(*) FROM nans b WHERE b.x = a.x) AS n FROM nans a
 SELECT x FROM nans EXCEPT SELECT y FROM nans WHERE id = 0
+-- Non-finite values in a single row, beside a constant column, and with both signs.
+SELECT g, corr(y, x) AS c, regr_slope(y, x) AS s, regr_intercept(y, x) AS i, regr_r2(y, x) AS r FROM VALUES
+  (1, '1', 'NaN'), (2, 'NaN', '1'), (3, 'inf', 'inf'), (4, '1', '1'), (4, '1', 'NaN'), (5, '1', '2'), (5, '-inf', '2'),
+  (6, '1', 'inf'), (6, '2', '-inf'), (7, 'NaN', '1'), (7, '2', '3'), (8, '1', '4'), (8, '3', '0') AS v(g, y, x) GROUP BY g

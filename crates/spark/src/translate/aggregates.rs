@@ -76,8 +76,8 @@ impl Translator<'_> {
             && is_listed("array_agg collect_list listagg string_agg", name)
         {
             return reject(
-                format!("{name} does not keep the order of a subquery"),
-                "remove the subquery's ORDER BY; for a list of x in the order of t, write sort_array(collect_list(struct(t, x))).x",
+                format!("{name} does not keep the order of a subquery or view"),
+                "remove its ORDER BY; for a list of x in the order of t, write sort_array(collect_list(struct(t, x))).x",
             );
         }
         let counts_rows = name == "count"
@@ -220,27 +220,28 @@ fn expand(name: &str, mut args: Vec<Value>, clauses: &Clauses) -> SqlResult<Valu
                 .collect::<SqlResult<Vec<_>>>()?;
             match name {
                 "regr_count" => clauses.apply(name, &args, DataType::UInt64).native_cast(&DataType::Int64),
-                // The default dialect gives null for a NaN in one column, but NaN for an infinity.
-                "corr" => {
-                    let replace_nan =
-                        |arg: &Value| Value::new(format!("nanvl({}, CAST('inf' AS DOUBLE))", arg.sql), DataType::Float64);
-                    clauses.apply(name, &[replace_nan(&args[0]), replace_nan(&args[1])], DataType::Float64)
-                }
-                // A horizontal line fits a constant perfectly.
-                "regr_r2" => {
-                    let [r2, sxx, syy] =
-                        [name, "regr_sxx", "regr_syy"].map(|part| clauses.apply(part, &args, DataType::Float64).sql);
-                    Value::new(
-                        format!("CASE WHEN {syy} = 0 AND {sxx} <> 0 THEN CAST(1 AS DOUBLE) ELSE {r2} END"),
-                        DataType::Float64,
-                    )
-                }
+                "corr" | "regr_intercept" | "regr_r2" | "regr_slope" => translate_line_statistic(name, &args, clauses),
                 "std" => clauses.apply("stddev", &args, DataType::Float64),
                 "variance" => clauses.apply("var_samp", &args, DataType::Float64),
                 _ => clauses.apply(name, &args, DataType::Float64),
             }
         }
     })
+}
+
+/// Translates a statistic of the regression line. The dialects differ on constant columns and on non-finite values.
+fn translate_line_statistic(name: &str, args: &[Value], clauses: &Clauses) -> Value {
+    let [value, r2, sxx, syy] =
+        [name, "regr_r2", "regr_sxx", "regr_syy"].map(|part| clauses.apply(part, args, DataType::Float64).sql);
+    let branches = match name {
+        // The default dialect's R² is null and NaN in the same cases as Spark's correlation.
+        "corr" => format!("WHEN {r2} IS NULL OR isnan({r2}) THEN {r2}"),
+        // A horizontal line fits a constant perfectly.
+        "regr_r2" => format!("WHEN {syy} = 0 AND {sxx} <> 0 THEN CAST(1 AS DOUBLE) WHEN isnan({sxx}) THEN {sxx}"),
+        // A non-finite x gives NaN even in a single row.
+        _ => format!("WHEN isnan({sxx}) THEN {sxx}"),
+    };
+    Value::new(format!("CASE {branches} ELSE {value} END"), DataType::Float64)
 }
 
 fn sum(value: Value, clauses: &Clauses) -> Value {

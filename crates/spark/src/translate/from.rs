@@ -168,7 +168,7 @@ impl Translator<'_> {
             (Some((table, schema)), None) => {
                 let columns =
                     schema.fields().iter().map(|field| OutputColumn::new(field.name(), field.data_type().clone())).collect();
-                Ok(Rows { sql: quote_name(table), columns, is_sorted: false })
+                Ok(Rows { sql: quote_name(table), columns, is_sorted: self.catalog.is_sorted_view(table) })
             }
             (Some(_), Some(_)) => reject(
                 format!("the table name `{name}` is ambiguous"),

@@ -38,6 +38,8 @@ const MAX_WORK_BYTES: usize = 64 << 20;
 pub trait SparkCatalog {
     /// Returns the name and schema of each table and view.
     fn tables(&self) -> &[(String, SchemaRef)];
+    /// Returns whether Spark would read the rows of this view in the order of an ORDER BY.
+    fn is_sorted_view(&self, name: &str) -> bool;
     /// Returns the session in which the translation will be planned.
     fn session(&self) -> &SessionState;
     /// Returns the type of a parameter, or `None` if it does not exist.
@@ -55,7 +57,9 @@ pub struct TranslatedQuery {
     pub sql: String,
     /// The result's columns, with [canonical types](crate::types::canonical_type).
     pub schema: Schema,
-    /// Whether Spark might return the rows in the order of a subquery, which the translation does not.
+    /// Whether Spark would return the rows in the order of an ORDER BY.
+    pub is_sorted: bool,
+    /// Whether that is the order of a subquery or view, which the translation does not keep.
     pub loses_order: bool,
 }
 
@@ -71,6 +75,7 @@ pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Resu
     Ok(TranslatedQuery {
         sql: rows.sql,
         schema: Schema::new(fields),
+        is_sorted: rows.is_sorted,
         loses_order: rows.is_sorted && !queries::has_own_order(&query),
     })
 }

@@ -97,7 +97,7 @@ impl Translator<'_> {
             if let Some(count) = count {
                 if rows.is_sorted && !has_own_order(query) {
                     return reject(
-                        format!("{keyword} does not keep the order of a subquery"),
+                        format!("{keyword} does not keep the order of a subquery or view"),
                         format!("write ORDER BY directly before {keyword}"),
                     );
                 }

@@ -54,7 +54,7 @@ pub fn bind_expression(
     job_params: &BTreeMap<String, JobParam>,
     path: &str,
 ) -> Result<BoundExpression, JobError> {
-    let catalog = JobCatalog { state: session.state(), tables: Vec::new(), job_params };
+    let catalog = JobCatalog { state: session.state(), tables: Vec::new(), sorted_views: Vec::new(), job_params };
     let (translated, named_columns) =
         translate_expression(sql, &catalog, sheaf_job::checks::PREPARED, schema.as_arrow()).map_err(|e| to_job_error(e, path))?;
     let mut statement = parse::parse(&format!("SELECT {translated}"), path)?;
@@ -101,13 +101,16 @@ pub(super) async fn translate_all(
             (table.name.clone(), table.provider.as_ref().map_or_else(|| Arc::clone(&table.schema), |provider| provider.schema()))
         })
         .collect();
-    let mut catalog = JobCatalog { state: session.state(), tables: schemas, job_params };
+    let mut catalog = JobCatalog { state: session.state(), tables: schemas, sorted_views: Vec::new(), job_params };
     let mut views = views.to_vec();
     for index in 0..views.len() {
         let mut known_schema = None;
         if let Some(translated) = catalog.translate(&views[index].sql, &views[index].path, /* is_result */ false)? {
             views[index].sql = translated.sql;
-            known_schema = views[index].python.is_none().then_some(translated.schema);
+            if views[index].python.is_none() {
+                known_schema = Some(translated.schema);
+                catalog.sorted_views.extend(translated.is_sorted.then(|| views[index].name.clone()));
+            }
         } else if needs_translation(&views[index].sql)
             && let Some(spec) = HistorySpec::from_view(&views[index].sql)?
         {
@@ -139,6 +142,7 @@ pub(super) async fn translate_all(
 struct JobCatalog<'a> {
     state: SessionState,
     tables: Vec<(String, SchemaRef)>,
+    sorted_views: Vec<String>,
     job_params: &'a BTreeMap<String, JobParam>,
 }
 
@@ -176,6 +180,10 @@ impl JobCatalog<'_> {
 impl SparkCatalog for JobCatalog<'_> {
     fn tables(&self) -> &[(String, SchemaRef)] {
         &self.tables
+    }
+
+    fn is_sorted_view(&self, name: &str) -> bool {
+        self.sorted_views.iter().any(|view| view == name)
     }
 
     fn session(&self) -> &SessionState {

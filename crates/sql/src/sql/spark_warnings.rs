@@ -12,7 +12,7 @@ use crate::walk::visit_expressions;
 
 const SUFFIX: &str = ", or use the Spark dialect";
 /// The only warning about a query in the Spark dialect.
-pub(super) const LOST_ORDER: &str = "the result does not keep the order of a subquery; add ORDER BY to the outer query";
+pub(super) const LOST_ORDER: &str = "the result does not keep the order of a subquery or view; add ORDER BY to the outer query";
 
 /// Returns whether a warning is one of this module's. They do not depend on the types of columns.
 pub(crate) fn is_dialect_warning(warning: &str) -> bool {
