@@ -1,10 +1,13 @@
 """The strategy is chosen for each join, and joins that Ballista replans give DuckDB's rows in DuckDB's order."""
 
+import os
+import subprocess
+
 import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
-from program import Case
+from program import PROGRAM, Case
 from query_cluster import start_cluster
 
 SMALL_JOINS = [
@@ -39,6 +42,15 @@ class JoinStrategy(Case):
                 rows = [tuple(row.values()) for row in cluster.query(query, *flags).to_pylist()]
                 self.assertEqual(rows, peer.sql(query).fetchall())
 
+    def test_the_last_retry_sorts_small_tables(self):
+        peer, flags = self.write_tables(medium=200_000)
+        command = [PROGRAM, "sql", EQUAL_KEYS, *flags, "--workers=1", "--threads=2", "--memory=64MiB"]
+        options = {"cwd": self.folder, "env": os.environ | {"SHEAF_TEST_NO_HASH_JOINS": "1"}, "timeout": 300}
+        plan = subprocess.check_output([*command, "--explain"], **options)
+        self.assertEqual((plan.count(b"SortMergeJoin"), plan.count(b"HashJoin")), (2, 0), plan.decode())
+        rows = pa.ipc.open_stream(subprocess.check_output([*command, "-o", "arrow"], **options)).read_all()
+        self.assertEqual([tuple(row.values()) for row in rows.to_pylist()], peer.sql(EQUAL_KEYS).fetchall())
+
     def test_one_task_reads_a_small_broadcast_table(self):
         peer, flags = self.write_tables(small=120_000, large=900_000)
         # DataFusion splits only files of some size.
@@ -61,8 +73,8 @@ class JoinStrategy(Case):
 
     def test_small_build_sides_are_hashed(self):
         peer, flags = self.write_tables(shops=30, facts=2000, large=3_000_000)
-        for workers, threads in [(1, 1), (2, 2)]:
-            with start_cluster(self.folder, workers, threads, "256MiB") as cluster:
+        for workers, threads, memory in [(1, 1, "256MiB"), (2, 2, "256MiB"), (3, 1, "64MiB")]:
+            with start_cluster(self.folder, workers, threads, memory) as cluster:
                 for query in SMALL_JOINS:
                     with self.subTest(query, workers=workers):
                         rows = [tuple(row.values()) for row in cluster.query(query, *flags).to_pylist()]

@@ -14,7 +14,7 @@ from program import Case
 from query_cluster import start_cluster
 
 TABLES = {"tiny": 12, "small": 3000, "medium": 200_000, "large": 900_000}
-SHAPES = [(1, 1, "128MiB"), (2, 1, "128MiB"), (2, 2, "256MiB")]
+SHAPES = [(1, 1, "128MiB"), (2, 1, "128MiB"), (2, 2, "256MiB"), (2, 2, "64MiB")]
 # Every relation has the columns k, j and x. No value of k or j occurs often, so joins stay small.
 OPERATORS = [
     "SELECT * FROM {0}",

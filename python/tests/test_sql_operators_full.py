@@ -1,6 +1,8 @@
 """Edge cases of the SQL operators on two cluster shapes, against DuckDB, and scoring with each operator."""
 
+import os
 from collections import Counter
+from unittest.mock import patch
 
 from test_sql_operators import OperatorCase, ScoringCase
 
@@ -281,6 +283,7 @@ class EdgeCases(OperatorCase):
     def test_one_worker(self):
         self.check_all("--workers 1")
 
+    @patch.dict(os.environ, SHEAF_TEST_NO_HASH_JOINS="1")
     def test_three_workers_with_sort_merge_joins(self):
         self.check_all("--workers 3 --threads 2 --memory 64MiB")
 

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use crate::cluster::{ClusterOptions, TestCluster};
 use crate::process::{ProcessOutput, SheafRunner};
 
-/// A memory size at which queries use sort-merge joins and shuffle rows in small batches.
+/// A memory size at which queries spill early and shuffle rows in small batches.
 const SMALL_MEMORY: &str = "64MiB";
 /// A memory size at which queries use hash joins with up to eight threads.
 const LARGE_MEMORY: &str = "4GiB";
@@ -50,10 +50,12 @@ impl ClusterShape {
         Self { workers, threads, memory: memory.to_owned() }
     }
 
-    /// Starts a standalone cluster of this shape.
+    /// Starts a standalone cluster of this shape. With 64 MiB it uses only sort-merge joins, which the small tables of tests
+    /// would never get otherwise.
     pub fn start_cluster(&self, program: &Path) -> TestCluster {
         let Self { workers, threads, memory } = self.clone();
-        TestCluster::start(program, ClusterOptions { workers, threads, memory, ..ClusterOptions::default() })
+        let avoids_hash_joins = memory == SMALL_MEMORY;
+        TestCluster::start(program, ClusterOptions { workers, threads, memory, avoids_hash_joins, ..ClusterOptions::default() })
     }
 
     /// Runs a command that starts an embedded cluster, with the flags for this shape.

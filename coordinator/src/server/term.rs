@@ -257,6 +257,8 @@ async fn start_leading(
         async move { connector.open_channel(&address).await.map(sheaf_query::shuffle_peer) }
     });
     let queries = DistributedQueryRunner::start(stores.clone(), connect_to_peer).await?;
+    // Tests set this variable to check sort-merge joins on small tables.
+    let queries = if std::env::var_os("SHEAF_TEST_NO_HASH_JOINS").is_some() { queries.without_hash_joins() } else { queries };
     let (events, inbox) = channel();
     let context = CoordinatorContext {
         leadership: log.leadership(),

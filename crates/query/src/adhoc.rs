@@ -43,7 +43,7 @@ const CONCURRENT_FETCHES: usize = 4;
 #[async_trait]
 impl QueryRunner for DistributedQueryRunner {
     async fn run(&self, request: QueryRequest, progress: watch::Sender<QueryProgress>) -> Result<QueryRows, DataError> {
-        let mut mode = MemoryMode::HashJoins;
+        let mut mode = self.initial_mode;
         for _ in 0..MAX_ATTEMPTS {
             match self.run_attempt(&request, mode, &progress).await {
                 Ok(Some(rows)) => return Ok(rows),
@@ -56,7 +56,7 @@ impl QueryRunner for DistributedQueryRunner {
     }
 
     async fn explain(&self, request: QueryRequest) -> Result<String, DataError> {
-        let (context, query_plan, _) = self.plan_adhoc(&request, MemoryMode::HashJoins, &mut |_| {}).await?;
+        let (context, query_plan, _) = self.plan_adhoc(&request, self.initial_mode, &mut |_| {}).await?;
         query_plan.explain(&context.state()).await
     }
 }

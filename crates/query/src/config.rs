@@ -17,7 +17,7 @@ use sheaf_sql::session::{PUSH_DOWN_FIELD_ACCESSES, SKIP_AGGREGATE_SCHEMA_CHECK, 
 use sheaf_storage::stores::StoreRegistry;
 
 use super::codec::SheafPhysicalCodec;
-use super::task_memory::{MIN_TASK_BYTES, MemoryMode, task_bytes};
+use super::task_memory::{MemoryMode, task_bytes};
 use crate::shuffle::partition_count;
 use crate::tuning::QueryTuning;
 use crate::workarounds::stage_replanning::GuardStageReplanning;
@@ -76,7 +76,7 @@ pub(super) fn base_config() -> SessionConfig {
 
 /// Returns the session configuration for one query.
 pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
-    let use_hash_joins = tuning.mode != MemoryMode::Exclusive && tuning.task_bytes as u64 >= MIN_TASK_BYTES;
+    let use_hash_joins = tuning.mode != MemoryMode::Exclusive;
     let broadcast_bytes = BROADCAST_BYTES.min(tuning.task_bytes / 16);
     let shuffle_buffer_bytes = MAX_SHUFFLE_BUFFER_BYTES.min(tuning.partitions.saturating_mul(2 << 20));
     let mut config = base_config()
@@ -102,8 +102,7 @@ pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
         settings.replica_dir = tuning.replica_dir.clone().unwrap_or_default();
         // The build side of a hash join may take this part of the task's memory, as long as estimates are trusted.
         let divisor = if tuning.task_bytes >= LARGE_TASK_BYTES { 4 } else { 8 };
-        settings.build_bytes =
-            if use_hash_joins && tuning.mode == MemoryMode::HashJoins { tuning.task_bytes / divisor } else { 0 };
+        settings.build_bytes = if tuning.mode == MemoryMode::HashJoins { tuning.task_bytes / divisor } else { 0 };
         // A shuffle block (one task's output for one partition) varies around its planned size, so allow twice that.
         settings.block_bytes = 2 * partition_count::block_bytes(tuning.task_bytes);
         settings.exclusive = tuning.mode == MemoryMode::Exclusive;

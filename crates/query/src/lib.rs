@@ -72,6 +72,7 @@ use tonic::service::Routes;
 
 use crate::shuffle::fetch_proxy::FetchProxyPool;
 pub use crate::shuffle::fetch_proxy::{ShufflePeer, ShufflePeerConnector, shuffle_peer};
+use crate::task_memory::MemoryMode;
 pub use crate::task_memory::QueryMemory;
 pub use executor::{ExecutorOptions, QueryExecutor};
 pub use prepare::PrepareQueryOptions;
@@ -96,6 +97,8 @@ pub struct DistributedQueryRunner {
     fetch_proxies: FetchProxyPool,
     tracker: QueryProgressTracker,
     requirement: Option<Arc<WorkerRequirement>>,
+    /// The mode of the first attempt at each query.
+    initial_mode: MemoryMode,
     /// The local directory for downloaded replicas of shuffle data. It is removed when the last clone is dropped.
     _replica_dir: Arc<ScratchDir>,
 }
@@ -113,8 +116,14 @@ impl DistributedQueryRunner {
             fetch_proxies,
             tracker: QueryProgressTracker::default(),
             requirement: None,
+            initial_mode: MemoryMode::HashJoins,
             _replica_dir: Arc::new(replica_dir),
         })
+    }
+
+    /// Runs every query like the last retry of one that ran out of memory, with sort-merge joins even for small tables.
+    pub fn without_hash_joins(self) -> Self {
+        Self { initial_mode: MemoryMode::Exclusive, ..self }
     }
 
     /// Returns a handle to the same scheduler that reports the progress of one query to `tracker`.

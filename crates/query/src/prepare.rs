@@ -90,7 +90,7 @@ impl DistributedQueryRunner {
             let markers = CommitMarkerStore::new(&self.stores, &options.output_dir);
             // The query restarts from scratch at most once, if a commit marker is corrupt or the row counts do not add
             // up.
-            let (mut may_restart, mut mode) = (true, MemoryMode::HashJoins);
+            let (mut may_restart, mut mode) = (true, self.initial_mode);
             loop {
                 let previous_markers = match markers.read_all().await {
                     Err(error @ DataError::Corrupt { .. }) if std::mem::take(&mut may_restart) => {

@@ -27,7 +27,7 @@ pub trait QueryMemory: Send + Sync {
 const QUERY_MEMORY_DIVISOR: u64 = 2;
 /// The minimum memory of a task that runs concurrently with others. Each task also holds decoded row groups and shuffle
 /// blocks that its memory pool does not count.
-pub(super) const MIN_TASK_BYTES: u64 = 48 << 20;
+const MIN_TASK_BYTES: u64 = 48 << 20;
 /// The task memory, in bytes, per spill file that a sort may merge at once.
 ///
 /// Without a limit on the number of files, DataFusion's merge takes all free memory, and the other sort of a sort-merge
@@ -74,8 +74,8 @@ impl MemoryMode {
                 (Self::Exclusive, "one task per worker at a time")
             }
             // A task already has all the memory, but a table of few rows may be too wide to hash.
-            Self::SortMergeJoins if task_bytes(workers) as u64 >= MIN_TASK_BYTES => (Self::Exclusive, "no hash joins at all"),
-            Self::SortMergeJoins | Self::Exclusive => return None,
+            Self::SortMergeJoins => (Self::Exclusive, "no hash joins at all"),
+            Self::Exclusive => return None,
         };
         tracing::info!(reason, "a query needs more memory than was estimated; it is run again with {change}");
         Some(next_mode)

@@ -178,6 +178,7 @@ impl TestCluster {
         self.add_coordinator_arguments(&mut command, &self.address.to_string(), &state, &self.store_location());
         command.arg("--address-file").arg(&file);
         self.set_environment(&mut command, "coordinator");
+        command.envs(self.setup.avoids_hash_joins.then_some(("SHEAF_TEST_NO_HASH_JOINS", "1")));
         command.envs(environment.iter().copied());
         let log = self.log_path("coordinator");
         self.coordinator = Some(NodeProcess::start("coordinator", command, &log));

@@ -17,6 +17,8 @@ pub struct ClusterOptions {
     pub threads: u32,
     /// The value of each worker's `--memory` flag.
     pub memory: String,
+    /// Whether a single coordinator plans sort-merge joins even for small tables.
+    pub avoids_hash_joins: bool,
     /// Runs the workers with `--paranoid`. They then compute everything twice, which slows jobs down enough for a fault
     /// to hit them.
     pub paranoid: bool,
@@ -42,6 +44,7 @@ impl Default for ClusterOptions {
             workers: 2,
             threads: 1,
             memory: "256MiB".to_owned(),
+            avoids_hash_joins: false,
             paranoid: false,
             coordinator_arguments: Vec::new(),
             restart_after: None,
