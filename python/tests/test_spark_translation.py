@@ -60,6 +60,15 @@ class SparkTranslation(Case):
             done = self.sheaf("run lists.yaml --workers 1", codes=(code,))
         self.assertIn(b"collect_list does not keep the order of a subquery or view", done.stderr)
 
+    def test_negating_an_in_subquery_of_a_view_is_rejected(self):
+        pq.write_table(pa.table({"x": [1, 2, None], "y": [2, 3, 4]}), self.folder / "pairs.parquet")
+        for test, code in [("IS TRUE", 0), ("", 2)]:
+            view = {"sql": f"SELECT y, (x IN (SELECT y FROM pairs)) {test} AS known FROM pairs"}
+            tables = {"pairs": "pairs.parquet", "marked": view}
+            self.write("unknown", dialect="spark", tables=tables, prepare="SELECT y FROM marked WHERE NOT known")
+            done = self.sheaf("run unknown.yaml --workers 1", codes=(code,))
+        self.assertIn(b"compares the result of an IN subquery", done.stderr)
+
     def test_only_the_default_dialect_warns(self):
         statement = r"SELECT log(10) AS a, regexp_replace('a1', '\\d', '') AS b, substring('abc', 0, 2) AS c"
         self.assertEqual(self.sql(statement).stderr.count(b"Spark dialect"), 3)

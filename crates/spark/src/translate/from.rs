@@ -98,9 +98,11 @@ impl Translator<'_> {
         let name = alias.map_or(name, |alias| &alias.name);
         let sql_alias = quote_name(&self.aliases.add(if name.is_empty() { "subquery" } else { name }));
         self.charge(table.columns.iter().map(|column| sql_alias.len() + column.sql_name.len()).sum())?;
+        self.has_in_result |= table.columns.iter().any(|column| column.is_in_result);
         let to_column = |column: OutputColumn| {
             let sql = format!("{sql_alias}.{}", quote_name(&column.sql_name));
-            Column::new("", column.name, read_column(sql, column.sql_name, &column.data_type))
+            let value = read_column(sql, column.sql_name, &column.data_type);
+            Column { is_in_result: column.is_in_result, ..Column::new("", column.name, value) }
         };
         let columns =
             rename(table.columns.into_iter().map(to_column).collect(), name, alias.map_or(&[][..], |alias| &alias.columns))?;
@@ -166,8 +168,7 @@ impl Translator<'_> {
         let mut matches = tables.iter().filter(|(table, _)| is_same_name(table, name));
         match (matches.next(), matches.next()) {
             (Some((table, schema)), None) => {
-                let columns =
-                    schema.fields().iter().map(|field| OutputColumn::new(field.name(), field.data_type().clone())).collect();
+                let columns = schema.fields().iter().map(|field| OutputColumn::from_field(field)).collect();
                 Ok(Rows { sql: quote_name(table), columns, is_sorted: self.catalog.is_sorted_view(table) })
             }
             (Some(_), Some(_)) => reject(
@@ -191,6 +192,7 @@ impl Translator<'_> {
             name: format!("col{number}"),
             sql_name: format!("column{number}"),
             data_type: value.data_type.clone(),
+            is_in_result: false,
         };
         let tuples: Vec<String> = rows.iter().map(|row| format!("({})", join_sql(row))).collect();
         Ok(Rows {

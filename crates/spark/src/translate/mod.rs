@@ -12,6 +12,7 @@ mod column_names;
 mod expressions;
 mod from;
 mod generators;
+mod in_subquery;
 mod pivot;
 mod predicates;
 mod queries;
@@ -24,7 +25,7 @@ use std::collections::{HashMap, HashSet};
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::execution::SessionState;
-use queries::Rows;
+use queries::{OutputColumn, Rows};
 use scope::{Column, Scope, Usage};
 
 use crate::error::{SparkSqlError, SqlResult, reject};
@@ -55,7 +56,7 @@ pub trait SparkCatalog {
 pub struct TranslatedQuery {
     /// The text of the query. Parameters remain placeholders.
     pub sql: String,
-    /// The result's columns, with [canonical types](crate::types::canonical_type).
+    /// The result's columns, with [canonical types](crate::types::canonical_type). The catalog must keep their metadata.
     pub schema: Schema,
     /// Whether Spark would return the rows in the order of an ORDER BY.
     pub is_sorted: bool,
@@ -71,7 +72,7 @@ pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Resu
         translator.cte_names.add(name);
     }
     let rows = translator.query(&query, None)?;
-    let fields: Vec<Field> = rows.columns.into_iter().map(|column| Field::new(column.sql_name, column.data_type, true)).collect();
+    let fields: Vec<Field> = rows.columns.into_iter().map(OutputColumn::into_field).collect();
     Ok(TranslatedQuery {
         sql: rows.sql,
         schema: Schema::new(fields),
@@ -129,6 +130,8 @@ struct Translator<'a> {
     is_result: bool,
     /// The nesting level of the current query, from 1.
     query_depth: usize,
+    /// Whether the query or a view that it reads has an IN subquery outside a filter, so far.
+    has_in_result: bool,
 }
 
 impl<'a> Translator<'a> {
@@ -142,6 +145,7 @@ impl<'a> Translator<'a> {
             work_bytes: 0,
             is_result,
             query_depth: 0,
+            has_in_result: false,
         }
     }
 

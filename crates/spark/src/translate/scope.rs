@@ -21,13 +21,15 @@ pub(super) struct Column {
     pub value: Value,
     /// Whether `*` omits the column, as it does the second copy of a USING key.
     pub is_hidden: bool,
+    /// Whether the column holds the result of an [IN subquery](super::in_subquery).
+    pub is_in_result: bool,
     /// The properties of the expression, if the name is an alias in a select list.
     pub usage: Option<Box<Usage>>,
 }
 
 impl Column {
     pub fn new(table: &str, name: String, value: Value) -> Self {
-        Self { table: table.to_owned(), name, value, is_hidden: false, usage: None }
+        Self { table: table.to_owned(), name, value, is_hidden: false, is_in_result: false, usage: None }
     }
 }
 
