@@ -17,7 +17,7 @@ impl Translator<'_> {
     pub(super) fn expr(&mut self, expr: &Expr, scope: Scope<'_>) -> SqlResult<Value> {
         let value = with_stack(|| self.dispatch(&expr.kind, scope.enter(&expr.kind))).map_err(|e| e.at(expr.span.start))?;
         self.charge(value.sql.len())?;
-        self.check_in_result_use(expr, &scope).map_err(|e| e.at(expr.span.start))?;
+        self.check_in_subquery_use(expr, &scope).map_err(|e| e.at(expr.span.start))?;
         scope.match_key(value)
     }
 

@@ -98,11 +98,11 @@ impl Translator<'_> {
         let name = alias.map_or(name, |alias| &alias.name);
         let sql_alias = quote_name(&self.aliases.add(if name.is_empty() { "subquery" } else { name }));
         self.charge(table.columns.iter().map(|column| sql_alias.len() + column.sql_name.len()).sum())?;
-        self.has_in_result |= table.columns.iter().any(|column| column.is_in_result);
+        self.has_in_subquery |= table.columns.iter().any(|column| column.depends_on_in_subquery);
         let to_column = |column: OutputColumn| {
             let sql = format!("{sql_alias}.{}", quote_name(&column.sql_name));
             let value = read_column(sql, column.sql_name, &column.data_type);
-            Column { is_in_result: column.is_in_result, ..Column::new("", column.name, value) }
+            Column { depends_on_in_subquery: column.depends_on_in_subquery, ..Column::new("", column.name, value) }
         };
         let columns =
             rename(table.columns.into_iter().map(to_column).collect(), name, alias.map_or(&[][..], |alias| &alias.columns))?;
@@ -192,7 +192,7 @@ impl Translator<'_> {
             name: format!("col{number}"),
             sql_name: format!("column{number}"),
             data_type: value.data_type.clone(),
-            is_in_result: false,
+            depends_on_in_subquery: false,
         };
         let tuples: Vec<String> = rows.iter().map(|row| format!("({})", join_sql(row))).collect();
         Ok(Rows {

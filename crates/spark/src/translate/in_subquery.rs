@@ -1,9 +1,9 @@
 //! Rejects the uses of an IN subquery whose result depends on Spark's optimizer.
 //!
-//! Where standard SQL gives null, Spark gives false for both `x IN (subquery)` and `x NOT IN (subquery)`. If the first
-//! has the alias `c`, then `NOT c` is true in such a row, unless Spark inlines the alias and so obtains NOT IN. Casts,
-//! structs and comparisons can be simplified to NOT IN too. `c IS FALSE` and the condition of a CASE
-//! never are.
+//! Spark evaluates both `x IN (subquery)` and `x NOT IN (subquery)` to false in rows for which standard SQL returns
+//! null. If the IN predicate has the alias `c`, then `NOT c` is true in those rows, unless the optimizer inlines the
+//! alias and rewrites it to NOT IN. It can also apply that rewrite through casts, structs and comparisons, but not
+//! through `c IS FALSE` or `CASE WHEN c`.
 
 use super::Translator;
 use super::scope::{Scope, find_column};
@@ -13,11 +13,12 @@ use crate::syntax::types::find_simple_type;
 use crate::syntax::{is_listed, with_stack};
 
 /// The metadata key that marks the columns of a view that hold the result of an IN subquery.
-pub(super) const IN_RESULT_KEY: &str = "sheaf.spark.in_result";
+pub(super) const IN_SUBQUERY_KEY: &str = "sheaf.spark.in_subquery";
 
-/// How an expression passes on the result of an IN subquery.
+/// The kind of dependency that an expression has on an IN subquery.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum InResult {
+enum SubqueryDependency {
+    /// There is no dependency, or only one that Spark cannot simplify.
     Absent,
     /// Only through the logical operators that [`Scope::enter`] follows.
     Direct,
@@ -65,18 +66,18 @@ fn list_comparisons(expr: &Expr) -> Vec<(&Expr, &str, &Expr)> {
     }
 }
 
-fn names_in_result(parts: &[String], scope: &Scope<'_>) -> bool {
+fn column_depends_on_in_subquery(parts: &[String], scope: &Scope<'_>) -> bool {
     let local = if scope.prefers_aliases { [scope.aliases, scope.columns] } else { [scope.columns, scope.aliases] };
     let outer = std::iter::successors(scope.outer, |outer| outer.outer).map(|outer| outer.columns);
     // Name resolution has already reported any ambiguity.
     let mut candidates = [scope.variables].into_iter().chain(local).chain(outer);
-    candidates.find_map(|columns| Some(columns[find_column(columns, parts).ok()??.0].is_in_result)).unwrap_or(false)
+    candidates.find_map(|columns| Some(columns[find_column(columns, parts).ok()??.0].depends_on_in_subquery)).unwrap_or(false)
 }
 
-fn trace_in_result(expr: &Expr, scope: &Scope<'_>) -> InResult {
+fn classify_dependency(expr: &Expr, scope: &Scope<'_>) -> SubqueryDependency {
     let (sources, is_logical) = match &expr.kind {
-        ExprKind::InQuery(..) => return InResult::Direct,
-        ExprKind::Name(parts) if names_in_result(parts, scope) => return InResult::Indirect,
+        ExprKind::InQuery(..) => return SubqueryDependency::Direct,
+        ExprKind::Name(parts) if column_depends_on_in_subquery(parts, scope) => return SubqueryDependency::Indirect,
         ExprKind::Unary("NOT", _) | ExprKind::Chain("AND" | "OR", _) => (expr.kind.children(), true),
         ExprKind::Binary("=", left, right) if is_boolean_literal(left) || is_boolean_literal(right) => {
             (expr.kind.children(), true)
@@ -96,30 +97,32 @@ fn trace_in_result(expr: &Expr, scope: &Scope<'_>) -> InResult {
         }
         _ => (list_comparisons(expr).into_iter().map(|(value, ..)| value).collect(), false),
     };
-    match sources.into_iter().map(|source| with_stack(|| trace_in_result(source, scope))).max() {
-        Some(InResult::Direct) if !is_logical => InResult::Indirect,
-        other => other.unwrap_or(InResult::Absent),
+    match sources.into_iter().map(|source| with_stack(|| classify_dependency(source, scope))).max() {
+        Some(SubqueryDependency::Direct) if !is_logical => SubqueryDependency::Indirect,
+        other => other.unwrap_or(SubqueryDependency::Absent),
     }
 }
 
 impl Translator<'_> {
-    /// Returns whether a translated expression passes on the result of an IN subquery.
-    pub(super) fn is_in_result(&self, expr: &Expr, scope: &Scope<'_>) -> bool {
-        self.has_in_result && trace_in_result(expr, scope) != InResult::Absent
+    /// Returns whether a translated expression depends on an IN subquery in a way that Spark may simplify.
+    pub(super) fn depends_on_in_subquery(&self, expr: &Expr, scope: &Scope<'_>) -> bool {
+        self.has_in_subquery && classify_dependency(expr, scope) != SubqueryDependency::Absent
     }
 
     /// Rejects a translated expression that Spark may or may not simplify to NOT IN.
-    pub(super) fn check_in_result_use(&self, expr: &Expr, scope: &Scope<'_>) -> SqlResult<()> {
-        if !self.has_in_result {
+    pub(super) fn check_in_subquery_use(&self, expr: &Expr, scope: &Scope<'_>) -> SqlResult<()> {
+        if !self.has_in_subquery {
             return Ok(());
         }
         let is_ambiguous = match &expr.kind {
-            ExprKind::Unary("NOT", operand) => trace_in_result(operand, scope) == InResult::Indirect,
-            ExprKind::Call(call) if call.name == "nullifzero" => call.args.iter().any(|arg| self.is_in_result(arg, scope)),
+            ExprKind::Unary("NOT", operand) => classify_dependency(operand, scope) == SubqueryDependency::Indirect,
+            ExprKind::Call(call) if call.name == "nullifzero" => {
+                call.args.iter().any(|arg| self.depends_on_in_subquery(arg, scope))
+            }
             _ => list_comparisons(expr).into_iter().any(|(value, operator, other)| {
                 !tests_for_true(operator, other)
-                    && self.is_in_result(value, scope)
-                    && trace_in_result(expr, scope) != InResult::Direct
+                    && self.depends_on_in_subquery(value, scope)
+                    && classify_dependency(expr, scope) != SubqueryDependency::Direct
             }),
         };
         if is_ambiguous {

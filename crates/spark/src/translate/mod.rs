@@ -131,7 +131,7 @@ struct Translator<'a> {
     /// The nesting level of the current query, from 1.
     query_depth: usize,
     /// Whether the query or a view that it reads has an IN subquery outside a filter, so far.
-    has_in_result: bool,
+    has_in_subquery: bool,
 }
 
 impl<'a> Translator<'a> {
@@ -145,7 +145,7 @@ impl<'a> Translator<'a> {
             work_bytes: 0,
             is_result,
             query_depth: 0,
-            has_in_result: false,
+            has_in_subquery: false,
         }
     }
 

@@ -151,7 +151,7 @@ impl Translator<'_> {
         if relation.columns.iter().any(|column| !matches!(column.value.form, Form::Column(_))) {
             subquery = relation.into_rows().sql;
         }
-        self.has_in_result |= !scope.is_filter;
+        self.has_in_subquery |= !scope.is_filter;
         let test = format!("(({}) IN ({subquery}))", join_sql(&keys));
         // Where standard SQL gives null, Spark gives false, for both IN and NOT IN. A filter cannot tell the difference.
         Ok(Value::boolean(if scope.is_filter {

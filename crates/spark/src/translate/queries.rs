@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use arrow::datatypes::{DataType, Field};
 
-use super::in_subquery::IN_RESULT_KEY;
+use super::in_subquery::IN_SUBQUERY_KEY;
 use super::scope::{Column, Scope, Usage};
 use super::value::{Form, check_comparable, check_width, has_floats, quote_name, widen};
 use super::{Translator, UniqueNames};
@@ -28,23 +28,26 @@ pub(super) struct OutputColumn {
     /// The unique name in the translation.
     pub sql_name: String,
     pub data_type: DataType,
-    /// See [`Column::is_in_result`].
-    pub is_in_result: bool,
+    /// See [`Column::depends_on_in_subquery`].
+    pub depends_on_in_subquery: bool,
 }
 
 impl OutputColumn {
     pub fn new(name: &str, data_type: DataType) -> Self {
-        Self { name: name.to_owned(), sql_name: name.to_owned(), data_type, is_in_result: false }
+        Self { name: name.to_owned(), sql_name: name.to_owned(), data_type, depends_on_in_subquery: false }
     }
 
     pub fn from_field(field: &Field) -> Self {
-        Self { is_in_result: field.metadata().contains_key(IN_RESULT_KEY), ..Self::new(field.name(), field.data_type().clone()) }
+        Self {
+            depends_on_in_subquery: field.metadata().contains_key(IN_SUBQUERY_KEY),
+            ..Self::new(field.name(), field.data_type().clone())
+        }
     }
 
     pub fn into_field(self) -> Field {
         let mut field = Field::new(self.sql_name, self.data_type, true);
-        if self.is_in_result {
-            field.metadata_mut().insert(IN_RESULT_KEY.to_owned(), String::new());
+        if self.depends_on_in_subquery {
+            field.metadata_mut().insert(IN_SUBQUERY_KEY.to_owned(), String::new());
         }
         field
     }
@@ -60,7 +63,7 @@ impl Rows {
 pub(super) fn project(keyword: &str, columns: &[Column], from: &str) -> Rows {
     let mut names = UniqueNames { taken: columns.iter().map(|column| column.name.clone()).collect(), ..UniqueNames::default() };
     let (mut seen, mut items, mut outputs) = (HashSet::new(), Vec::new(), Vec::new());
-    for Column { name, value, is_in_result, .. } in columns {
+    for Column { name, value, depends_on_in_subquery, .. } in columns {
         let sql_name = if seen.insert(name) { name.clone() } else { names.add(name) };
         // Only columns without an alias can be bundled when a wide table is planned.
         let is_bare = matches!(&value.form, Form::Column(column) if *column == sql_name);
@@ -69,7 +72,7 @@ pub(super) fn project(keyword: &str, columns: &[Column], from: &str) -> Rows {
             name: name.clone(),
             sql_name,
             data_type: value.data_type.clone(),
-            is_in_result: *is_in_result,
+            depends_on_in_subquery: *depends_on_in_subquery,
         });
     }
     let sql = format!("{keyword} {}{}{from}", items.join(", "), if from.is_empty() { "" } else { " FROM " });
@@ -172,7 +175,7 @@ impl Translator<'_> {
             let pairs = left.columns.iter().zip(&right.columns);
             let types = pairs.map(|(a, b)| widen(&a.data_type, &b.data_type, operator)).collect::<SqlResult<Vec<_>>>()?;
             for (column, other) in left.columns.iter_mut().zip(&right.columns) {
-                column.is_in_result |= other.is_in_result;
+                column.depends_on_in_subquery |= other.depends_on_in_subquery;
             }
             let compares_rows = operator != "UNION ALL";
             if compares_rows {

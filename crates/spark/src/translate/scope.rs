@@ -22,14 +22,14 @@ pub(super) struct Column {
     /// Whether `*` omits the column, as it does the second copy of a USING key.
     pub is_hidden: bool,
     /// Whether the column holds the result of an [IN subquery](super::in_subquery).
-    pub is_in_result: bool,
+    pub depends_on_in_subquery: bool,
     /// The properties of the expression, if the name is an alias in a select list.
     pub usage: Option<Box<Usage>>,
 }
 
 impl Column {
     pub fn new(table: &str, name: String, value: Value) -> Self {
-        Self { table: table.to_owned(), name, value, is_hidden: false, is_in_result: false, usage: None }
+        Self { table: table.to_owned(), name, value, is_hidden: false, depends_on_in_subquery: false, usage: None }
     }
 }
 

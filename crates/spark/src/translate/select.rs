@@ -117,8 +117,8 @@ impl Translator<'_> {
         } else {
             let (value, usage) = self.tracked_expr(&item.expr, scope)?;
             let name = if item.aliases.is_empty() { output_name(scope.columns, &item.expr) } else { String::new() };
-            let is_in_result = self.is_in_result(&item.expr, &scope);
-            vec![Column { usage: Some(Box::new(usage)), is_in_result, ..Column::new("", name, value) }]
+            let depends_on_in_subquery = self.depends_on_in_subquery(&item.expr, &scope);
+            vec![Column { usage: Some(Box::new(usage)), depends_on_in_subquery, ..Column::new("", name, value) }]
         };
         rename(columns, "", &item.aliases)
     }
