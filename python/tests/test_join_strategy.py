@@ -43,7 +43,7 @@ class JoinStrategy(Case):
                 self.assertEqual(rows, peer.sql(query).fetchall())
 
     def test_the_last_retry_sorts_small_tables(self):
-        peer, flags = self.write_tables(medium=200_000)
+        peer, flags = self.write_tables(medium=200)
         command = [PROGRAM, "sql", EQUAL_KEYS, *flags, "--workers=1", "--threads=2", "--memory=64MiB"]
         options = {"cwd": self.folder, "env": os.environ | {"SHEAF_TEST_NO_HASH_JOINS": "1"}, "timeout": 300}
         plan = subprocess.check_output([*command, "--explain"], **options)

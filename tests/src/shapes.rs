@@ -5,9 +5,10 @@ use std::path::Path;
 use std::str::FromStr;
 
 use crate::cluster::{ClusterOptions, TestCluster};
-use crate::process::{ProcessOutput, SheafRunner};
+use crate::process::{ProcessOutput, SheafRunner, run_to_completion};
 
-/// A memory size at which queries spill early and shuffle rows in small batches.
+/// A memory size at which queries spill early and shuffle rows in small batches. Shapes of this size also disable hash
+/// joins, so that tests cover sort-merge joins with small tables.
 const SMALL_MEMORY: &str = "64MiB";
 /// A memory size at which queries use hash joins with up to eight threads.
 const LARGE_MEMORY: &str = "4GiB";
@@ -50,8 +51,7 @@ impl ClusterShape {
         Self { workers, threads, memory: memory.to_owned() }
     }
 
-    /// Starts a standalone cluster of this shape. With 64 MiB it uses only sort-merge joins, which the small tables of tests
-    /// would never get otherwise.
+    /// Starts a standalone cluster of this shape.
     pub fn start_cluster(&self, program: &Path) -> TestCluster {
         let Self { workers, threads, memory } = self.clone();
         let avoids_hash_joins = memory == SMALL_MEMORY;
@@ -62,7 +62,9 @@ impl ClusterShape {
     pub fn run(&self, sheaf: &SheafRunner, arguments: &[&str]) -> ProcessOutput {
         let (workers, threads) = (self.workers.to_string(), self.threads.to_string());
         let shape = ["--workers", &workers, "--threads", &threads, "--memory", &self.memory];
-        sheaf.run(&[arguments, &shape].concat())
+        let mut command = sheaf.command(&[arguments, &shape].concat());
+        command.envs((self.memory == SMALL_MEMORY).then_some(("SHEAF_TEST_NO_HASH_JOINS", "1")));
+        run_to_completion(command)
     }
 
     /// Runs `sheaf run FILE` with this shape and asserts that it succeeds.
