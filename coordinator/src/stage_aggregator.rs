@@ -11,14 +11,14 @@
 mod fallback;
 mod merging;
 
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use sheaf_cluster::id::{StageId, Step};
 use sheaf_learn::algorithm::{AlgorithmProgress, ProgressMetric};
 use sheaf_learn::program::reduce_scatter::{ExchangePlan, ExchangeResources, OwnerTask};
 use sheaf_learn::program::{DistributedProgram, ProgramState, broadcast_variables_from};
+use sheaf_learn::registry;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::stage_spec::StageSpecification;
 use sheaf_storage::stores::StoreRegistry;
@@ -56,7 +56,7 @@ pub fn start_aggregator(
     let (aggregator, inbox) = StageAggregator::channel();
     let program: Option<Arc<dyn DistributedProgram>> = match specification {
         StageSpecification::Algorithm { algorithm, blobs, .. } => {
-            let program = algorithm.build()?;
+            let program = registry::build(&algorithm)?;
             if let Some(blobs) = blobs {
                 program.attach_blob_store(&blobs.open(stores, tokio::runtime::Handle::current()));
             }

@@ -11,9 +11,11 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use sheaf_dataflow::pipeline::FeaturePipeline;
-use sheaf_learn::decision::{calibration::ProbabilityCalibration, with_calibration_and_threshold};
+use sheaf_learn::decision::calibration::ProbabilityCalibration;
+use sheaf_learn::decision::with_calibration_and_threshold;
 use sheaf_learn::model::{Model, PredictionTask};
 use sheaf_learn::program::{ProgramSpec, run};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn::trees::bins::{is_exact_f32, round_up};
 use sheaf_learn::trees::model::TreeModel;
@@ -104,7 +106,7 @@ fn artifact(schema: &EncodedSchema, model: Model, offset: bool) -> ModelArtifact
 
 fn fit(algorithm: &str, params: Value, schema: &EncodedSchema, shard: &EncodedShard) -> Model {
     let spec = ProgramSpec { name: algorithm.into(), params, schema: schema.clone() };
-    let result = run(spec.build().unwrap().as_ref(), std::slice::from_ref(shard)).unwrap();
+    let result = run(registry::build(&spec).unwrap().as_ref(), std::slice::from_ref(shard)).unwrap();
     serde_json::from_value(result["model"].clone()).unwrap()
 }
 

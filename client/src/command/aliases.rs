@@ -8,7 +8,7 @@ use super::print_result;
 use super::target::CommandTarget;
 use crate::cli::{AliasArgs, ShowArgs};
 use crate::error::CommandError;
-use crate::render::monitoring;
+use crate::render::{monitoring, titled_table};
 
 /// Points an alias at a model version.
 pub async fn promote(args: AliasArgs) -> Result<ExitReason, CommandError> {
@@ -123,6 +123,6 @@ pub async fn history(args: ShowArgs) -> Result<ExitReason, CommandError> {
         });
     }
     print_result(args.output, &json!(changes), |changes, style| {
-        monitoring::alias_history_table(changes).render_all(style, "no alias changes yet")
+        titled_table::render_all(&monitoring::alias_history_table(changes), style, "no alias changes yet")
     })
 }

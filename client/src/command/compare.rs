@@ -23,6 +23,7 @@ use sheaf_learn::metrics::model_assessment::{self, AssessmentResult, AssessmentS
 use sheaf_learn::metrics::{MetricDefinition, default_metric_names};
 use sheaf_learn::model::{Model, PredictionTask, most_probable_class};
 use sheaf_learn::program::{self, ProgramSpec};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_records::artifact::ModelArtifact;
 use sheaf_records::error::ExecutionError;
@@ -400,7 +401,7 @@ fn compute_metrics(
     };
     let failed =
         |e: &dyn std::fmt::Display| CommandError::new(ExitReason::Failed, format!("failed to evaluate the predictions: {e}"));
-    let program = spec.build().map_err(|e| failed(&e))?;
+    let program = registry::build(&spec).map_err(|e| failed(&e))?;
     let value = program::run(&*program, shards).map_err(|e| failed(&e))?;
     serde_json::from_value(value).map_err(|e| failed(&e))
 }

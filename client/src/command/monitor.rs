@@ -17,7 +17,7 @@ use super::target::CommandTarget;
 use super::{print_job_result, print_result, setup};
 use crate::cli::MonitorArgs;
 use crate::error::CommandError;
-use crate::render::monitoring;
+use crate::render::{monitoring, titled_table};
 use crate::watch::WatchOutcome;
 
 /// Name of the table for `--labels` if the model's `monitor` section does not name one.
@@ -40,7 +40,11 @@ pub async fn monitor(args: MonitorArgs) -> Result<ExitReason, CommandError> {
             write_report(file, &latest_result, &observations)?;
         }
         return print_result(local.output, &json!(observations), |_, style| {
-            monitoring::observations_table(&observations).render_all(style, "no monitoring results for this model yet")
+            titled_table::render_all(
+                &monitoring::observations_table(&observations),
+                style,
+                "no monitoring results for this model yet",
+            )
         });
     }
     let outcome = run_monitoring_job(&target, &args, &record).await?;

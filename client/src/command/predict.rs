@@ -318,7 +318,7 @@ async fn predict_in_process(
     let mut result = JobResult {
         phases: Some(vec![PhaseDuration { name: "score".to_owned(), seconds: start.elapsed().as_secs_f64(), rows: None }]),
         warnings: Some(job_plan.warnings.clone()),
-        ..JobResult::from_prediction(request, rows, path)
+        ..request.to_result(rows, path)
     };
     let observation = create_observation(monitor, drift_merger.total().flatten());
     let violations = drift_monitor::report_observation(registry, observation, &mut result).await?;

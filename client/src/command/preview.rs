@@ -12,14 +12,14 @@ use sheaf_job::{CsvOptions, Job, JobError, TableFormat as FileFormat, TableSpec}
 use sheaf_records::error::ExecutionError;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::job_request::pin_now;
+use sheaf_storage::error::DataError;
 use sheaf_storage::stores::is_remote;
 
 use super::inspection::{InspectionContext, InspectionError, InspectionReport, InspectionRequest};
 use super::python::{CodeSnapshot, pin_job};
 use super::result_writer::{ResultSummary, ResultWriter};
 use super::scoring_input::implicit_root;
-use super::setup;
-use super::setup::LoadedJobFile;
+use super::setup::{self, LoadedJobFile};
 use crate::cli::{DataSchemaArgs, HeadArgs, JobFileArgs, PreviewArgs, PreviewStage, PreviewStageArgs, TargetArgs};
 use crate::error::CommandError;
 use crate::render::escape::{escape_message, escape_value};
@@ -122,7 +122,8 @@ impl PreviewRequest {
                 report.warnings = info.warnings;
             }
             (PreviewSubject::Prepared(job), Some(count)) => {
-                report.rows = Some(runner.prepared_rows(&job, self.now_ns, Some(u64::from(count))).await?);
+                let job = job.expand_model_calls().map_err(DataError::from)?;
+                report.rows = Some(runner.prepared_rows(job.sql(), self.now_ns, Some(u64::from(count))).await?);
             }
             (PreviewSubject::Prepared(job), None) => {
                 let columns = preview::prepared_columns(stores, &job, self.now_ns).await?;

@@ -13,10 +13,7 @@ use sheaf_records::job_result::{
 
 use super::json_access::{display_value, format_optional, text};
 use super::tables::{self, ColumnAlign};
-use super::{OutputStyle, format, wrap};
-
-/// Maximum number of rows of a table that are shown in a terminal.
-const MAX_TERMINAL_ROWS: usize = 12;
+use super::{OutputStyle, format, titled_table};
 
 /// A table with a title, which can be rendered as text or as HTML.
 pub struct TitledTable {
@@ -51,59 +48,6 @@ impl TitledTable {
             columns: headers.iter().map(|(name, align)| ((*name).to_owned(), *align)).collect(),
             rows,
         }
-    }
-
-    /// Renders every row, without the title. Returns `empty_message` if there are no rows.
-    pub fn render_all(&self, style: &OutputStyle, empty_message: &str) -> String {
-        let headers: Vec<(&str, ColumnAlign)> = self.columns.iter().map(|(name, align)| (name.as_str(), *align)).collect();
-        if self.rows.is_empty() { empty_message.to_owned() } else { tables::table(style, &headers, &self.rows) }
-    }
-
-    /// Renders the title and the first rows for a terminal. Numeric columns that do not fit continue in another table
-    /// below.
-    pub fn render(&self, style: &OutputStyle) -> String {
-        self.render_first(MAX_TERMINAL_ROWS, style)
-    }
-
-    /// Like [`Self::render`], with another limit on the rows.
-    pub(super) fn render_first(&self, max_rows: usize, style: &OutputStyle) -> String {
-        let rows = &self.rows[..self.rows.len().min(max_rows)];
-        // The width of a column is that of its widest cell or header, plus one space of padding on each side.
-        let width = |column: usize| {
-            rows.iter()
-                .map(|row| &row[column])
-                .chain([&self.columns[column].0])
-                .map(|cell| cell.chars().count() + 2)
-                .max()
-                .unwrap_or(0)
-        };
-        // Split the columns into groups that fit the width. Every group repeats the label column.
-        let mut groups = vec![vec![0]];
-        for column in 1..self.columns.len() {
-            // A group takes at least one data column. Text columns always fit, because they wrap.
-            let fits = |group: &&mut Vec<usize>| {
-                group.len() == 1
-                    || self.columns[column].1 == ColumnAlign::Left
-                    || group.iter().chain([&column]).map(|column| width(*column) + 1).sum::<usize>() <= style.width
-            };
-            match groups.last_mut().filter(fits) {
-                Some(group) => group.push(column),
-                None => groups.push(vec![0, column]),
-            }
-        }
-        let table = |group: &Vec<usize>| {
-            let headers: Vec<(&str, ColumnAlign)> =
-                group.iter().map(|column| (self.columns[*column].0.as_str(), self.columns[*column].1)).collect();
-            tables::table(
-                style,
-                &headers,
-                &rows.iter().map(|row| group.iter().map(|column| row[*column].clone()).collect()).collect::<Vec<_>>(),
-            )
-        };
-        let omitted_note = (self.rows.len() > rows.len())
-            .then(|| format!(" and {} more; use -o json to see all\n", self.rows.len() - rows.len()));
-        let tables = groups.iter().map(table).collect::<Vec<_>>().join("\n");
-        format!("{}\n{tables}{}", style.bold(&wrap(&self.title, style.width, 0)), omitted_note.unwrap_or_default())
     }
 }
 
@@ -303,5 +247,8 @@ pub(super) fn analysis_sections(result: &JobResult, style: &OutputStyle) -> Opti
         .into_iter()
         .chain(slice_and_fairness_tables(result))
         .chain(permutation_importance_table(result));
-    decision.into_iter().chain(titled_tables.map(|table| table.render(style))).reduce(|above, below| format!("{above}\n{below}"))
+    decision
+        .into_iter()
+        .chain(titled_tables.map(|table| titled_table::render(&table, style)))
+        .reduce(|above, below| format!("{above}\n{below}"))
 }

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::json_access::{count, entries, list, number, text};
 use super::tables::{self, ColumnAlign};
-use super::{OutputStyle, analysis, format};
+use super::{OutputStyle, analysis, format, titled_table};
 
 /// Renders the metrics of the models side by side, then compares each further model with the first.
 ///
@@ -20,7 +20,7 @@ pub fn model_comparison(result: &Value, style: &OutputStyle) -> String {
             text(difference, "model").unwrap_or_default()
         );
         let tests = Some(entries(difference, "tests")).filter(|tests| !tests.is_empty());
-        parts.extend(tests.map(|tests| analysis::metric_difference_table(title, tests).render(style)));
+        parts.extend(tests.map(|tests| titled_table::render(&analysis::metric_difference_table(title, tests), style)));
         parts.push(prediction_differences(baseline, difference, style));
     }
     parts.join("\n")

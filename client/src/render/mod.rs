@@ -22,6 +22,7 @@ pub mod report;
 pub mod rows;
 pub mod tables;
 pub mod timing;
+pub mod titled_table;
 pub mod triggers;
 
 use std::io::IsTerminal;

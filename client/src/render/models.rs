@@ -5,7 +5,7 @@ use sheaf_records::job_result::JobResult;
 
 use super::json_access::{count, display_value, entries, list, number, text};
 use super::tables::{self, ColumnAlign};
-use super::{OutputStyle, classes, format, plot, profile, report};
+use super::{OutputStyle, classes, format, plot, profile, report, titled_table};
 
 /// Maximum number of features in a table of coefficients, importances or cluster centers.
 const MAX_FEATURES: usize = 25;
@@ -69,7 +69,7 @@ pub fn model_card(manifest: &Value, result: &JobResult, style: &OutputStyle) -> 
     let (class_metrics, confusion) = (classes::per_class_metrics(result, style), classes::confusion_matrix(result, style));
     let sections = [
         Some(title),
-        super::analysis::leaderboard(result).map(|table| table.render(style)),
+        super::analysis::leaderboard(result).map(|table| titled_table::render(&table, style)),
         metrics,
         class_metrics,
         confusion,

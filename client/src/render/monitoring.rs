@@ -13,7 +13,7 @@ use sheaf_records::observation::{MonitoringObservation, ThresholdCheck};
 use super::analysis::TitledTable;
 use super::json_access::{display_value, format_optional};
 use super::tables::ColumnAlign::{Left, NoWrap, Right};
-use super::{OutputStyle, StatusMark, format, report, wrap};
+use super::{OutputStyle, StatusMark, format, report, titled_table, wrap};
 
 /// The drift metrics that are shown for each column.
 const DISPLAYED_METRICS: [&str; 6] = ["psi", "jensen_shannon", "ks", "wasserstein", "unseen", "null_share"];
@@ -102,7 +102,7 @@ pub(super) fn monitoring_section(result: &JobResult, style: &OutputStyle) -> Opt
     Some(
         drift_tables(observation)
             .iter()
-            .map(|table| table.render(style))
+            .map(|table| titled_table::render(&table, style))
             .chain(report::section(style, "monitoring checks", lines))
             .collect::<Vec<_>>()
             .join("\n"),

@@ -4,7 +4,7 @@ use sheaf_learn::algorithms::glm::summary_table::SummaryTerm;
 use sheaf_records::job_result::JobResult;
 
 use super::analysis::TitledTable;
-use super::{OutputStyle, format};
+use super::{OutputStyle, format, titled_table};
 
 /// The maximum number of terms that are shown in a terminal.
 const MAX_TERMINAL_TERMS: usize = 100;
@@ -47,7 +47,7 @@ pub fn summary_tables(result: &JobResult) -> Vec<TitledTable> {
 pub(super) fn render_summary(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let warnings: Vec<_> = result.summary.as_ref()?.warnings.iter().map(|text| ("warning".to_owned(), text.clone())).collect();
     let mut sections: Vec<String> =
-        summary_tables(result).iter().map(|table| table.render_first(MAX_TERMINAL_TERMS, style)).collect();
+        summary_tables(result).iter().map(|table| titled_table::render_first(table, MAX_TERMINAL_TERMS, style)).collect();
     sections.extend((!warnings.is_empty()).then(|| super::tables::key_value_list(&warnings, style)));
     Some(sections.join("\n"))
 }

@@ -12,7 +12,7 @@ use sheaf_records::job_result::{FoldMetric, JobResult, LimitResult, MetricValues
 use super::escape::escape_value;
 use super::json_access::format_optional;
 use super::tables::{self, ColumnAlign};
-use super::{OutputStyle, StatusMark, analysis, checks, classes, format, plot, wrap};
+use super::{OutputStyle, StatusMark, analysis, checks, classes, format, plot, titled_table, wrap};
 use crate::cli::DEFAULT_STORE;
 
 /// Data splits in display order. Any others follow, sorted by name.
@@ -40,10 +40,10 @@ pub fn job_result_with_flags(result: &JobResult, flags: &str, style: &OutputStyl
     }
     let sections = [
         headline(result, style),
-        analysis::leaderboard(result).map(|table| table.render(style)),
+        analysis::leaderboard(result).map(|table| titled_table::render(&table, style)),
         metrics_table(result, style),
         cross_validation_section(result, style),
-        analysis::backtest_table(result).map(|table| table.render(style)),
+        analysis::backtest_table(result).map(|table| titled_table::render(&table, style)),
         classes::per_class_metrics(result, style),
         classes::confusion_matrix(result, style),
         analysis::analysis_sections(result, style),

@@ -6,7 +6,7 @@ use sheaf_records::trigger::{TriggerFiring, TriggerStatus};
 
 use super::analysis::TitledTable;
 use super::tables::ColumnAlign::{Left, NoWrap, Right};
-use super::{OutputStyle, key_value_list};
+use super::{OutputStyle, key_value_list, titled_table};
 
 /// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp.
 fn format_time(ms: i64) -> String {
@@ -27,8 +27,11 @@ pub fn trigger_table(triggers: &[TriggerStatus], style: &OutputStyle) -> String 
         vec![status.trigger.name.clone(), status.trigger.condition.to_string(), next, last, state.unwrap_or_default()]
     };
     let headers = [("trigger", Left), ("when", Left), ("next", NoWrap), ("last", NoWrap), ("state", Left)];
-    TitledTable::with_columns("triggers", &headers, triggers.iter().map(row).collect())
-        .render_all(style, "no triggers; create one with `sheaf triggers add`")
+    titled_table::render_all(
+        &TitledTable::with_columns("triggers", &headers, triggers.iter().map(row).collect()),
+        style,
+        "no triggers; create one with `sheaf triggers add`",
+    )
 }
 
 /// Renders the details of a trigger and its firings, newest first.
@@ -61,6 +64,6 @@ pub fn trigger_card(status: &TriggerStatus, style: &OutputStyle) -> String {
         "{}\n{}\n{}",
         style.bold(&format!("trigger {}", trigger.name)),
         key_value_list(&properties, style),
-        firings.render_all(style, "")
+        titled_table::render_all(&firings, style, "")
     )
 }

@@ -19,7 +19,7 @@ pub async fn run(driver: &mut JobDriver, request: &PredictRequest) -> Result<Dri
         phases: Some(phase_list(driver)),
         work: Some(timing_report::summarize_timings(&driver.timings)),
         warnings: Some(driver.warnings.clone()),
-        ..JobResult::from_prediction(request, written.rows, written.path)
+        ..request.to_result(written.rows, written.path)
     };
     let violation = drift_monitor::report_observation(&driver.context.registry, observation, &mut result).await?;
     Ok(DriverOutput { result, violation })

@@ -96,8 +96,11 @@ async fn find_promotion_blocker(
     }
     let record = registry.resolve(&champion.pinned_reference()).await?;
     let inputs = ModelArtifact::load(&registry.documents(), &champion.artifact, &champion.sha256).await?.pipeline.inputs;
-    let changed_column =
-        first_changed_column(&record.job, job, inputs.iter().map(|(column, _)| column).chain(&record.job.columns.target));
+    let changed_column = first_changed_column(
+        record.job.sql(),
+        job.sql(),
+        inputs.iter().map(|(column, _)| column).chain(&record.job.columns.target),
+    );
     // Imported models are exempt, because they were not trained by the SQL of a job.
     let changed_column = changed_column.filter(|_| record.imported.is_none());
     Ok(changed_column.map(|column| {

@@ -546,7 +546,7 @@ async fn publish(
         blobs: artifact.list_blobs(job),
         has_imported_code,
         exports: BTreeMap::new(),
-        tables: read_options::table_read_options(job, &dataset_plan.dataset),
+        tables: read_options::table_read_options(&job.tables, &dataset_plan.dataset),
         training_profile: Some(training_profile.clone()),
     };
     let registry = driver.context.registry.clone();

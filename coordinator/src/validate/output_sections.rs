@@ -68,7 +68,7 @@ pub async fn plan_scoring_after_training(
 /// The section is planned before and after training, and both plans must agree. The feature columns are therefore taken
 /// from the job, not from the fitted model.
 pub fn scoring_job(job: &Job, training_plan: &DatasetPlan) -> Job {
-    let table_options = read_options::table_read_options(job, &training_plan.dataset);
+    let table_options = read_options::table_read_options(&job.tables, &training_plan.dataset);
     let feature_names: HashSet<String> = match PipelineFitter::new(job, &training_plan.schema) {
         Ok(fitter) => fitter
             .column_uses()
@@ -89,7 +89,8 @@ pub fn scoring_job(job: &Job, training_plan: &DatasetPlan) -> Job {
     let features = training_plan.dataset.columns.iter().filter(|column| feature_names.contains(&column.name));
     // Each feature is a pair of column name and type name.
     let features: Vec<(String, String)> = features.map(|column| (column.name.clone(), column.kind.clone())).collect();
-    let mut job = read_options::with_training_read_options(job.clone(), &table_options);
+    let mut job = job.clone();
+    read_options::apply_training_read_options(&mut job.tables, &table_options);
     set_scoring_input(&mut job, &table_options, &features, LabelUse::Optional);
     job
 }

@@ -7,9 +7,6 @@
 mod extra_pass;
 mod nested_columns;
 
-pub use extra_pass::{ColumnHistogram, WeightedSummary};
-use sheaf_sql::session::create_session;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -26,8 +23,10 @@ use sheaf_learn::algorithm::AlgorithmProgress;
 use sheaf_learn::hash::ValueHasher;
 use sheaf_learn::program::{DistributedProgram, ErasedPartial, ProgramSpec};
 use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger, merge_optional};
+use sheaf_learn::registry;
 use sheaf_learn::statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler, ProfileValue};
 use sheaf_learn::statistics::target_association::{AssociationStatistics, TargetAssociationOutput};
+use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
@@ -37,6 +36,7 @@ use crate::prepared::PreparedShard;
 use crate::query::QueryRows;
 use crate::query::local::LocalQueryRunner;
 use crate::target::{TargetKind, TargetSpec};
+pub use extra_pass::{ColumnHistogram, WeightedSummary};
 
 /// Number of rows processed as one shard.
 const SHARD_ROWS: usize = 65_536;
@@ -172,7 +172,7 @@ impl DataProfiler<'_> {
 
     /// Starts a pass over the prepared rows, with the scalar columns that are derived from nested ones.
     async fn read_rows(&self) -> Result<QueryRows, DataError> {
-        nested_columns::expand(self.runner.prepared_rows(self.job, self.now_ns, None).await?)
+        nested_columns::expand(self.runner.prepared_rows(self.job.expand_model_calls()?.sql(), self.now_ns, None).await?)
     }
 
     /// Returns the number of rows and their schema.
@@ -194,7 +194,7 @@ impl DataProfiler<'_> {
     ) -> Result<serde_json::Value, DataError> {
         let to_data_error = |e: sheaf_learn::algorithm::LearnError| DataError::input(program, e.to_string());
         let spec = ProgramSpec { name: program.to_owned(), params, schema: encoding.schema() };
-        let program: Arc<dyn DistributedProgram> = Arc::from(spec.build().map_err(to_data_error)?);
+        let program: Arc<dyn DistributedProgram> = Arc::from(registry::build(&spec).map_err(to_data_error)?);
         let mut state = program.start().map_err(to_data_error)?;
         // Each iteration runs one step of the algorithm, which is one pass over the rows.
         loop {

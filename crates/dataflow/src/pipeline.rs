@@ -19,6 +19,7 @@ use sheaf_job::features::{PlannedStep, StepAction, TargetType};
 use sheaf_job::{ColumnRoles, Job, JobError};
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::program::ProgramSpec;
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedFeature, EncodedSchema, FeatureKind};
 use sheaf_learn::statistics::profile::ColumnProfile;
 
@@ -26,10 +27,9 @@ use self::fit_statistics::FitBatch;
 use crate::encoding::{EncodedOutput, EncodingSpec};
 use crate::features::{FeatureType, FitError, run};
 pub use crate::fitted_pipeline::FeaturePipeline;
+pub use crate::pipeline::column_usage::ColumnUse;
 use crate::split::SplitRule;
 use crate::target::{self, TargetKind, TargetSpec};
-
-pub use crate::pipeline::column_usage::ColumnUse;
 
 /// A request to compute statistics over the prepared rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -229,7 +229,7 @@ impl PipelineFitter {
         let learner_params = train.params.iter().filter(|(name, _)| *name != warm_start::NAME);
         let params = Value::Object(learner_params.map(|(name, value)| (name.clone(), value.clone())).collect());
         let spec = ProgramSpec { name: train.algorithm.clone(), params, schema: self.unfitted_schema() };
-        spec.build().err().map(JobError::from_learn_error)
+        registry::build(&spec).err().map(JobError::from_learn_error)
     }
 
     /// Returns the warnings collected so far.

@@ -163,7 +163,7 @@ struct QueryInputs {
 
 impl QueryInputs {
     async fn open(job: &Job, stores: &StoreRegistry, now_ns: i64) -> Result<Self, DataError> {
-        Self::open_for(job, JobQuery::new(job)?, stores, now_ns).await
+        Self::open_for(job, JobQuery::new(job.sql())?, stores, now_ns).await
     }
 
     /// Opens the files that `query` may need.
@@ -201,8 +201,8 @@ impl QueryInputs {
     ) -> Result<ScoringAdaptation, JobError> {
         let sql_tables: Vec<_> = self.open_tables.iter().map(|(name, table)| to_sql_table(name, table)).collect();
         let formats: Vec<TableFormat> = self.open_tables.iter().map(|(_, table)| table.format).collect();
-        self.query = JobQuery::new(job)?;
-        Ok(scoring::adapt(session, job, (&sql_tables, &formats), &mut self.query, now_ns).await)
+        self.query = JobQuery::new(job.sql())?;
+        Ok(scoring::adapt(session, job.sql(), (&sql_tables, &formats), &mut self.query, now_ns).await)
     }
 }
 

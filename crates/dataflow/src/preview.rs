@@ -13,9 +13,9 @@ use serde_json::Value;
 use sheaf_formats::rowid::{self, RowValues};
 use sheaf_job::{Job, JobError, SplitSpec, TimeSplit};
 use sheaf_learn::hash::ValueHasher;
-use sheaf_learn::program;
 use sheaf_learn::shard::{EncodedFeature, EncodedShard, FeatureKind};
 use sheaf_learn::user_code::list_raw_columns;
+use sheaf_learn::{program, registry};
 use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
@@ -130,7 +130,8 @@ impl FeaturePreview {
             ]));
         }
         // Read one extra row to find out whether the dataset has more than `limit` rows.
-        let query_rows = runner.prepared_rows(job, now_ns, limit.map(|limit| limit.saturating_add(1))).await?;
+        let query_rows =
+            runner.prepared_rows(job.expand_model_calls()?.sql(), now_ns, limit.map(|limit| limit.saturating_add(1))).await?;
         let mut warnings = query_rows.warnings.clone();
         let (batch, has_more_rows) = collect_rows(query_rows, limit).await?;
         let shards = split_into_shards(job, &batch)?;
@@ -220,7 +221,8 @@ fn run_request(
     let encoding = request.encoding.compile(Arc::clone(schema), &create_session(stores, now_ns))?;
     let encoded = shards.iter().map(|shard| encoding.encode(shard)).collect::<Result<Vec<_>, _>>()?;
     let to_fit_error = |e: sheaf_learn::algorithm::LearnError| FitError::Data(format!("{}: {e}", request.label));
-    let value = program::run(request.program.build().map_err(to_fit_error)?.as_ref(), &encoded).map_err(to_fit_error)?;
+    let value =
+        program::run(registry::build(&request.program).map_err(to_fit_error)?.as_ref(), &encoded).map_err(to_fit_error)?;
     // The training rows are the first range of `bounds`.
     let training_row_count = |shard: &EncodedShard| (shard.bounds[1] - shard.bounds[0]) as u64;
     Ok((value, encoded.iter().map(training_row_count).sum()))

@@ -5,15 +5,14 @@
 
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, SchemaRef};
+use arrow::util::display::array_value_to_string;
 use sheaf_formats::rowid::RowValues;
 use sheaf_job::{Job, JobError};
 use sheaf_learn::hash::ValueHasher;
 use sheaf_learn::shard::DataSplit;
 use sheaf_storage::error::DataError;
 
-use crate::features::FeatureType;
 use crate::features::FitError;
-use crate::features::canonical_string::for_each_string;
 use crate::features::column_types::type_name;
 
 /// Maximum number of rows in a group, as in LightGBM. Gradients are computed over pairs of rows.
@@ -66,7 +65,7 @@ pub(crate) fn check_rows(batch: &RecordBatch, query: &str, ids: &[u128], earlier
             return Err(DataError::input(QUERY_COLUMN_PATH, message));
         }
         if rows > MAX_GROUP_ROWS {
-            let name = format_value(column, group_start);
+            let name = format_query_id(column, group_start);
             let message = format!(
                 "query `{name}` of `{query}` has {rows} rows, more than {MAX_GROUP_ROWS}; keep only its most relevant \
                      rows in `prepare`"
@@ -95,20 +94,16 @@ pub(crate) fn check_groups_not_split(
     // Rows of a group are contiguous, so it is enough to compare adjacent rows.
     let split_change = group_numbers.windows(2).zip(splits.windows(2)).position(|(n, s)| n[0] == n[1] && s[0] != s[1]);
     let Some(row) = split_change else { return Ok(()) };
-    let (query, first_split, second_split) = (format_value(column, row), splits[row].name(), splits[row + 1].name());
+    let (query, first_split, second_split) = (format_query_id(column, row), splits[row].name(), splits[row + 1].name());
     Err(FitError::Data(format!(
         "query `{query}` of `{name}` has rows in {first_split} and in {second_split}, but all rows of a query must be in the same \
          split; derive the split column from the query ID alone, or split by: random"
     )))
 }
 
-/// Formats the value of a row as a string.
-fn format_value(column: &ArrayRef, row: usize) -> String {
-    let mut text = String::new();
-    if let Some(ty) = FeatureType::from_arrow(column.data_type()) {
-        for_each_string(&column.slice(row, 1), ty, |_, value| text = value.unwrap_or_default().into_owned());
-    }
-    text
+/// Formats the query ID of a row, which is a string or an integer. Null gives the empty string.
+pub fn format_query_id(column: &ArrayRef, row: usize) -> String {
+    array_value_to_string(column, row).unwrap_or_else(|error| error.to_string())
 }
 
 #[cfg(test)]

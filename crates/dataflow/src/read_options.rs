@@ -107,10 +107,10 @@ impl ResolvedCsvOptions {
 }
 
 /// Returns the read options of each table that a job's planned dataset reads. Unused tables are left out.
-pub fn table_read_options(job: &Job, dataset: &Dataset) -> Vec<TableReadOptions> {
+pub fn table_read_options(specs: &[TableSpec], dataset: &Dataset) -> Vec<TableReadOptions> {
     let describe = |name: &str, format: TableFormat, csv: Option<&CsvOptions>, columns: &[ColumnSpec]| TableReadOptions {
         name: name.to_owned(),
-        rules: match job.tables.iter().find(|table| table.name == name) {
+        rules: match specs.iter().find(|table| table.name == name) {
             // The table was parsed strictly, so record the first version of the rules even if the job would use a newer
             // one.
             Some(_) if csv.is_some_and(|csv| !csv.lenient) => ReadRules::FIRST,
@@ -150,15 +150,13 @@ pub(crate) fn with_legacy_csv_rules(tables: &[TableSpec]) -> Option<Vec<TableSpe
     tables.iter().any(|table| may_be_csv(table) && table.rules.detects_options()).then(|| tables.iter().map(downgrade).collect())
 }
 
-/// Applies the read options of training to a model's job, so that new files for its tables are parsed the same way.
-#[must_use]
-pub fn with_training_read_options(mut job: Job, training_options: &[TableReadOptions]) -> Job {
-    for table in &mut job.tables {
+/// Applies the read options of training to a model's tables, so that new files are parsed the same way.
+pub fn apply_training_read_options(tables: &mut [TableSpec], training_options: &[TableReadOptions]) {
+    for table in tables {
         if let Some(options) = training_options.iter().find(|options| options.name == table.name) {
             apply_read_options(table, options);
         }
     }
-    job
 }
 
 /// Returns a scoring job that ignores the training types of nested columns, as the releases did that could not read them.

@@ -335,9 +335,11 @@ async fn partition_columns_have_the_types_of_training_and_of_the_job() {
         write_parquet(&folder.path(&format!("{path}/a.parquet")), &batch(1, 1), 5);
     }
     let [mut old, mut new] = ["old", "new"].map(|path| job(&folder, path, "SELECT shop FROM t"));
-    let read = read_options::table_read_options(&old, &plan(&old, &folder.stores, NOW_NS).await.unwrap().dataset);
+    let read = read_options::table_read_options(&old.tables, &plan(&old, &folder.stores, NOW_NS).await.unwrap().dataset);
     assert!(prepared(&folder, &new).await.contains("| 7 "));
-    assert!(prepared(&folder, &read_options::with_training_read_options(new.clone(), &read)).await.contains("| 007 "));
+    let mut as_trained = new.clone();
+    read_options::apply_training_read_options(&mut as_trained.tables, &read);
+    assert!(prepared(&folder, &as_trained).await.contains("| 007 "));
     new.tables[0].schema.insert("shop".into(), "utf8".into());
     assert!(prepared(&folder, &new).await.contains("| 007 "));
     old.tables[0].schema.insert("shop".into(), "int64".into());

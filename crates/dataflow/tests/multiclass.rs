@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use crate::fitting::{encode, errors, fit, job, session, shards};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int32Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Float64Type, Int32Type};
 use serde_json::{Value, json};
@@ -12,6 +11,9 @@ use sheaf_dataflow::score::{CompiledScorer, ScorerSpec};
 use sheaf_job::Job;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::ProgramSpec;
+use sheaf_learn::registry;
+
+use crate::fitting::{encode, errors, fit, job, session, shards};
 
 const ROWS: usize = 600;
 
@@ -49,7 +51,8 @@ fn multiclass_job(target: &str, params: Value) -> Job {
 fn train(job: &Job, batch: &RecordBatch) -> CompiledScorer {
     let (pipeline, _, _) = fit(job, batch, 64).unwrap();
     let params = serde_json::to_value(&job.train.as_ref().unwrap().params).unwrap();
-    let program = ProgramSpec { name: "gradient_boosting".into(), params, schema: pipeline.schema.clone() }.build().unwrap();
+    let program =
+        registry::build(&ProgramSpec { name: "gradient_boosting".into(), params, schema: pipeline.schema.clone() }).unwrap();
     let encoded = encode(&EncodingSpec::features(job, &pipeline), &shards(batch, 64)).unwrap();
     let output = sheaf_learn::program::run(program.as_ref(), &encoded).unwrap();
     let model: Model = serde_json::from_value(output["model"].clone()).unwrap();

@@ -7,7 +7,6 @@ mod steps;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use crate::fitting::{encode, fit, job, session, shards};
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int32Array, Int64Array, StringArray};
 use arrow::datatypes::{DataType, Float64Type};
 use arrow::record_batch::RecordBatch;
@@ -17,12 +16,16 @@ use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features, set_scoring_input};
 use sheaf_formats::convert::default_parse_options;
 use sheaf_job::{Job, LabelUse, PredictionDetails};
-use sheaf_learn::decision::{calibration::ProbabilityCalibration, with_calibration_and_threshold};
+use sheaf_learn::decision::calibration::ProbabilityCalibration;
+use sheaf_learn::decision::with_calibration_and_threshold;
 use sheaf_learn::model::ensemble::{EnsembleMember, EnsembleModel};
 use sheaf_learn::model::{KINDS, Model};
 use sheaf_learn::program::ProgramSpec;
+use sheaf_learn::registry;
 use sheaf_learn::shard::DataSplit;
 use sheaf_learn::target_transform::TargetTransform;
+
+use crate::fitting::{encode, fit, job, session, shards};
 
 const ROWS: usize = 10_000;
 
@@ -65,7 +68,8 @@ fn train(job: &Job, batch: &RecordBatch) -> ScorerSpec {
     let (pipeline, _, _) = fit(job, batch, 1536).unwrap();
     let train = job.train.as_ref().unwrap();
     let params = serde_json::to_value(&train.params).unwrap();
-    let program = ProgramSpec { name: train.algorithm.clone(), params, schema: pipeline.schema.clone() }.build().unwrap();
+    let program =
+        registry::build(&ProgramSpec { name: train.algorithm.clone(), params, schema: pipeline.schema.clone() }).unwrap();
     let encoded = encode(&EncodingSpec::features(job, &pipeline), &shards(batch, 1536)).unwrap();
     let output = sheaf_learn::program::run(program.as_ref(), &encoded).unwrap();
     let model: Model = serde_json::from_value(output["model"].clone()).unwrap();

@@ -13,6 +13,7 @@ pub mod features;
 pub mod file;
 mod format;
 pub mod history;
+mod job_sql;
 mod monitor;
 mod prediction_details;
 pub mod python;
@@ -42,6 +43,7 @@ pub use evaluate::{
 };
 pub use excel::ExcelOptions;
 pub use format::TableFormat;
+pub use job_sql::JobSql;
 pub use monitor::{LABEL_FREE_FAIRNESS_METRICS, MonitorSpec, MonitorThreshold};
 pub use prediction_details::{
     ContributionOutput, MAX_CONTRIBUTIONS, MAX_LIST_ENTRIES, PredictionDetailError, PredictionDetails, requires_tree_model,
@@ -554,6 +556,19 @@ impl Job {
             write: WriteSpec::default(),
             shard_rows: None,
             scoring: None,
+        }
+    }
+
+    /// Returns the parts of the job that query planning reads.
+    pub fn sql(&self) -> JobSql<'_> {
+        JobSql {
+            tables: &self.tables,
+            prepare: self.prepare.as_deref(),
+            params: &self.params,
+            functions: &self.functions,
+            sql_models: &self.sql_models,
+            columns: &self.columns,
+            scoring: self.scoring.as_deref(),
         }
     }
 

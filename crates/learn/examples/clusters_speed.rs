@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 use sheaf_learn::program::{ProgramSpec, run};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 const SHARD_ROWS: usize = 65_536;
@@ -61,7 +62,7 @@ fn time_fit(
     shards: &[EncodedShard],
 ) -> Result<[f64; 3], Box<dyn std::error::Error>> {
     let spec = ProgramSpec { name: name.into(), params, schema: schema.clone() };
-    let (program, start) = (spec.build()?, Instant::now());
+    let (program, start) = (registry::build(&spec)?, Instant::now());
     let fitted = run(program.as_ref(), shards)?;
     let number = |key: &str| fitted[key].as_f64().unwrap_or(f64::NAN);
     Ok([start.elapsed().as_secs_f64(), number("iterations"), number("loss")])

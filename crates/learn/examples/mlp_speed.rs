@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use serde_json::json;
 use sheaf_learn::program::{ProgramSpec, run};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 const COLUMNS: usize = 28;
@@ -27,7 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ..EncodedShard::default()
     };
     let params = json!({"task": "binary", "hidden": [256, 256], "batch_size": 4096, "epochs": epochs, "seed": 1});
-    let program = ProgramSpec { name: "mlp".into(), params, schema }.build()?;
+    let program = registry::build(&ProgramSpec { name: "mlp".into(), params, schema })?;
     let start = Instant::now();
     let fitted = run(program.as_ref(), &[shard])?;
     let seconds = start.elapsed().as_secs_f64();

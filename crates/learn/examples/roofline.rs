@@ -8,10 +8,12 @@ use std::time::Instant;
 
 use sheaf_learn::kernels::gemm::{MatrixView, PackedMatrix, gemm};
 use sheaf_learn::kernels::simd::{F32Vector, SimdKernel};
-use sheaf_learn::kernels::{AffineTransform, DesignMatrix, GlmLoss, LinearPredictor, RowTargets, SimdLevel, SimdVector};
-use sheaf_learn::kernels::{gradient, second_order};
+use sheaf_learn::kernels::{
+    AffineTransform, DesignMatrix, GlmLoss, LinearPredictor, RowTargets, SimdLevel, SimdVector, gradient, second_order,
+};
 use sheaf_learn::philox::RandomStream;
 use sheaf_learn::program::ProgramSpec;
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn::trees::bins::{BinMappers, FeatureBins};
 use sheaf_learn::trees::cell_layout::CellLayout;
@@ -158,7 +160,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // The difference between two fits leaves ten iterations without the initialization.
     let time_kmeans = |iterations: u32| -> Result<f64, Box<dyn std::error::Error>> {
         let params = format!(r#"{{"k": {CLUSTERS}, "starts": 1, "tolerance": 0, "max_iterations": {iterations}}}"#).parse()?;
-        let program = ProgramSpec { name: "kmeans".into(), params, schema: schema.clone() }.build()?;
+        let program = registry::build(&ProgramSpec { name: "kmeans".into(), params, schema: schema.clone() })?;
         sheaf_learn::program::run(program.as_ref(), &shards)?;
         Ok(time(|| sheaf_learn::program::run(program.as_ref(), &shards)))
     };

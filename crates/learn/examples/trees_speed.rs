@@ -18,6 +18,7 @@ use sheaf_learn::algorithms::gradient_boosting::from_params;
 use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ErasedPartial, ErasedShardState, ProgramSpec, sync_broadcast_variables};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn::trees::CELLS_PER_FEATURE;
 use sheaf_learn::trees::binned_tree::SplitRule;
@@ -277,7 +278,7 @@ fn fit(shards: &[EncodedShard], shape: BenchmarkConfig) -> Result<(), Box<dyn st
         None => (params["growth"], params["max_depth"]) = ("depth_wise".into(), shape.depth.into()),
     }
     let spec = ProgramSpec { name: "gradient_boosting".into(), params, schema: schema(shape) };
-    let program = spec.build()?;
+    let program = registry::build(&spec)?;
     let (mut state, mut chapters) = (program.start()?, program.new_broadcast_variables());
     let mut locals: Vec<ErasedShardState> = shards.iter().map(|_| program.new_shard_state()).collect();
     let start = Instant::now();

@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 #[derive(Deserialize)]
@@ -63,7 +64,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let spec = ProgramSpec { name: head.algorithm, params: head.params, schema: schema.clone() };
     let start = std::time::Instant::now();
-    let result = run(spec.build()?.as_ref(), std::slice::from_ref(&shard))?;
+    let result = run(registry::build(&spec)?.as_ref(), std::slice::from_ref(&shard))?;
     eprintln!("seconds {:.4}", start.elapsed().as_secs_f64());
     for warning in result["warnings"].as_array().into_iter().flatten() {
         eprintln!("warning {warning}");

@@ -1,7 +1,7 @@
 //! Type-erased distributed algorithms, called programs. The coordinator and the workers run any algorithm through this
 //! interface.
 //!
-//! A [`ProgramSpec`] is plain data that is sent to workers and written to the journal. [`ProgramSpec::build`] turns it
+//! A [`ProgramSpec`] is plain data that is sent to workers and written to the journal. The registry turns it
 //! into a [`DistributedProgram`].
 //!
 //! A program runs in steps. The coordinator sends a step input, the workers compute a partial result (a "partial") for

@@ -161,7 +161,7 @@ pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnErr
     build_with_simd(spec, SimdLevel::detect())
 }
 
-/// Like [`build`], but with a given SIMD instruction set.
+/// Like [`build`], but with a given SIMD instruction set. This affects only speed, not results.
 pub fn build_with_simd(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     (find(&spec.name)?.build)(spec, simd)
 }
@@ -173,18 +173,6 @@ fn unknown_algorithm_error<'e>(name: &str, entries: impl Iterator<Item = &'e Reg
         None => format!("valid algorithms are {}", names.join(", ")),
     };
     LearnError::param("algorithm", format!("`{name}` is not a known algorithm")).hint(hint)
-}
-
-impl ProgramSpec {
-    /// Looks the program up in the registry, validates its parameters and builds it.
-    pub fn build(&self) -> Result<Box<dyn DistributedProgram>, LearnError> {
-        build(self)
-    }
-
-    /// Like [`ProgramSpec::build`], but with a given SIMD instruction set. This affects only speed, not results.
-    pub fn build_with_simd(&self, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-        build_with_simd(self, simd)
-    }
 }
 
 #[cfg(test)]

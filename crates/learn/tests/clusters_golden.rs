@@ -8,6 +8,7 @@ use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::metrics::MetricsOutput;
 use sheaf_learn::model::{FitResult, Model};
 use sheaf_learn::program::{ErasedAlgorithm, ProgramSpec, run};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 fn reference() -> Value {
@@ -68,7 +69,8 @@ fn kmeans_matches_scikit_learn_from_the_same_initial_centers() {
 
     let params = json!({"task": "cluster", "model": fitted.model, "metrics": ["sse", "silhouette"]});
     let spec = ProgramSpec { name: "metrics".into(), params, schema: schema() };
-    let found: MetricsOutput = serde_json::from_value(run(spec.build().unwrap().as_ref(), &shards(90)).unwrap()).unwrap();
+    let found: MetricsOutput =
+        serde_json::from_value(run(registry::build(&spec).unwrap().as_ref(), &shards(90)).unwrap()).unwrap();
     let value = |name: &str| found.splits["train"][name].unwrap();
     assert_close(&[value("sse"), value("silhouette")], &[&want["sse"], &want["silhouette"]].map(|x| x.as_f64().unwrap()), 1e-12);
 }
@@ -78,7 +80,8 @@ fn random_initialization_finds_the_best_clustering() {
     let best = reference()["kmeans"]["best"].as_f64().unwrap();
     for seed in 0..20 {
         let spec = ProgramSpec { name: "kmeans".into(), params: json!({"k": 4, "seed": seed}), schema: schema() };
-        let fitted: FitResult = serde_json::from_value(run(spec.build().unwrap().as_ref(), &shards(70)).unwrap()).unwrap();
+        let fitted: FitResult =
+            serde_json::from_value(run(registry::build(&spec).unwrap().as_ref(), &shards(70)).unwrap()).unwrap();
         assert!(fitted.loss.unwrap() * 400.0 <= best * 1.001, "seed {seed}: {:?} {best}", fitted.loss);
     }
 }
@@ -87,7 +90,7 @@ fn fit_softmax(mut params: Value) -> (Vec<f64>, Vec<f64>) {
     params["task"] = "multiclass".into();
     params["tolerance"] = json!(1e-11);
     let spec = ProgramSpec { name: "logistic_regression".into(), params, schema: schema() };
-    let fitted: FitResult = serde_json::from_value(run(spec.build().unwrap().as_ref(), &shards(70)).unwrap()).unwrap();
+    let fitted: FitResult = serde_json::from_value(run(registry::build(&spec).unwrap().as_ref(), &shards(70)).unwrap()).unwrap();
     let Model::Softmax(model) = fitted.model else { panic!("expected a softmax model") };
     (model.intercepts, model.coefficients.concat())
 }

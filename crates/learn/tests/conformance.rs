@@ -25,6 +25,7 @@ use sheaf_learn::algorithm::MergeStrategy;
 use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::model::PredictionTask;
 use sheaf_learn::program::{ProgramSpec, run};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedShard};
 
 use cases::{ConformanceCase, each_case, each_spec, is_linear, schema, shards, shards_of, statistics, task_of};
@@ -77,9 +78,9 @@ fn reduce_scatter_gives_the_same_bytes() {
 fn statistics_in_a_shared_scan_match_separate_runs() {
     let [both, moments, quantiles] = statistics();
     let mut shards = shards_of(&both, 700);
-    let all = run(both.build().unwrap().as_ref(), &shards).unwrap();
-    let quantiles_of = |shards: &[EncodedShard]| run(quantiles.build().unwrap().as_ref(), shards).unwrap();
-    let first = run(moments.build().unwrap().as_ref(), &shards_of(&moments, 700)).unwrap();
+    let all = run(registry::build(&both).unwrap().as_ref(), &shards).unwrap();
+    let quantiles_of = |shards: &[EncodedShard]| run(registry::build(&quantiles).unwrap().as_ref(), shards).unwrap();
+    let first = run(registry::build(&moments).unwrap().as_ref(), &shards_of(&moments, 700)).unwrap();
     shards.iter_mut().for_each(|shard| drop(shard.columns.drain(..2)));
     assert_eq!(all, serde_json::json!([first, quantiles_of(&shards)]));
 }
@@ -147,7 +148,7 @@ fn first_order_runs_take_many_steps() {
         params: json!({"solver": "lbfgs", "l2": 1e-5, "tolerance": 1e-9}),
         schema: schema(),
     };
-    let result = run(spec.build().unwrap().as_ref(), &shards(64)).unwrap();
+    let result = run(registry::build(&spec).unwrap().as_ref(), &shards(64)).unwrap();
     assert!(result["iterations"].as_u64().unwrap() > 15, "{result}");
     assert_eq!(result["converged"], json!(true));
 }
@@ -155,7 +156,7 @@ fn first_order_runs_take_many_steps() {
 #[test]
 fn a_constant_column_gets_zero_and_a_warning() {
     each_spec(is_linear, |spec| {
-        let result = run(spec.build().unwrap().as_ref(), &shards_of(spec, 64)).unwrap();
+        let result = run(registry::build(&spec).unwrap().as_ref(), &shards_of(spec, 64)).unwrap();
         let coefficients = match &result["model"]["softmax"]["coefficients"] {
             Value::Array(classes) => &classes[0],
             _ => &result["model"]["linear"]["coefficients"],
@@ -177,7 +178,7 @@ fn a_constant_column_gets_zero_and_a_warning() {
 fn assert_rejected(spec: &ProgramSpec, corrupt: impl Fn(&mut EncodedShard), expected: &[&str]) {
     let mut shards = shards_of(spec, 64);
     shards.iter_mut().for_each(corrupt);
-    let program = spec.build().unwrap();
+    let program = registry::build(&spec).unwrap();
     let error = run(program.as_ref(), &shards).expect_err("bad data").to_string();
     assert!(expected.iter().all(|e| error.contains(e)), "{}: {error}", spec.name);
 }
@@ -274,7 +275,7 @@ fn held_out_rows_do_not_affect_training() {
                 }
             }
         }
-        let program = spec.build().unwrap();
+        let program = registry::build(&spec).unwrap();
         assert_eq!(run(program.as_ref(), &clean).unwrap(), run(program.as_ref(), &corrupted).unwrap());
     });
 }

@@ -11,7 +11,7 @@ use sheaf_learn::metrics;
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, AssessmentSpec, CaseMetrics};
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{DistributedProgram, ProgramSpec, ProgramState, run};
-use sheaf_learn::registry::{ALGORITHMS, ProgramKind};
+use sheaf_learn::registry::{self, ALGORITHMS, ProgramKind};
 use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn::task::PredictionTask;
 
@@ -30,7 +30,8 @@ fn shard(index: u32, columns: Vec<Vec<f64>>, target: Vec<f64>) -> EncodedShard {
 
 /// Builds and runs a program. Returns the result as JSON, or the error message.
 fn try_run(name: &str, params: Value, schema: EncodedSchema, shards: &[EncodedShard]) -> Result<String, String> {
-    let program = ProgramSpec { name: name.into(), params, schema: schema.clone() }.build().map_err(|e| e.to_string())?;
+    let program =
+        registry::build(&ProgramSpec { name: name.into(), params, schema: schema.clone() }).map_err(|e| e.to_string())?;
     let mut result = run(program.as_ref(), shards).map_err(|e| e.to_string())?;
     let fits = match &mut result {
         Value::Array(fits) => &mut fits[..],
@@ -424,7 +425,8 @@ fn shards_of_another_shape_are_an_error_not_a_panic() {
 fn a_partial_of_another_schema_is_an_error() {
     for (name, solver) in SOLVERS {
         let build = |columns: &[&str]| {
-            ProgramSpec { name: name.into(), params: json!({"solver": solver}), schema: schema(columns) }.build().unwrap()
+            registry::build(&ProgramSpec { name: name.into(), params: json!({"solver": solver}), schema: schema(columns) })
+                .unwrap()
         };
         let (one, two) = (build(&["a"]), build(&["a", "b"]));
         let data = |columns: usize| shard(0, vec![vec![1.0, 2.0, 4.0]; columns], vec![0.0, 1.0, 0.0]);

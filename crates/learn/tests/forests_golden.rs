@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
 use serde_json::{Value, json};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedSchema, EncodedShard};
 
 use crate::common;
@@ -106,7 +107,7 @@ fn multiclass_trees_are_independent_of_the_number_of_workers() {
         ("decision_tree", json!({"task": "multiclass", "min_samples_leaf": 4, "max_leaves": 90})),
     ] {
         let spec = sheaf_learn::program::ProgramSpec { name: name.into(), params, schema: schema.clone() };
-        let found = common::assert_independent_of_workers(spec.build().unwrap().as_ref(), &rows.shards(1_000));
+        let found = common::assert_independent_of_workers(registry::build(&spec).unwrap().as_ref(), &rows.shards(1_000));
         assert_eq!(found["warnings"], json!([]), "{name}");
     }
 }

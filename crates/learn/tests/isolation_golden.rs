@@ -5,11 +5,13 @@
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
-use crate::common::{self, MmixRng};
 use serde_json::{Value, json};
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+
+use crate::common::{self, MmixRng};
 
 const ROWS: usize = 4_000;
 const FEATURES: usize = 6;
@@ -161,7 +163,7 @@ fn equal_rows_have_one_score_and_a_warning() {
     let same = vec![EncodedColumn::F32(vec![1.5; ROWS].into()); FEATURES];
     let spec =
         ProgramSpec { name: "isolation_forest".into(), params: json!({"trees": 3, "max_samples": 8000}), schema: schema(&[]) };
-    let result = run(spec.build().unwrap().as_ref(), &shards(&same)).unwrap();
+    let result = run(registry::build(&spec).unwrap().as_ref(), &shards(&same)).unwrap();
     let warnings = result["warnings"].as_array().unwrap();
     assert!(warnings[0].as_str().unwrap().contains("all sampled rows are equal"), "{result}");
     assert!(warnings[1].as_str().unwrap().contains("4000 training rows"), "{result}");

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use sheaf_learn::algorithms::glm::FittedLinear;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 const SHARD: usize = 64;
@@ -81,7 +82,7 @@ impl Data {
     /// Fits a model. Returns the result, and the intercept and coefficients on the original scale of the columns.
     fn fit(&self, algorithm: &str, params: Value) -> (FittedLinear, f64, BTreeMap<String, f64>) {
         let spec = ProgramSpec { name: algorithm.into(), params, schema: self.schema() };
-        let program = spec.build().unwrap();
+        let program = registry::build(&spec).unwrap();
         let value = run(program.as_ref(), &self.shards()).unwrap();
         let fitted: FittedLinear = serde_json::from_value(value).unwrap();
         let (intercept, raw) = fitted.model.kind().raw_coefficients(&spec.schema).unwrap();
@@ -123,7 +124,7 @@ fn weighted_least_squares_of_four_rows() {
             params: json!({"solver": solver, "fit_intercept": false, "tolerance": 1e-13}),
             schema: unscaled_schema(&data),
         };
-        let value = run(spec.build().unwrap().as_ref(), &data.shards()).unwrap();
+        let value = run(registry::build(&spec).unwrap().as_ref(), &data.shards()).unwrap();
         let fitted: FittedLinear = serde_json::from_value(value).unwrap();
         let Model::Linear(model) = &fitted.model else { panic!("a linear model") };
         assert_eq!(model.intercept, 0.0);
@@ -168,7 +169,7 @@ fn compare(case: &Value, algorithm: &str, solver: &str) -> Option<String> {
     let mut params = case["params"].clone();
     params["solver"] = solver.into();
     let spec = ProgramSpec { name: algorithm.into(), params: params.clone(), schema: unscaled_schema(&data) };
-    let value = run(spec.build().unwrap().as_ref(), &data.shards()).unwrap();
+    let value = run(registry::build(&spec).unwrap().as_ref(), &data.shards()).unwrap();
     let fitted: FittedLinear = serde_json::from_value(value).unwrap();
     let Model::Linear(model) = &fitted.model else { panic!("a linear model") };
     // Compare on the standardized scale, where the coefficients have similar magnitudes.
@@ -207,7 +208,7 @@ fn a_schema_that_scales_changes_nothing_but_the_representation() {
     let params = json!({"l2": 0.1});
     let (_, intercept, raw) = data.fit("linear_regression", params.clone());
     let spec = ProgramSpec { name: "linear_regression".into(), params, schema: unscaled_schema(&data) };
-    let value = run(spec.build().unwrap().as_ref(), &data.shards()).unwrap();
+    let value = run(registry::build(&spec).unwrap().as_ref(), &data.shards()).unwrap();
     let fitted: FittedLinear = serde_json::from_value(value).unwrap();
     let (unscaled_intercept, want) = fitted.model.kind().raw_coefficients(&spec.schema).unwrap();
     let unscaled_intercept = unscaled_intercept.unwrap();

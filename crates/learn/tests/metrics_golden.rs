@@ -7,15 +7,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::{MmixRng, TestDataset, assert_independent_of_workers, program, run, schema};
-use crate::reduce_scatter::run_exchanged;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sheaf_learn::math;
 use sheaf_learn::metrics::{MetricsOutput, metric_names};
 use sheaf_learn::model::{LinearModel, Model, PredictionTask};
 use sheaf_learn::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard};
+use sheaf_learn::{math, registry};
+
+use crate::common::{MmixRng, TestDataset, assert_independent_of_workers, program, run, schema};
+use crate::reduce_scatter::run_exchanged;
 
 #[derive(Deserialize)]
 struct Reference {
@@ -400,7 +401,7 @@ fn a_multiclass_model_is_scored_during_evaluation() {
     let rows = small_dataset(&[0.0; 6], &[0.0, 0.0, 1.0, 2.0, 2.0, 2.0], None);
     let params = json!({"task": "multiclass", "model": model, "metrics": ["log_loss", "accuracy", "auc_ovr"]});
     let spec = ProgramSpec { name: "metrics".into(), params, schema: schema.clone() };
-    let found = output(assert_independent_of_workers(&*spec.build().unwrap(), &rows.shards(2)));
+    let found = output(assert_independent_of_workers(&*registry::build(&spec).unwrap(), &rows.shards(2)));
     let sum: f64 = base.iter().map(|b| math::exp(*b)).sum();
     let loss = (2.0 * base[0] + base[1] + 3.0 * base[2]) / 6.0;
     let value = |name: &str| found.splits["train"][name].unwrap();
@@ -419,7 +420,7 @@ fn a_model_is_scored_during_evaluation() {
     let schema = schema(&["score"]);
     let params = json!({"task": "binary", "model": model, "metrics": metric_names(PredictionTask::Binary)});
     let spec = ProgramSpec { name: "metrics".into(), params, schema: schema.clone() };
-    let found = assert_independent_of_workers(&*spec.build().unwrap(), &shards);
+    let found = assert_independent_of_workers(&*registry::build(&spec).unwrap(), &shards);
     let scored: Vec<EncodedShard> = shards
         .iter()
         .map(|s| EncodedShard { columns: vec![EncodedColumn::F64(model.predict(&schema, s, 0..s.rows).into())], ..s.clone() })
@@ -434,7 +435,7 @@ fn invalid_parameters_are_rejected() {
     let model = json!({"linear": {"task": "regression", "intercept": 0.0, "coefficients": [1.0]}});
     let error = |params: Value| {
         let spec = ProgramSpec { name: "metrics".into(), params, schema: schema(&["score"]) };
-        spec.build().err().map(|e| e.to_string()).unwrap()
+        registry::build(&spec).err().map(|e| e.to_string()).unwrap()
     };
     for (params, part) in [
         (json!({"task": "binary"}), "specify either `model` or `scores`"),

@@ -4,13 +4,15 @@
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
-use crate::common::{self, MmixRng, TestDataset, assert_independent_of_workers, program, run};
 use serde_json::{Value, json};
 use sheaf_learn::metrics::MetricsOutput;
 use sheaf_learn::program::ProgramSpec;
+use sheaf_learn::registry;
 use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedShard};
 use sheaf_learn::statistics::moments::MomentsOutput;
 use sheaf_learn::statistics::profile::{ColumnProfile, PROBABILITIES, PROFILE_SAMPLE_ROWS, ProfileOutput};
+
+use crate::common::{self, MmixRng, TestDataset, assert_independent_of_workers, program, run};
 
 const ROWS: usize = 3_000;
 const NAMES: [&str; 3] = ["amount", "small", "category"];
@@ -160,7 +162,7 @@ fn predictions_fixture(rows: usize) -> (ProgramSpec, Vec<EncodedShard>) {
 #[test]
 fn prediction_profiles_match_with_and_without_metrics() {
     let (spec, shards) = predictions_fixture(9_000);
-    let alone = assert_independent_of_workers(spec.build().unwrap().as_ref(), &shards);
+    let alone = assert_independent_of_workers(registry::build(&spec).unwrap().as_ref(), &shards);
     let predictions: Vec<ColumnProfile> = serde_json::from_value(alone).unwrap();
     assert_eq!(predictions.iter().map(|column| column.name.as_str()).collect::<Vec<_>>(), ["prediction", "probability"]);
     let model: sheaf_learn::model::Model = serde_json::from_value(spec.params["model"].clone()).unwrap();
@@ -177,7 +179,7 @@ fn prediction_profiles_match_with_and_without_metrics() {
             params.as_object_mut().unwrap().remove("draw");
         }
         let spec = ProgramSpec { name: "metrics".into(), params, schema: spec.schema.clone() };
-        serde_json::from_value(assert_independent_of_workers(spec.build().unwrap().as_ref(), &shards)).unwrap()
+        serde_json::from_value(assert_independent_of_workers(registry::build(&spec).unwrap().as_ref(), &shards)).unwrap()
     };
     assert_eq!(metrics(true), MetricsOutput { predictions: Some(predictions), ..metrics(false) });
 }

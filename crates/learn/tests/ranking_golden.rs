@@ -5,11 +5,13 @@
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
-use crate::common::{self, MmixRng};
 use serde_json::{Value, json};
 use sheaf_learn::program::{ProgramSpec, run};
 use sheaf_learn::query_group::{RankedQuery, query_ranges};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+
+use crate::common::{self, MmixRng};
 
 const QUERIES: u32 = 800;
 const NUMERIC: usize = 8;
@@ -112,7 +114,7 @@ fn reference() -> Value {
 fn evaluate(names: &[&str], shards: &[EncodedShard]) -> Value {
     let params = json!({"task": "ranking", "scores": "score", "metrics": names});
     let spec = ProgramSpec { name: "metrics".into(), params, schema: schema(["score".to_owned()].into_iter()) };
-    run(spec.build().unwrap().as_ref(), shards).unwrap()["segments"]["test"].clone()
+    run(registry::build(&spec).unwrap().as_ref(), shards).unwrap()["segments"]["test"].clone()
 }
 
 #[test]
@@ -142,7 +144,7 @@ fn invalid_ranking_data_gives_a_clear_error() {
     let build = |shards: &[EncodedShard]| {
         let params = json!({"task": "ranking", "scores": "score"});
         let spec = ProgramSpec { name: "metrics".into(), params, schema: schema(["score".to_owned()].into_iter()) };
-        run(spec.build().unwrap().as_ref(), shards).unwrap_err().to_string()
+        run(registry::build(&spec).unwrap().as_ref(), shards).unwrap_err().to_string()
     };
     let mut shards = data.shards(64, |_| true, false, true);
     shards[1].target = Some(vec![0.5; shards[1].rows].into());
@@ -191,7 +193,7 @@ fn the_map_objective_reduces_its_loss() {
     data.label.iter_mut().for_each(|label| *label = f64::from(*label > 2.0));
     let schema = schema((0..NUMERIC).map(|j| format!("x{j}")));
     let spec = ProgramSpec { name: "gradient_boosting".into(), params: json!({"objective": "map", "trees": 20}), schema };
-    let result = run(spec.build().unwrap().as_ref(), &data.shards(4_096, |_| true, false, false)).unwrap();
+    let result = run(registry::build(&spec).unwrap().as_ref(), &data.shards(4_096, |_| true, false, false)).unwrap();
     let losses: Vec<f64> = result["train_loss"].as_array().unwrap().iter().map(|l| l.as_f64().unwrap()).collect();
     assert!(losses[20] < 0.6 * losses[0] && losses[0] < 1.0, "{losses:?}");
 }

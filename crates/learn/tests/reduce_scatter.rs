@@ -18,6 +18,7 @@ use sheaf_learn::program::{
     sync_broadcast_variables,
 };
 use sheaf_learn::reduction_tree::{covering_blocks, reduce};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn::shared_merger::SharedMerger;
 use sheaf_learn::trees::batch::TreeBatchLimits;
@@ -170,7 +171,7 @@ fn generate_shards(rows: usize, classes: usize) -> Vec<EncodedShard> {
 }
 
 fn build_program(name: &str, params: Value, classes: usize) -> Box<dyn DistributedProgram> {
-    ProgramSpec { name: name.into(), params, schema: create_schema(classes) }.build().unwrap()
+    registry::build(&ProgramSpec { name: name.into(), params, schema: create_schema(classes) }).unwrap()
 }
 
 /// Asserts that runs with various numbers of owners, a changing number of owners, and lost caches all match a

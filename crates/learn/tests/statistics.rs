@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::common::{self, MmixRng, TestDataset, assert_independent_of_workers, program, run};
 use serde_json::json;
 use sheaf_learn::hash::physical_row_id;
 use sheaf_learn::program::ProgramSpec;
+use sheaf_learn::registry;
 use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedShard};
 use sheaf_learn::statistics::counts::CountsOutput;
 use sheaf_learn::statistics::duplicates::DuplicatesOutput;
@@ -15,6 +15,8 @@ use sheaf_learn::statistics::moments::MomentsOutput;
 use sheaf_learn::statistics::quantiles::QuantilesOutput;
 use sheaf_learn::statistics::target_summary::TargetSummaryOutput;
 use sheaf_learn::statistics::vocabulary::{VocabularyOutput, VocabularyValue};
+
+use crate::common::{self, MmixRng, TestDataset, assert_independent_of_workers, program, run};
 
 const COLUMNS: [&str; 4] = ["amount", "small", "category", "constant"];
 
@@ -302,7 +304,8 @@ fn weight_sum_is_the_row_count_without_weights() {
 
 #[test]
 fn invalid_parameters_are_rejected() {
-    let build = |name: &str, params| ProgramSpec { name: name.into(), params, schema: common::schema(&["x"]) }.build().err();
+    let build =
+        |name: &str, params| registry::build(&ProgramSpec { name: name.into(), params, schema: common::schema(&["x"]) }).err();
     for (name, params) in [
         ("moments", json!({"segment": "train"})),
         ("vocabulary", json!({"segment": "holdout"})),

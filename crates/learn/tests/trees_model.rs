@@ -3,16 +3,18 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use crate::common::{self, MmixRng};
 use serde_json::{Value, json};
 use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn::trees::importance::importance;
 use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::shap::{contributions, contributions_with_simd_level};
 use sheaf_learn::trees::tree::DecisionTree;
+
+use crate::common::{self, MmixRng};
 
 const ROWS: usize = 4_000;
 const CATEGORIES: usize = 6;
@@ -137,7 +139,7 @@ fn multiclass_contributions_add_up_for_each_class() {
     let schema = EncodedSchema { classes: ["low", "middle", "high"].map(String::from).to_vec(), ..schema() };
     let params = json!({"objective": "multiclass", "trees": 5, "max_leaves": 12});
     let spec = ProgramSpec { name: "gradient_boosting".into(), params, schema: schema.clone() };
-    let result = run(spec.build().unwrap().as_ref(), &shards).unwrap();
+    let result = run(registry::build(&spec).unwrap().as_ref(), &shards).unwrap();
     let Model::Trees(model) = serde_json::from_value(result["model"].clone()).unwrap() else { panic!("trees") };
     assert_eq!((model.outputs(), model.trees.len()), (3, 15));
     let (shard, width) = (&shards[3], schema.features.len() + 1);
@@ -281,7 +283,7 @@ fn early_stopping_keeps_the_best_iteration() {
         params: json!({"objective": "squared_error", "early_stopping": {"rounds": 5}}),
         schema: schema(),
     };
-    let error = run(none.build().unwrap().as_ref(), &self::shards(false)).unwrap_err().to_string();
+    let error = run(registry::build(&none).unwrap().as_ref(), &self::shards(false)).unwrap_err().to_string();
     assert!(error.contains("`early_stopping` needs validation rows"), "{error}");
 }
 
@@ -387,7 +389,7 @@ fn more_categories_than_bins_are_distinguished() {
 fn invalid_parameters_give_clear_errors() {
     let check = |params: Value, expected: &str| {
         let spec = ProgramSpec { name: "gradient_boosting".into(), params: params.clone(), schema: schema() };
-        let text = spec.build().map_or_else(|e| e.to_string(), |_| "fine".into());
+        let text = registry::build(&spec).map_or_else(|e| e.to_string(), |_| "fine".into());
         assert!(text.contains(expected), "{params}: {text}");
     };
     check(json!({}), "either `task` (regression, binary, multiclass, ranking) or `objective`");
@@ -464,7 +466,7 @@ fn warm_start_continues_boosting() {
     let mut other = json!({"objective": "poisson", "trees": 2});
     other["warm_start"] = fit(json!({"objective": "squared_error", "trees": 1}), &shards).1["model"].clone();
     let spec = ProgramSpec { name: "gradient_boosting".into(), params: other, schema: schema() };
-    let error = spec.build().map(drop).unwrap_err().to_string();
+    let error = registry::build(&spec).map(drop).unwrap_err().to_string();
     assert!(error.contains("a different objective"), "{error}");
 }
 

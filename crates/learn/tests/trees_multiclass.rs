@@ -5,9 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use crate::common::{self, MmixRng};
 use serde_json::{Value, json};
-use sheaf_learn::math;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
@@ -16,6 +14,9 @@ use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::objective::LinkFunction;
 use sheaf_learn::trees::shap::contributions;
 use sheaf_learn::trees::tree::DecisionTree;
+use sheaf_learn::{math, registry};
+
+use crate::common::{self, MmixRng};
 
 const SHARDS: usize = 6;
 const ROWS: usize = 400;
@@ -194,7 +195,7 @@ fn class_weights_equal_row_weights() {
     assert_eq!(balanced.1.to_string(), boost(explicit, &plain).1.to_string());
     assert!(balanced.0.base.iter().all(|b| (b - math::ln(0.25)).abs() < 1e-12), "{:?}", balanced.0.base);
     let spec = |params| ProgramSpec { name: "gradient_boosting".into(), params, schema: schema() };
-    let error = spec(json!({"objective": "multiclass", "class_weight": {"1": 2}})).build().err().unwrap().to_string();
+    let error = registry::build(&spec(json!({"objective": "multiclass", "class_weight": {"1": 2}}))).err().unwrap().to_string();
     assert!(error.contains("unknown class `1`; the classes are `red` and `green`"), "{error}");
 }
 

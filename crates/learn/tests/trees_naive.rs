@@ -6,12 +6,14 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use crate::common::MmixRng;
 use serde_json::json;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn::trees::tree::DecisionTree;
+
+use crate::common::MmixRng;
 
 const ROWS: usize = 700;
 const FEATURES: usize = 5;
@@ -164,7 +166,7 @@ fn trees_match_the_naive_implementation() {
     let params = json!({"objective": "squared_error", "trees": 4, "growth": "depth_wise", "max_depth": 3,
         "learning_rate": LEARNING_RATE, "l2": L2, "min_samples_leaf": MIN_SAMPLES_LEAF});
     let spec = ProgramSpec { name: "gradient_boosting".into(), params, schema: schema.clone() };
-    let result = run(spec.build().unwrap().as_ref(), &shards).unwrap();
+    let result = run(registry::build(&spec).unwrap().as_ref(), &shards).unwrap();
     let model: Model = serde_json::from_value(result["model"].clone()).unwrap();
     let Model::Trees(trees) = &model else { panic!("expected a tree model") };
 

@@ -41,7 +41,6 @@ pub use self::nullable::NullableField;
 pub use self::timing::{PhaseDuration, PhaseTiming, StepTiming, WorkerSkew, WorkerTiming};
 pub use self::tuning::{CrossValidation, EnsembleResult, EnsembleWeight, FoldMetric, TrialResult, TrialState, TuningSummary};
 use crate::observation::MonitoringObservation;
-use crate::predict_request::PredictRequest;
 
 /// The key in [`JobResult::rows`] for the rows that the job's query produced.
 pub const PREPARED_ROWS: &str = "prepared";
@@ -189,25 +188,6 @@ result_structs! {
 }
 
 impl JobResult {
-    /// Returns the result of a scoring job that wrote `rows` rows to `output`, without its id, timings and warnings.
-    pub fn from_prediction(request: &PredictRequest, rows: u64, output: String) -> Self {
-        let model = ModelIdentity {
-            reference: Some(request.reference.clone()),
-            sha256: request.model.clone(),
-            ..ModelIdentity::default()
-        };
-        Self {
-            job: NullableField::Null,
-            name: Some(request.job.name.clone()),
-            state: Some(ResultState::Succeeded),
-            params: Some(request.job.params.clone()),
-            model: NullableField::Present(model),
-            rows: Some(BTreeMap::from([(SCORED_ROWS.to_owned(), rows)])),
-            outputs: Some(vec![output]),
-            ..Self::default()
-        }
-    }
-
     /// Returns the row count of a data split, or of [`PREPARED_ROWS`] or [`SCORED_ROWS`].
     pub fn row_count(&self, name: &str) -> Option<u64> {
         self.rows.as_ref()?.get(name).copied()

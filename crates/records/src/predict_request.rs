@@ -1,8 +1,11 @@
 //! The request for a batch prediction job.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use sheaf_job::{Job, PredictionDetails, TableFormat, WriteMode};
 
+use crate::job_result::{JobResult, ModelIdentity, NullableField, ResultState, SCORED_ROWS};
 use crate::output::OutputTarget;
 
 /// A request to score rows with a model and write the predictions as Parquet.
@@ -46,6 +49,22 @@ impl PredictRequest {
         // Strip the version or alias from `NAME@...`.
         let default_writer = || format!("predict {}", self.reference.split('@').next().unwrap_or(&self.reference));
         self.writer.clone().unwrap_or_else(default_writer)
+    }
+
+    /// Returns the result of this job after it wrote `rows` rows to `output`, without its id, timings and warnings.
+    pub fn to_result(&self, rows: u64, output: String) -> JobResult {
+        let model =
+            ModelIdentity { reference: Some(self.reference.clone()), sha256: self.model.clone(), ..ModelIdentity::default() };
+        JobResult {
+            job: NullableField::Null,
+            name: Some(self.job.name.clone()),
+            state: Some(ResultState::Succeeded),
+            params: Some(self.job.params.clone()),
+            model: NullableField::Present(model),
+            rows: Some(BTreeMap::from([(SCORED_ROWS.to_owned(), rows)])),
+            outputs: Some(vec![output]),
+            ..JobResult::default()
+        }
     }
 
     /// Returns the output target of the run that `token` identifies.

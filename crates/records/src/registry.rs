@@ -135,7 +135,9 @@ impl ModelRecord {
     /// Returns the job with the table settings that training inferred, so that new files are read like the training
     /// files.
     pub fn job_with_inferred_tables(&self) -> Job {
-        read_options::with_training_read_options(self.job.clone(), &self.tables)
+        let mut job = self.job.clone();
+        read_options::apply_training_read_options(&mut job.tables, &self.tables);
+        job
     }
 
     /// Returns the version of the rules for reading the model's input files.

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use sheaf_learn::algorithm::{AlgorithmProgress, LearnError};
 use sheaf_learn::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger, reduce};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 use super::rng::{FNV_OFFSET_BASIS, SeededRng, fnv};
@@ -122,7 +123,7 @@ impl ProblemSpec {
 /// Computes a baseline in one process, merging the shards along the fixed reduction tree.
 fn compute_baseline(name: &str, params: Value, schema: EncodedSchema, shards: &[EncodedShard]) -> BaselineRun {
     let spec = ProgramSpec { name: name.to_owned(), params, schema };
-    let program = spec.build().expect("the algorithm should be in the registry");
+    let program = registry::build(&spec).expect("the algorithm should be in the registry");
     let (messages, result) = run_sequentially(program.as_ref(), shards).expect("training on the generated data should succeed");
     BaselineRun { program, step_input_digests: messages, result: result.to_string() }
 }

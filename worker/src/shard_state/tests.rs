@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use sheaf_learn::algorithm::AlgorithmProgress;
 use sheaf_learn::program::{ProgramSpec, run, sync_broadcast_variables};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_runtime::memory::MemoryBudget;
 
@@ -46,7 +47,7 @@ fn create_program() -> Box<dyn DistributedProgram> {
     let feature = |j| EncodedFeature { name: format!("x{j}"), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
     let schema = EncodedSchema { features: (0..FEATURES).map(feature).collect(), classes: Vec::new() };
     let params = json!({"objective": "squared_error", "trees": TREES, "growth": "depth_wise", "max_depth": 4});
-    ProgramSpec { name: "gradient_boosting".into(), params, schema }.build().unwrap()
+    registry::build(&ProgramSpec { name: "gradient_boosting".into(), params, schema }).unwrap()
 }
 
 /// The counters of one step.

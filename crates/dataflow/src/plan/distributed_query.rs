@@ -164,7 +164,8 @@ pub(super) async fn plan(
     let state = session.state();
     let optimized = deadline::optimize(&session, &logical).map_err(to_job_error)?;
     let physical_plan = state.query_planner().create_physical_plan(&optimized, &state).await.map_err(to_job_error)?;
-    let table_warnings = [warnings_of_tables(&open_tables, query), sql::history::zone_warnings(job, &open_tables)?].concat();
+    let table_warnings =
+        [warnings_of_tables(&open_tables, query), sql::history::zone_warnings(&job.tables, &open_tables)?].concat();
     let rows = match &query.shape {
         QueryShape::RowWise { table, .. } => {
             open_tables.iter().find(|(name, _)| name == table).map_or(0, |(_, table)| table.rows())

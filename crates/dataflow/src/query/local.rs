@@ -14,7 +14,7 @@ use datafusion::physical_plan::execute_stream;
 use datafusion::prelude::SessionContext;
 use futures::{StreamExt, TryStreamExt};
 use sheaf_formats::batches;
-use sheaf_job::{Job, JobError};
+use sheaf_job::{JobError, JobSql};
 use sheaf_sql::physical::substitute_operators;
 use sheaf_sql::rowwise;
 use sheaf_sql::session::create_session;
@@ -106,18 +106,17 @@ impl LocalQueryRunner {
     }
 
     /// Streams the job's prepared rows with their prepared types, limited to `rows` if given. Errors refer to paths in
-    /// the job file.
-    pub async fn prepared_rows(&self, job: &Job, now_ns: i64, rows: Option<u64>) -> Result<QueryRows, DataError> {
-        let job = job.expand_model_calls()?;
+    /// the job file. The model calls must have been expanded.
+    pub async fn prepared_rows(&self, job: JobSql<'_>, now_ns: i64, rows: Option<u64>) -> Result<QueryRows, DataError> {
         let Some(last_table) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables").into()) };
-        let (path, sql) = match &job.prepare {
-            Some(text) => ("prepare".to_owned(), text.clone()),
+        let (path, sql) = match job.prepare {
+            Some(text) => ("prepare".to_owned(), text.to_owned()),
             None => (format!("tables.{}", last_table.name), sql::select_all_sql(&last_table.name)),
         };
-        let (tables, params, sql_models) = (job.tables.clone(), job.params.clone(), job.sql_models.clone());
+        let (tables, params, sql_models) = (job.tables.to_vec(), job.params.clone(), job.sql_models.clone());
         let request = QueryRequest { sql, tables, params, sql_models, now_ns, row_limit: rows, partitions: None };
         let (progress, _) = watch::channel(QueryProgress::default());
-        let session = sql::with_python_functions(&self.session(now_ns, None)?, &job.functions)?;
+        let session = sql::with_python_functions(&self.session(now_ns, None)?, job.functions)?;
         let result = self.start(session, &request, &path, progress).await?;
         let schema = batches::prepared_schema(&result.schema, &path)?;
         let target_schema = Arc::clone(&schema);

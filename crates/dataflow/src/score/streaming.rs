@@ -229,9 +229,9 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
     let source = session.copied_config().get_extension::<ModelSource>().unwrap_or_default();
     let (session, expanded) = (&with_model_functions(session, &job.sql_models, &source)?, job.expand_model_calls()?);
     let job: &Job = &expanded;
-    let mut job_query = JobQuery::new(job)?;
+    let mut job_query = JobQuery::new(job.sql())?;
     // Ignore the warnings, which apply only to JSON files.
-    scoring::adapt(session, job, (&sql_tables, &[]), &mut job_query, now_ns).await;
+    scoring::adapt(session, job.sql(), (&sql_tables, &[]), &mut job_query, now_ns).await;
     let JobQuery { path, text, views } = job_query;
     let query = sql::plan(session, &sql_tables, &views, &text, &job.params, now_ns, &path).await?.without_ordering(&path);
     Ok(PlannedTable { table_schema, query, path })

@@ -11,6 +11,7 @@ use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest, PipelineFitter};
 use sheaf_dataflow::prepared::PreparedShard;
 use sheaf_job::Job;
 use sheaf_learn::hash::physical_row_id;
+use sheaf_learn::registry;
 use sheaf_learn::shard::EncodedShard;
 use sheaf_sql::session::create_session;
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
@@ -67,7 +68,7 @@ pub fn run_request(request: &FitRequest, shards: &[PreparedShard]) -> Result<Val
         })
         .collect();
     let encoded = encode(&request.encoding, &projected)?;
-    let program = request.program.build().map_err(|e| FitError::Data(e.to_string()))?;
+    let program = registry::build(&request.program).map_err(|e| FitError::Data(e.to_string()))?;
     sheaf_learn::program::run(program.as_ref(), &encoded).map_err(|e| FitError::Data(e.to_string()))
 }
 

@@ -30,53 +30,69 @@ const SPEC_COMMENT: &str = "-- sheaf history: ";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistorySpec {
     /// The table whose rows get the features.
-    pub(crate) rows: TimedTable,
+    pub rows: TimedTable,
     /// The time zone in which days begin; UTC if absent.
     #[serde(rename = "zone")]
-    pub(crate) time_zone: Option<String>,
-    pub(crate) sources: Vec<EventSource>,
+    pub time_zone: Option<String>,
+    /// The tables of events.
+    pub sources: Vec<EventSource>,
 }
 
 /// A table with its time column and its entity keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TimedTable {
-    pub(crate) name: String,
+pub struct TimedTable {
+    /// The name of the table.
+    pub name: String,
     /// The time column.
-    pub(crate) time: String,
+    pub time: String,
     /// The columns that identify the entity.
     #[serde(rename = "by")]
-    pub(crate) entity_keys: Vec<String>,
+    pub entity_keys: Vec<String>,
 }
 
 /// A table of events, and the features that are computed from it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct EventSource {
-    pub(crate) table: TimedTable,
+pub struct EventSource {
+    /// The table.
+    pub table: TimedTable,
     /// A SQL predicate that selects the events.
-    pub(crate) filter: Option<String>,
-    pub(crate) features: Vec<EventFeature>,
+    pub filter: Option<String>,
+    /// The features, in the order of their columns.
+    pub features: Vec<EventFeature>,
 }
 
 /// One column of the view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum EventFeature {
+pub enum EventFeature {
     /// The number of events in a window.
     Count(LookbackWindow),
-    /// An aggregate of a column over a window. `function` is its name in job files.
-    Aggregate { function: String, column: String, window: LookbackWindow },
+    /// An aggregate of a column over a window.
+    Aggregate {
+        /// The name of the function in job files.
+        function: String,
+        /// The column.
+        column: String,
+        /// The window.
+        window: LookbackWindow,
+    },
     /// The latest value of a column that is not null.
     Last(String),
     /// The days since the latest event.
     #[serde(rename = "since")]
     DaysSince,
-    /// The value of a column at exactly the duration `by` before the row.
-    Lag { column: String, by: LookbackWindow },
+    /// The value of a column at an exact earlier time.
+    Lag {
+        /// The column.
+        column: String,
+        /// The duration before the row.
+        by: LookbackWindow,
+    },
 }
 
 /// A duration before a row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LookbackWindow {
+pub struct LookbackWindow {
     /// The duration as written in the job file. It is the suffix of the column names.
     name: String,
     /// The duration as a SQL interval and in seconds; `None` for the unbounded window, which job files call `all`.
@@ -85,12 +101,12 @@ pub(crate) struct LookbackWindow {
 
 impl LookbackWindow {
     /// Returns the window over all earlier events.
-    pub(crate) fn unbounded() -> Self {
+    pub fn unbounded() -> Self {
         Self { name: "all".into(), length: None }
     }
 
     /// Parses a duration such as `30d` or `12h`.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         JobDuration::parse(text).map(|length| Self { name: text.to_owned(), length: Some((length.sql, length.seconds)) })
     }
 

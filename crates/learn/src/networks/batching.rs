@@ -154,7 +154,7 @@ mod tests {
         for (shards, local_steps) in [(1, 1), (4, 1), (40, 1), (4, 2), (40, 2)] {
             let params = json!({"task": "regression", "hidden": [2], "epochs": EPOCHS, "batch_size": BATCH,
                 "local_steps": local_steps, "replicas": 2});
-            let program = ProgramSpec { name: "mlp".into(), params, schema: schema.clone() }.build().unwrap();
+            let program = crate::registry::build(&ProgramSpec { name: "mlp".into(), params, schema: schema.clone() }).unwrap();
             SHUFFLED_ITEMS.set(0);
             run(program.as_ref(), &(0..shards).map(shard).collect::<Vec<_>>()).unwrap();
             let blocks = if local_steps == 1 { ROWS / BATCH } else { 0 };

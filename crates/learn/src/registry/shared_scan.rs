@@ -50,7 +50,8 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
         let features = spec.schema.features.get(columns.clone());
         let features = features.ok_or_else(|| LearnError::param(NAME, "the programs need more columns than the shards have"))?;
         let schema = EncodedSchema { features: features.to_vec(), classes: spec.schema.classes.clone() };
-        let program = ProgramSpec { name: member_params.name, params: member_params.params, schema }.build_with_simd(simd)?;
+        let program =
+            super::build_with_simd(&ProgramSpec { name: member_params.name, params: member_params.params, schema }, simd)?;
         first_column = columns.end;
         members.push(ScanMember::new(program, columns));
     }

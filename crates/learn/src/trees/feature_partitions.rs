@@ -444,7 +444,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::algorithms::gradient_boosting::from_params;
     use crate::program::{decode, encode};
     use crate::shard::EncodedSchema;
     use crate::trees::CELLS_PER_FEATURE;
@@ -505,8 +504,7 @@ mod tests {
 
     #[test]
     fn splits_are_independent_of_range_width_and_result_order() {
-        let params: BTreeMap<_, _> = serde_json::from_value(json!({"objective": "squared_error", "seed": 2})).unwrap();
-        let mut settings = from_params(&params, &EncodedSchema::default(), SimdLevel::detect()).unwrap().settings;
+        let mut settings = TreeSettings { seed: 2, ..TreeSettings::for_tests() };
         let features = vec![FeatureBins::from_edges((0..11).map(f64::from).collect()); FEATURES];
         let bins = BinMappers { features, ..BinMappers::default() };
         for fraction in [1.0, 0.4] {

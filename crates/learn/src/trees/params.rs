@@ -126,6 +126,49 @@ impl TreeSettings {
     }
 }
 
+#[cfg(test)]
+impl TreeSettings {
+    /// Returns LightGBM's defaults.
+    pub(crate) fn for_tests() -> Self {
+        let regularization = SplitRegularization {
+            l1: 0.0,
+            l2: 0.0,
+            min_child_weight: 0.001,
+            min_samples_leaf: 20,
+            min_split_gain: 0.0,
+            cat_smooth: 10.0,
+            cat_l2: 10.0,
+            max_cat_threshold: 32,
+            min_data_per_group: 100,
+            is_group_size_adaptive: true,
+            monotone: Vec::new(),
+        };
+        Self {
+            seed: 0,
+            trees: 100,
+            learning_rate: 0.1,
+            growth: GrowthPolicy::LeafWise,
+            max_depth: None,
+            max_leaves: 31,
+            max_bins: 255,
+            subsample: 1.0,
+            colsample_bytree: 1.0,
+            colsample_bynode: 1.0,
+            random_thresholds: false,
+            forest: false,
+            classes_per_tree: 1,
+            bootstrap: false,
+            interactions: Vec::new(),
+            early_stopping: None,
+            prune_above: None,
+            dropout: None,
+            warm_start: None,
+            regularization,
+            limits: TreeBatchLimits::default(),
+        }
+    }
+}
+
 /// The maximum number of trees.
 pub const MAX_TREES: u32 = 100_000;
 /// The maximum tree depth.

@@ -326,13 +326,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::algorithms::gradient_boosting::from_params;
     use crate::kernels::SimdLevel;
     use crate::program::{decode, encode};
     use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard};
     use crate::trees::bins::{BinMappers, FeatureBins};
     use crate::trees::histogram::Histogram;
     use crate::trees::node_sums::NodeSums;
+    use crate::trees::params::{SplitRegularization, TreeSettings};
     use crate::trees::split::{self, GradientScale, NodeHistogram, NodeTotals};
 
     const FEATURES: usize = 13;
@@ -399,7 +399,12 @@ mod tests {
         // The rows in which the first feature is missing have weight zero.
         pairs.iter_mut().zip(binned.column(0)).filter(|(_, bin)| **bin == u8::MAX).for_each(|(pair, _)| *pair = 0);
         let features: Vec<u32> = (0..FEATURES as u32).collect();
-        let params = [json!({}), json!({"l1": 2.0, "min_samples_leaf": 4}), json!({"min_data_per_group": 1, "cat_smooth": 1})];
+        let defaults = SplitRegularization { min_samples_leaf: 1, ..TreeSettings::for_tests().regularization };
+        let variants = [
+            defaults.clone(),
+            SplitRegularization { l1: 2.0, min_samples_leaf: 4, ..defaults.clone() },
+            SplitRegularization { min_data_per_group: 1, is_group_size_adaptive: false, cat_smooth: 1.0, ..defaults },
+        ];
         for (case, count) in [2, 3, 5, 8, 13, 21, 34, 90, 400].into_iter().enumerate() {
             let node_rows: Vec<u16> = (0..1_000).filter(|&i| pseudorandom(i.into(), 200 + case) % 1_000 < count).collect();
             let histogram = histogram(&binned, &pairs, &node_rows);
@@ -410,13 +415,8 @@ mod tests {
                 scale: GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0 },
                 bounds: [f64::NEG_INFINITY, f64::INFINITY],
             };
-            for (params, monotone) in params.iter().flat_map(|p| [(p, 0), (p, 1), (p, -1)]) {
-                let mut params: BTreeMap<_, _> = serde_json::from_value(params.clone()).unwrap();
-                params.insert("objective".into(), "squared_error".into());
-                params.entry("min_samples_leaf".into()).or_insert(1.into());
-                let mut regularization =
-                    from_params(&params, &EncodedSchema::default(), SimdLevel::detect()).unwrap().settings.regularization;
-                regularization.monotone = vec![monotone; FEATURES - 2];
+            for (variant, monotone) in variants.iter().flat_map(|p| [(p, 0), (p, 1), (p, -1)]) {
+                let regularization = SplitRegularization { monotone: vec![monotone; FEATURES - 2], ..variant.clone() };
                 for random_bits in [None, Some(7), Some(u64::MAX / 3), Some(u64::MAX)] {
                     let splits = sums.each_ref().map(|sums| {
                         let node = NodeHistogram { sums, first_feature: 0, totals };

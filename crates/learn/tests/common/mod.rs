@@ -10,6 +10,7 @@ use sheaf_learn::algorithm::AlgorithmProgress;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{DistributedProgram, ErasedShardState, ProgramSpec, sync_broadcast_variables};
 use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger, covering_blocks};
+use sheaf_learn::registry;
 use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind, SharedSlice};
 use sheaf_learn::trees::model::TreeModel;
 
@@ -31,7 +32,7 @@ impl MmixRng {
 /// Trains a learner on the shards. Returns the model, validated against the schema, and the full result.
 pub fn fit(name: &str, params: Value, schema: &EncodedSchema, shards: &[EncodedShard]) -> (Model, Value) {
     let spec = ProgramSpec { name: name.into(), params, schema: schema.clone() };
-    let result = sheaf_learn::program::run(spec.build().unwrap().as_ref(), shards).unwrap();
+    let result = sheaf_learn::program::run(registry::build(&spec).unwrap().as_ref(), shards).unwrap();
     let model: Model = serde_json::from_value(result["model"].clone()).unwrap();
     model.check(schema).unwrap();
     (model, result)
@@ -106,7 +107,7 @@ pub fn schema(names: &[&str]) -> EncodedSchema {
 }
 
 pub fn program(name: &str, params: Value, names: &[&str]) -> Box<dyn DistributedProgram> {
-    ProgramSpec { name: name.to_owned(), params, schema: schema(names) }.build().unwrap()
+    registry::build(&ProgramSpec { name: name.to_owned(), params, schema: schema(names) }).unwrap()
 }
 
 /// Runs a program on one worker in shard order.

@@ -11,7 +11,7 @@ use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::metrics::model_assessment::AssessmentSpec;
 use sheaf_learn::model::PredictionTask;
 use sheaf_learn::program::{DistributedProgram, ProgramSpec, run};
-use sheaf_learn::registry::{ALGORITHMS, ProgramKind, RegistryEntry, shared_scan};
+use sheaf_learn::registry::{self, ALGORITHMS, ProgramKind, RegistryEntry, shared_scan};
 use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 use super::integer_program;
@@ -118,7 +118,7 @@ fn variants(entry: &RegistryEntry) -> Vec<Value> {
 fn warm_start_model(entry: &RegistryEntry, params: Value) -> Value {
     let schema = schema_of(entry, &params);
     let spec = ProgramSpec { name: entry.name.into(), params, schema };
-    run(spec.build().unwrap().as_ref(), &shards_of(&spec, 1_000)).unwrap()["model"].clone()
+    run(registry::build(&spec).unwrap().as_ref(), &shards_of(&spec, 1_000)).unwrap()["model"].clone()
 }
 
 /// Returns the learners that take features. `auto` only expands into others, and modules have their own cases.
@@ -169,9 +169,11 @@ impl ConformanceCase {
     /// Builds the program for the given SIMD instruction set.
     pub fn build_at(&self, level: SimdLevel) -> Box<dyn DistributedProgram> {
         match self {
-            ConformanceCase::Registered(spec) | ConformanceCase::Converted(spec, _) => spec.build_with_simd(level).unwrap(),
+            ConformanceCase::Registered(spec) | ConformanceCase::Converted(spec, _) => {
+                registry::build_with_simd(&spec, level).unwrap()
+            }
             ConformanceCase::Recommender(spec, store) | ConformanceCase::Module(spec, store) => {
-                let program = spec.build_with_simd(level).unwrap();
+                let program = registry::build_with_simd(&spec, level).unwrap();
                 program.attach_blob_store(&(Arc::clone(store) as SharedBlobStore));
                 program
             }

@@ -32,6 +32,16 @@ impl<M: Default + Clone, const N: usize> DynamicLabelFamily<M, N> {
         self.family.get_or_create(&self.label_pairs(values)).clone()
     }
 
+    /// Removes the series with these label values.
+    pub fn remove(&self, values: [&str; N]) {
+        self.family.remove(&self.label_pairs(values));
+    }
+
+    /// Removes all series.
+    pub fn clear(&self) {
+        self.family.clear();
+    }
+
     fn label_pairs(&self, values: [&str; N]) -> Vec<(&'static str, String)> {
         // The encoder escapes quotes, backslashes and line breaks.
         self.labels.into_iter().zip(values.map(str::to_owned)).collect()
@@ -99,9 +109,9 @@ impl ModelMonitorGauges {
     /// Removes all series.
     pub fn clear(&self) {
         self.exported.lock().unwrap_or_else(PoisonError::into_inner).clear();
-        self.values.family.clear();
-        self.violations.family.clear();
-        self.timestamp.family.clear();
+        self.values.clear();
+        self.violations.clear();
+        self.timestamp.clear();
     }
 
     /// Exports an observation. Earlier series that it lacks are retained, unless the model version changed or there are
@@ -112,7 +122,7 @@ impl ModelMonitorGauges {
         // Remove the earlier series if the model version changed or there are too many.
         if std::mem::replace(version, observation.model.clone()) != observation.model || exported.len() > MAX_SERIES_PER_MODEL {
             for (column, name) in std::mem::take(exported) {
-                self.values.family.remove(&self.values.label_pairs([model, &column, &name]));
+                self.values.remove([model, &column, &name]);
             }
         }
         // `figures` holds the observation's metrics by column, and `standing` holds its active violations.

@@ -13,7 +13,7 @@ use sheaf_formats::parquet_file::ParquetFile;
 use sheaf_formats::table::{OpenTable, TableFileStats};
 use sheaf_formats::types;
 use sheaf_job::history::HistorySpec;
-use sheaf_job::{Job, JobError};
+use sheaf_job::{JobError, TableSpec};
 
 use super::catalog::QueryScope;
 
@@ -28,7 +28,7 @@ pub(super) fn specialize_view<'a>(sql: &'a str, scope: &QueryScope) -> Result<(C
 }
 
 /// Returns warnings about time zones and local midnights in a job's `point_in_time` section, based on Parquet footers.
-pub fn zone_warnings(job: &Job, tables: &[(String, OpenTable)]) -> Result<Vec<String>, JobError> {
+pub fn zone_warnings(specs: &[TableSpec], tables: &[(String, OpenTable)]) -> Result<Vec<String>, JobError> {
     let stored_type = |table: &str, column: &str| {
         let (_, open_table) = tables.iter().find(|(name, _)| name == table)?;
         let footer_field = match &open_table.stats {
@@ -49,7 +49,7 @@ pub fn zone_warnings(job: &Job, tables: &[(String, OpenTable)]) -> Result<Vec<St
         _ => Vec::new(),
     };
     let mut warnings = Vec::new();
-    for sql in job.tables.iter().filter(|table| !table.replaces_existing).filter_map(|table| table.sql.as_deref()) {
+    for sql in specs.iter().filter(|table| !table.replaces_existing).filter_map(|table| table.sql.as_deref()) {
         warnings.extend(HistorySpec::from_view(sql)?.iter().flat_map(|spec| spec.file_warnings(&stored_type, &bounds)));
     }
     Ok(warnings)

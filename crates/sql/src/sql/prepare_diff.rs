@@ -2,7 +2,7 @@
 //! produces a job's rows from its input tables.
 
 use datafusion::sql::sqlparser::ast::{Expr, Query, Select, SelectItem, SetExpr, Statement};
-use sheaf_job::Job;
+use sheaf_job::JobSql;
 use sheaf_spark::dialect::strip_spark_prefix;
 use sheaf_spark::syntax::outline::ColumnDefinitions;
 
@@ -29,15 +29,19 @@ fn is_column(expr: &Expr, name: &str) -> bool {
 /// Returns the first of `columns` that job `new` may compute differently from job `old`.
 ///
 /// Differences in the outermost WHERE clause, in other columns, in paths and in parameter values are ignored.
-pub fn first_changed_column<'a>(old: &Job, new: &Job, mut columns: impl Iterator<Item = &'a String>) -> Option<&'a String> {
-    let view_sql = |job: &Job, name: &String| {
+pub fn first_changed_column<'a>(
+    old: JobSql<'_>,
+    new: JobSql<'_>,
+    mut columns: impl Iterator<Item = &'a String>,
+) -> Option<&'a String> {
+    let view_sql = |job: JobSql<'_>, name: &String| {
         let table = job.tables.iter().find(|table| table.name == *name)?;
         let sql = table.sql.as_ref()?;
         Some((parse_query(sql).map_or_else(|| sql.clone(), |query| query.to_string()), table.python.clone()))
     };
     let same_views = old.tables.iter().all(|table| view_sql(old, &table.name) == view_sql(new, &table.name));
     let same_functions = old.functions.iter().all(|(name, call)| new.functions.get(name) == Some(call));
-    let parse_spark = |job: &Job| ColumnDefinitions::parse(strip_spark_prefix(job.prepare.as_deref()?)?);
+    let parse_spark = |job: JobSql<'_>| ColumnDefinitions::parse(strip_spark_prefix(job.prepare?)?);
     if let (Some(old), Some(new)) = (parse_spark(old), parse_spark(new)) {
         return columns.find(|column| !same_views || !same_functions || old.differs(&new, column));
     }
@@ -58,8 +62,8 @@ struct PrepareQueryParts {
 }
 
 impl PrepareQueryParts {
-    fn from_job(job: &Job) -> Option<Self> {
-        let sql = job.prepare.clone().or_else(|| Some(select_all_sql(&job.tables.last()?.name)))?;
+    fn from_job(job: JobSql<'_>) -> Option<Self> {
+        let sql = job.prepare.map(str::to_owned).or_else(|| Some(select_all_sql(&job.tables.last()?.name)))?;
         let Some(mut query) = parse_query(&sql) else { return Some(Self { select_list: Vec::new(), remaining_sql: sql }) };
         let list = outermost_select(&mut query).map(|select| {
             select.selection = None;
@@ -98,18 +102,30 @@ impl PrepareQueryParts {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use sheaf_job::ColumnRoles;
+
     use super::*;
 
-    fn job(sql: &str) -> Job {
-        let mut job = Job { prepare: Some(sql.into()), ..Job::named("j") };
-        job.columns.target = Some("y".into());
-        job
+    /// Returns the first of `columns` that differs between two jobs without views or functions.
+    fn find_changed_column<'a>(old: &str, new: &str, columns: &'a [String]) -> Option<&'a str> {
+        let old = JobSql {
+            tables: &[],
+            prepare: Some(old),
+            params: &BTreeMap::new(),
+            functions: &BTreeMap::new(),
+            sql_models: &BTreeMap::new(),
+            columns: &ColumnRoles { target: Some("y".into()), ..ColumnRoles::default() },
+            scoring: None,
+        };
+        first_changed_column(old, JobSql { prepare: Some(new), ..old }, columns.iter()).map(String::as_str)
     }
 
     #[test]
     fn spark_columns_change_with_the_aliases_that_they_use() {
-        let (old, columns) = (job("SET dialect = spark; SELECT a + 1 AS b, b / 2 AS c FROM t"), ["a", "c"].map(String::from));
-        let changed_column = |sql| first_changed_column(&old, &job(sql), columns.iter()).map(String::as_str);
+        let (old, columns) = ("SET dialect = spark; SELECT a + 1 AS b, b / 2 AS c FROM t", ["a", "c"].map(String::from));
+        let changed_column = |sql| find_changed_column(old, sql, &columns);
         assert_eq!(changed_column("SET dialect = spark; select A+1 b, b / 2 c, 1 d from T where a > 0"), None);
         assert_eq!(changed_column("SET dialect = spark; SELECT a + 2 AS b, b / 2 AS c FROM t"), Some("c"));
         assert_eq!(changed_column("SELECT a + 1 AS b, b / 2 AS c FROM t"), Some("a"));
@@ -117,8 +133,8 @@ mod tests {
 
     #[test]
     fn extra_columns_and_filters_do_not_change_a_column() {
-        let (old, columns) = (job("SELECT *, ln(a) AS b FROM t"), ["a", "b"].map(String::from));
-        let changed_column = |sql| first_changed_column(&old, &job(sql), columns.iter()).map(String::as_str);
+        let (old, columns) = ("SELECT *, ln(a) AS b FROM t", ["a", "b"].map(String::from));
+        let changed_column = |sql| find_changed_column(old, sql, &columns);
         assert_eq!(changed_column("select a, ln(a) b, a * a AS c from t where a > 0"), None);
         assert_eq!(changed_column("SELECT *, ln(a + 1) AS b FROM t"), Some("b"));
         assert_eq!(changed_column("SELECT * REPLACE (a * 2 AS a), ln(a) AS b FROM t"), Some("a"));

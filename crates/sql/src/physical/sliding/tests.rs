@@ -15,7 +15,7 @@ use datafusion::execution::memory_pool::{MemoryPool, MemoryReservation};
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::physical_plan::{ExecutionPlan, collect, collect_partitioned, displayable};
 use datafusion::prelude::{SessionConfig, SessionContext};
-use sheaf_job::file::{JobOverrides, JobSource, read};
+use sheaf_job::history::{EventFeature, EventSource, HistorySpec, LookbackWindow, TimedTable};
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
 use super::super::substitute_operators;
@@ -188,12 +188,28 @@ impl MemoryPool for LimitedBufferPool {
     }
 }
 
-/// Plans a `history` section for two partitions. Some rows have exactly the time of an event, and some are duplicated.
-async fn plan_history(section: &str) -> Arc<dyn ExecutionPlan> {
-    let tables = "{r: {path: r.parquet, time: t}, e: {path: e.parquet, time: t}}";
-    let text = format!("version: 1\nname: h\ntables: {tables}\nhistory: {{rows: r, {section}}}\nwrite: {{prepared: out/}}\n");
-    let job = read(&JobSource::from_bytes("job.yaml", text.as_bytes()).unwrap(), &JobOverrides::default()).unwrap().job;
-    let sql = job.tables.last().unwrap().sql.as_deref().unwrap();
+/// Returns the aggregates of the job file's `FUNCTION: COLUMN` pairs over each window. `count` has no column.
+fn list_aggregates(aggregates: &[(&str, &str)], windows: &[&str]) -> Vec<EventFeature> {
+    let mut features = Vec::new();
+    for &(function, column) in aggregates {
+        for &window in windows {
+            let window = if window == "all" { LookbackWindow::unbounded() } else { LookbackWindow::parse(window).unwrap() };
+            features.push(match function {
+                "count" => EventFeature::Count(window),
+                _ => EventFeature::Aggregate { function: function.to_owned(), column: column.to_owned(), window },
+            });
+        }
+    }
+    features
+}
+
+/// Plans point-in-time features for two partitions. Some rows have exactly the time of an event, and some are duplicated.
+async fn plan_history(keys: &[&str], features: &[EventFeature]) -> Arc<dyn ExecutionPlan> {
+    let entity_keys: Vec<String> = keys.iter().map(|key| (*key).to_owned()).collect();
+    let table = |name: &str| TimedTable { name: name.to_owned(), time: "t".to_owned(), entity_keys: entity_keys.clone() };
+    let source = EventSource { table: table("e"), filter: None, features: features.to_vec() };
+    let view = HistorySpec { rows: table("r"), time_zone: None, sources: vec![source] }.to_view().unwrap();
+    let sql = view.sql.as_deref().unwrap();
     let all = random_rows(1_500);
     let (_, row_table) = session(&concat_batches(&all.schema(), &[all.slice(0, 200), all.slice(90, 20)]).unwrap());
     let (context, events) = session(&all.slice(100, 1_400));
@@ -224,18 +240,30 @@ async fn run_with_memory_limit(
 
 #[tokio::test]
 async fn history_matches_datafusion_with_and_without_sort_fallback() {
-    for (section, by) in [
-        // The section that `bench/history` uses.
-        ("by: k, windows: [7d, 30d, 90d], e: {count: true, sum: x, max: x}", vec![0, 1]),
-        ("by: s, windows: [30d, all], e: {mean: [x, n], sum: n, distinct: k, last: n, since: true}", vec![4, 1]),
+    let latest = vec![EventFeature::Last("n".to_owned()), EventFeature::DaysSince];
+    let lag = vec![EventFeature::Lag { column: "n".to_owned(), by: LookbackWindow::parse("1d").unwrap() }];
+    let extremes = [("min", "n"), ("min", "t"), ("min", "x"), ("max", "n"), ("max", "t"), ("max", "x")];
+    for (keys, features, by) in [
+        // The features that `bench/history` uses.
+        (vec!["k"], list_aggregates(&[("count", ""), ("sum", "x"), ("max", "x")], &["7d", "30d", "90d"]), vec![0, 1]),
+        (
+            vec!["s"],
+            [list_aggregates(&[("distinct", "k"), ("sum", "n"), ("mean", "x"), ("mean", "n")], &["30d", "all"]), latest].concat(),
+            vec![4, 1],
+        ),
         // Integers and timestamps, whose sums are always finite. No frame covers all events.
-        ("by: k, windows: [12h, 3d], e: {count: true, mean: n, min: [n, t, x], max: [n, t, x], sum: n}", vec![0, 1]),
-        ("by: [s, k], windows: [90d], e: {min: x, lag: {n: [1d]}}", vec![4, 0, 1]),
+        (
+            vec!["k"],
+            list_aggregates(&[&[("count", ""), ("sum", "n"), ("mean", "n")][..], &extremes].concat(), &["12h", "3d"]),
+            vec![0, 1],
+        ),
+        (vec!["s", "k"], [list_aggregates(&[("min", "x")], &["90d"]), lag].concat(), vec![4, 0, 1]),
     ] {
-        let (order, lines, _) = run_with_memory_limit(plan_history(section).await, &by, 0).await;
+        let section = format!("{features:?} by {keys:?}");
+        let (order, lines, _) = run_with_memory_limit(plan_history(&keys, &features).await, &by, 0).await;
         assert!(lines.len() > 220, "{section}");
         for max_bytes in [usize::MAX, 50_000] {
-            let substituted = substitute_operators(plan_history(section).await).unwrap();
+            let substituted = substitute_operators(plan_history(&keys, &features).await).unwrap();
             let shown = displayable(substituted.as_ref()).indent(false).to_string();
             assert!(
                 shown.contains("SortFreeWindowExec") && shown.contains("TimestampArithmeticExec") && !shown.contains("SortExec"),

@@ -22,7 +22,7 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
 use sheaf_formats::source::StoredView;
-use sheaf_job::{Job, JobError, LabelUse, ScoringInput, TableFormat, TableSpec};
+use sheaf_job::{JobError, JobSql, LabelUse, ScoringInput, TableFormat, TableSpec};
 
 use self::joins::{JoinCounter, JoinSide};
 use self::lineage::ColumnLineage;
@@ -50,7 +50,7 @@ pub struct JobQuery {
 
 impl JobQuery {
     /// Returns the job's query. Without `prepare`, it selects the job's last table.
-    pub fn new(job: &Job) -> Result<Self, JobError> {
+    pub fn new(job: JobSql<'_>) -> Result<Self, JobError> {
         let Some(last_table) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables")) };
         let view = |table: &TableSpec| {
             Some(StoredView {
@@ -61,8 +61,8 @@ impl JobQuery {
             })
         };
         let views = to_sql_views(&job.tables.iter().filter_map(view).collect::<Vec<_>>());
-        Ok(match &job.prepare {
-            Some(text) => Self { path: "prepare".to_owned(), text: text.clone(), views },
+        Ok(match job.prepare {
+            Some(text) => Self { path: "prepare".to_owned(), text: text.to_owned(), views },
             None => Self { path: format!("tables.{}", last_table.name), text: select_all_sql(&last_table.name), views },
         })
     }
@@ -78,20 +78,20 @@ pub struct ScoringAdaptation {
     pub unfiltered_query: Option<JobQuery>,
 }
 
-/// Rewrites the query of a job that scores rows ([`Job::scoring`]). `formats` holds the format of each table,
+/// Rewrites the query of a job that scores rows ([`JobSql::scoring`]). `formats` holds the format of each table,
 /// or nothing if the rows are a stream.
 ///
 /// A query that cannot be planned over the training tables is left as it is, so that the planner reports the error.
 #[inline(never)]
 pub fn adapt<'a>(
     session: &'a SessionContext,
-    job: &'a Job,
+    job: JobSql<'a>,
     (tables, formats): (&'a [SqlTable], &'a [TableFormat]),
     query: &'a mut JobQuery,
     now_ns: i64,
 ) -> BoxFuture<'a, ScoringAdaptation> {
     Box::pin(async move {
-        let Some(input) = job.scoring.as_deref() else { return ScoringAdaptation::default() };
+        let Some(input) = job.scoring else { return ScoringAdaptation::default() };
         // The model's query is the job's own, or a view that the job's query filters or joins.
         let model_view = query
             .views
@@ -119,8 +119,7 @@ pub fn adapt<'a>(
         let mut model_sql = input.query.clone();
         if spark::is_used(&query.views[..visible_view_count], &model_sql) {
             let views = &query.views[..visible_view_count];
-            let translated =
-                spark::translate_all(session, &training_tables, views, (&input.query, ""), &job.params, now_ns).await;
+            let translated = spark::translate_all(session, &training_tables, views, (&input.query, ""), job.params, now_ns).await;
             let Ok((views, sql, _)) = translated else { return ScoringAdaptation::default() };
             model_sql.clone_from(&sql);
             for (statement, translation) in
@@ -150,7 +149,7 @@ pub fn adapt<'a>(
 
         let lineage = ColumnLineage::trace(&plan);
         let absent_columns: ColumnSet<'_> = comparisons.iter().flat_map(TableComparison::absent_columns).collect();
-        let usage = QueryUsage::analyze(&lineage, input, &job.columns, &absent_columns);
+        let usage = QueryUsage::analyze(&lineage, input, job.columns, &absent_columns);
         // Find the inner joins that only supply the label.
         let mut label_joins = BTreeMap::new();
         for side in [JoinSide::Left, JoinSide::Right] {
@@ -164,7 +163,7 @@ pub fn adapt<'a>(
                 if is_label_join(
                     &lineage,
                     &trial_lineage,
-                    &QueryUsage::analyze(&trial_lineage, input, &job.columns, &absent_columns),
+                    &QueryUsage::analyze(&trial_lineage, input, job.columns, &absent_columns),
                     side,
                 ) {
                     label_joins.insert(join_index, side);
@@ -192,7 +191,7 @@ pub fn adapt<'a>(
 /// tables are planned with column bundles if possible.
 async fn plan_views(
     session: &SessionContext,
-    job: &Job,
+    job: JobSql<'_>,
     tables: &[SqlTable],
     query: &JobQuery,
     now_ns: i64,
@@ -209,14 +208,14 @@ async fn plan_views(
 }
 
 /// Plans the views of `query` into `scope`, and then the query itself.
-async fn plan_in_scope(mut scope: QueryScope, job: &Job, query: &JobQuery, now_ns: i64) -> Result<LogicalPlan, JobError> {
+async fn plan_in_scope(mut scope: QueryScope, job: JobSql<'_>, query: &JobQuery, now_ns: i64) -> Result<LogicalPlan, JobError> {
     let view_registry = ViewRegistry::default();
     for view in &query.views {
         let (view_sql, _) = history::specialize_view(&view.sql, &scope)?;
-        let (plan, ..) = plan_as_written(&scope, &view_registry, &view_sql, &job.params, now_ns, &view.path).await?;
+        let (plan, ..) = plan_as_written(&scope, &view_registry, &view_sql, job.params, now_ns, &view.path).await?;
         scope.add_view(view, plan)?;
     }
-    Ok(plan_as_written(&scope, &view_registry, &query.text, &job.params, now_ns, "").await?.0)
+    Ok(plan_as_written(&scope, &view_registry, &query.text, job.params, now_ns, "").await?.0)
 }
 
 /// Returns the SQL of the model's query and of the views before it, in the order of the job. `model_view` is the index
@@ -264,7 +263,7 @@ fn select_list(
     usage: &QueryUsage<'_>,
     absent_columns: &ColumnSet<'_>,
     input: &ScoringInput,
-    job: &Job,
+    job: JobSql<'_>,
 ) -> Option<String> {
     let is_unavailable = |column: &(&str, &str)| absent_columns.contains(column) && !usage.required_columns.contains(column);
     let (mut items, mut is_changed) = (Vec::new(), false);
