@@ -10,7 +10,7 @@ import math
 from generate import ROW_GROUP
 from workloads import BoostedTrees, HashedLogistic, Workload
 
-MIN_SLICE_FEATURES = 2  # crates/learn/src/trees/owner_routing.rs
+MIN_SLICE_FEATURES = 2  # crates/trees/src/owner_routing.rs
 CONCURRENT_HOLDERS = 64  # worker/src/partition_owner.rs
 RELAY_PIECE_BYTES = 256 << 10  # PIECE_BYTES in worker/src/exchange/relay.rs
 WEIGHT_BYTES = 8

@@ -21,11 +21,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
-use sheaf_job::file::parse_duration as duration;
-use sheaf_learn::number_format;
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
+use sheaf_numeric::number_format;
 use sheaf_runtime::memory::parse_size;
 use sheaf_runtime::telemetry::LogFormat;
+use sheaf_table_spec::duration::parse_duration as duration;
 
 pub use access::{AuditArgs, NamespaceArgs, NamespacesCommand, RolesCommand, TokensCommand};
 pub use cluster::{
@@ -292,7 +292,7 @@ pub enum CliCommand {
     #[command(subcommand)]
     Pki(PkiCommand),
     /// Runs a preview, a data profile or a model comparison for a worker
-    #[command(name = sheaf_records::inspection_task::INSPECTION_COMMAND, hide = true)]
+    #[command(name = sheaf_requests::inspection_task::INSPECTION_COMMAND, hide = true)]
     InspectionTask,
 }
 

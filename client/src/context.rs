@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
 
 use crate::error::CommandError;
 

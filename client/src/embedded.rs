@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use sheaf_coordinator::{Coordinator, CoordinatorOptions, DEFAULT_CHECKPOINT_INTERVAL};
+use sheaf_errors::ExponentialBackoff;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
-use sheaf_records::retry::ExponentialBackoff;
 use sheaf_runtime::auth::PeerRole;
 use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget, connect};
 use sheaf_runtime::secret::{ClusterSecret, SECRET_VARIABLE};

@@ -1,9 +1,8 @@
 //! Command errors: a message for the user and an exit code for scripts.
 
-use sheaf_coordinator::consensus::ConsensusError;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_records::exit::ExitReason;
-use sheaf_records::registry::RegistryError;
+use sheaf_consensus::ConsensusError;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind, ExitReason};
+use sheaf_registry::models::RegistryError;
 use sheaf_runtime::admin::AdminAddressError;
 use sheaf_runtime::connect::{ConnectError, JoinError, ListenError};
 pub use sheaf_runtime::leader::is_transient;

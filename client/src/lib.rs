@@ -15,7 +15,6 @@ mod golden;
 mod machine_memory;
 mod open_file_limit;
 pub mod render;
-mod report;
 pub mod row_output;
 mod starter_job;
 pub mod top;

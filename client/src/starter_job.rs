@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 
 use serde_json::json;
-use sheaf_job::{CsvOptions, ExcelOptions};
+use sheaf_table_spec::{CsvOptions, ExcelOptions};
 
 use crate::render::escape::is_unprintable;
 

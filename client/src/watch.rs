@@ -5,9 +5,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use sheaf_proto::v1::{self, watch_job_response::Event};
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_result::JobResult;
+use sheaf_errors::ExitReason;
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event;
+use sheaf_registry::job_result::JobResult;
 use tonic::Status;
 
 use crate::embedded::JobClient;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use sheaf_consensus::RaftNode;
 use sheaf_runtime::admin::AdminEndpoints;
 use tokio::sync::{oneshot, watch};
 
-use crate::consensus::RaftNode;
 use crate::event_loop::{LoopHandle, LoopInput};
 use crate::health::CoordinatorHealth;
 use crate::metrics::CoordinatorMetrics;

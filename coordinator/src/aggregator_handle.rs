@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use sheaf_learn::program::reduce_scatter::ExchangeResources;
+use sheaf_learn_core::program::reduce_scatter::ExchangeResources;
 
 /// The output of a stage.
 #[derive(Debug, Clone)]

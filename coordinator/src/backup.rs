@@ -7,9 +7,9 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use sheaf_cluster::id::Term;
+use sheaf_consensus::{ConsensusError, ReplicatedMachine as _, StateExport, seed_directory};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::consensus::{ConsensusError, ReplicatedMachine as _, StateExport, seed_directory};
 use crate::replicated_state::ReplicatedJobs;
 
 /// The start of the header line of every format.
@@ -96,9 +96,9 @@ fn decode_backup(file: &[u8]) -> Result<(BackupSummary, ReplicatedJobs), BackupE
 mod tests {
     use sheaf_cluster::id::Millis;
     use sheaf_cluster::replicated_state::{ClusterLogEntry, ReplicatedState};
+    use sheaf_consensus::{ConsensusLog, ConsensusOptions, GroupOptions};
 
     use super::*;
-    use crate::consensus::{ConsensusLog, ConsensusOptions, GroupOptions};
 
     #[tokio::test]
     async fn a_restored_state_is_a_new_group_of_one_with_higher_terms() {

@@ -14,12 +14,6 @@ mod reduce_scatter;
 mod statistics;
 mod user_code;
 
-pub use inputs::{
-    DriverCommand, DriverStopReason, FinishedStage, LoopHandle, LoopInput, PushedPartials, PushedValue, ReadyStep, StageLaunch,
-    ValueLabel, channel,
-};
-pub use reduce_scatter::{KeyedPayload, ReduceScatterMode};
-
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -28,10 +22,12 @@ use bytes::Bytes;
 use sheaf_cluster::exchange::{ExchangeEvent, ExchangeMessage};
 use sheaf_cluster::id::{FencingToken, JobId, StageId, Step, WorkerId};
 use sheaf_cluster::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine};
-use sheaf_learn::algorithm::ProgressMetric;
-use sheaf_learn::program::reduce_scatter::ExchangePlan;
-use sheaf_proto::v1::{self, join_cluster_response::Command as WireCommand, watch_job_response::Event as WatchEvent};
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
+use sheaf_learn_core::algorithm::ProgressMetric;
+use sheaf_learn_core::program::reduce_scatter::ExchangePlan;
+use sheaf_proto::v1;
+use sheaf_proto::v1::join_cluster_response::Command as WireCommand;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, info, warn};
 
@@ -41,6 +37,11 @@ use crate::crash;
 use crate::job_events::JobFeeds;
 use crate::metrics::CoordinatorMetrics;
 use crate::stage_timings::{StageTimings, StepClock};
+pub use inputs::{
+    DriverCommand, DriverStopReason, FinishedStage, LoopHandle, LoopInput, PushedPartials, PushedValue, ReadyStep, StageLaunch,
+    ValueLabel, channel,
+};
+pub use reduce_scatter::{KeyedPayload, ReduceScatterMode};
 
 /// Step inputs up to this size are sent inline on the control stream. Workers fetch larger ones.
 const MAX_INLINE_BYTES: usize = 64 << 10;

@@ -10,11 +10,10 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use sheaf_consensus::Leadership;
 use sheaf_storage::error::FenceError;
 use sheaf_storage::fence::WriteFence;
 use sheaf_storage::stores::StoreRegistry;
-
-use crate::consensus::Leadership;
 
 /// Returns stores that check the lease of a leadership term before every change.
 pub fn fence_stores(stores: StoreRegistry, leadership: Leadership) -> StoreRegistry {
@@ -38,14 +37,14 @@ impl WriteFence for LeaseFence {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_job::WriteMode;
-    use sheaf_records::error::ExecutionErrorKind;
-    use sheaf_records::output::OutputTarget;
+    use sheaf_consensus::{ConsensusLog, ConsensusOptions};
+    use sheaf_errors::ExecutionErrorKind;
+    use sheaf_output::OutputTarget;
     use sheaf_storage::error::DataError;
     use sheaf_storage::stores::StoreOptions;
+    use sheaf_table_spec::WriteMode;
 
     use super::*;
-    use crate::consensus::{ConsensusLog, ConsensusOptions};
     use crate::replicated_state::ReplicatedJobs;
 
     #[tokio::test]

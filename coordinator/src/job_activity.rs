@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::{JobOutcome, JobRecord, JobState, PhaseRecord};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_history::{JobActivity, JobLabels, JobOverview, PhaseSpan, activity_file, read_activity, snapshot_file};
-use sheaf_records::job_result::JobResult;
+use sheaf_errors::ExecutionError;
+use sheaf_registry::job_history::{JobActivity, JobLabels, JobOverview, PhaseSpan, activity_file, read_activity, snapshot_file};
+use sheaf_registry::job_result::JobResult;
 use tokio::sync::oneshot;
 
 use crate::clock::now;
@@ -128,7 +128,7 @@ async fn store_snapshot(context: &CoordinatorContext, job: &JobId, is_final: boo
         let store = tenancy::open_job_store(context, &record)?;
         let file = if is_final { activity_file(&job.0) } else { snapshot_file(&job.0, context.epoch) };
         let location = store.registry.json_store().location(&file);
-        store.stores.put_atomic(&location, bytes.into()).await.map_err(ExecutionError::from)
+        store.execution.stores.put_atomic(&location, bytes.into()).await.map_err(ExecutionError::from)
     };
     let result = Box::pin(write).await;
     context.warn_unless_term_ended(job, "the job's timeline cannot be stored", result).await;

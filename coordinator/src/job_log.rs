@@ -14,9 +14,10 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::id::JobId;
-use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::json_store::JsonStore;
+use sheaf_errors::ExecutionError;
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
+use sheaf_storage::json_store::JsonStore;
 use tracing::warn;
 
 use crate::clock::now;
@@ -92,7 +93,7 @@ pub async fn store_log(context: &CoordinatorContext, job: &JobId) -> bool {
         }
         let store = tenancy::find_job_store(context, job).await?;
         let location = store.registry.json_store().location(&running_log_file(job, context.epoch));
-        store.stores.put_atomic(&location, encode_lines(lines)?).await.map_err(ExecutionError::from)
+        store.execution.stores.put_atomic(&location, encode_lines(lines)?).await.map_err(ExecutionError::from)
     };
     let result = write.await;
     let is_stored = result.is_ok();

@@ -20,11 +20,11 @@ use std::time::Duration;
 
 use sheaf_cluster::id::{JobId, Millis, Term};
 use sheaf_cluster::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine, SchedulingOptions};
+use sheaf_consensus::RaftStatistics;
 use sheaf_proto::v1;
 use sheaf_runtime::metrics::{CounterMetric, DurationHistogram, FixedLabelFamily, GaugeMetric, MetricsRegistry, SecondsCounter};
 
 pub use self::queries::SqlQueryMetrics;
-use crate::consensus::RaftStatistics;
 use crate::metrics::background_tasks::BackgroundTaskMetrics;
 use crate::metrics::raft::RaftRoleMetrics;
 use crate::metrics::schema_inference::SchemaMetrics;

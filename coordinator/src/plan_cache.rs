@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use sheaf_dataflow::plan::{DatasetPlan, plan, replan};
+use sheaf_dataflow::plan::{plan, replan};
+use sheaf_dataset::plan::DatasetPlan;
 use sheaf_job::Job;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;

@@ -10,8 +10,7 @@ use sheaf_cluster::id::{JobId, Millis, Term};
 use sheaf_cluster::replicated_state::{
     CheckpointRecord, ClusterLogEntry, JobRecord, JobState, LogEntryReply, PhaseRecord, ReplicatedState, UsedToken,
 };
-
-use crate::consensus::ReplicatedMachine;
+use sheaf_consensus::ReplicatedMachine;
 
 /// The prefix of a JSON snapshot. A format 2 snapshot starts with numbers that never encode to these bytes.
 const JSON_SNAPSHOT_HEADER: &[u8] = b"sheaf jobs 3\n";
@@ -109,9 +108,9 @@ impl From<JobRecordV2> for JobRecord {
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use sheaf_cluster::replicated_state::CheckpointLocation;
+    use sheaf_consensus::{ConsensusLog, ConsensusOptions};
 
     use super::*;
-    use crate::consensus::{ConsensusLog, ConsensusOptions};
 
     fn entries() -> Vec<ClusterLogEntry> {
         let (job, now) = (JobId("a".into()), Millis(5));

@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use sheaf_consensus::executor::RaftExecutor;
+use sheaf_consensus::{ConsensusOptions, GroupOptions, RaftNode, TransportOptions};
 use sheaf_runtime::admin::{AdminServer, check_address};
 use sheaf_runtime::auth::{AuthMethod, PeerRole};
 use sheaf_runtime::connect::{ClusterCredentials, check_listen_address};
@@ -36,8 +38,6 @@ use self::grpc::GrpcEndpoint;
 use self::roles::RoleSupervisor;
 use crate::admin::{CoordinatorPages, TermHandles};
 use crate::background_tasks::BackgroundTaskOptions;
-use crate::consensus::executor::RaftExecutor;
-use crate::consensus::{ConsensusOptions, GroupOptions, RaftNode, TransportOptions};
 use crate::event_loop::ReduceScatterMode;
 use crate::health::CoordinatorHealth;
 use crate::metrics::CoordinatorMetrics;

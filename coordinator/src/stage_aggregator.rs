@@ -15,12 +15,12 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use sheaf_cluster::id::{StageId, Step};
-use sheaf_learn::algorithm::{AlgorithmProgress, ProgressMetric};
-use sheaf_learn::program::reduce_scatter::{ExchangePlan, ExchangeResources, OwnerTask};
-use sheaf_learn::program::{DistributedProgram, ProgramState, broadcast_variables_from};
+use sheaf_dataflow::stage_spec::StageSpecification;
+use sheaf_errors::ExecutionError;
 use sheaf_learn::registry;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::stage_spec::StageSpecification;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, ProgressMetric};
+use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, ExchangeResources, OwnerTask};
+use sheaf_learn_core::program::{DistributedProgram, ProgramState, broadcast_variables_from};
 use sheaf_storage::stores::StoreRegistry;
 use tracing::warn;
 
@@ -56,7 +56,7 @@ pub fn start_aggregator(
     let (aggregator, inbox) = StageAggregator::channel();
     let program: Option<Arc<dyn DistributedProgram>> = match specification {
         StageSpecification::Algorithm { algorithm, blobs, .. } => {
-            let program = registry::build(&algorithm)?;
+            let program = registry::build(algorithm)?;
             if let Some(blobs) = blobs {
                 program.attach_blob_store(&blobs.open(stores, tokio::runtime::Handle::current()));
             }
@@ -196,7 +196,7 @@ impl AggregatorThread {
         let (Some(program), Some(state)) = (self.program.clone(), &mut self.state) else {
             let outputs = match self.merger.take_total()? {
                 Some(MergedValue::Outputs(outputs)) => outputs,
-                _ => sheaf_records::stage_spec::encode_outputs(&[]),
+                _ => sheaf_dataflow::stage_spec::encode_outputs(&[]),
             };
             let output = StageOutput::Outputs(outputs);
             self.events.send(LoopInput::StageDone { stage: self.stage.clone(), output, report: Vec::new() });

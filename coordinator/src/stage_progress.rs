@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use sheaf_learn::algorithm::ProgressMetric;
+use sheaf_learn_core::algorithm::ProgressMetric;
 
 /// The progress of a stage: the next step, the reports of earlier steps, and the latest serialized state.
 #[derive(Debug, Clone, Default)]

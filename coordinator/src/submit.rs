@@ -8,10 +8,10 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::id::{JobId, Millis};
 use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_proto::v1;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_records::gc_roots::ROOTS_FILE;
 use sheaf_score::sql_models::pin_job_models;
+use sheaf_storage::gc_roots::ROOTS_FILE;
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard, oneshot};
 use tonic::Status;
 

@@ -4,10 +4,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use sheaf_cluster::replicated_state::FailKind;
-use sheaf_job::JobError;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_proto::v1;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_records::job_result::JobResult;
+use sheaf_registry::job_result::JobResult;
 use tonic::Status;
 
 use crate::context::CoordinatorContext;

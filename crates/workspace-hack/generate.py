@@ -1,4 +1,4 @@
-"""Writes the dependencies of the two workspace-hack crates, or checks them with `--check`.
+"""Writes the dependencies of the workspace-hack crates, or checks them with `--check`.
 
 Cargo resolves features for the selected packages only. Left alone, `cargo test -p CRATE` would enable fewer features
 than `cargo test --workspace` and compile Arrow and DataFusion a second time. A workspace-hack crate has no code; it
@@ -13,14 +13,14 @@ import json
 import re
 import subprocess
 import sys
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-LIGHT, FULL = HERE / "light/Cargo.toml", HERE / "Cargo.toml"
-# These packages use the light crate, so that building one of them does not build Arrow, DataFusion or tonic.
-LIGHT_USERS = {"sheaf-learn", "sheaf-learn-tests", "sheaf-cluster", "sheaf-job", "sheaf-workspace-hack-light"}
+# Each manifest depends on the one before it.
+MANIFESTS = [HERE / "light/Cargo.toml", HERE / "rpc/Cargo.toml", HERE / "Cargo.toml"]
 MARKER = "# The rest of this file is written by crates/workspace-hack/generate.py.\n"
 # A fixed target makes the output the same on every machine, and makes `cargo tree` tell host and target builds apart.
 TARGET = "x86_64-unknown-linux-gnu"
@@ -125,19 +125,28 @@ def write_manifest(manifest: Path, units: set[BuildUnit], workspace: FeatureGrap
     manifest.write_text(text)
 
 
+def find_manifest(package: str) -> Path:
+    """Returns the manifest of the last workspace-hack crate that a package depends on, directly or not."""
+    names = {unit.name for unit in resolve_features(["--package", package], "normal,build,dev").features}
+    for manifest in reversed(MANIFESTS):
+        if tomllib.loads(manifest.read_text())["package"]["name"] in names:
+            return manifest
+    sys.exit(f"{package} must depend on a workspace-hack crate")
+
+
 def generate(packages: list[str]) -> None:
-    """Empties both manifests, then adds dependencies until no package resolves different features."""
-    for manifest in [LIGHT, FULL]:
+    """Empties the manifests, then adds dependencies until no package resolves different features."""
+    for manifest in MANIFESTS:
         write_manifest(manifest, set(), FeatureGraph())
     workspace = resolve_features(["--workspace"], "normal,build,dev")
-    # The full crate depends on the light one, so the light one comes first.
-    for manifest in [LIGHT, FULL]:
-        users = [package for package in packages if (package in LIGHT_USERS) == (manifest == LIGHT)]
+    manifests = {package: find_manifest(package) for package in packages}
+    for manifest in MANIFESTS:
+        users = [package for package in packages if manifests[package] == manifest]
         units: set[BuildUnit] = set()
         while differences := find_all_differences(users, workspace):
             new = set().union(*differences.values()) - units
             if not new:
-                sys.exit(f"these packages must depend on a workspace-hack crate: {', '.join(differences)}")
+                sys.exit(f"cannot unify the features of these packages: {', '.join(differences)}")
             units |= new
             write_manifest(manifest, units, workspace)
 

@@ -1,6 +1,6 @@
 """Exports a fitted scikit-learn estimator or pipeline as JSON.
 
-The reader is `crates/records/src/model_import/sklearn.rs`.
+The reader is `crates/model-interop/src/import/sklearn.rs`.
 """
 
 from __future__ import annotations

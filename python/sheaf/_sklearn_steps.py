@@ -1,6 +1,6 @@
 """Describes the preprocessing of a fitted scikit-learn pipeline as steps on single columns.
 
-`crates/records/src/model_import/sklearn.rs` reads the description.
+`crates/model-interop/src/import/sklearn.rs` reads the description.
 """
 
 from __future__ import annotations

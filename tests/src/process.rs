@@ -230,5 +230,5 @@ pub fn is_running(pid: u32) -> bool {
 
 /// Returns the names of the SIMD instruction sets that this machine supports.
 pub fn available_instruction_sets() -> Vec<String> {
-    sheaf_learn::kernels::SimdLevel::available().into_iter().map(|level| level.name().to_owned()).collect()
+    sheaf_numeric::simd::SimdLevel::available().into_iter().map(|level| level.name().to_owned()).collect()
 }

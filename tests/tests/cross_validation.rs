@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use serde_json::Value;
-use sheaf_learn::hash::{RandomFolds, ValueHasher};
+use sheaf_numeric::hash::{RandomFolds, ValueHasher};
 use sheaf_tests::{ClusterOptions, ClusterShape, SheafRunner, TestCluster, write_parts};
 
 const ROWS: usize = 1500;

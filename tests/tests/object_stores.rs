@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use sheaf_dataflow::inspect::inspect_table;
-use sheaf_job::TableSpec;
+use sheaf_dataset::inspect::inspect_table;
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_table_spec::TableSpec;
 use sheaf_tests::process::run_to_completion;
 use sheaf_tests::results::read_file_bytes;
 use sheaf_tests::{MockS3Server, ProcessOutput, S3Behavior, SheafRunner, write_parts};

@@ -2,7 +2,7 @@
 //! `Block`. The two must agree.
 
 use sheaf_cluster::coverage;
-use sheaf_learn::reduction_tree;
+use sheaf_numeric::reduction_tree;
 
 #[test]
 fn both_crates_give_blocks_the_same_ranges() {

@@ -8,11 +8,9 @@ mod queries;
 use std::io::{Read as _, Write as _};
 use std::time::{Duration, Instant};
 
-pub use harness::call;
-use harness::{DAY, SecuredCoordinator, every_method, issue_tls_files, unix_now};
+use sheaf_errors::ExitReason;
 use sheaf_proto::v1::node_service_client::NodeServiceClient;
 use sheaf_proto::v1::{EnrollNodeRequest, EnrollNodeResponse};
-use sheaf_records::exit::ExitReason;
 use sheaf_runtime::auth::{MethodAccess, PeerRole, find_access};
 use sheaf_runtime::connect::{
     ClusterChannel, ClusterCredentials, ConnectError, ConnectionTarget, connect, connect_for_enrollment, join,
@@ -22,6 +20,9 @@ use sheaf_runtime::secret::ClusterSecret;
 use sheaf_runtime::tls::{CertificateInfo, TlsFiles, read_certificates};
 use sheaf_tests::cluster::{ClusterOptions, TestCluster, WorkerLaunchOptions};
 use tonic::Code;
+
+pub use harness::call;
+use harness::{DAY, SecuredCoordinator, every_method, issue_tls_files, unix_now};
 
 /// The prefix of the methods that workers serve. The coordinator serves all others.
 const PEER_SERVICE: &str = "/sheaf.v1.PeerService/";

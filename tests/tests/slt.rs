@@ -19,14 +19,15 @@ use std::time::Instant;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
+use sheaf_sql::local::LocalSqlSession;
+use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_table_spec::JobParam;
+use sheaf_tests::{ClusterOptions, TestCluster};
+use sqllogictest::{ColumnType, DB, DBOutput, Runner};
+
 use cluster::{ClusterBackend, ClusterVariant};
 use data::{SltFileLayout, write_tables};
 use files::FileScriptBackend;
-use sheaf_job::JobParam;
-use sheaf_sql::local::LocalSqlSession;
-use sheaf_storage::stores::{StoreOptions, StoreRegistry};
-use sheaf_tests::{ClusterOptions, TestCluster};
-use sqllogictest::{ColumnType, DB, DBOutput, Runner};
 
 /// A backend that runs the queries of a script.
 trait SqlBackend: Send + Sync {

@@ -8,28 +8,49 @@ use std::path::{Path, PathBuf};
 
 /// The crates and their layers. A crate may depend only on crates in lower layers.
 const CRATE_LAYERS: &[(&str, u32)] = &[
-    ("learn", 0),
+    ("errors", 0),
     ("cluster", 0),
-    ("job", 1),
+    ("text", 0),
+    ("numeric", 1),
+    ("model-spec", 1),
     ("proto", 1),
-    ("demo-data", 1),
-    ("storage", 2),
-    ("formats", 3),
-    ("spark", 3),
-    ("sql", 4),
-    ("dataflow", 5),
-    ("query", 6),
-    ("records", 6),
-    ("score", 7),
-    ("runtime", 7),
-    ("python", 7),
-    ("serve", 8),
-    ("ui", 8),
-    ("coordinator", 8),
-    ("worker", 8),
-    ("client", 9),
-    ("tests", 10),
+    ("table-spec", 2),
+    ("learn-core", 2),
+    ("runtime", 2),
+    ("spark", 2),
+    ("demo-data", 2),
+    ("storage", 3),
+    ("trees", 3),
+    ("statistics", 3),
+    ("formats", 4),
+    ("learn", 4),
+    ("consensus", 4),
+    ("python", 4),
+    ("sql", 5),
+    ("job", 5),
+    ("output", 5),
+    ("dataset", 6),
+    ("dataflow", 7),
+    ("query", 7),
+    ("registry", 7),
+    ("requests", 8),
+    ("model-interop", 8),
+    ("alerts", 8),
+    ("report", 8),
+    ("score", 9),
+    ("ui", 9),
+    ("coordinator", 10),
+    ("worker", 10),
+    ("serve", 10),
+    ("client", 11),
+    ("tests", 12),
 ];
+
+/// The crates that compute models. Their results must not depend on the machine.
+const NUMERICAL_CRATES: [&str; 7] = ["numeric", "text", "model-spec", "learn-core", "statistics", "trees", "learn"];
+
+/// The maximum length of a crate's `src` directory, including its unit tests.
+const MAX_CRATE_LINES: usize = 40_000;
 
 /// The maximum length of a source file.
 const MAX_FILE_LINES: usize = 700;
@@ -161,6 +182,14 @@ fn no_file_exceeds_the_line_limit() {
 }
 
 #[test]
+fn no_crate_exceeds_the_line_limit() {
+    for (name, _) in CRATE_LAYERS {
+        let lines: usize = read_sources(&crate_directory(name).join("src")).iter().map(|file| file.text.lines().count()).sum();
+        assert!(lines <= MAX_CRATE_LINES, "split {name}, which has {lines} lines of source; the limit is {MAX_CRATE_LINES}");
+    }
+}
+
+#[test]
 fn every_library_crate_has_a_layer() {
     for entry in std::fs::read_dir(repository_root().join("crates")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
@@ -183,7 +212,7 @@ fn crates_depend_only_on_lower_layers() {
 
 #[test]
 fn scoring_crates_do_not_depend_on_server_crates() {
-    for name in ["storage", "formats", "sql", "dataflow", "records", "score"] {
+    for name in ["storage", "formats", "sql", "dataset", "dataflow", "output", "registry", "requests", "model-interop", "score"] {
         let manifest = read_manifest(name);
         for server in ["sheaf-query", "sheaf-proto", "ballista", "tonic"] {
             assert!(!manifest.contains(server), "{name} must not depend on {server}");
@@ -210,6 +239,35 @@ fn serve_does_not_depend_on_ballista_transitively() {
         |package: &str| find_reachable(&graph, package).into_iter().find(|name| name.starts_with("ballista")).map(str::to_owned);
     assert!(graph.contains_key("sheaf-serve") && find_ballista("sheaf-client").is_some(), "Cargo.lock was not parsed correctly");
     assert_eq!(find_ballista("sheaf-serve"), None, "find the path with `cargo tree -p sheaf-serve -i ballista-core`");
+}
+
+/// Asserts that a crate does not depend on a package, even indirectly or in its tests.
+fn assert_independent(graph: &BTreeMap<String, BTreeSet<String>>, name: &str, banned: &str) {
+    let package = format!("sheaf-{name}");
+    assert!(graph.contains_key(&package) && graph.contains_key(banned), "Cargo.lock lacks {package} or {banned}");
+    assert!(
+        !find_reachable(graph, &package).contains(banned),
+        "{name} must not depend on {banned}; find the path with `cargo tree -p {package} -i {banned}`"
+    );
+}
+
+/// Editing a learner must not rebuild these crates.
+#[test]
+fn storage_formats_sql_and_rpc_do_not_depend_on_the_learners() {
+    let graph = read_locked_dependencies();
+    for name in ["storage", "formats", "output", "spark", "sql", "dataset", "query", "proto", "runtime", "consensus"] {
+        for learners in ["sheaf-learn", "sheaf-learn-core", "sheaf-statistics", "sheaf-trees"] {
+            assert_independent(&graph, name, learners);
+        }
+    }
+}
+
+#[test]
+fn rpc_does_not_depend_on_datafusion() {
+    let graph = read_locked_dependencies();
+    for name in ["proto", "runtime"] {
+        assert_independent(&graph, name, "datafusion-common");
+    }
 }
 
 /// Returns the first segment of each path in a use tree: `a` and `c` for `{a::b, c::{d, e}}`.
@@ -323,7 +381,7 @@ fn no_file_matches_on_every_model_variant() {
 
 #[test]
 fn pure_crates_use_no_io_clocks_or_threads() {
-    for name in ["learn", "cluster"] {
+    for name in NUMERICAL_CRATES.into_iter().chain(["cluster"]) {
         let manifest = read_manifest(name);
         let dependencies = manifest.split("[dev-dependencies]").next().unwrap();
         for banned in ["tokio", "tonic", "arrow", "rand", "chrono", "object_store"] {
@@ -339,14 +397,14 @@ fn pure_crates_use_no_io_clocks_or_threads() {
 
 /// The results of libm functions differ between platforms, so models would not be bit-for-bit reproducible.
 #[test]
-fn learn_calls_no_libm_functions() {
+fn numerical_crates_call_no_libm_functions() {
     let banned = "exp exp2 exp_m1 ln ln_1p log log2 log10 powf powi cbrt hypot sin cos tan sin_cos asin acos atan atan2 \
                   sinh cosh tanh asinh acosh atanh";
     let calls = |file: &SourceFile, function: &str| {
         let is_named_after = |prefix: &str| file.code().split(prefix).skip(1).any(|rest| leading_identifier(rest) == function);
         file.code().contains(&format!(".{function}(")) || is_named_after("f64::") || is_named_after("f32::")
     };
-    let files = read_crate_sources("learn");
+    let files: Vec<SourceFile> = NUMERICAL_CRATES.into_iter().flat_map(read_crate_sources).collect();
     for file in &files {
         for function in banned.split_whitespace() {
             assert!(!calls(file, function), "{} calls `{function}`; use the implementation in `math`", file.path);
@@ -354,7 +412,7 @@ fn learn_calls_no_libm_functions() {
     }
     // Matrix multiplication is defined as chains of fused multiply-adds. Its `f32` SIMD type is the only place for them.
     let fused: Vec<&str> = files.iter().filter(|file| calls(file, "mul_add")).map(|file| file.path.as_str()).collect();
-    assert!(matches!(fused[..], [path] if path.contains("/kernels/")), "only one kernel file may call `mul_add`: {fused:?}");
+    assert!(matches!(fused[..], [path] if path.contains("/simd/")), "only one SIMD file may call `mul_add`: {fused:?}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use rayon::prelude::*;
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 use sheaf_runtime::memory::{MemoryBudget, MemoryGrant};
 
 use crate::error::ShardFault;

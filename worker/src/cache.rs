@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sheaf_learn::shard::EncodedColumn;
-use sheaf_records::canonical_json;
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
+use sheaf_learn_core::shard::EncodedColumn;
+use sheaf_numeric::canonical_json;
 use sheaf_runtime::memory::{MemoryBudget, MemoryGrant};
 
 use crate::heap::{HeapTrimmer, release_free_pages};

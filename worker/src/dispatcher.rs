@@ -14,10 +14,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use sheaf_cluster::id::{FencingToken, StageId};
+use sheaf_dataflow::stage_spec::StageSpecification;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_proto::convert::{DecodedStage, DecodedToken};
-use sheaf_proto::v1::{self, join_cluster_request::Report, join_cluster_response::Command};
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_records::stage_spec::StageSpecification;
+use sheaf_proto::v1;
+use sheaf_proto::v1::join_cluster_request::Report;
+use sheaf_proto::v1::join_cluster_response::Command;
 use sheaf_runtime::connect::ClusterCredentials;
 use tokio::sync::{OnceCell, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;

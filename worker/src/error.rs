@@ -1,7 +1,6 @@
 //! Errors of a worker: those that end the process, and those that fail one shard.
 
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_runtime::compatibility::VersionMismatch;
 use sheaf_runtime::connect::ConnectError;
 

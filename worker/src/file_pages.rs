@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use sheaf_dataflow::dataset::Dataset;
-use sheaf_dataflow::paged_file_list::{PageIndex, PageSource, StageDataset};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::stage_spec::StageSpecification;
+use sheaf_dataflow::stage_spec::StageSpecification;
+use sheaf_dataset::Dataset;
+use sheaf_dataset::paged_file_list::{PageIndex, PageSource, StageDataset};
+use sheaf_errors::ExecutionError;
 use sheaf_storage::error::DataError;
 use tonic::Status;
 

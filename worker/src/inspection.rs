@@ -8,9 +8,9 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use sheaf_errors::truncate_message;
 use sheaf_python::PythonOptions;
-use sheaf_records::error::truncate_message;
-use sheaf_records::inspection_task::{INSPECTION_COMMAND, InspectionProcessInput, InspectionTask};
+use sheaf_requests::inspection_task::{INSPECTION_COMMAND, InspectionProcessInput, InspectionTask};
 use sheaf_storage::scratch::ScratchDir;
 use sheaf_storage::stores::StoreOptions;
 use tokio::io::AsyncWriteExt as _;

@@ -27,7 +27,7 @@ pub mod reconnect;
 pub mod resources;
 pub mod session;
 pub mod shard_parts;
-mod shard_state;
+pub mod shard_state;
 pub mod spill;
 mod split_partial;
 pub mod stage;

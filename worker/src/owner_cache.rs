@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use sheaf_learn::program::reduce_scatter::ErasedOwnerCache;
+use sheaf_learn_core::program::reduce_scatter::ErasedOwnerCache;
 use sheaf_runtime::memory::MemoryGrant;
 
 use crate::exchange::lock;

@@ -12,8 +12,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use rayon::prelude::*;
-use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger, covering_blocks, merge_optional};
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
+use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger, covering_blocks, merge_optional};
 
 use crate::accumulate::{AccumulatorMemory, ReservedPartial};
 use crate::error::ShardFault;

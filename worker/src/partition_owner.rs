@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use sheaf_learn::algorithm::MergeStrategy;
-use sheaf_learn::reduction_tree::covering_blocks;
-use sheaf_learn::shared_merger::SharedMerger;
+use sheaf_errors::ExecutionError;
+use sheaf_learn_core::algorithm::MergeStrategy;
+use sheaf_learn_core::shared_merger::SharedMerger;
+use sheaf_numeric::reduction_tree::covering_blocks;
 use sheaf_proto::v1;
-use sheaf_records::error::ExecutionError;
 use tonic::Status;
 
 use crate::error::retryable;

@@ -7,8 +7,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use sheaf_cluster::id::{FencingToken, StageId};
-use sheaf_learn::reduction_tree::covering_blocks;
-use sheaf_proto::v1::{self, BlockValue, join_cluster_request::Report};
+use sheaf_numeric::reduction_tree::covering_blocks;
+use sheaf_proto::v1::join_cluster_request::Report;
+use sheaf_proto::v1::{self, BlockValue};
 use tokio::sync::mpsc;
 
 use crate::compute_result::ComputeResult;

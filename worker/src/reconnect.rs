@@ -10,9 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use sheaf_learn::kernels::SimdLevel;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::retry::ExponentialBackoff;
+use sheaf_errors::{ExitReason, ExponentialBackoff};
+use sheaf_numeric::simd::SimdLevel;
 use sheaf_runtime::admin::{AdminServer, check_address};
 use sheaf_runtime::memory::MemoryBudget;
 use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use sheaf_learn::kernels::SimdLevel;
-use sheaf_learn::user_code::UserCodeScope;
+use sheaf_errors::ExecutionError;
+use sheaf_model_spec::user_code::UserCodeScope;
+use sheaf_numeric::simd::SimdLevel;
 use sheaf_proto::PIECE_BYTES;
-use sheaf_records::error::ExecutionError;
 use sheaf_storage::stores::StoreRegistry;
 use tokio_util::sync::CancellationToken;
 

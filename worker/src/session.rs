@@ -8,9 +8,10 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use sheaf_proto::MAX_MESSAGE_BYTES;
+use sheaf_proto::v1::join_cluster_request::Report;
+use sheaf_proto::v1::join_cluster_response::Command;
 use sheaf_proto::v1::worker_service_client::WorkerServiceClient;
-use sheaf_proto::v1::{self, join_cluster_request::Report, join_cluster_response::Command};
+use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
 use sheaf_runtime::compatibility::{BuildVersions, qualify_kernel_hash};
 use sheaf_runtime::connect::{ConnectError, ConnectionTarget, LeaderConnection, LeaderLocator, connect_worker_data};
 use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
@@ -205,7 +206,7 @@ fn hello(options: &WorkerOptions, resources: &WorkerResources, peer_address: &st
     let level = resources.instruction_set;
     v1::Hello {
         build: env!("CARGO_PKG_VERSION").to_owned(),
-        kernels: qualify_kernel_hash(&sheaf_learn::kernels::self_test_at(level)),
+        kernels: qualify_kernel_hash(&sheaf_learn_core::kernels::self_test_at(level)),
         threads: options.threads as u32,
         memory_bytes: options.memory_bytes,
         pid: std::process::id(),

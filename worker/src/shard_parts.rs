@@ -5,8 +5,8 @@
 //! lets stages share the ones that they have in common.
 
 use sheaf_dataflow::encoding::ShardPart;
-use sheaf_learn::shard::{EncodedColumn, EncodedShard, ShardRowLayout, SharedSlice};
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedShard, ShardRowLayout, SharedSlice};
 
 /// The values of one part of one shard. Clones share the data.
 #[derive(Debug, Clone, PartialEq)]

@@ -11,9 +11,9 @@ use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use sheaf_learn::program::{DistributedProgram, ErasedShardState, ProgramStep};
-use sheaf_learn::spill::StateSection;
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
+use sheaf_learn_core::program::{DistributedProgram, ErasedShardState, ProgramStep};
+use sheaf_learn_core::spill::StateSection;
 use sheaf_runtime::memory::MemoryGrant;
 use tracing::warn;
 

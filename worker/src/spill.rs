@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use arrow::buffer::{Buffer, MutableBuffer};
 use arrow::datatypes::{ArrowNativeType, ToByteSlice};
-use sheaf_learn::shard::{EncodedColumn, ShardRowLayout, SharedSlice};
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
+use sheaf_learn_core::shard::{EncodedColumn, ShardRowLayout, SharedSlice};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::shard_parts::PartValues;

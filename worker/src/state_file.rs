@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use sheaf_learn::algorithm::LearnError;
-use sheaf_learn::spill::{SectionSource, StateSection};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::spill::{SectionSource, StateSection};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::spill::SpillFile;

@@ -8,14 +8,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use sheaf_learn::user_code::{UserCodeError, UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope};
-use sheaf_proto::v1::{self, join_cluster_request::Report};
+use sheaf_errors::{ExecutionError, UserCodeError, truncate_message};
+use sheaf_model_spec::user_code::{UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope};
+use sheaf_proto::v1;
+use sheaf_proto::v1::join_cluster_request::Report;
 use sheaf_python::{PythonHost, PythonOptions};
-use sheaf_records::error::{ExecutionError, truncate_message};
 use sheaf_storage::stores::StoreRegistry;
 use tokio::runtime::Handle;
-use tokio::sync::broadcast::{self, error::RecvError};
-use tokio::sync::mpsc;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{broadcast, mpsc};
 use tracing::{debug, warn};
 
 pub(crate) use self::stage_hosts::{AlgorithmCalls, StageCalls};

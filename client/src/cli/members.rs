@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use sheaf_coordinator::consensus::{DEFAULT_ELECTION_TIMEOUT, GroupOptions};
+use sheaf_consensus::{DEFAULT_ELECTION_TIMEOUT, GroupOptions};
 use sheaf_runtime::connect::split_addresses;
 
 use super::{ClusterRequestArgs, OutputFormat, duration};

@@ -98,7 +98,7 @@ pub struct TokenArgs {
     #[command(flatten)]
     pub authority: AuthorityArgs,
     /// Lifetime of the token, such as 30m, 1h or 2d; at most 7d
-    #[arg(long, default_value = "1h", value_parser = sheaf_job::file::parse_duration, value_name = "TIME")]
+    #[arg(long, default_value = "1h", value_parser = sheaf_table_spec::duration::parse_duration, value_name = "TIME")]
     pub ttl: Duration,
     /// Role of the certificate that the token grants
     #[arg(long, default_value = "worker")]

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use sheaf_job::{CsvOptions, DateOrder, ExcelOptions, TableFormat};
 use sheaf_runtime::memory::parse_size;
+use sheaf_table_spec::{CsvOptions, DateOrder, ExcelOptions, TableFormat};
 
 use super::{
     AllowRootArgs, ClusterArgs, ConnectArgs, GenerateArgs, OnOff, OutputFormat, StoreArgs, TargetArgs, help_with_dataset_sizes,
@@ -106,7 +106,7 @@ pub struct SqlArgs {
     #[arg(allow_hyphen_values = true)]
     pub statement: Option<String>,
     /// SQL dialect of the statement
-    #[arg(long, value_name = "NAME", default_value = "default", value_parser = sheaf_job::SqlDialect::NAMES)]
+    #[arg(long, value_name = "NAME", default_value = "default", value_parser = sheaf_table_spec::SqlDialect::NAMES)]
     pub dialect: String,
     /// Registers a table from a file, directory, glob or URL; can be repeated
     #[arg(long, value_name = "NAME=PATH", value_parser = parse_name_value)]

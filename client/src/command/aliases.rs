@@ -1,14 +1,15 @@
 //! Model aliases: `sheaf models promote`, `rollback` and `history`.
 
 use serde_json::json;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::registry::{AliasChangeReason, ModelRecord, check_alias_name, model_name, rollback_stack};
+use sheaf_errors::ExitReason;
+use sheaf_registry::models::{AliasChangeReason, ModelRecord, check_alias_name, model_name, rollback_stack};
+use sheaf_report::content::monitoring;
 
 use super::print_result;
 use super::target::CommandTarget;
 use crate::cli::{AliasArgs, ShowArgs};
 use crate::error::CommandError;
-use crate::render::{monitoring, titled_table};
+use crate::render::titled_table;
 
 /// Points an alias at a model version.
 pub async fn promote(args: AliasArgs) -> Result<ExitReason, CommandError> {

@@ -1,10 +1,12 @@
 //! Backup and restore of the coordinators' state: `sheaf cluster backup` and `sheaf cluster restore`.
 
 use serde_json::json;
+use sheaf_consensus::ConsensusError;
 use sheaf_coordinator::backup::{BackupError, restore_backup, verify_backup};
-use sheaf_coordinator::consensus::ConsensusError;
-use sheaf_proto::v1::{self, member_service_client::MemberServiceClient};
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
+use sheaf_proto::v1;
+use sheaf_proto::v1::member_service_client::MemberServiceClient;
+use sheaf_report::format;
 
 use super::coordinator::create_state_directory;
 use super::{print, print_json};
@@ -12,7 +14,6 @@ use crate::cli::{BackupArgs, OutputFormat, RestoreArgs};
 use crate::connect::{connect_channel, resolve_connection};
 use crate::context::write_private;
 use crate::error::CommandError;
-use crate::render::format;
 
 /// Downloads a backup from the leader, verifies it, and writes it atomically.
 pub async fn backup(args: BackupArgs) -> Result<ExitReason, CommandError> {

@@ -1,13 +1,14 @@
 //! Garbage collection of the store: `sheaf store clean`.
 
 use serde_json::json;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::gc::{self, RetentionPolicy};
+use sheaf_coordinator::gc::{self, RetentionPolicy};
+use sheaf_errors::ExitReason;
+use sheaf_report::format;
 
 use super::{print_result, setup};
 use crate::cli::CleanArgs;
 use crate::error::CommandError;
-use crate::render::{format, key_value_list};
+use crate::render::key_value_list;
 
 /// Cleans the store and prints what was deleted.
 pub async fn clean(

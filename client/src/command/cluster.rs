@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use sheaf_errors::ExitReason;
 use sheaf_proto::v1;
-use sheaf_records::exit::ExitReason;
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
 
 use super::{print, print_json, with_timeout};
 use crate::cli::{DrainArgs, OutputFormat, StatusArgs};
 use crate::connect::{connect, resolve_connection};
 use crate::embedded::JobClient;
 use crate::error::CommandError;
-use crate::render::{ColumnAlign, OutputStyle, format, key_value_list, table};
+use crate::render::{OutputStyle, key_value_list, table};
 
 /// Polling interval while waiting for a worker to drain.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -11,28 +11,30 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use sheaf_dataflow::dataset::{Dataset, NO_ROWS};
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::score::{match_imported_names, pipeline_features, set_scoring_input};
 use sheaf_dataflow::target::{TargetKind, TargetSpec};
-use sheaf_job::{ColumnRoles, ConfidenceSpec, Job, LabelUse};
+use sheaf_dataset::Dataset;
+use sheaf_dataset::descriptor::NO_ROWS;
+use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_job::{ConfidenceSpec, Job};
 use sheaf_learn::metrics::intervals::MetricDifference;
 use sheaf_learn::metrics::model_assessment::{self, AssessmentResult, AssessmentSpec};
 use sheaf_learn::metrics::{MetricDefinition, default_metric_names};
-use sheaf_learn::model::{Model, PredictionTask, most_probable_class};
-use sheaf_learn::program::{self, ProgramSpec};
+use sheaf_learn::model::{Model, most_probable_class};
 use sheaf_learn::registry;
-use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_request::pin_now;
-use sheaf_records::registry::{ModelRecord, ModelRegistry};
+use sheaf_learn_core::program::{self, ProgramSpec};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_registry::models::{ModelRecord, ModelRegistry};
+use sheaf_requests::job_request::pin_now;
 use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::{ColumnRoles, LabelUse};
 
 use super::inspection::{InspectionContext, InspectionReport, InspectionRequest};
 use super::python::{LocalPython, check_imported_code, create_scope};
@@ -285,7 +287,7 @@ fn target_spec(compared: &ComparedModel, primary_target: Option<&TargetSpec>, co
     });
     let numeric_target = || TargetSpec {
         column: column.to_owned(),
-        data_type: sheaf_job::features::FeatureType::Float64,
+        data_type: sheaf_table_spec::feature_type::FeatureType::Float64,
         kind: TargetKind::Number,
     };
     let spec = inherited_target.or(model_target).cloned().unwrap_or_else(numeric_target);

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
+use sheaf_report::table::ColumnAlign;
 use sheaf_runtime::connect::{ClusterCredentials, split_addresses};
 use sheaf_runtime::tls::TlsFiles;
 
@@ -12,7 +13,7 @@ use crate::cli::{ContextAddArgs, ContextCommand, OutputFormat};
 use crate::connect::{credentials_from_flags, env_var, read_api_token};
 use crate::context::{self, ClusterContext, ContextApiToken, ContextFile, ContextTlsFiles};
 use crate::error::CommandError;
-use crate::render::{ColumnAlign, OutputStyle, table};
+use crate::render::{OutputStyle, table};
 
 /// Runs a `sheaf context` subcommand, which reads or updates the context file.
 pub fn context(command: ContextCommand) -> Result<ExitReason, CommandError> {

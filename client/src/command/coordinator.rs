@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use sheaf_coordinator::background_tasks::BackgroundTaskOptions;
 use sheaf_coordinator::{Coordinator, CoordinatorOptions};
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
 use sheaf_runtime::connect::ClusterCredentials;
 use sheaf_runtime::pki::EnrollmentOptions;
 use sheaf_runtime::secret::ClusterSecret;

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use sheaf_demo_data::{DemoDataset, GenerateOptions, find_dataset};
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
 
 use super::generate::generate_with_progress;
 use super::run::run;

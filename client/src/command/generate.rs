@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use sheaf_demo_data::{GenerateOptions, GenerationProgress, GenerationSummary, find_dataset, generate as write};
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
 
 use super::print;
 use crate::cli::GenerateArgs;

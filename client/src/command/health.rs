@@ -1,7 +1,7 @@
 //! Health check: `sheaf health` queries the admin port of a worker or coordinator, so that a container image needs no
 //! HTTP client for its probes.
 
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
 use sheaf_runtime::admin::{HealthProbe, check_health};
 use sheaf_runtime::connect::split_addresses;
 

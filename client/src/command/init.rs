@@ -7,12 +7,12 @@ use std::path::Path;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, UInt64Type};
-use sheaf_dataflow::inspect::{self, ColumnInfo};
-use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
-use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRunner};
-use sheaf_job::{CsvOptions, ExcelOptions, TableFormat, TableSpec};
-use sheaf_records::exit::ExitReason;
+use sheaf_dataset::inspect::{self, ColumnInfo};
+use sheaf_dataset::query::local::{LocalOptions, LocalQueryRunner};
+use sheaf_dataset::query::{QueryProgress, QueryRequest, QueryRunner};
+use sheaf_errors::ExitReason;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
+use sheaf_table_spec::{CsvOptions, ExcelOptions, TableFormat, TableSpec};
 use tokio::sync::watch;
 
 use super::scoring_input::implicit_root;
@@ -124,8 +124,12 @@ impl InspectedTable {
         let location = setup::absolute_location(path)?;
         let roots: Vec<_> = implicit_root(&location).into_iter().filter(|root| is_remote(&location) || root.is_dir()).collect();
         let stores = setup::open_stores(setup::store_options_for_roots(&roots)?)?;
-        let table =
-            TableSpec { rules: sheaf_job::read_rules::ReadRules::NEWEST, csv, excel, ..TableSpec::from_path("t", location) };
+        let table = TableSpec {
+            rules: sheaf_table_spec::read_rules::ReadRules::NEWEST,
+            csv,
+            excel,
+            ..TableSpec::from_path("t", location)
+        };
         let info = inspect::inspect_table(&stores, &table).await?;
         let used_names: Vec<&str> = earlier_tables.iter().map(|other| other.summary.name.as_str()).collect();
         let csv = if info.format == TableFormat::Csv { table.csv.clone() } else { CsvOptions::default() };

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use sheaf_errors::ExitReason;
 use sheaf_proto::v1;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_result::{JobResult, PhaseTiming};
+use sheaf_registry::job_result::{JobResult, PhaseTiming};
 
 use super::run::write_report;
 use super::submit::estimate_json;

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sheaf_proto::v1::{self, member_service_client::MemberServiceClient};
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
+use sheaf_proto::v1;
+use sheaf_proto::v1::member_service_client::MemberServiceClient;
+use sheaf_report::table::ColumnAlign;
 use sheaf_runtime::connect::{ConnectionTarget, connect, split_addresses};
 use tokio::task::JoinSet;
 
@@ -12,7 +14,7 @@ use super::{print, print_json};
 use crate::cli::{ClusterRequestArgs, MembersCommand, OutputFormat};
 use crate::connect::{connect_channel, resolve_connection};
 use crate::error::CommandError;
-use crate::render::{ColumnAlign, OutputStyle, key_value_list, table};
+use crate::render::{OutputStyle, key_value_list, table};
 
 /// The time that the first answer of a member may take.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -52,8 +52,8 @@ mod worker;
 use std::time::Duration;
 
 use sheaf_coordinator::THREAD_STACK_BYTES;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_result::JobResult;
+use sheaf_errors::ExitReason;
+use sheaf_registry::job_result::JobResult;
 use sheaf_runtime::telemetry;
 
 use crate::cli::{

@@ -1,17 +1,17 @@
 //! The `sheaf models table` command, which prints the tables that describe a model, such as its topics or rules.
 
 use serde_json::{Value, json};
-use sheaf_learn::model_table::ModelTable;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_learn_core::model_table::ModelTable;
+use sheaf_report::format::number;
+use sheaf_report::table::ColumnAlign;
 
 use super::print;
 use super::target::CommandTarget;
 use crate::cli::{ModelTableArgs, ModelTableFormat};
 use crate::error::CommandError;
 use crate::render::escape::escape_value;
-use crate::render::format::number;
-use crate::render::{ColumnAlign, OutputStyle, table};
+use crate::render::{OutputStyle, table};
 
 /// The number of rows in a text table, and in one write of the other formats.
 const PAGE_ROWS: usize = 1000;

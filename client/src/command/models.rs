@@ -6,16 +6,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use serde_json::{Value, json};
+use sheaf_dataflow::artifact::PythonProvenance;
+use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_job::TrainSpec;
 use sheaf_learn::model::Model;
-use sheaf_learn::user_code::FileBundle;
-use sheaf_records::artifact::PythonProvenance;
-use sheaf_records::canonical_json::hash_bytes;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::profile::TrainingProfile;
-use sheaf_records::registry::{ModelRecord, model_name};
-use sheaf_records::{onnx, portable};
+use sheaf_model_interop::{onnx, portable};
+use sheaf_model_spec::user_code::FileBundle;
+use sheaf_numeric::canonical_json::hash_bytes;
+use sheaf_registry::models::{ModelRecord, model_name};
+use sheaf_registry::profile::TrainingProfile;
 
 use super::target::CommandTarget;
 use super::{print, print_json};
@@ -87,7 +86,7 @@ pub async fn render_card(target: &CommandTarget, reference: &str) -> Result<(Str
     manifest["inputs"] = json!(target.load_artifact(&record).await?.pipeline.inputs);
     let mut observations = target.read_observations(model_name(&model), super::monitor::MAX_PLOTTED_OBSERVATIONS).await?;
     observations.retain(|observation| observation.model == model);
-    let page = crate::report::render_model_card(&model, &manifest, &record.result, &observations);
+    let page = sheaf_report::html::render_model_card(&model, &manifest, &record.result, &observations);
     Ok((model, page))
 }
 

@@ -3,12 +3,13 @@
 //! Runs a job of the form `{model, tables, monitor}`, or shows the stored results (observations) of earlier runs.
 
 use serde_json::json;
-use sheaf_job::{Job, MonitorSpec, TableSpec};
-use sheaf_records::alert::WebhookAlert;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_result::JobResult;
-use sheaf_records::registry::{ModelRecord, model_name};
+use sheaf_alerts::alert::WebhookAlert;
+use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_job::{Job, MonitorSpec};
+use sheaf_registry::job_result::JobResult;
+use sheaf_registry::models::{ModelRecord, model_name};
+use sheaf_report::content::monitoring;
+use sheaf_table_spec::TableSpec;
 
 use super::remote::UploadSources;
 use super::run::{RunOutcome, job_exit, write_report};
@@ -17,7 +18,7 @@ use super::target::CommandTarget;
 use super::{print_job_result, print_result, setup};
 use crate::cli::MonitorArgs;
 use crate::error::CommandError;
-use crate::render::{monitoring, titled_table};
+use crate::render::titled_table;
 use crate::watch::WatchOutcome;
 
 /// Name of the table for `--labels` if the model's `monitor` section does not name one.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
 use sheaf_runtime::auth::PeerRole;
 use sheaf_runtime::pki::{CA_CERTIFICATE, CA_KEY, CertificateAuthority, CertificateSpec, PkiError, write_atomically, write_new};
 use sheaf_runtime::tls::{CertificateInfo, TlsError, fingerprint, read_certificates};

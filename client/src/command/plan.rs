@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use sheaf_coordinator::validate::{ValidatedJobPlan, ValidationSources, plan_job};
+use sheaf_errors::{ExecutionError, ExecutionErrorKind, ExitReason};
 use sheaf_proto::v1;
-use sheaf_records::documents::DocumentStore;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_request::pin_now;
-use sheaf_records::registry::ModelRegistry;
+use sheaf_registry::models::ModelRegistry;
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
+use sheaf_requests::job_request::pin_now;
+use sheaf_storage::documents::DocumentStore;
 
 use super::python::pin_job;
 use super::remote::{RemoteCluster, UploadSources, parse_response};
@@ -18,7 +19,7 @@ use super::{print, print_json, setup};
 use crate::cli::{OutputFormat, PlanArgs};
 use crate::error::CommandError;
 use crate::render::escape::escape_message;
-use crate::render::{ColumnAlign, OutputStyle, format, table};
+use crate::render::{OutputStyle, table};
 
 /// Plans a job file.
 pub async fn plan(args: PlanArgs) -> Result<ExitReason, CommandError> {
@@ -34,7 +35,7 @@ pub async fn plan(args: PlanArgs) -> Result<ExitReason, CommandError> {
     };
     // If the job has a `point_in_time` section, show the SQL that was generated for it.
     let history_sql = job.tables.iter().find(|table| !table.generated_columns.is_empty()).and_then(|table| table.sql.as_deref());
-    let history_sql = history_sql.map(sheaf_job::history::without_spec);
+    let history_sql = history_sql.map(sheaf_table_spec::history::without_spec);
     match args.output {
         OutputFormat::Json => {
             let mut value = serde_json::to_value(&plan).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;

@@ -6,14 +6,16 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sheaf_dataflow::inspect::{self, TableInfo};
 use sheaf_dataflow::preview::{self, FeaturePreview, PreviewError, PreviewSample, StageColumn};
-use sheaf_job::{CsvOptions, Job, JobError, TableFormat as FileFormat, TableSpec};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_request::pin_now;
+use sheaf_dataset::inspect::{self, TableInfo};
+use sheaf_errors::{ExecutionError, ExitReason, JobError};
+use sheaf_job::Job;
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
+use sheaf_requests::job_request::pin_now;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::is_remote;
+use sheaf_table_spec::{CsvOptions, TableFormat as FileFormat, TableSpec};
 
 use super::inspection::{InspectionContext, InspectionError, InspectionReport, InspectionRequest};
 use super::python::{CodeSnapshot, pin_job};
@@ -23,7 +25,7 @@ use super::setup::{self, LoadedJobFile};
 use crate::cli::{DataSchemaArgs, HeadArgs, JobFileArgs, PreviewArgs, PreviewStage, PreviewStageArgs, TargetArgs};
 use crate::error::CommandError;
 use crate::render::escape::{escape_message, escape_value};
-use crate::render::{ColumnAlign, OutputStyle, format, table};
+use crate::render::{OutputStyle, table};
 
 /// Default for `--fit-rows`: feature steps are fitted on the training rows among this many prepared rows.
 const DEFAULT_FIT_ROWS: u64 = 100_000;
@@ -358,8 +360,9 @@ fn path_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), Comm
 
 #[cfg(test)]
 mod tests {
+    use sheaf_dataset::inspect::ColumnInfo;
+
     use super::*;
-    use sheaf_dataflow::inspect::ColumnInfo;
 
     #[test]
     fn fit_summary_reports_the_training_rows() {

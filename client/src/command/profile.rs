@@ -7,15 +7,16 @@ use serde_json::json;
 use sheaf_dataflow::data_profile::{
     ColumnHistogram, DataProfileOptions, DataProfileReport, DataProfiler, WeightedSummary, profiling_job,
 };
-use sheaf_job::checks::PREPARED;
-use sheaf_job::features::schema::suggest_name;
+use sheaf_errors::suggest::suggest_name;
+use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_job::Job;
 use sheaf_job::file::parse_query_param;
-use sheaf_job::{Job, TableFormat as FileFormat, TableSpec};
-use sheaf_learn::statistics::profile::{ColumnProfile, NumberProfile, PROBABILITIES, ProfileValue};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_request::pin_now;
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
+use sheaf_requests::job_request::pin_now;
+use sheaf_statistics::profile::{ColumnProfile, NumberProfile, PROBABILITIES, ProfileValue};
 use sheaf_storage::stores::is_remote;
+use sheaf_table_spec::{PREPARED, TableFormat as FileFormat, TableSpec};
 
 use super::inspection::{InspectionContext, InspectionReport, InspectionRequest};
 use super::preview::is_job_file;
@@ -25,7 +26,7 @@ use super::{setup, sql};
 use crate::cli::{JobFileArgs, ProfileArgs};
 use crate::error::CommandError;
 use crate::render::escape::{escape_message, escape_value};
-use crate::render::{ColumnAlign, OutputStyle, format, plot, table};
+use crate::render::{OutputStyle, plot, table};
 
 /// Maximum number of groups that `--by` profiles.
 const MAX_GROUPS: usize = 10;
@@ -286,7 +287,7 @@ fn format_value(column: &ColumnProfile, x: f64) -> String {
 
 /// Formats the three most frequent values with their percentages.
 fn top_values(column: &ColumnProfile) -> String {
-    let format_entry = |entry: &sheaf_learn::statistics::profile::FrequentValue| {
+    let format_entry = |entry: &sheaf_statistics::profile::FrequentValue| {
         let name = match &entry.value {
             ProfileValue::Number(x) => format_value(column, *x),
             ProfileValue::Text(text) => String::from_utf8_lossy(&text.0).into_owned(),

@@ -1,18 +1,19 @@
 //! Built-in reference for job files: `sheaf algorithms`, `sheaf steps`, `sheaf checks` and `sheaf metrics`.
 
 use serde_json::{Value, json};
+use sheaf_errors::ExitReason;
+use sheaf_errors::suggest::closest_name;
 use sheaf_job::reference::{self, CheckDefinition, KINDS, STEPS, StepDefinition, StepSyntax};
 use sheaf_learn::metrics;
-use sheaf_learn::parameter::ParameterSpec;
 use sheaf_learn::registry::{self, LearnerLookup, RegistryEntry};
-use sheaf_learn::suggest::closest_name;
-use sheaf_learn::task::TASKS;
-use sheaf_records::exit::ExitReason;
+use sheaf_model_spec::parameter::ParameterSpec;
+use sheaf_model_spec::task::TASKS;
+use sheaf_report::table::ColumnAlign;
 
 use super::{print, print_json};
 use crate::cli::{MetricsArgs, OutputFormat, ReferenceArgs};
 use crate::error::CommandError;
-use crate::render::{ColumnAlign, OutputStyle, key_value_list, table};
+use crate::render::{OutputStyle, key_value_list, table};
 
 /// Lists all algorithms, or shows one with its parameters.
 pub fn algorithms(args: &ReferenceArgs) -> Result<ExitReason, CommandError> {
@@ -103,7 +104,7 @@ pub fn metrics(args: &MetricsArgs) -> Result<ExitReason, CommandError> {
         out + "`default`: reported if the job does not list any metrics.\n"
     };
     let metric_json = |metric: &metrics::MetricDefinition| {
-        let tasks = |tasks: &[sheaf_learn::task::PredictionTask]| tasks.iter().map(|task| task.name()).collect::<Vec<_>>();
+        let tasks = |tasks: &[sheaf_model_spec::task::PredictionTask]| tasks.iter().map(|task| task.name()).collect::<Vec<_>>();
         // The key `usual` lists the tasks that report the metric by default, and `also_called` lists its aliases. Both
         // names are deprecated, and `json_aliases` adds their replacements.
         json!({

@@ -5,16 +5,15 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use sheaf_dataflow::artifact::{ModelArtifact, PythonProvenance};
+use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_job::file::is_registry_name;
 use sheaf_job::{EvaluateSpec, Job, PublishSpec, WriteSpec};
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::search::{SearchCandidate, SearchMethod};
-use sheaf_records::artifact::{ModelArtifact, PythonProvenance};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_result::PREPARED_ROWS;
-use sheaf_records::registry::ModelRecord;
-use sheaf_records::{NUMERIC_CHANGES, NUMERIC_VERSION};
+use sheaf_numeric::version::{NUMERIC_CHANGES, NUMERIC_VERSION};
+use sheaf_registry::job_result::PREPARED_ROWS;
+use sheaf_registry::models::ModelRecord;
 
 use super::python::check_imported_code;
 use super::remote::UploadSources;
@@ -81,7 +80,7 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> 
 }
 
 /// Returns the members of the ensemble if it was selected, and otherwise the best trial.
-fn list_winners(tune: &sheaf_records::job_result::TuningSummary) -> Vec<SearchCandidate> {
+fn list_winners(tune: &sheaf_registry::job_result::TuningSummary) -> Vec<SearchCandidate> {
     let ensemble = tune.ensemble.as_ref().filter(|ensemble| ensemble.selected);
     let numbers = ensemble.map_or(vec![tune.best], |ensemble| ensemble.members.iter().map(|member| member.trial).collect());
     let trials = numbers.into_iter().filter_map(|number| tune.trials.iter().find(|trial| trial.trial == number));

@@ -8,10 +8,11 @@ use std::path::Path;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
+use sheaf_report::format;
 
 use crate::cli::RowFormat;
 use crate::error::CommandError;
-use crate::render::{OutputStyle, format, rows_table};
+use crate::render::{OutputStyle, rows_table};
 use crate::row_output::{BrokenPipeFlag, FormattedTable, OutputSink, RowWriter, escape_formulas, write_error};
 
 /// Writes the record batches of a query result in the requested format.

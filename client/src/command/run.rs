@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use sheaf_job::JobError;
+use sheaf_errors::{ExitReason, JobError};
 use sheaf_proto::v1;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_request::JobRequest;
-use sheaf_records::job_result::JobResult;
-use sheaf_records::observation::MonitoringObservation;
+use sheaf_registry::job_result::JobResult;
+use sheaf_registry::observation::MonitoringObservation;
+use sheaf_report::html as report;
+use sheaf_requests::job_request::JobRequest;
 use sheaf_storage::stores::StoreOptions;
 
 use super::python::pin_job;
@@ -18,7 +18,6 @@ use crate::cli::RunArgs;
 use crate::embedded::{EmbeddedCluster, EmbeddedOptions, JobClient};
 use crate::error::CommandError;
 use crate::render::ProgressReporter;
-use crate::report;
 use crate::watch::{CANCEL_GRACE, WatchOutcome, interrupted, watch};
 
 /// Polling interval while waiting for workers to join.

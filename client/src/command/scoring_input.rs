@@ -6,16 +6,17 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sheaf_dataflow::dataset::{CountOutcome, Dataset};
-use sheaf_dataflow::plan::{DatasetPlan, RequiredPass};
 use sheaf_dataflow::reader::ShardReader;
-use sheaf_dataflow::sink::materialize;
-use sheaf_job::{Job, JobParam, TableSpec};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_request::prepare_only;
-use sheaf_records::registry::ModelRecord;
+use sheaf_dataset::Dataset;
+use sheaf_dataset::descriptor::CountOutcome;
+use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
+use sheaf_dataset::sink::materialize;
+use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_job::Job;
+use sheaf_registry::models::ModelRecord;
+use sheaf_requests::job_request::prepare_only;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
+use sheaf_table_spec::{JobParam, TableSpec};
 
 use super::setup;
 use crate::error::CommandError;

@@ -1,7 +1,7 @@
 //! Model serving: `sheaf serve` runs the HTTP prediction server in the foreground until it receives a shutdown signal.
 
-use sheaf_learn::user_code::UserCodeScope;
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
+use sheaf_model_spec::user_code::UserCodeScope;
 use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_serve::{ModelServer, ServeOptions};
 

@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use sheaf_job::JobError;
+use sheaf_errors::{ExecutionError, ExitReason, JobError};
 use sheaf_job::file::{self, JobDiagnostic, JobFile, JobOverrides, JobSource};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::registry::ModelRegistry;
+use sheaf_registry::models::ModelRegistry;
 use sheaf_storage::scratch::ScratchDir;
 use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry, is_remote};
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::CommandFactory as _;
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
 
 use super::print;
 use crate::cli::CliArgs;

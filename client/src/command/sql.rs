@@ -7,16 +7,18 @@ use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use sheaf_dataflow::query::wire::QueryResultDecoder;
+use sheaf_dataset::query::wire::QueryResultDecoder;
+use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_job::file::parse_query_param;
-use sheaf_job::{JobParam, SqlDialect, TableSpec};
-use sheaf_proto::v1::{self, run_query_response::Part};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
+use sheaf_proto::v1;
+use sheaf_proto::v1::run_query_response::Part;
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
 use sheaf_runtime::connect::{ClusterChannel, split_addresses};
 use sheaf_runtime::leader::is_not_leader;
 use sheaf_sql::functions::catalog::SqlFunctionInfo;
 use sheaf_sql::session::list_functions;
+use sheaf_table_spec::{JobParam, SqlDialect, TableSpec};
 use tonic::{Status, Streaming};
 
 use super::remote::{RemoteCluster, UploadSources};
@@ -30,7 +32,7 @@ use crate::cli::{CsvArgs, OnOff, RowFormat, SqlArgs};
 use crate::connect::{connect_query_service, resolve_connection};
 use crate::embedded::{EmbeddedCluster, QueryClient};
 use crate::error::{CommandError, is_interrupted_response};
-use crate::render::{ColumnAlign, OutputStyle, PhaseTracker, ProgressReporter, format, table as table_of};
+use crate::render::{OutputStyle, PhaseTracker, ProgressReporter, table as table_of};
 use crate::watch::interrupted;
 
 /// Default row limit for table output.

@@ -3,7 +3,7 @@
 use std::io::Read as _;
 
 use serde_json::json;
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
 use sheaf_runtime::auth::PeerRole;
 
 use super::coordinator::{ALLOW_HINT, load_contexts, save_context};

@@ -13,12 +13,12 @@ use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use sheaf_dataflow::features::FitError;
 use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, WholeTable};
-use sheaf_job::{CsvOptions, Job};
-use sheaf_learn::drift::DriftCounts;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_job::Job;
 use sheaf_sql::session::create_session;
+use sheaf_statistics::drift::DriftCounts;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::CsvOptions;
 
 use super::result_writer::{ResultSummary, ResultWriter};
 use super::setup;

@@ -6,11 +6,9 @@
 use std::time::Duration;
 
 use serde_json::json;
-use sheaf_job::JobError;
+use sheaf_errors::{ExecutionError, ExitReason, JobError};
 use sheaf_proto::v1;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_request::JobRequest;
+use sheaf_requests::job_request::JobRequest;
 
 use super::python::{check_remote_job, pin_job};
 use super::remote::{RemoteCluster, UploadSources, format_cluster_flags};

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_job::Job;
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::job_request::JobRequest;
-use sheaf_records::observation::{MonitoringObservation, ObservationLog};
-use sheaf_records::portable;
-use sheaf_records::registry::{AliasChange, AliasChangeReason, ModelRecord, ModelRegistry};
+use sheaf_model_interop::portable;
+use sheaf_registry::models::{AliasChange, AliasChangeReason, ModelRecord, ModelRegistry};
+use sheaf_registry::observation::{MonitoringObservation, ObservationLog};
+use sheaf_requests::job_request::JobRequest;
 use sheaf_score::drift_monitor::store_observation;
 use sheaf_storage::scratch::ScratchDir;
 

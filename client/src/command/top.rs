@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal as _;
 
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
 use sheaf_runtime::connect::FailoverOptions;
 
 use super::{block_on, print, print_json};

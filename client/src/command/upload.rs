@@ -2,8 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 use tempfile::TempDir;
 

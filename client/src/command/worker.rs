@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
 use sheaf_runtime::connect::{ConnectionTarget, join_with_retry};
 use sheaf_runtime::secret::SECRET_VARIABLE;
 use sheaf_storage::stores::StoreOptions;

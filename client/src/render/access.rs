@@ -1,8 +1,9 @@
 //! Text output of the access control commands, which shows selected keys of their JSON output.
 
 use serde_json::Value;
+use sheaf_report::table::ColumnAlign;
 
-use super::{ColumnAlign, OutputStyle, key_value_list, table};
+use super::{OutputStyle, key_value_list, table};
 
 /// Renders objects as a table with one column per key. Identifiers and times are never wrapped.
 pub fn list_objects(objects: &[Value], keys: &[&str], style: &OutputStyle) -> String {

@@ -3,14 +3,15 @@
 //! Renders the optional `checks` field of a job result, for the terminal summary of a job.
 
 use serde_json::{Value, json};
-use sheaf_dataflow::checks::CheckOutcome;
 use sheaf_job::CheckSeverity;
-use sheaf_records::job_result::JobResult;
+use sheaf_job::checks::outcome::CheckOutcome;
+use sheaf_registry::job_result::JobResult;
+use sheaf_report::content::json_access::display_value;
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
 
-use super::json_access::display_value;
 use super::report::section;
-use super::tables::{self, ColumnAlign};
-use super::{OutputStyle, StatusMark, format, wrap};
+use super::{OutputStyle, StatusMark, tables, wrap};
 
 /// Maximum width of a value in an example row, in characters.
 const MAX_VALUE_WIDTH: usize = 24;
@@ -88,8 +89,9 @@ fn format_cell(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::render::parse_result;
+
+    use super::*;
 
     #[test]
     fn violating_rows_are_shown_below_the_check() {

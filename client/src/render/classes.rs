@@ -6,11 +6,12 @@
 //! The data comes from the optional `classes` and `confusion` fields of the job result, which are keyed by data split.
 
 use sheaf_learn::metrics::ClassMetrics;
-use sheaf_records::job_result::{JobResult, PerSplit};
+use sheaf_registry::job_result::{JobResult, PerSplit};
+use sheaf_report::content::json_access::format_optional;
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
 
-use super::json_access::format_optional;
-use super::tables::{self, ColumnAlign};
-use super::{OutputStyle, format};
+use super::{OutputStyle, tables};
 
 /// Data splits in order of preference.
 const PREFERRED_SPLITS: [&str; 3] = ["test", "validation", "train"];
@@ -153,10 +154,10 @@ pub(super) fn class_names(result: &JobResult) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use crate::render::parse_result;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::render::parse_result;
 
     fn result() -> JobResult {
         let class = |name: &str, values: [Option<f64>; 3], support: f64| json!({"class": name, "precision": values[0], "recall": values[1], "f1": values[2], "support": support});

@@ -1,10 +1,12 @@
 //! Model comparison: the output of `sheaf models compare`.
 
 use serde_json::Value;
+use sheaf_report::content::analysis;
+use sheaf_report::content::json_access::{count, entries, list, number, text};
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
 
-use super::json_access::{count, entries, list, number, text};
-use super::tables::{self, ColumnAlign};
-use super::{OutputStyle, analysis, format, titled_table};
+use super::{OutputStyle, tables, titled_table};
 
 /// Renders the metrics of the models side by side, then compares each further model with the first.
 ///

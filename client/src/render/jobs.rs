@@ -1,11 +1,13 @@
 //! Job listings, job details and log lines, as shown by `sheaf jobs`.
 
 use sheaf_proto::v1;
-use sheaf_records::job_result::{JobResult, PhaseTiming};
+use sheaf_registry::job_result::{JobResult, PhaseTiming};
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
 
 use super::escape::escape_message;
 use super::queries::{running_stage_summary, stage_section};
-use super::{ColumnAlign, OutputStyle, StatusMark, format, job_result, key_value_list, render_timing, table};
+use super::{OutputStyle, StatusMark, job_result, key_value_list, render_timing, table};
 
 /// Number of characters that a listing keeps from the start and from the end of a long string.
 ///

@@ -3,21 +3,16 @@
 //! Every renderer except [`progress`] is a pure function from values to a string.
 
 pub mod access;
-pub mod analysis;
 mod checks;
 mod classes;
 pub mod comparison;
 pub mod escape;
-pub mod format;
 pub mod jobs;
-mod json_access;
 pub mod models;
-pub mod monitoring;
 pub mod plot;
 mod profile;
 pub mod progress;
 pub mod queries;
-pub mod regression_summary;
 pub mod report;
 pub mod rows;
 pub mod tables;
@@ -28,13 +23,11 @@ pub mod triggers;
 use std::io::IsTerminal;
 
 use self::escape::escape_message;
-#[cfg(test)]
-pub(crate) use self::json_access::parse_result;
 pub use self::models::{model_card, models_table};
 pub use self::progress::{PhaseTracker, ProgressReporter};
 pub use self::report::job_result;
 pub use self::rows::rows_table;
-pub use self::tables::{ColumnAlign, key_value_list, table};
+pub use self::tables::{key_value_list, table};
 pub use self::timing::{bottleneck_summary, render_timing};
 
 const BOLD: &str = "\u{1b}[1m";
@@ -125,6 +118,12 @@ fn wrap(text: &str, width: usize, indent: usize) -> String {
         lines.push(line);
     }
     lines.join("\n")
+}
+
+/// Parses a job result that a test wrote with `json!`.
+#[cfg(test)]
+fn parse_result(value: serde_json::Value) -> sheaf_registry::job_result::JobResult {
+    serde_json::from_value(value).expect("the test's job result is well-formed")
 }
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
 //! Model registry output for `sheaf models list` and `sheaf models show`.
 
 use serde_json::Value;
-use sheaf_records::job_result::JobResult;
+use sheaf_registry::job_result::JobResult;
+use sheaf_report::content::json_access::{count, display_value, entries, list, number, text};
+use sheaf_report::content::lineage::{format_exact, labeled_values, lineage_properties};
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
 
-use super::json_access::{count, display_value, entries, list, number, text};
-use super::tables::{self, ColumnAlign};
-use super::{OutputStyle, classes, format, plot, profile, report, titled_table};
+use super::{OutputStyle, classes, plot, profile, report, tables, titled_table};
 
 /// Maximum number of features in a table of coefficients, importances or cluster centers.
 const MAX_FEATURES: usize = 25;
@@ -69,11 +71,11 @@ pub fn model_card(manifest: &Value, result: &JobResult, style: &OutputStyle) -> 
     let (class_metrics, confusion) = (classes::per_class_metrics(result, style), classes::confusion_matrix(result, style));
     let sections = [
         Some(title),
-        super::analysis::leaderboard(result).map(|table| titled_table::render(&table, style)),
+        sheaf_report::content::analysis::leaderboard(result).map(|table| titled_table::render(&table, style)),
         metrics,
         class_metrics,
         confusion,
-        super::regression_summary::render_summary(result, style).or_else(|| coefficients_table(manifest, style)),
+        crate::render::report::render_summary(result, style).or_else(|| coefficients_table(manifest, style)),
         cluster_centers(manifest, style),
         importances_table(manifest, style),
         profile::profile_table(manifest, style),
@@ -93,7 +95,7 @@ fn model_properties(manifest: &Value, result: &JobResult, style: &OutputStyle) -
     let params = manifest.get("parameters").filter(|p| p.is_object()).map(format_exact).filter(|p| !p.is_empty());
     properties.push(("params".to_owned(), params.unwrap_or_else(|| "all defaults".to_owned())));
     properties.extend(classes::class_names(result).map(|names| ("classes".to_owned(), names)));
-    properties.extend(super::analysis::decision_properties(result));
+    properties.extend(sheaf_report::content::analysis::decision_properties(result));
     let aliases: Vec<String> = list(manifest, "aliases").iter().map(display_value).collect();
     if !aliases.is_empty() {
         properties.push(("aliases".to_owned(), aliases.join(", ")));
@@ -115,44 +117,6 @@ fn python_section(manifest: &Value, style: &OutputStyle) -> Option<String> {
     let packages = python["packages"].as_object()?.iter().map(|(name, version)| format!("{name} {}", format_exact(version)));
     properties.push(("packages".to_owned(), packages.collect::<Vec<_>>().join(", ")));
     Some(format!("{}\n{}", style.bold("Python"), tables::key_value_list(&properties, style)))
-}
-
-/// Returns a label and a formatted value for each of `keys` that is present and not null.
-fn labeled_values(value: &Value, keys: &[&str]) -> Vec<(String, String)> {
-    let labeled_value =
-        |key: &&str| value.get(*key).filter(|v| !v.is_null()).map(|v| ((*key).replace('_', " "), format_exact(v)));
-    keys.iter().filter_map(labeled_value).collect()
-}
-
-/// Formats a value without rounding. An object is written as in a job file, without the outer braces.
-fn format_exact(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Object(map) => format_entries(map),
-        other => to_yaml_flow(other),
-    }
-}
-
-fn format_entries(map: &serde_json::Map<String, Value>) -> String {
-    map.iter().map(|(key, value)| format!("{}: {}", to_yaml_scalar(key), to_yaml_flow(value))).collect::<Vec<_>>().join(", ")
-}
-
-/// Formats a value on one line in YAML flow style.
-fn to_yaml_flow(value: &Value) -> String {
-    match value {
-        Value::String(text) => to_yaml_scalar(text),
-        Value::Array(items) => format!("[{}]", items.iter().map(to_yaml_flow).collect::<Vec<_>>().join(", ")),
-        Value::Object(map) => format!("{{{}}}", format_entries(map)),
-        other => other.to_string(),
-    }
-}
-
-/// Formats a string as a YAML scalar, quoting it if YAML might parse it as something else.
-fn to_yaml_scalar(text: &str) -> String {
-    let is_plain = text.starts_with(|c: char| c.is_alphabetic() || c == '_')
-        && text.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c))
-        && !matches!(text, "true" | "false" | "null" | "True" | "False" | "Null" | "TRUE" | "FALSE" | "NULL");
-    if is_plain { text.to_owned() } else { Value::from(text).to_string() }
 }
 
 /// Renders the cluster centers with one row per feature.
@@ -250,16 +214,6 @@ fn importances_table(manifest: &Value, style: &OutputStyle) -> Option<String> {
     Some(text)
 }
 
-/// Returns the lineage entry for the model that training was warm-started from.
-fn warm_start_property(parent: &Value) -> Option<(String, String)> {
-    let name = match (text(parent, "name"), count(parent, "version")) {
-        (Some(name), Some(version)) => format!("{name}@{version}"),
-        _ => text(parent, "reference")?.to_owned(),
-    };
-    let hash: String = text(parent, "sha256")?.chars().take(12).collect();
-    Some(("warm start from".to_owned(), format!("{name} ({hash})")))
-}
-
 /// Renders the `lineage` section.
 fn lineage_section(manifest: &Value, result: &JobResult, style: &OutputStyle) -> Option<String> {
     let mut properties = lineage_properties(manifest, result);
@@ -267,27 +221,6 @@ fn lineage_section(manifest: &Value, result: &JobResult, style: &OutputStyle) ->
         *value = report::abbreviate_hash(value, style.width.saturating_sub(24));
     }
     (!properties.is_empty()).then(|| format!("{}\n{}", style.bold("lineage"), tables::key_value_list(&properties, style)))
-}
-
-/// Returns a model's lineage as pairs of label and value: its job, its data and its parent models.
-pub fn lineage_properties(manifest: &Value, result: &JobResult) -> Vec<(String, String)> {
-    let mut properties = labeled_values(manifest, &["job_id", "data_fingerprint", "code_version", "numeric_version", "artifact"]);
-    properties.extend(manifest.get("warm_start").and_then(warm_start_property));
-    properties.extend(
-        list(manifest, "parents").iter().filter_map(|parent| {
-            Some(("replaces".to_owned(), format!("{} as {}", text(parent, "model")?, text(parent, "alias")?)))
-        }),
-    );
-    properties.extend(result.trigger.clone().map(|trigger| ("trigger".to_owned(), trigger)));
-    if let Some(job) = manifest.get("job") {
-        properties.extend(labeled_values(job, &["seed", "split"]));
-        let tables = list(job, "tables").iter();
-        properties.extend(tables.filter_map(|t| Some((format!("table {}", text(t, "name")?), text(t, "path")?.to_owned()))));
-        let steps = list(job, "features").iter().filter_map(|step| text(step, "id"));
-        properties.push(("features".to_owned(), steps.collect::<Vec<_>>().join(", ")));
-    }
-    properties.retain(|(_, value)| !value.is_empty());
-    properties
 }
 
 #[cfg(test)]

@@ -12,9 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
+use sheaf_report::format;
 
 use super::escape::{escape_message, escape_value};
-use super::{OutputStyle, format, plot};
+use super::{OutputStyle, plot};
 
 /// Minimum interval between two log lines of a phase.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);

@@ -5,10 +5,12 @@
 
 use serde_json::{Value, json};
 use sheaf_proto::v1;
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
 
 use super::escape::escape_message;
 use super::jobs::{elide_middle, format_time_ago};
-use super::{ColumnAlign, OutputStyle, StatusMark, format, key_value_list, table};
+use super::{OutputStyle, StatusMark, key_value_list, table};
 
 /// Renders a list of queries.
 pub fn query_table(queries: &[v1::QuestionSummary], now_ms: u64, style: &OutputStyle) -> String {

@@ -7,12 +7,18 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use sheaf_records::job_result::{FoldMetric, JobResult, LimitResult, MetricValues, PREPARED_ROWS, ResultState, SCORED_ROWS};
+use sheaf_registry::job_result::{FoldMetric, JobResult, LimitResult, MetricValues, PREPARED_ROWS, ResultState, SCORED_ROWS};
+use sheaf_report::content::analysis::{
+    self, confidence_interval_tables, decision_properties, permutation_importance_table, slice_and_fairness_tables,
+};
+use sheaf_report::content::json_access::format_optional;
+use sheaf_report::content::monitoring::{describe_threshold, drift_tables};
+use sheaf_report::content::regression_summary::summary_tables;
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
 
 use super::escape::escape_value;
-use super::json_access::format_optional;
-use super::tables::{self, ColumnAlign};
-use super::{OutputStyle, StatusMark, analysis, checks, classes, format, plot, titled_table, wrap};
+use super::{OutputStyle, StatusMark, checks, classes, plot, tables, titled_table, wrap};
 use crate::cli::DEFAULT_STORE;
 
 /// Data splits in display order. Any others follow, sorted by name.
@@ -27,14 +33,7 @@ pub fn job_result(result: &JobResult, style: &OutputStyle) -> String {
 pub fn job_result_with_flags(result: &JobResult, flags: &str, style: &OutputStyle) -> String {
     // A monitoring job trains nothing, so its report has fewer sections.
     if result.monitor.as_ref().is_some_and(|observation| observation.source == "monitor") {
-        let sections = [
-            headline,
-            metrics_table,
-            analysis::analysis_sections,
-            checks::checks_section,
-            warnings_section,
-            super::monitoring::monitoring_section,
-        ];
+        let sections = [headline, metrics_table, analysis_sections, checks::checks_section, warnings_section, monitoring_section];
         let texts = sections.iter().filter_map(|section| section(result, style));
         return texts.chain(next_steps_section(result, flags, style)).collect::<Vec<_>>().join("\n");
     }
@@ -46,8 +45,8 @@ pub fn job_result_with_flags(result: &JobResult, flags: &str, style: &OutputStyl
         analysis::backtest_table(result).map(|table| titled_table::render(&table, style)),
         classes::per_class_metrics(result, style),
         classes::confusion_matrix(result, style),
-        analysis::analysis_sections(result, style),
-        super::monitoring::monitoring_section(result, style),
+        analysis_sections(result, style),
+        monitoring_section(result, style),
         thresholds_section(result, style),
         checks::checks_section(result, style),
         training_section(result, style),
@@ -323,6 +322,62 @@ pub fn store_option(result: &JobResult) -> String {
 pub fn shell_quote(word: &str) -> String {
     let is_safe = |c: char| c.is_alphanumeric() || "/._-:@+".contains(c);
     if word.chars().all(is_safe) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+/// Renders the decision threshold, confidence intervals, slices, fairness and feature importance for a terminal.
+pub(super) fn analysis_sections(result: &JobResult, style: &OutputStyle) -> Option<String> {
+    let decision = section(style, "decision rule", tables::key_value_list(&decision_properties(result), style));
+    let titled_tables = confidence_interval_tables(result)
+        .into_iter()
+        .chain(slice_and_fairness_tables(result))
+        .chain(permutation_importance_table(result));
+    decision
+        .into_iter()
+        .chain(titled_tables.map(|table| titled_table::render(&table, style)))
+        .reduce(|above, below| format!("{above}\n{below}"))
+}
+
+/// Maximum number of violations, and of notes, that are listed below an observation.
+const MAX_LINES: usize = 20;
+
+/// Renders the `monitor` section of a job result.
+fn monitoring_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
+    let observation = result.monitor.as_ref()?;
+    let line = |mark, text: String| format!("  {} {}\n", style.mark(mark), wrap(&text, style.width - 7, 7));
+    let mut lines: String = observation
+        .violations()
+        .take(MAX_LINES)
+        .map(|threshold| line(StatusMark::Fail, describe_threshold(observation, threshold)))
+        .collect();
+    lines.extend(observation.notes.iter().take(MAX_LINES).map(|note| line(StatusMark::Warn, note.clone())));
+    let check_count = observation.limits.len();
+    let passed_count = check_count - observation.violations().count();
+    lines.extend((passed_count > 0).then(|| {
+        line(
+            StatusMark::Pass,
+            format!("{} passed: {passed_count}", if passed_count == check_count { "all checks" } else { "other checks" }),
+        )
+    }));
+    Some(
+        drift_tables(observation)
+            .iter()
+            .map(|table| titled_table::render(table, style))
+            .chain(section(style, "monitoring checks", lines))
+            .collect::<Vec<_>>()
+            .join("\n"),
+    )
+}
+
+/// The maximum number of terms that are shown in a terminal.
+const MAX_TERMINAL_TERMS: usize = 100;
+
+/// Renders the summary for a terminal.
+pub(super) fn render_summary(result: &JobResult, style: &OutputStyle) -> Option<String> {
+    let warnings: Vec<_> = result.summary.as_ref()?.warnings.iter().map(|text| ("warning".to_owned(), text.clone())).collect();
+    let mut sections: Vec<String> =
+        summary_tables(result).iter().map(|table| titled_table::render_first(table, MAX_TERMINAL_TERMS, style)).collect();
+    sections.extend((!warnings.is_empty()).then(|| super::tables::key_value_list(&warnings, style)));
+    Some(sections.join("\n"))
 }
 
 #[cfg(test)]

@@ -3,9 +3,10 @@
 //! Numbers and timestamps are never truncated. Columns that do not fit are listed below the table. Control characters
 //! are escaped, so that data cannot move the cursor.
 
+use sheaf_report::table::ColumnAlign;
+
 use super::escape::escape_value;
-use super::tables::{self, ColumnAlign};
-use super::{OutputStyle, wrap};
+use super::{OutputStyle, tables, wrap};
 use crate::row_output::FormattedTable;
 
 /// Maximum width of a string column.

@@ -1,20 +1,10 @@
 //! Borderless text tables, laid out with `comfy_table` to fit the output width, and aligned key-value lists.
 
 use comfy_table::{Cell, CellAlignment, ColumnConstraint, ContentArrangement, Table, TableComponent, presets};
+use sheaf_report::table::ColumnAlign;
 
 use super::OutputStyle;
 use super::escape::{escape_message, escape_value};
-
-/// The alignment and wrapping of a table column.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ColumnAlign {
-    /// Left-aligned, for text.
-    Left,
-    /// Right-aligned, for numbers.
-    Right,
-    /// Left-aligned and never wrapped. Other columns shrink instead.
-    NoWrap,
-}
 
 /// Renders a table with a header row. Cells that do not fit are wrapped. The output ends with a newline.
 pub fn table(style: &OutputStyle, columns: &[(&str, ColumnAlign)], rows: &[Vec<String>]) -> String {

@@ -9,10 +9,11 @@
 //! * `waited_for {number: seconds}`, the time spent waiting for each straggler
 //! * `steps {count, wall_s, broadcast_s, compute_s, update_s, overhead_s}`
 
-use sheaf_records::job_result::{PhaseTiming, WorkerSkew, WorkerTiming};
+use sheaf_registry::job_result::{PhaseTiming, WorkerSkew, WorkerTiming};
+use sheaf_report::format;
+use sheaf_report::table::ColumnAlign;
 
-use super::tables::{self, ColumnAlign};
-use super::{OutputStyle, format, wrap};
+use super::{OutputStyle, tables, wrap};
 
 /// The activities of a worker, each with its name, its bar character in a terminal, and its bar character in plain
 /// text.

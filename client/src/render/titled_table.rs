@@ -1,7 +1,8 @@
 //! Terminal layout of a table with a title.
 
-use super::analysis::TitledTable;
-use super::tables::{ColumnAlign, table};
+use sheaf_report::table::{ColumnAlign, TitledTable};
+
+use super::tables::table;
 use super::{OutputStyle, wrap};
 
 /// Maximum number of rows of a table that are shown in a terminal.

@@ -2,15 +2,15 @@
 //!
 //! A trigger submits a job whenever its condition is met. Each such occasion is a firing.
 
-use sheaf_records::trigger::{TriggerFiring, TriggerStatus};
+use sheaf_report::table::ColumnAlign::{Left, NoWrap, Right};
+use sheaf_report::table::TitledTable;
+use sheaf_requests::trigger::{TriggerFiring, TriggerStatus};
 
-use super::analysis::TitledTable;
-use super::tables::ColumnAlign::{Left, NoWrap, Right};
 use super::{OutputStyle, key_value_list, titled_table};
 
 /// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp.
 fn format_time(ms: i64) -> String {
-    sheaf_records::format_rfc3339(ms.saturating_mul(1_000_000))
+    sheaf_storage::timestamp::format_rfc3339(ms.saturating_mul(1_000_000))
 }
 
 fn firing_state(firing: &TriggerFiring) -> String {

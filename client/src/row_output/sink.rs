@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
 use tempfile::NamedTempFile;
 
 use crate::error::CommandError;

@@ -17,7 +17,7 @@ use arrow::json::writer::{LineDelimited, Writer as JsonWriter};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
-use sheaf_dataflow::inspect::with_string_keys;
+use sheaf_dataset::inspect::with_string_keys;
 
 use super::{cast_columns, convert_to_utc, write_error};
 use crate::cli::RowFormat;

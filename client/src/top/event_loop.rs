@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyEventKind};
+use sheaf_errors::ExitReason;
 use sheaf_proto::v1;
-use sheaf_records::exit::ExitReason;
 use tokio::sync::mpsc;
 
 use super::dashboard::draw;

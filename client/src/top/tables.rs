@@ -3,11 +3,12 @@
 use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
 use sheaf_proto::v1;
+use sheaf_report::format;
 
 use super::screen::ScreenState;
 use super::snapshot::{ActivityTimes, JobRow, LogRow, WorkerRow};
 use crate::render::queries::stage_cells;
-use crate::render::{OutputStyle, format, plot};
+use crate::render::{OutputStyle, plot};
 
 /// The legend of the workers' activity bars.
 pub const LEGEND: &str = "▒ read  █ compute  ▓ merge  ░ wait";

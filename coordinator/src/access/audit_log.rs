@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::id::Millis;
 use sheaf_cluster::replicated_state::ClusterLogEntry;
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 use tracing::warn;
 
 use super::entries::{self, EntryChange, KeyValues};

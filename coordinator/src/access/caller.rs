@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use sheaf_consensus::RaftNode;
 use sheaf_runtime::auth::{AuthenticatedPeer, PeerRole};
 use tonic::{Request, Status};
 
@@ -10,7 +11,6 @@ use super::entries::{KeyValues, internal_status};
 use super::roles::{ALL_NAMESPACES, NamespaceRole, RoleGrants, get_grants};
 use super::tokens::{TokenRecord, find_token, invalid_token_status};
 use crate::clock::now;
-use crate::consensus::RaftNode;
 use crate::replicated_state::ReplicatedJobs;
 
 /// The interval at which an open stream checks that its caller still has access.

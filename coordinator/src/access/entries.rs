@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 use tonic::Status;
 
 use crate::clock::now;

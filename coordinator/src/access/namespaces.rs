@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 use tonic::Status;
 
 use super::audit_log::{AuditAction, AuditEvent, build_detailed_change};

@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 use tonic::Status;
 
 use super::audit_log::{AuditAction, AuditEvent, build_detailed_change};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::id::Millis;
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 use tonic::Status;
 
 use super::audit_log::{AuditAction, AuditEvent, build_detailed_change};

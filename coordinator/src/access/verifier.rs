@@ -4,6 +4,7 @@
 //! replica may lag behind. It therefore rejects only a token that it knows to be revoked or expired, and redirects every
 //! other caller that it cannot accept to the leader.
 
+use sheaf_consensus::{Leadership, RaftNode};
 use sheaf_runtime::api_token::ApiToken;
 use sheaf_runtime::auth::{TokenAccess, TokenVerifier, VerifiedToken};
 use sheaf_runtime::leader::not_leader_status;
@@ -14,7 +15,6 @@ use super::entries::internal_status;
 use super::roles::get_grants;
 use super::tokens::{find_token, invalid_token_status};
 use crate::clock::now;
-use crate::consensus::{Leadership, RaftNode};
 use crate::replicated_state::ReplicatedJobs;
 
 /// Verifies API tokens for the server of one role, and identifies their [`Caller`].

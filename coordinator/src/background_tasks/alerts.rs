@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use sheaf_records::alert::WebhookAlert;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::observation::ObservationLog;
-use sheaf_runtime::webhook::DeliveryError;
+use sheaf_alerts::alert::WebhookAlert;
+use sheaf_alerts::webhook::DeliveryError;
+use sheaf_errors::ExecutionError;
+use sheaf_registry::observation::ObservationLog;
 use tokio::sync::Mutex;
 use tracing::{error, info};
 

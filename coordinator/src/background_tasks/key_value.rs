@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sheaf_cluster::replicated_state::ClusterLogEntry;
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 
 use crate::clock::now;
 use crate::context::CoordinatorContext;

@@ -12,15 +12,14 @@ mod triggers;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use sheaf_records::error::ExecutionError;
-use sheaf_records::gc::{GcSummary, RetentionPolicy, collect_garbage};
-use sheaf_runtime::webhook::AlertWebhook;
+use sheaf_alerts::webhook::AlertWebhook;
+use sheaf_errors::ExecutionError;
 use tracing::{info, warn};
 
-pub use triggers::TriggerManager;
-
 use crate::context::CoordinatorContext;
+use crate::gc::{GcSummary, RetentionPolicy, collect_garbage};
 use crate::{driver, tenancy};
+pub use triggers::TriggerManager;
 
 /// The time between two evaluations of the triggers.
 const TRIGGER_INTERVAL: Duration = Duration::from_secs(1);

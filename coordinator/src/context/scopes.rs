@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use sheaf_cluster::id::JobId;
-use sheaf_records::documents::DocumentStore;
-use sheaf_records::registry::ModelRegistry;
+use sheaf_registry::models::ModelRegistry;
+use sheaf_storage::documents::DocumentStore;
 
 use super::CoordinatorContext;
 use crate::plan_cache::JobPlanCache;

@@ -4,20 +4,20 @@
 //! cross-validation, the pooled out-of-fold predictions.
 
 use serde::{Deserialize, Serialize};
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::custom_metrics::CustomMetricPlan;
 use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::FeaturePipeline;
+use sheaf_errors::{ExecutionError, LearnError};
 use sheaf_job::Job;
-use sheaf_learn::algorithm::{LearnError, MergeablePartial as _};
 use sheaf_learn::decision::calibration::ProbabilityCalibration;
 use sheaf_learn::decision::scores::ScoreDistribution;
 use sheaf_learn::decision::threshold::{ChosenThreshold, ThresholdCriterion};
 use sheaf_learn::decision::{DEFAULT_THRESHOLD, with_calibration_and_threshold};
 use sheaf_learn::model::Model;
-use sheaf_learn::shard::DataSplit;
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_result::DecisionRule;
+use sheaf_learn_core::shard::DataSplit;
+use sheaf_numeric::partial::MergeablePartial as _;
+use sheaf_registry::job_result::DecisionRule;
 
 use super::JobDriver;
 use super::evaluation_requests::{EvaluatedModel, EvaluationData};

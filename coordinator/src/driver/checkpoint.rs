@@ -18,12 +18,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::id::{JobId, StageId};
 use sheaf_cluster::replicated_state::{CheckpointLocation, CheckpointRecord, ClusterLogEntry, MAX_INLINE_CHECKPOINT_BYTES};
-use sheaf_learn::algorithm::ProgressMetric;
-use sheaf_records::NUMERIC_VERSION;
-use sheaf_records::canonical_json::hash_bytes;
-use sheaf_records::documents::join;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::retry;
+use sheaf_errors::ExecutionError;
+use sheaf_learn_core::algorithm::ProgressMetric;
+use sheaf_numeric::canonical_json::hash_bytes;
+use sheaf_numeric::version::NUMERIC_VERSION;
+use sheaf_storage::documents::join;
+use sheaf_storage::retry;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -81,7 +81,7 @@ pub async fn load(context: &CoordinatorContext, job: &JobId, record: &Checkpoint
         CheckpointLocation::Object { hash: name, .. } => {
             let location = location(context, job, name);
             let bytes = retry::with_store_retries(|| context.stores.get(&location)).await;
-            let bytes = bytes.map_err(|e| sheaf_records::error::format_error_chain(&e))?;
+            let bytes = bytes.map_err(|e| sheaf_errors::format_error_chain(&e))?;
             if !matches_name(&bytes, name) {
                 return Err(format!("{location} is corrupt: its content does not match its hash"));
             }
@@ -146,7 +146,7 @@ impl CheckpointWriter {
             let name = format!("{}-{}-{}", hash_bytes(&bytes), self.stage.number, self.context.epoch);
             let location = location(&self.context, &self.stage.job, &name);
             let result = retry::with_store_retries(|| self.context.stores.put_atomic(&location, bytes.clone())).await;
-            result.map_err(|e| CheckpointError::Store(sheaf_records::error::format_error_chain(&e)))?;
+            result.map_err(|e| CheckpointError::Store(sheaf_errors::format_error_chain(&e)))?;
             crash::crash_point("after-checkpoint-object");
             (CheckpointLocation::Object { hash: name.clone(), bytes: size as u64 }, Some(name))
         };

@@ -3,14 +3,16 @@
 //! The driver first prepares any other tables that the checks read. It then computes the statistics, evaluates each
 //! check, and fetches example rows for failed checks.
 
-use sheaf_dataflow::checks::{self, CheckContext, CheckOutcome, CheckSource, PlannedChecks};
-use sheaf_dataflow::dataset::Dataset;
-use sheaf_dataflow::plan::{self, plan};
+use sheaf_dataflow::checks::{self, CheckContext, CheckSource, PlannedChecks};
+use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::time_quantiles;
+use sheaf_dataset::Dataset;
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::ExecutionError;
 use sheaf_job::checks::no_look_ahead::LookAheadCheck;
+use sheaf_job::checks::outcome::CheckOutcome;
 use sheaf_job::{CheckSeverity, Job};
-use sheaf_learn::statistics::examples::ExamplesOutput;
-use sheaf_records::error::ExecutionError;
+use sheaf_statistics::examples::ExamplesOutput;
 
 use super::{DatasetRole, JobDriver, phases};
 
@@ -21,7 +23,7 @@ const MAX_CHECKS_WITH_EXAMPLES: usize = 10;
 pub async fn run(
     driver: &mut JobDriver,
     job: &Job,
-    planned: &plan::DatasetPlan,
+    planned: &DatasetPlan,
     dataset: &Dataset,
 ) -> Result<Vec<CheckOutcome>, ExecutionError> {
     if job.checks.is_empty() {
@@ -73,7 +75,7 @@ async fn find_replay_dates(
     driver: &mut JobDriver,
     job: &Job,
     look_ahead: &LookAheadCheck,
-    planned: &plan::DatasetPlan,
+    planned: &DatasetPlan,
     dataset: &Dataset,
 ) -> Result<Vec<i64>, ExecutionError> {
     if let Some(dates) = driver.enter_phase("look for dates", "").await? {

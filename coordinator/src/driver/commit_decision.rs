@@ -7,7 +7,7 @@
 
 use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 use tokio::sync::{oneshot, watch};
 
 use super::JobDriver;

@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::{ClusterLogEntry, FailKind, JobOutcome, JobRecord, JobState};
-use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
-use sheaf_records::documents::join;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind, truncate_message};
-use sheaf_records::gc_roots::{ROOTS_FILE, RUNNING_FILE};
-use sheaf_records::retry;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind, truncate_message};
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
+use sheaf_storage::documents::join;
+use sheaf_storage::gc_roots::{ROOTS_FILE, RUNNING_FILE};
+use sheaf_storage::retry;
 use tracing::{error, info, warn};
 
 use super::DriverOutput;

@@ -5,17 +5,18 @@
 
 use serde_json::{Value, json};
 use sheaf_dataflow::custom_metrics::CustomMetricPlan;
-use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest};
-use sheaf_dataflow::plan::DatasetPlan;
+use sheaf_dataset::Dataset;
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::ExecutionError;
 use sheaf_job::Job;
 use sheaf_learn::decision::scores;
 use sheaf_learn::metrics::model_assessment::{self, AssessmentSpec};
-use sheaf_learn::model::{Model, PredictionTask};
-use sheaf_learn::program::ProgramSpec;
-use sheaf_learn::shard::DataSplit;
-use sheaf_records::error::ExecutionError;
+use sheaf_learn::model::Model;
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_learn_core::shard::DataSplit;
+use sheaf_model_spec::task::PredictionTask;
 
 /// The prepared rows of a job, with the job's custom metrics planned against them.
 pub struct EvaluationData<'a> {

@@ -3,10 +3,10 @@
 //! The job's rows are prepared and checked, and the model is evaluated, monitored or used for scoring. Nothing is
 //! trained or published.
 
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::ExistingModelJob;
-use sheaf_records::job_result::{ModelIdentity, ResultState};
+use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_errors::ExecutionError;
+use sheaf_registry::job_result::{ModelIdentity, ResultState};
+use sheaf_requests::job_request::ExistingModelJob;
 
 use super::evaluation_requests::EvaluationData;
 use super::run::{self, JobReportBuilder};

@@ -4,17 +4,17 @@
 use serde_json::json;
 use sheaf_dataflow::custom_metrics::CustomMetricPlan;
 use sheaf_dataflow::encoding::AuxiliaryColumn;
-use sheaf_job::features::schema::suggest_name;
-use sheaf_job::{ExplanationSpec, Job, JobError};
+use sheaf_errors::suggest::suggest_name;
+use sheaf_errors::{ExecutionError, JobError};
+use sheaf_job::{ExplanationSpec, Job};
 use sheaf_learn::explain::dependence::{self, PartialDependence, partial_dependence};
 use sheaf_learn::explain::sample::{self, RowSample};
 use sheaf_learn::metrics::MetricDefinition;
 use sheaf_learn::metrics::intervals::mean_and_std_dev;
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, AssessmentSpec, CaseMetrics};
-use sheaf_learn::model::PredictionTask;
-use sheaf_learn::shard::{DataSplit, EncodedSchema};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_result::{ModelExplanation, PermutationImportance};
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_registry::job_result::{ModelExplanation, PermutationImportance};
 
 use super::JobDriver;
 use super::evaluation_requests::{EvaluatedModel, EvaluationData, build_fit_request};

@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::pipeline::FeaturePipeline;
+use sheaf_errors::ExecutionError;
 use sheaf_job::{FOLDS, Job, SplitSpec, TrainSpec, format_time};
 use sheaf_learn::metrics::intervals::mean_and_std_dev;
-use sheaf_learn::shard::DataSplit;
-use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_result::{CrossValidation, FoldMetric, JobResult, MetricValues, NullableField};
+use sheaf_learn_core::shard::DataSplit;
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
+use sheaf_registry::job_result::{CrossValidation, FoldMetric, JobResult, MetricValues, NullableField};
 
 use super::JobDriver;
 use super::evaluation_requests::EvaluationData;

@@ -1,10 +1,11 @@
 //! Data leakage warnings. The heuristics use statistics that the job has already computed, and read no rows.
 
-use sheaf_job::{ColumnRoles, Job, SplitSpec};
+use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_job::{Job, SplitSpec};
 use sheaf_learn::metrics::{MetricsOutput, imbalance_robust_metrics};
-use sheaf_learn::shard::DataSplit;
-use sheaf_learn::statistics::profile::ColumnProfile;
-use sheaf_records::artifact::ModelArtifact;
+use sheaf_learn_core::shard::DataSplit;
+use sheaf_statistics::profile::ColumnProfile;
+use sheaf_table_spec::ColumnRoles;
 
 use super::folds::FoldResults;
 use super::model_analysis;

@@ -32,9 +32,6 @@ mod user_code;
 mod write_output;
 mod write_section;
 
-pub use completion::clean_up_ended_jobs;
-pub use write_output::file_boundaries;
-
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -47,30 +44,33 @@ use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::id::{JobId, StageId};
 use sheaf_cluster::replicated_state::{CheckpointRecord, ClusterLogEntry, CommitDecision, JobRecord};
 use sheaf_cluster::stage::StagePlan;
+use sheaf_dataflow::blobs::BlobLocations;
+use sheaf_dataflow::stage_spec::{StageSpecWriter, StageSpecification};
+use sheaf_errors::ExecutionError;
 use sheaf_job::Job;
-use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
-use sheaf_records::blobs::BlobLocations;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::gc_roots::{RUNNING_FILE, RunningMarker};
-use sheaf_records::job_request::{JobRequest, ModelId};
-use sheaf_records::job_result::JobResult;
-use sheaf_records::stage_spec::{StageSpecWriter, StageSpecification};
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
+use sheaf_registry::job_result::JobResult;
+use sheaf_registry::models::ModelId;
+use sheaf_requests::job_request::JobRequest;
+use sheaf_storage::gc_roots::{RUNNING_FILE, RunningMarker};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{Instrument as _, debug, error_span, info, warn};
-
-use crate::clock::now;
-use crate::context::CoordinatorContext;
-use crate::event_loop::{DriverCommand, DriverStopReason, FinishedStage, LoopInput, StageLaunch};
-use crate::stage_aggregator::{ResumePoint, start_aggregator};
-use crate::stage_timings::StageTimings;
-use crate::{crash, tenancy};
 
 use self::checkpoint::CheckpointWriter;
 use self::commit_decision::StopGate;
 use self::journal::{JournaledPhase, PhaseJournal};
 use self::write_output::StagedOutput;
+use crate::clock::now;
+use crate::context::CoordinatorContext;
+use crate::event_loop::{DriverCommand, DriverStopReason, FinishedStage, LoopInput, StageLaunch};
+use crate::stage_aggregator::{ResumePoint, start_aggregator};
 use crate::stage_progress::{CheckpointSchedule, StagePosition};
+use crate::stage_timings::StageTimings;
+use crate::{crash, tenancy};
+pub use completion::clean_up_ended_jobs;
+pub use write_output::file_boundaries;
 
 /// The number of stage numbers reserved for each phase.
 const STAGES_PER_PHASE: u32 = 10_000;
@@ -299,7 +299,7 @@ impl JobDriver {
 
     /// Returns the location of the files that are removed when the job ends.
     fn temporary_directory(&self) -> String {
-        sheaf_records::documents::join(&self.context.store_root, &format!("jobs/{}/prepared", self.job))
+        sheaf_storage::documents::join(&self.context.store_root, &format!("jobs/{}/prepared", self.job))
     }
 
     /// Returns the directory for materialized shards, relative to the store root.

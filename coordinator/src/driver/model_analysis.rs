@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
-use sheaf_job::{Job, JobError, MetricThreshold};
+use sheaf_errors::{ExecutionError, JobError};
+use sheaf_job::{Job, MetricThreshold};
 use sheaf_learn::metrics::MetricsOutput;
 use sheaf_learn::metrics::fairness::{FairnessGroups, GroupMetrics, REQUIRED_GROUP_METRICS};
 use sheaf_learn::metrics::intervals::{MetricDifference, percentile_interval};
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, CaseMetrics, SliceValues};
-use sheaf_learn::shard::DataSplit;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::ModelId;
-use sheaf_records::job_result::{BaselineComparison, ConfidenceIntervals, JobResult, SliceMetrics};
+use sheaf_learn_core::shard::DataSplit;
+use sheaf_registry::job_result::{BaselineComparison, ConfidenceIntervals, JobResult, SliceMetrics};
+use sheaf_registry::models::ModelId;
 
 use super::JobDriver;
 use super::evaluation_requests::{EvaluatedModel, EvaluationData};

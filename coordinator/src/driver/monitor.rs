@@ -1,17 +1,18 @@
 //! Model monitoring: compares production rows with the training profile to detect drift, and evaluates the model on
 //! those that have labels.
 
-use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::output_rows::OutputRows;
-use sheaf_dataflow::plan::{DatasetPlan, plan};
+use sheaf_dataflow::plan::plan;
+use sheaf_dataset::Dataset;
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::ExecutionError;
 use sheaf_job::Job;
-use sheaf_learn::drift::DriftCounts;
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::ExistingModelJob;
-use sheaf_records::job_result::{JobResult, LimitResult, MetricValues, ResultState};
-use sheaf_records::observation::{LABELED_SUBJECT, MonitoringObservation, ThresholdCheck};
+use sheaf_registry::job_result::{JobResult, LimitResult, MetricValues, ResultState};
+use sheaf_registry::observation::{LABELED_SUBJECT, MonitoringObservation, ThresholdCheck};
+use sheaf_requests::job_request::ExistingModelJob;
 use sheaf_score::drift_monitor::{self, DriftMonitor};
+use sheaf_statistics::drift::DriftCounts;
 
 use super::run::{self, JobReportBuilder};
 use super::{DatasetRole, DriverOutput, JobDriver, evaluation_requests, phases, thresholds, write_output};

@@ -8,17 +8,19 @@ use std::collections::BTreeSet;
 
 use serde::de::DeserializeOwned;
 use sheaf_cluster::stage::StagePlan;
-use sheaf_dataflow::dataset::{CountOutcome, Dataset};
 use sheaf_dataflow::pipeline::FitRequest;
-use sheaf_dataflow::plan::{DatasetPlan, MATERIALIZED_SPLIT_WARNING, RequiredPass};
-use sheaf_dataflow::query::QueryProgress;
-use sheaf_dataflow::read_options::without_nested_training_types;
+use sheaf_dataflow::plan::{MATERIALIZED_SPLIT_WARNING, without_nested_training_types};
+use sheaf_dataflow::stage_spec::{StageSpecification, decode_outputs};
+use sheaf_dataset::Dataset;
+use sheaf_dataset::descriptor::CountOutcome;
+use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
+use sheaf_dataset::query::QueryProgress;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job::Job;
-use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use sheaf_query::{PrepareQueryOptions, StageState};
-use sheaf_records::documents::join;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_records::stage_spec::{StageSpecification, decode_outputs};
+use sheaf_storage::documents::join;
 use sheaf_storage::error::DataError;
 
 use super::JobDriver;

@@ -1,10 +1,11 @@
 //! Distributed batch prediction, for a standalone prediction request or the `predict` section of a job.
 
+use sheaf_errors::ExecutionError;
 use sheaf_job::{Job, PredictSection};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::{ModelId, PredictRequest, predict_request_for_section};
-use sheaf_records::job_result::{JobResult, NullableField, PhaseDuration, SCORED_ROWS};
-use sheaf_records::observation::MonitoringObservation;
+use sheaf_registry::job_result::{JobResult, NullableField, PhaseDuration, SCORED_ROWS};
+use sheaf_registry::models::ModelId;
+use sheaf_registry::observation::MonitoringObservation;
+use sheaf_requests::job_request::{PredictRequest, predict_request_for_section};
 use sheaf_score::drift_monitor::{self, DriftMonitor};
 
 use super::write_output::{self, OutputDestination, WrittenOutput};

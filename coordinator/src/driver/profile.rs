@@ -6,18 +6,19 @@
 use std::collections::HashMap;
 
 use serde_json::json;
-use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::FitRequest;
-use sheaf_dataflow::plan::DatasetPlan;
 use sheaf_dataflow::training_profile;
+use sheaf_dataset::Dataset;
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::ExecutionError;
 use sheaf_job::Job;
-use sheaf_learn::program::ProgramSpec;
-use sheaf_learn::statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler};
-use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::profile::TrainingProfile;
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
+use sheaf_registry::profile::TrainingProfile;
+use sheaf_statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler};
 
 use super::{JobDriver, phases};
 

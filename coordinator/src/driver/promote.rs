@@ -3,13 +3,12 @@
 //! `publish.alias` is set unconditionally. The alias in `publish.promote` moves only if the new model (the challenger)
 //! is significantly better than its current holder (the champion).
 
+use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_errors::ExecutionError;
 use sheaf_job::{Job, PromotionRule};
 use sheaf_learn::metrics::intervals::MetricDifference;
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::ModelId;
-use sheaf_records::job_result::{self, PromotionResult};
-use sheaf_records::registry::{AliasChangeReason, ModelRegistry};
+use sheaf_registry::job_result::{self, PromotionResult};
+use sheaf_registry::models::{AliasChangeReason, ModelId, ModelRegistry};
 use sheaf_sql::sql::prepare_diff::first_changed_column;
 
 use super::JobDriver;

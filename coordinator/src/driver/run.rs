@@ -8,44 +8,44 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sheaf_dataflow::checks::CheckOutcome;
-use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest, PipelineFitter, expand_auto, profile_warnings};
-use sheaf_dataflow::plan::DatasetPlan;
-use sheaf_dataflow::read_options;
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_dataset::{Dataset, read_options};
+use sheaf_errors::ExecutionError;
+use sheaf_job::checks::outcome::CheckOutcome;
 use sheaf_job::{CheckSeverity, ExportFormat, Job, PublishSpec, TrainSpec};
-use sheaf_learn::algorithm::ProgressMetric;
 use sheaf_learn::algorithms::glm::summary;
 use sheaf_learn::algorithms::glm::summary_table::RegressionSummary;
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::metrics::MetricsOutput;
-use sheaf_learn::model::{FitResult, Model, PredictionTask};
-use sheaf_learn::program::ProgramSpec;
+use sheaf_learn::model::{FitResult, Model};
 use sheaf_learn::registry;
-use sheaf_learn::shard::{EncodedSchema, FeatureKind};
-use sheaf_learn::statistics::moments::ColumnMoments;
-use sheaf_learn::statistics::profile::{ColumnProfile, ProfileOutput};
-use sheaf_learn::trees::importance::FeatureImportance;
-use sheaf_learn::user_code::list_raw_columns;
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::ModelId;
-use sheaf_records::job_result::{
+use sheaf_learn_core::algorithm::ProgressMetric;
+use sheaf_learn_core::model_kind::FeatureImportance;
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_learn_core::shard::{EncodedSchema, FeatureKind};
+use sheaf_model_interop::onnx;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::user_code::list_raw_columns;
+use sheaf_registry::job_result::{
     DecisionRule, FeatureRanking, JobResult, LimitResult, ModelExplanation, ModelIdentity, NullableField, PREPARED_ROWS,
     PromotionResult, RankingCriterion, RecipeStep, ResultState, TrainingRecipe, TrainingSummary, TuningSummary,
 };
-use sheaf_records::onnx;
-use sheaf_records::registry::{ExportedFile, ModelRecord};
+use sheaf_registry::models::{ExportedFile, ModelId, ModelRecord};
+use sheaf_statistics::moments::ColumnMoments;
+use sheaf_statistics::profile::{ColumnProfile, ProfileOutput};
 
 use super::evaluation_requests::{EvaluatedModel, EvaluationData, build_fit_request};
 use super::folds::{self, FoldResults};
 use super::model_analysis::{self, ModelAnalysis};
 use super::stage_runner::StageRunner;
+use super::tune;
 use super::tune::stacking::{self, StackedTrial};
 use super::{
     DriverOutput, JobDriver, calibration, checks, explain, leakage, phases, predict, profile, promote, split, thresholds,
-    timing_report, tune, user_code, write_section,
+    timing_report, user_code, write_section,
 };
 use crate::crash;
 use crate::validate::output_sections::scoring_job;
@@ -531,7 +531,7 @@ async fn publish(
         sha256: report.sha256.clone(),
         artifact: artifact_hash,
         job_id: driver.job.0.clone(),
-        created: sheaf_records::format_rfc3339(driver.now_ns),
+        created: sheaf_storage::timestamp::format_rfc3339(driver.now_ns),
         job: job.clone(),
         data_fingerprint: report.data_fingerprint.clone(),
         numeric_version: artifact.numeric_version,

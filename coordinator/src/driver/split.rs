@@ -1,13 +1,14 @@
 //! Train/test splits that depend on the data: time boundaries, stratification cut points, and the assignment of groups
 //! to folds.
 
-use sheaf_dataflow::dataset::Dataset;
-use sheaf_dataflow::plan::DatasetPlan;
 use sheaf_dataflow::{group_folds, stratification, time_quantiles};
-use sheaf_job::features::FeatureType;
+use sheaf_dataset::Dataset;
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::ExecutionError;
 use sheaf_job::{GroupFolds, Job, SplitSpec, Stratification, TimeSplit, format_time};
-use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
-use sheaf_records::error::ExecutionError;
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
+use sheaf_table_spec::feature_type::FeatureType;
 
 use super::{JobDriver, phases};
 

@@ -7,9 +7,9 @@
 use std::time::Instant;
 
 use serde::de::DeserializeOwned;
-use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::pipeline::FitRequest;
-use sheaf_records::error::ExecutionError;
+use sheaf_dataset::Dataset;
+use sheaf_errors::ExecutionError;
 
 use super::{JobDriver, phases};
 use crate::stage_timings::StageTimings;

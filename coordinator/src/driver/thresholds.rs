@@ -4,7 +4,7 @@
 use sheaf_job::{BaselineModel, Job, MetricThreshold};
 use sheaf_learn::metrics::model_assessment::SliceValues;
 use sheaf_learn::metrics::{canonical_name, fairness};
-use sheaf_records::job_result::LimitResult;
+use sheaf_registry::job_result::LimitResult;
 
 use super::model_analysis::{ModelAnalysis, SplitAnalysis};
 use super::run::JobReportBuilder;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_records::job_result::{PhaseTiming, StepTiming, WorkerSkew, WorkerTiming};
+use sheaf_registry::job_result::{PhaseTiming, StepTiming, WorkerSkew, WorkerTiming};
 
 use crate::stage_timings::{StageTimings, StepTotals, WorkerStageTimings};
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 use serde::Deserialize;
 use sheaf_cluster::stage::StagePlan;
 use sheaf_cluster::{SchedulerEvent, WaitReason, WorkerCapabilities, WorkerRequirement};
+use sheaf_dataflow::artifact::{ModelArtifact, PythonProvenance};
+use sheaf_dataflow::stage_spec::StageSpecification;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job::Job;
-use sheaf_learn::user_code::{ComputeDevice, UserCodeScope};
-use sheaf_records::artifact::{ModelArtifact, PythonProvenance};
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_records::job_request::ModelId;
-use sheaf_records::stage_spec::StageSpecification;
+use sheaf_model_spec::user_code::{ComputeDevice, UserCodeScope};
+use sheaf_registry::models::ModelId;
 
 use super::{JobDriver, phases};
 use crate::event_loop::LoopInput;

@@ -1,14 +1,14 @@
 //! Intermediate outputs requested by a job's `write` section: the prepared rows and the feature matrix.
 
-use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::matrix::FeatureMatrixSpec;
 use sheaf_dataflow::output_rows::OutputRows;
 use sheaf_dataflow::pipeline::{FeaturePipeline, PipelineFitter};
-use sheaf_dataflow::plan::DatasetPlan;
 use sheaf_dataflow::split::SplitRule;
+use sheaf_dataset::Dataset;
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::ExecutionError;
 use sheaf_job::Job;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::output_owner;
+use sheaf_requests::job_request::output_owner;
 
 use super::JobDriver;
 use super::run::JobReportBuilder;

@@ -3,8 +3,9 @@
 use sheaf_cluster::id::{JobId, StageId};
 use sheaf_cluster::replicated_state::FailKind;
 use sheaf_cluster::{SchedulingNote, SchedulingNoteKind};
-use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use tracing::{info, warn};
 
 use super::EventLoop;

@@ -11,11 +11,11 @@ use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::coverage::ShardBlock;
 use sheaf_cluster::id::{FencingToken, JobId, StageId, Step, WorkerId};
 use sheaf_cluster::stage::StagePlan;
-use sheaf_learn::algorithm::ProgressMetric;
-use sheaf_learn::program::reduce_scatter::ExchangePlan;
+use sheaf_dataflow::stage_spec::StageSpecification;
+use sheaf_errors::ExecutionError;
+use sheaf_learn_core::algorithm::ProgressMetric;
+use sheaf_learn_core::program::reduce_scatter::ExchangePlan;
 use sheaf_proto::v1;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::stage_spec::StageSpecification;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::KeyedPayload;

@@ -8,8 +8,9 @@
 use bytes::Bytes;
 use sheaf_cluster::exchange::{ExchangeCommand, ExchangeMessage};
 use sheaf_cluster::id::{StageId, WorkerId};
-use sheaf_learn::program::reduce_scatter::{ExchangeResources, ShuffleCapacity};
-use sheaf_proto::v1::{self, join_cluster_response::Command as WireCommand};
+use sheaf_learn_core::program::reduce_scatter::{ExchangeResources, ShuffleCapacity};
+use sheaf_proto::v1;
+use sheaf_proto::v1::join_cluster_response::Command as WireCommand;
 use sheaf_runtime::broadcast::compute_transient_key;
 
 use super::{EventLoop, MAX_INLINE_BYTES, to_proto_ranges};

@@ -1,6 +1,7 @@
 //! Prometheus metrics for the background tasks.
 
-use sheaf_runtime::metrics::{CounterMetric, DynamicLabelFamily, MetricsRegistry, ModelMonitorGauges};
+use sheaf_alerts::gauges::ModelMonitorGauges;
+use sheaf_runtime::metrics::{CounterMetric, DynamicLabelFamily, MetricsRegistry};
 
 /// The metrics of triggers, alerts and monitored models.
 pub struct BackgroundTaskMetrics {

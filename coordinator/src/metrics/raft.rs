@@ -2,9 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use sheaf_consensus::RaftStatistics;
 use sheaf_runtime::metrics::{CounterMetric, GaugeMetric, MetricsRegistry};
-
-use crate::consensus::RaftStatistics;
 
 /// The metrics of this member's role in its group.
 pub(super) struct RaftRoleMetrics {

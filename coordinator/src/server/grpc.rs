@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use sheaf_consensus::{ConsensusLog, RaftNode};
+use sheaf_errors::format_error_chain;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::member_service_server::MemberServiceServer;
 use sheaf_proto::v1::raft_service_server::RaftServiceServer;
-use sheaf_records::error::format_error_chain;
 use sheaf_runtime::auth::{AuthLayer, AuthMethod};
 use sheaf_runtime::connect::server_builder;
 use sheaf_runtime::leader::not_leader_status;
@@ -27,7 +28,6 @@ use tonic::service::Routes;
 use tracing::{debug, error};
 
 use crate::access::ReplicatedTokenVerifier;
-use crate::consensus::{ConsensusLog, RaftNode};
 use crate::context::CoordinatorContext;
 use crate::health::CoordinatorHealth;
 use crate::replicated_state::ReplicatedJobs;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use sheaf_consensus::{ConsensusError, ConsensusLog, RaftNode};
 use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -15,7 +16,6 @@ use super::CoordinatorOptions;
 use super::grpc::{GrpcEndpoint, RoleServer};
 use super::term::{LeaderTerm, PreparedTerm};
 use crate::admin::TermHandles;
-use crate::consensus::{ConsensusError, ConsensusLog, RaftNode};
 use crate::health::CoordinatorHealth;
 use crate::metrics::CoordinatorMetrics;
 use crate::replicated_state::ReplicatedJobs;

@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use sheaf_cluster::id::{Millis, Term};
 use sheaf_cluster::replicated_state::{ClusterLogEntry, JobState};
 use sheaf_cluster::{SchedulerEvent, SchedulerStateMachine, SchedulingOptions};
+use sheaf_consensus::{ConsensusError, ConsensusLog};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::access_service_server::AccessServiceServer;
 use sheaf_proto::v1::data_service_server::DataServiceServer;
@@ -20,10 +21,10 @@ use sheaf_proto::v1::query_service_server::QueryServiceServer;
 use sheaf_proto::v1::trigger_service_server::TriggerServiceServer;
 use sheaf_proto::v1::worker_service_server::WorkerServiceServer;
 use sheaf_query::DistributedQueryRunner;
-use sheaf_records::documents::DocumentStore;
-use sheaf_records::registry::ModelRegistry;
+use sheaf_registry::models::ModelRegistry;
 use sheaf_runtime::connect::ClusterPeers;
 use sheaf_score::sql_models::attach_models;
+use sheaf_storage::documents::DocumentStore;
 use sheaf_storage::stores::StoreRegistry;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::mpsc;
@@ -37,7 +38,6 @@ use crate::access::audit_log;
 use crate::admin::TermHandles;
 use crate::background_tasks::{self, TriggerManager};
 use crate::clock::now;
-use crate::consensus::{ConsensusError, ConsensusLog};
 use crate::context::CoordinatorContext;
 use crate::event_loop::{EventLoop, LoopInput, channel};
 use crate::fencing::fence_stores;
@@ -209,7 +209,7 @@ impl LeaderServices {
         let models = ModelServiceImpl { context: context.clone(), upload_slots: upload_slots.clone() };
         let data = DataServiceImpl { context: context.clone(), workers: Arc::clone(&schema_pool), upload_slots };
         // Workers must report the same self-test hash to join, which ensures bit-for-bit identical results.
-        let kernel_hash = sheaf_learn::kernels::self_test();
+        let kernel_hash = sheaf_learn_core::kernels::self_test();
         let workers =
             WorkerServiceImpl { context: context.clone(), kernel_hash, assembler: PartialAssembler::default(), schema_pool };
         let workers = WorkerServiceServer::new(workers)

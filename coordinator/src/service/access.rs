@@ -4,8 +4,9 @@
 
 use std::time::Duration;
 
-use sheaf_proto::v1::{self, access_service_server::AccessService};
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
+use sheaf_proto::v1;
+use sheaf_proto::v1::access_service_server::AccessService;
 use tonic::{Request, Response, Status};
 
 use crate::access::audit_log::{self, AuditRecord};

@@ -2,7 +2,9 @@
 //!
 //! Changes and backups are for cluster administrators, and are recorded in the audit log.
 
-use sheaf_proto::v1::{self, member_service_server::MemberService};
+use sheaf_consensus::{ConsensusError, RaftNode};
+use sheaf_proto::v1;
+use sheaf_proto::v1::member_service_server::MemberService;
 use sheaf_runtime::connect::split_addresses;
 use sheaf_runtime::leader::not_leader_status;
 use tonic::{Request, Response, Status};
@@ -10,7 +12,6 @@ use tracing::info;
 
 use crate::access::{AuditAction, AuditEvent, Caller, audit};
 use crate::backup::encode_backup;
-use crate::consensus::{ConsensusError, RaftNode};
 use crate::context::CoordinatorContext;
 use crate::replicated_state::ReplicatedJobs;
 

@@ -3,12 +3,13 @@
 use bytes::BytesMut;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_job::file::is_registry_name;
-use sheaf_proto::v1::{self, model_service_server::ModelService};
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::observation::{MonitoringObservation, ObservationLog};
-use sheaf_records::portable;
-use sheaf_records::registry::{AliasChangeReason, ModelRecord, RegistryError, check_alias_name, model_name};
+use sheaf_model_interop::portable;
+use sheaf_proto::v1;
+use sheaf_proto::v1::model_service_server::ModelService;
+use sheaf_registry::models::{AliasChangeReason, ModelRecord, RegistryError, check_alias_name, model_name};
+use sheaf_registry::observation::{MonitoringObservation, ObservationLog};
 use sheaf_score::drift_monitor::store_observation;
 use tonic::{Request, Response, Status, Streaming};
 

@@ -6,7 +6,6 @@
 //!
 //! The inspection tasks of remote clients have no side effects either, and use the same streams.
 
-use crate::metrics::schema_inference::SchemaMetrics;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,13 +14,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use sheaf_cluster::WorkerCapabilities;
 use sheaf_formats::schema_tasks::TASK_PROTOCOL;
-use sheaf_proto::v1::{self, infer_schemas_request::Report, infer_schemas_response::Command};
-use sheaf_records::inspection_task::INSPECTION_TASK_KIND;
+use sheaf_proto::v1;
+use sheaf_proto::v1::infer_schemas_request::Report;
+use sheaf_proto::v1::infer_schemas_response::Command;
+use sheaf_requests::inspection_task::INSPECTION_TASK_KIND;
 use sheaf_storage::stores::schema_workers::SchemaWorkers;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 use tracing::warn;
+
+use crate::metrics::schema_inference::SchemaMetrics;
 
 /// The longest wait for workers that have been started and have not connected yet.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
-use sheaf_proto::v1::{self, trigger_service_server::TriggerService};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::trigger::JobTrigger;
+use sheaf_errors::ExecutionError;
+use sheaf_proto::v1;
+use sheaf_proto::v1::trigger_service_server::TriggerService;
+use sheaf_requests::trigger::JobTrigger;
 use tonic::{Request, Response, Status};
 
 use crate::access::{Caller, NamespaceRole};

@@ -5,7 +5,7 @@
 //! reduce-scatter is paused, and the coordinator merges the partial results itself for some steps. That always makes
 //! progress, even when workers cannot reach each other.
 
-use sheaf_learn::program::reduce_scatter::{ExchangeResources, ShuffleCapacity};
+use sheaf_learn_core::program::reduce_scatter::{ExchangeResources, ShuffleCapacity};
 
 /// The number of consecutive failures after which reduce-scatter is paused.
 const MAX_FAILURES: u32 = 2;

@@ -7,11 +7,11 @@ use std::ops::Range;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use sheaf_learn::algorithm::{AlgorithmProgress, MergeStrategy};
-use sheaf_learn::program::{DistributedProgram, ErasedPartial, ProgramState};
-use sheaf_learn::shared_merger::SharedMerger;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::stage_spec::merge_outputs;
+use sheaf_dataflow::stage_spec::merge_outputs;
+use sheaf_errors::ExecutionError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, MergeStrategy};
+use sheaf_learn_core::program::{DistributedProgram, ErasedPartial, ProgramState};
+use sheaf_learn_core::shared_merger::SharedMerger;
 
 use crate::merge_pool::{MergePool, SMALL_PARTIAL_BYTES};
 

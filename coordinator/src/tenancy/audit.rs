@@ -2,7 +2,7 @@
 
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::JobRecord;
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 
 use crate::access::{self, AuditAction, AuditEvent};
 use crate::context::{AcceptedJobSpec, CoordinatorContext};

@@ -5,7 +5,7 @@
 use std::sync::PoisonError;
 
 use sheaf_cluster::id::JobId;
-use sheaf_records::documents::DocumentStore;
+use sheaf_storage::documents::DocumentStore;
 
 use crate::context::{CoordinatorContext, NamespaceScopes};
 

@@ -1,9 +1,8 @@
 //! Names and locations of namespaces: the directory of each in the store, and the validation of its allowed locations.
 
-use sheaf_job::JobError;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::JobRequest;
-use sheaf_records::transfer::is_download_location;
+use sheaf_errors::{ExecutionError, JobError};
+use sheaf_requests::job_request::JobRequest;
+use sheaf_requests::transfer::is_download_location;
 use sheaf_storage::stores::StoreRegistry;
 use tonic::Status;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sheaf_cluster::SchedulerEvent;
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tonic::Status;
 

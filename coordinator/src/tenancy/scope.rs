@@ -10,9 +10,9 @@ use std::sync::{Arc, PoisonError};
 
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::JobRecord;
-use sheaf_records::documents::join;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::registry::ModelRegistry;
+use sheaf_errors::ExecutionError;
+use sheaf_registry::models::ModelRegistry;
+use sheaf_storage::documents::join;
 use sheaf_storage::stores::model_source::ModelSource;
 use tonic::{Response, Status};
 

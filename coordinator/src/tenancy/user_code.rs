@@ -3,8 +3,7 @@
 //! Workers run code only under a scope that the coordinator has sent them, and it creates one only after this check. A
 //! request that hides its code from validation therefore fails on the worker.
 
-use sheaf_job::JobError;
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::{ExecutionError, JobError};
 
 use crate::access;
 use crate::context::CoordinatorContext;

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sheaf_cluster::id::JobId;
-use sheaf_learn::algorithm::ProgressMetric;
+use sheaf_learn_core::algorithm::ProgressMetric;
 use sheaf_proto::v1;
 use sheaf_query::{QueryProgressSnapshot, QueryProgressTracker, QueryWorker, TaskMetricSummary};
-use sheaf_records::job_history::{JobActivity, SqlStageSummary, WorkerLane, WorkerTimeline, abbreviate, thin_curve};
+use sheaf_registry::job_history::{JobActivity, SqlStageSummary, WorkerLane, WorkerTimeline, abbreviate, thin_curve};
 
 use self::histogram::{ActivityHistogram, LaneKey};
 use crate::clock::now;

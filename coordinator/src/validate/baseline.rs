@@ -1,12 +1,11 @@
 //! Resolves and loads baseline models: registered models against which a job's metric thresholds (`evaluate.limits`)
 //! and promotion rule compare its own model.
 
-use sheaf_job::{Job, JobError};
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::documents::DocumentStore;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::ModelId;
-use sheaf_records::registry::{ModelRegistry, RegistryError};
+use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_errors::{ExecutionError, JobError};
+use sheaf_job::Job;
+use sheaf_registry::models::{ModelId, ModelRegistry, RegistryError};
+use sheaf_storage::documents::DocumentStore;
 
 /// The job-file path to which baseline errors are attributed.
 const ERROR_PATH: &str = "evaluate.limits";

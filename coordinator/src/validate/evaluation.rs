@@ -3,12 +3,12 @@
 use sheaf_dataflow::custom_metrics::CustomMetricPlan;
 use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::features::FeatureType;
-use sheaf_dataflow::plan::DatasetPlan;
-use sheaf_job::features::schema::suggest_name;
-use sheaf_job::{Job, JobError};
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::suggest::suggest_name;
+use sheaf_errors::{ExecutionError, JobError};
+use sheaf_job::Job;
 use sheaf_learn::metrics::MetricDefinition;
-use sheaf_learn::model::PredictionTask;
-use sheaf_records::error::ExecutionError;
+use sheaf_model_spec::task::PredictionTask;
 use sheaf_sql::session::create_session;
 
 use super::{ValidationSources, baseline, threshold_path, unknown_metric};

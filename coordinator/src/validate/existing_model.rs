@@ -4,15 +4,16 @@
 //! The model is resolved once, and the job inherits settings from the job that trained it. The merged job is then
 //! checked against the model and the data.
 
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::pipeline::ColumnUse;
-use sheaf_dataflow::plan::{DatasetPlan, plan};
+use sheaf_dataflow::plan::plan;
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_formats::types::ColumnSpec;
-use sheaf_job::{Job, JobError};
-use sheaf_learn::model::PredictionTask;
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_records::job_request::{ExistingModelJob, predict_request_for_section};
-use sheaf_records::registry::{ModelRecord, RegistryError};
+use sheaf_job::Job;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_registry::models::{ModelRecord, RegistryError};
+use sheaf_requests::job_request::{ExistingModelJob, predict_request_for_section};
 use sheaf_score::drift_monitor::DriftMonitor;
 use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;

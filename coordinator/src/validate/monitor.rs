@@ -1,17 +1,18 @@
 //! Validation of a job's `monitor` section, which sets thresholds on data drift, predictions, fairness and quality,
 //! against the task and the prepared columns (the output of the `prepare` query).
 
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::output_rows::OutputRows;
 use sheaf_dataflow::pipeline::ColumnUse;
-use sheaf_dataflow::plan::{DatasetPlan, plan};
+use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::score::ScorerSpec;
-use sheaf_job::{Job, JobError, MonitorThreshold};
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::{ExecutionError, JobError};
+use sheaf_job::{Job, MonitorThreshold};
 use sheaf_learn::metrics::MetricDefinition;
-use sheaf_learn::model::PredictionTask;
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::ExistingModelJob;
-use sheaf_records::registry::ModelRegistry;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_registry::models::ModelRegistry;
+use sheaf_requests::job_request::ExistingModelJob;
 use sheaf_score::drift_monitor::{DriftMonitor, is_monitored_type};
 use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;

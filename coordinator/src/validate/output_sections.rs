@@ -4,17 +4,20 @@
 use std::collections::HashSet;
 
 use sheaf_dataflow::pipeline::{ColumnUse, PipelineFitter};
-use sheaf_dataflow::plan::{DatasetPlan, plan};
-use sheaf_dataflow::read_options;
+use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::score::set_scoring_input;
-use sheaf_job::features::schema::suggest_name;
-use sheaf_job::{Job, JobError, LabelUse, PredictSection};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::{ModelId, locate_predict_error, output_owner, predict_request_for_section};
-use sheaf_records::output::OutputTarget;
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_dataset::read_options;
+use sheaf_errors::suggest::suggest_name;
+use sheaf_errors::{ExecutionError, JobError};
+use sheaf_job::{Job, PredictSection};
+use sheaf_output::OutputTarget;
+use sheaf_registry::models::ModelId;
+use sheaf_requests::job_request::{locate_predict_error, output_owner, predict_request_for_section};
 use sheaf_sql::predicate;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::LabelUse;
 
 /// Returns an error for each output directory that the job may not write or replace.
 pub async fn check_output_directories(stores: &StoreRegistry, job: &Job) -> Vec<JobError> {

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
-use sheaf_job::{Job, JobError, PredictSection, PredictionDetails};
-use sheaf_learn::model::PredictionTask;
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::{ExistingModelJob, output_owner, predict_request_for_section};
-use sheaf_records::output::OutputTarget;
+use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_errors::{ExecutionError, JobError};
+use sheaf_job::{Job, PredictSection, PredictionDetails};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_output::OutputTarget;
+use sheaf_requests::job_request::{ExistingModelJob, output_owner, predict_request_for_section};
 use sheaf_sql::session::create_session;
 
 use super::{ValidatedJobPlan, ValidationSources, task_of};

@@ -4,10 +4,10 @@
 //! feature preprocessing parameter that the search varies.
 
 use sheaf_dataflow::pipeline::{PipelineFitter, expand_auto};
-use sheaf_dataflow::plan::DatasetPlan;
-use sheaf_job::{Job, JobError, MAX_TRIALS, PredictionDetails};
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::{ExecutionError, JobError};
+use sheaf_job::{Job, MAX_TRIALS, PredictionDetails};
 use sheaf_learn::search::SearchCandidate;
-use sheaf_records::error::ExecutionError;
 use sheaf_storage::stores::StoreRegistry;
 
 use super::{check_features, static_errors};

@@ -1,11 +1,12 @@
 //! Validation of requests that run Python code, which is either the job's own or that of a model that it refers to.
 
 use serde::Deserialize;
-use sheaf_job::{Job, JobError};
-use sheaf_learn::user_code::ComputeDevice;
-use sheaf_records::artifact::PythonProvenance;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::{ExistingModelJob, JobRequest, ModelId};
+use sheaf_dataflow::artifact::PythonProvenance;
+use sheaf_errors::{ExecutionError, JobError};
+use sheaf_job::Job;
+use sheaf_model_spec::user_code::ComputeDevice;
+use sheaf_registry::models::ModelId;
+use sheaf_requests::job_request::{ExistingModelJob, JobRequest};
 
 use super::baseline::load_baseline;
 use crate::context::CoordinatorContext;

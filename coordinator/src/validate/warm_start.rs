@@ -3,17 +3,16 @@
 //! The model is resolved once. Its features, columns and classes are reused unchanged, and any setting that would
 //! change them is rejected before the job runs.
 
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::PipelineFitter;
-use sheaf_dataflow::plan::{DatasetPlan, plan};
-use sheaf_job::{Job, JobError, TrainSpec};
-use sheaf_learn::algorithm::LearnError;
+use sheaf_dataflow::plan::plan;
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::{ExecutionError, JobError, LearnError};
+use sheaf_job::{Job, TrainSpec};
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::model::Model;
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::ModelId;
-use sheaf_records::registry::{ModelRecord, RegistryError};
+use sheaf_registry::models::{ModelId, ModelRecord, RegistryError};
 use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 

@@ -8,17 +8,19 @@
 //! and then evaluates the results.
 
 use arrow::datatypes::Schema as ArrowSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use sheaf_errors::JobError;
+use sheaf_errors::suggest::suggest_name;
 use sheaf_job::checks::no_look_ahead::LookAheadCheck;
-use sheaf_job::checks::{CheckCounts, CheckInput, CheckPlan, CheckPlanner, PREPARED, RowPredicate, ViolationCounts, find_check};
-use sheaf_job::features::schema::{FeatureSchema, suggest_name};
+use sheaf_job::checks::outcome::CheckOutcome;
+use sheaf_job::checks::{CheckCounts, CheckInput, CheckPlan, CheckPlanner, RowPredicate, ViolationCounts, find_check};
+use sheaf_job::features::schema::FeatureSchema;
 use sheaf_job::features::statistics;
-use sheaf_job::{CheckSeverity, CheckSpec, ColumnRoles, Job, JobError, TableSpec};
-use sheaf_learn::program::ProgramSpec;
-use sheaf_learn::statistics::counts::CountsOutput;
-use sheaf_learn::statistics::duplicates::DuplicatesOutput;
-use sheaf_learn::statistics::examples::ExamplesOutput;
+use sheaf_job::{CheckSpec, Job};
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_statistics::counts::CountsOutput;
+use sheaf_statistics::duplicates::DuplicatesOutput;
+use sheaf_table_spec::{ColumnRoles, PREPARED, TableSpec};
 
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::{FeatureType, FitError, expression};
@@ -27,26 +29,6 @@ use crate::{roles, time_quantiles};
 
 /// Maximum number of example rows reported for a failed check.
 const MAX_EXAMPLE_ROWS: usize = 10;
-
-/// The result of one data quality check.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct CheckOutcome {
-    /// Name of the check.
-    pub name: String,
-    /// Whether a failure is an error or a warning.
-    pub severity: CheckSeverity,
-    /// Whether the check passed.
-    pub passed: bool,
-    /// Number of values that violate the check. A failed row count check reports 1.
-    pub violations: u64,
-    /// Number of rows checked.
-    pub rows: u64,
-    /// A one-line summary for users.
-    pub message: String,
-    /// The first rows that violate the check.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub examples: Option<ExamplesOutput>,
-}
 
 /// The rows that a check validates.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -165,7 +147,7 @@ fn check_source(check: &CheckSpec) -> CheckSource {
 pub(crate) fn may_read(check: &CheckSpec, table: &str) -> bool {
     match check_source(check) {
         CheckSource::Table(name) => name == table,
-        CheckSource::Query(query) => sheaf_job::SqlDialect::mentions(&query, table),
+        CheckSource::Query(query) => sheaf_table_spec::SqlDialect::mentions(&query, table),
         CheckSource::Prepared | CheckSource::LookAhead(_) => false,
     }
 }

@@ -16,25 +16,26 @@ use arrow::datatypes::{Schema, SchemaRef};
 use futures::{StreamExt, stream};
 use serde::Serialize;
 use serde_json::json;
+use sheaf_dataset::query::QueryRows;
+use sheaf_dataset::query::local::LocalQueryRunner;
 use sheaf_formats::rowid::RowValues;
 use sheaf_formats::types::is_composite;
 use sheaf_job::Job;
-use sheaf_learn::algorithm::AlgorithmProgress;
-use sheaf_learn::hash::ValueHasher;
-use sheaf_learn::program::{DistributedProgram, ErasedPartial, ProgramSpec};
-use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger, merge_optional};
 use sheaf_learn::registry;
-use sheaf_learn::statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler, ProfileValue};
-use sheaf_learn::statistics::target_association::{AssociationStatistics, TargetAssociationOutput};
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::program::{DistributedProgram, ErasedPartial, ProgramSpec};
+use sheaf_numeric::association::AssociationStatistics;
+use sheaf_numeric::hash::ValueHasher;
+use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger, merge_optional};
 use sheaf_sql::session::create_session;
+use sheaf_statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler, ProfileValue};
+use sheaf_statistics::target_association::TargetAssociationOutput;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
 use crate::encoding::{CompiledEncoding, EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::FeatureType;
 use crate::prepared::PreparedShard;
-use crate::query::QueryRows;
-use crate::query::local::LocalQueryRunner;
 use crate::target::{TargetKind, TargetSpec};
 pub use extra_pass::{ColumnHistogram, WeightedSummary};
 
@@ -192,7 +193,7 @@ impl DataProfiler<'_> {
         program: &str,
         params: serde_json::Value,
     ) -> Result<serde_json::Value, DataError> {
-        let to_data_error = |e: sheaf_learn::algorithm::LearnError| DataError::input(program, e.to_string());
+        let to_data_error = |e: sheaf_errors::LearnError| DataError::input(program, e.to_string());
         let spec = ProgramSpec { name: program.to_owned(), params, schema: encoding.schema() };
         let program: Arc<dyn DistributedProgram> = Arc::from(registry::build(&spec).map_err(to_data_error)?);
         let mut state = program.start().map_err(to_data_error)?;
@@ -431,11 +432,11 @@ fn compute_partial(
 
 /// Regroups a stream of batches into shards of `SHARD_ROWS` rows.
 fn into_shards(
-    rows: crate::query::RowStream,
+    rows: sheaf_dataset::query::RowStream,
     schema: SchemaRef,
 ) -> impl futures::Stream<Item = Result<PreparedShard, DataError>> {
     struct ShardBuffer {
-        rows: crate::query::RowStream,
+        rows: sheaf_dataset::query::RowStream,
         schema: SchemaRef,
         batches: Vec<RecordBatch>,
         buffered_rows: usize,
@@ -468,9 +469,9 @@ fn into_shards(
 
 /// Returns a minimal job whose prepared rows are the result of `prepare` over `tables`.
 pub fn profiling_job(
-    tables: Vec<sheaf_job::TableSpec>,
+    tables: Vec<sheaf_table_spec::TableSpec>,
     prepare: Option<String>,
-    params: BTreeMap<String, sheaf_job::JobParam>,
+    params: BTreeMap<String, sheaf_table_spec::JobParam>,
 ) -> Result<Job, DataError> {
     let job = json!({"version": 1, "name": "profile", "tables": tables, "prepare": prepare, "params": params});
     serde_json::from_value(job).map_err(|e| DataError::internal("profile", e))

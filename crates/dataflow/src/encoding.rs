@@ -12,29 +12,29 @@ mod numeric_column;
 mod predictor;
 mod row_labels;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use arrow::datatypes::SchemaRef;
+use datafusion::prelude::SessionContext;
+use serde::{Deserialize, Serialize};
+use sheaf_job::Job;
+use sheaf_learn::model::Model;
+use sheaf_learn_core::shard::{EncodedFeature, EncodedSchema, FeatureKind};
+use sheaf_numeric::target_transform::TargetTransform;
+use sheaf_table_spec::JobParam;
+
+use crate::features::lineage::{FeatureLineage, FoldedOps};
+use crate::features::run::{self, TypedOp};
+use crate::features::{FeatureType, FitError, FittedStep};
 use crate::fitted_pipeline::FeaturePipeline;
+use crate::split::SplitRule;
+use crate::target::TargetSpec;
 pub use auxiliary::AuxiliaryColumn;
 pub use cache_keys::ShardPart;
 pub use compiled::CompiledEncoding;
 pub(crate) use compiled::{ColumnReader, column_reader, null_role_error};
 pub(crate) use predictor::ModelPredictor;
 pub(crate) use row_labels::find_label_columns;
-
-use std::collections::{BTreeMap, BTreeSet};
-
-use arrow::datatypes::SchemaRef;
-use datafusion::prelude::SessionContext;
-use serde::{Deserialize, Serialize};
-use sheaf_job::{Job, JobParam};
-use sheaf_learn::model::Model;
-use sheaf_learn::shard::{EncodedFeature, EncodedSchema, FeatureKind};
-use sheaf_learn::target_transform::TargetTransform;
-
-use crate::features::lineage::{FeatureLineage, FoldedOps};
-use crate::features::run::{self, TypedOp};
-use crate::features::{FeatureType, FitError, FittedStep};
-use crate::split::SplitRule;
-use crate::target::TargetSpec;
 
 /// Specifies how prepared rows are encoded for a learner, statistic or metric.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

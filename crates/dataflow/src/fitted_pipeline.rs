@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use sheaf_job::features::python::PythonOp;
-use sheaf_learn::shard::EncodedSchema;
+use sheaf_learn_core::shard::EncodedSchema;
 
 use crate::features::{FeatureOp, FeatureType, FittedStep};
 use crate::target::TargetSpec;

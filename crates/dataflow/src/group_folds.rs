@@ -9,8 +9,8 @@ use arrow::datatypes::Schema;
 use serde_json::{Value, json};
 use sheaf_job::features::statistics;
 use sheaf_job::{GroupFolds, Job};
-use sheaf_learn::hash::{ValueHasher, salted_bits};
-use sheaf_learn::program::ProgramSpec;
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_numeric::hash::{ValueHasher, salted_bits};
 
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource};
 use crate::features::FitError;

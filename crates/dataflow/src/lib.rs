@@ -6,34 +6,30 @@
 //!
 //! This crate does not train models or schedule work.
 
+pub mod artifact;
+pub mod blobs;
 pub mod checks;
 pub mod custom_metrics;
 pub mod data_profile;
-pub mod dataset;
 pub mod encoding;
 pub mod features;
 mod fitted_pipeline;
 pub mod group_folds;
-pub mod inspect;
-mod loader;
 pub mod matrix;
 pub mod microseconds;
 pub mod output_rows;
-pub mod paged_file_list;
 pub mod pipeline;
 pub mod plan;
 pub mod prepared;
 pub mod preview;
-pub mod query;
-pub mod ranking_groups;
-pub mod read_options;
+mod ranking_checks;
 pub mod reader;
 mod reuse_fitted_features;
 mod roles;
 pub mod score;
 mod scorer_spec;
-pub mod sink;
 pub mod split;
+pub mod stage_spec;
 pub mod stratification;
 pub mod target;
 pub mod time_quantiles;

@@ -12,8 +12,8 @@ use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
-use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedShard, FeatureKind};
-use sheaf_learn::sparse_entry::SparseEntry;
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedShard, FeatureKind};
+use sheaf_learn_core::sparse_entry::SparseEntry;
 
 use crate::encoding::{CompiledEncoding, EncodingSpec};
 use crate::features::FitError;
@@ -207,11 +207,11 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use arrow::array::{Array, AsArray};
     use arrow::datatypes::{Float64Type, Int64Type};
-    use sheaf_learn::shard::EncodedSchema;
+    use sheaf_learn_core::shard::EncodedSchema;
     use sheaf_sql::session::create_session;
+    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
     use super::*;
-    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
     /// Returns a matrix with one numeric feature, an ID column and a random split.
     fn matrix() -> FeatureMatrixSpec {

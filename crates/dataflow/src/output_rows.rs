@@ -4,10 +4,10 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
+use sheaf_errors::JobError;
 use sheaf_formats::delta::DeltaLayout;
-use sheaf_job::JobError;
-use sheaf_learn::drift::DriftCounts;
 use sheaf_learn::model::Model;
+use sheaf_statistics::drift::DriftCounts;
 
 use crate::features::FitError;
 use crate::matrix::{CompiledMatrix, FeatureMatrixSpec};

@@ -7,9 +7,7 @@
 mod distributed_query;
 mod libsvm;
 mod removed_columns;
-mod selective_filter;
 mod shard_size;
-mod single_task;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,74 +15,33 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
-
-use crate::checks;
-use crate::dataset::{Dataset, FORMAT};
-use crate::read_options::{self, LEGACY_CSV_RULES_WARNING};
-
-pub use distributed_query::DistributedQuery;
-use shard_size::{InputSize, shard_rows};
+use sheaf_dataset::Dataset;
+use sheaf_dataset::descriptor::FORMAT;
+use sheaf_dataset::plan::{DatasetPlan, DistributedQuery, RequiredPass};
+use sheaf_dataset::read_options::{self, LEGACY_CSV_RULES_WARNING};
+use sheaf_errors::{ErrorKind, JobError};
 use sheaf_formats::source::{DatasetSource, StoredView};
 use sheaf_formats::table::{self, OpenTable};
 use sheaf_formats::types::{self, ColumnSpec};
-use sheaf_job::python::PythonCall;
-use sheaf_job::{ErrorKind, Job, JobError, TableFormat};
+use sheaf_job::Job;
 use sheaf_sql::models::with_model_functions;
-use sheaf_sql::open_table;
-use sheaf_sql::open_table::PruningQuery;
+use sheaf_sql::open_table::{self, PruningQuery};
 use sheaf_sql::rowwise::RowwiseQuery;
 use sheaf_sql::session::create_session;
 use sheaf_sql::sql::scoring::{self, JobQuery, ScoringAdaptation};
 use sheaf_sql::sql::{self, PlannedQuery, QueryShape, SqlTable, SqlView};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
-pub use single_task::SingleTaskPlan;
+use sheaf_table_spec::TableFormat;
+use sheaf_table_spec::python::PythonCall;
+
+use crate::checks;
+use shard_size::{InputSize, shard_rows};
 
 /// Warning for a job that splits materialized rows without a key. The planner emits it for distributed queries, and the
 /// counting pass emits it when a selective filter causes materialization.
 pub const MATERIALIZED_SPLIT_WARNING: &str =
     "columns.key: without a key, rows are identified by their content, so changing a value may move a row to another split";
-
-/// The plan for a job's prepared dataset.
-#[derive(Debug, Clone)]
-pub struct DatasetPlan {
-    /// Prepared columns.
-    pub schema: SchemaRef,
-    /// The dataset. Its row counts do not reflect filters until `required_pass` has been carried out.
-    pub dataset: Dataset,
-    /// Number of rows before filters. It is 0 (unknown) for a query that is not row-wise.
-    pub rows: u64,
-    /// The pass that must run before shards can be read.
-    pub required_pass: RequiredPass,
-    /// A human-readable description of the plan.
-    pub explain: String,
-    /// Warnings for the user.
-    pub warnings: Vec<String>,
-    /// The job's timestamp, in nanoseconds since the Unix epoch.
-    pub now_ns: i64,
-    /// The query, if the distributed query engine computes the rows.
-    pub distributed_query: Option<Arc<DistributedQuery>>,
-}
-
-impl DatasetPlan {
-    /// Returns the number of shards, assuming that no row is filtered out.
-    pub fn shard_count(&self) -> u32 {
-        u32::try_from(self.rows.div_ceil(u64::from(self.dataset.shard_rows))).unwrap_or(u32::MAX)
-    }
-}
-
-/// The pass that must run before the shards of a dataset can be read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RequiredPass {
-    /// No pass is needed: shards are read directly from the files.
-    NotNeeded,
-    /// The rows that pass the filter are counted per load unit (see [`Dataset::with_counts`]).
-    Count,
-    /// The rows are materialized: written once, in order, to files in the job's directory.
-    Materialize,
-    /// The distributed query engine computes and materializes the rows.
-    Query,
-}
 
 /// Plans the dataset of a job. `now_ns` is the job's timestamp in nanoseconds since the Unix epoch.
 #[inline(never)]
@@ -176,7 +133,7 @@ impl QueryInputs {
         let removed = removed_columns::find_names(job);
         let file_tables = job.tables.iter().filter(|table| table.sql.is_none());
         let file_tables: Vec<_> =
-            file_tables.map(|table| sheaf_job::TableSpec { removed_columns: removed.clone(), ..table.clone() }).collect();
+            file_tables.map(|table| sheaf_table_spec::TableSpec { removed_columns: removed.clone(), ..table.clone() }).collect();
         let file_tables: Vec<_> = file_tables.iter().collect();
         let pruning_query = PruningQuery {
             sql: &query.text,
@@ -428,4 +385,16 @@ fn warnings(job: &Job, query: &PlannedQuery, keyless: bool, required_pass: Requi
         warnings.push(MATERIALIZED_SPLIT_WARNING.to_owned());
     }
     warnings
+}
+
+/// Returns a scoring job that ignores the training types of nested columns, as the releases did that could not read them.
+/// Returns `None` if it has no such types.
+pub fn without_nested_training_types(job: &Job) -> Option<Job> {
+    let (mut job, mut has_changed) = (job.clone(), false);
+    let training_columns = job.scoring.iter_mut().flat_map(|input| &mut input.tables).flat_map(|table| &mut table.columns);
+    let table_types = job.tables.iter_mut().flat_map(|table| table.types.values_mut());
+    for kind in training_columns.map(|(_, kind)| kind).chain(table_types) {
+        has_changed |= types::make_composite_opaque(kind);
+    }
+    has_changed.then_some(job)
 }

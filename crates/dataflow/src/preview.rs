@@ -10,12 +10,16 @@ use arrow::datatypes::{Schema, SchemaRef};
 use futures::TryStreamExt;
 use serde::Serialize;
 use serde_json::Value;
+use sheaf_dataset::query::QueryRows;
+use sheaf_dataset::query::local::LocalQueryRunner;
+use sheaf_errors::JobError;
 use sheaf_formats::rowid::{self, RowValues};
-use sheaf_job::{Job, JobError, SplitSpec, TimeSplit};
-use sheaf_learn::hash::ValueHasher;
-use sheaf_learn::shard::{EncodedFeature, EncodedShard, FeatureKind};
-use sheaf_learn::user_code::list_raw_columns;
-use sheaf_learn::{program, registry};
+use sheaf_job::{Job, SplitSpec, TimeSplit};
+use sheaf_learn::registry;
+use sheaf_learn_core::program;
+use sheaf_learn_core::shard::{EncodedFeature, EncodedShard, FeatureKind};
+use sheaf_model_spec::user_code::list_raw_columns;
+use sheaf_numeric::hash::ValueHasher;
 use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
@@ -26,8 +30,6 @@ use crate::fitted_pipeline::FeaturePipeline;
 use crate::matrix::{CompiledMatrix, FeatureMatrixSpec, SPLIT_COLUMN};
 use crate::pipeline::{FitRequest, PipelineFitter};
 use crate::prepared::PreparedShard;
-use crate::query::QueryRows;
-use crate::query::local::LocalQueryRunner;
 use crate::split::SplitRule;
 use crate::{plan, roles};
 
@@ -130,8 +132,13 @@ impl FeaturePreview {
             ]));
         }
         // Read one extra row to find out whether the dataset has more than `limit` rows.
-        let query_rows =
-            runner.prepared_rows(job.expand_model_calls()?.sql(), now_ns, limit.map(|limit| limit.saturating_add(1))).await?;
+        let query_rows = runner
+            .prepared_rows(
+                job.expand_model_calls().map_err(DataError::from)?.sql(),
+                now_ns,
+                limit.map(|limit| limit.saturating_add(1)),
+            )
+            .await?;
         let mut warnings = query_rows.warnings.clone();
         let (batch, has_more_rows) = collect_rows(query_rows, limit).await?;
         let shards = split_into_shards(job, &batch)?;
@@ -220,7 +227,7 @@ fn run_request(
 ) -> Result<(Value, u64), FitError> {
     let encoding = request.encoding.compile(Arc::clone(schema), &create_session(stores, now_ns))?;
     let encoded = shards.iter().map(|shard| encoding.encode(shard)).collect::<Result<Vec<_>, _>>()?;
-    let to_fit_error = |e: sheaf_learn::algorithm::LearnError| FitError::Data(format!("{}: {e}", request.label));
+    let to_fit_error = |e: sheaf_errors::LearnError| FitError::Data(format!("{}: {e}", request.label));
     let value =
         program::run(registry::build(&request.program).map_err(to_fit_error)?.as_ref(), &encoded).map_err(to_fit_error)?;
     // The training rows are the first range of `bounds`.

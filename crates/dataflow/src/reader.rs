@@ -1,5 +1,5 @@
 //! Shard reader: reads a range of a dataset's shards in order, on any worker. A shard is a fixed range of prepared rows
-//! (see [`Dataset`](crate::dataset::Dataset)).
+//! (see [`Dataset`](sheaf_dataset::Dataset)).
 //!
 //! Each load unit (Parquet row group) is fetched and decoded once per call. Shard boundaries do not align with units,
 //! so the last shard of a range may also read the start of the following unit.
@@ -16,14 +16,14 @@ use arrow::datatypes::SchemaRef;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, try_unfold};
 use futures::{StreamExt, TryStreamExt};
+use sheaf_dataset::loader::{BUFFERED_BATCHES, CompiledPrepare, DecodedBatches, PreparedBatch, UnitLoader};
+use sheaf_dataset::paged_file_list::StageDataset;
 use sheaf_formats::batches::BATCH_ROWS;
 use sheaf_formats::source::{DatasetSource, LoadUnit};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
 use crate::encoding::EncodingSpec;
-use crate::loader::{BUFFERED_BATCHES, CompiledPrepare, DecodedBatches, PreparedBatch, UnitLoader};
-use crate::paged_file_list::StageDataset;
 use crate::prepared::PreparedShard;
 use prefetch::{PREFETCH_BYTES, PREFETCH_UNITS, UnitQueue};
 

@@ -3,7 +3,8 @@
 //! No step is fitted, but the key, split, target, weights and offsets are validated as usual.
 
 use arrow::datatypes::Schema as ArrowSchema;
-use sheaf_job::{Job, JobError};
+use sheaf_errors::JobError;
+use sheaf_job::Job;
 
 use crate::fitted_pipeline::FeaturePipeline;
 use crate::pipeline::PipelineFitter;

@@ -6,9 +6,10 @@ mod keys;
 use std::collections::HashSet;
 
 use arrow::datatypes::{FieldRef, Schema};
+use sheaf_errors::JobError;
 use sheaf_job::features::FeaturePlan;
 use sheaf_job::features::schema::{FeatureColumn, FeatureColumnKind, FeatureSchema};
-use sheaf_job::{Job, JobError, SplitSpec, Stratification, TimeSplit};
+use sheaf_job::{Job, SplitSpec, Stratification, TimeSplit};
 
 use crate::features::column_types::type_name;
 use crate::features::{FeatureType, expression};

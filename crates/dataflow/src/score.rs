@@ -17,17 +17,17 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
-pub use imported_names::{IMPORT_STEP, match_imported_names};
-pub use input::{pipeline_features, set_scoring_input, training_parse_options};
-use optional_outputs::DetailColumns;
-use sheaf_job::features::schema::suggest_name;
-use sheaf_learn::drift::DriftSpec;
-pub use streaming::{StreamingScorer, WholeTable, flatten_structs};
+use sheaf_errors::suggest::suggest_name;
+use sheaf_statistics::drift::DriftSpec;
 
 use crate::encoding::{EncodingSpec, ModelPredictor};
 use crate::features::{FeatureType, FitError};
 use crate::score::recommendations::RecommenderColumns;
 pub use crate::scorer_spec::ScorerSpec;
+pub use imported_names::{IMPORT_STEP, match_imported_names};
+pub use input::{pipeline_features, set_scoring_input, training_parse_options};
+use optional_outputs::DetailColumns;
+pub use streaming::{StreamingScorer, WholeTable, flatten_structs};
 
 impl ScorerSpec {
     /// Enables drift monitoring for rows with the schema `prepared`. Slice columns (by whose values drift is broken

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use sheaf_job::PredictionDetails;
-use sheaf_learn::drift::DriftSpec;
 use sheaf_learn::model::Model;
+use sheaf_statistics::drift::DriftSpec;
 
 use crate::fitted_pipeline::FeaturePipeline;
 

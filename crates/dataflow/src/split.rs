@@ -12,15 +12,16 @@ use arrow::array::{Array, ArrayRef, AsArray, TimestampNanosecondArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, TimeUnit};
 use serde::{Deserialize, Serialize};
+use sheaf_dataset::ranking_groups;
 use sheaf_job::features::statistics::DistinctValueCounts;
 use sheaf_job::{GroupFolds, Job, SplitSpec, TimeSplitBounds};
-use sheaf_learn::hash::{RandomFolds, RandomSplit, time_id};
-use sheaf_learn::shard::{DataSplit, ShardRowLayout};
-use sheaf_learn::statistics::strata::StratificationBuckets;
+use sheaf_learn_core::random_split::RandomSplit;
+use sheaf_learn_core::shard::{DataSplit, ShardRowLayout};
+use sheaf_numeric::hash::{RandomFolds, time_id};
+use sheaf_statistics::strata::StratificationBuckets;
 
 use crate::features::distinct::{distinct_strings, map_strings};
 use crate::features::{FeatureType, FitError};
-use crate::ranking_groups;
 use row_runs::RowRuns;
 
 /// The rule that assigns rows to data splits, with its seed resolved.

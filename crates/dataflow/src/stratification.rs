@@ -5,8 +5,8 @@
 use arrow::datatypes::Schema;
 use serde_json::{Value, json};
 use sheaf_job::features::statistics;
-use sheaf_learn::program::ProgramSpec;
-use sheaf_learn::statistics::strata::StrataOutput;
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_statistics::strata::StrataOutput;
 
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::FitError;

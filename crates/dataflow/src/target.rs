@@ -7,12 +7,13 @@ use std::collections::HashMap;
 use arrow::array::ArrayRef;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use sheaf_errors::JobError;
 use sheaf_job::features::schema::FeatureSchema;
 use sheaf_job::features::statistics::DistinctValueCounts;
-use sheaf_job::{Job, JobError, TrainSpec};
-use sheaf_learn::model::PredictionTask;
+use sheaf_job::{Job, TrainSpec};
 use sheaf_learn::registry::{self, ALGORITHMS};
-use sheaf_learn::target_transform::TargetTransform;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::target_transform::TargetTransform;
 
 use crate::features::canonical_string::canonical_float;
 use crate::features::column_types::to_f64;

@@ -3,8 +3,8 @@
 use arrow::datatypes::Schema;
 use serde_json::{Value, json};
 use sheaf_job::features::statistics;
-use sheaf_learn::program::ProgramSpec;
-use sheaf_learn::statistics::quantiles::QuantilesOutput;
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_statistics::quantiles::QuantilesOutput;
 
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource};
 use crate::features::{FeatureType, FitError};

@@ -12,15 +12,14 @@ use serde_json::json;
 use sheaf_job::Job;
 use sheaf_job::features::StepAction;
 use sheaf_job::features::schema::FeatureColumn;
-use sheaf_learn::program::ProgramSpec;
-use sheaf_learn::statistics::profile::ProfileSampler;
-use sheaf_learn::user_code::list_raw_columns;
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_model_spec::user_code::list_raw_columns;
+use sheaf_statistics::profile::ProfileSampler;
 
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowPredicate};
 use crate::features::FeatureType;
 use crate::pipeline::FitRequest;
-use crate::roles;
-use crate::roles::plan;
+use crate::roles::{self, plan};
 use crate::split::SplitRule;
 
 /// Returns the request that profiles a dataset of `rows` rows. A job without training computes only the moments of

@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
-use crate::fitting::{encode, errors, fit, job, shards};
 use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, RecordBatch, StringArray};
 use serde_json::{Value, json};
 use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::PipelineFitter;
 use sheaf_job::Job;
-use sheaf_learn::shard::{EncodedColumn, FeatureKind};
+use sheaf_learn_core::shard::{EncodedColumn, FeatureKind};
+
+use crate::fitting::{encode, errors, fit, job, shards};
 
 const ROWS: usize = 300;
 

@@ -6,19 +6,21 @@ use std::io::{Seek, Write};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use crate::support::*;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray};
 use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::Int64Type;
 use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use futures::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
-use sheaf_dataflow::dataset::{Dataset, DatasetSource, LoadUnit};
-use sheaf_dataflow::plan::{self, DatasetPlan, RequiredPass};
+use sheaf_dataflow::plan;
 use sheaf_dataflow::reader::ShardReader;
-use sheaf_dataflow::sink;
-use sheaf_learn::hash;
+use sheaf_dataset::descriptor::{DatasetSource, LoadUnit};
+use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
+use sheaf_dataset::{Dataset, sink};
+use sheaf_numeric::hash;
 use sheaf_storage::error::DataError;
+
+use crate::support::*;
 
 const QUERY: &str = "SELECT id, amount * 2 + 1 AS twice, upper(category) AS category, flag, day, at, \
      extract(hour FROM at) AS hour, CASE WHEN amount < 0 THEN 'low' ELSE category END AS kind \

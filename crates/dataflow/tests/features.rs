@@ -6,19 +6,20 @@ mod checks;
 
 use std::sync::Arc;
 
-use crate::fitting::{encode, errors, fit, job, run_request, session, shards};
 use arrow::array::{
     ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, StringArray, TimestampNanosecondArray,
 };
 use arrow::datatypes::{DataType, Field, Schema};
 use arrow::record_batch::RecordBatch;
-use checks::check_errors;
 use serde_json::{Value, json};
 use sheaf_dataflow::encoding::{EncodingSpec, OutputSource};
 use sheaf_dataflow::features::{FeatureOp, FitError};
 use sheaf_dataflow::pipeline::{FeaturePipeline, PipelineFitter, profile_warnings};
 use sheaf_job::Job;
-use sheaf_learn::shard::{DataSplit, EncodedColumn, FeatureKind};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, FeatureKind};
+
+use crate::fitting::{encode, errors, fit, job, run_request, session, shards};
+use checks::check_errors;
 
 const ROWS: usize = 400;
 

@@ -5,16 +5,17 @@
 
 use std::sync::Arc;
 
-use crate::fitting::{encode, fit, job, shards};
 use arrow::array::{ArrayRef, Float64Array, StringArray};
 use arrow::record_batch::RecordBatch;
 use serde_json::{Value, json};
 use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::features::FeatureOp;
 use sheaf_dataflow::pipeline::FeaturePipeline;
-use sheaf_learn::philox::RandomStream;
-use sheaf_learn::shard::{EncodedShard, FeatureKind};
-use sheaf_learn::statistics::word_vectors::WordEmbeddings;
+use sheaf_learn_core::shard::{EncodedShard, FeatureKind};
+use sheaf_numeric::philox::RandomStream;
+use sheaf_statistics::word_vectors::WordEmbeddings;
+
+use crate::fitting::{encode, fit, job, shards};
 
 const TEXTS: [&str; 5] = ["The cat sat on the mat.", "A dog and a cat!", "Dogs chase the CAT, the cat runs", "", "mat or mat"];
 /// scikit-learn's `token_pattern`.

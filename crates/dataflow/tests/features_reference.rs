@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use crate::fitting::{encode, fit, job, shards};
 use arrow::array::{ArrayRef, BooleanArray, Date32Array, Float64Array, Int64Array, StringArray, TimestampNanosecondArray};
 use arrow::record_batch::RecordBatch;
 use serde_json::{Value, json};
@@ -11,8 +10,10 @@ use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::features::FeatureOp;
 use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_job::Job;
-use sheaf_learn::hash::{RandomFolds, physical_row_id};
-use sheaf_learn::shard::{EncodedColumn, FeatureKind};
+use sheaf_learn_core::shard::{EncodedColumn, FeatureKind};
+use sheaf_numeric::hash::{RandomFolds, physical_row_id};
+
+use crate::fitting::{encode, fit, job, shards};
 
 fn reference() -> Value {
     serde_json::from_str(include_str!("../../../tests/reference/features.json")).unwrap()

@@ -10,8 +10,8 @@ use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::score::{CompiledScorer, ScorerSpec};
 use sheaf_job::Job;
 use sheaf_learn::model::Model;
-use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::registry;
+use sheaf_learn_core::program::ProgramSpec;
 
 use crate::fitting::{encode, errors, fit, job, session, shards};
 
@@ -54,7 +54,7 @@ fn train(job: &Job, batch: &RecordBatch) -> CompiledScorer {
     let program =
         registry::build(&ProgramSpec { name: "gradient_boosting".into(), params, schema: pipeline.schema.clone() }).unwrap();
     let encoded = encode(&EncodingSpec::features(job, &pipeline), &shards(batch, 64)).unwrap();
-    let output = sheaf_learn::program::run(program.as_ref(), &encoded).unwrap();
+    let output = sheaf_learn_core::program::run(program.as_ref(), &encoded).unwrap();
     let model: Model = serde_json::from_value(output["model"].clone()).unwrap();
     let scorer = ScorerSpec::new(pipeline, model);
     scorer.compile(batch.schema(), &session()).unwrap()

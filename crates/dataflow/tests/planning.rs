@@ -3,17 +3,20 @@
 
 use std::sync::Arc;
 
-use crate::support::*;
 use arrow::array::{
     Array, ArrayRef, AsArray, DictionaryArray, FixedSizeBinaryArray, Float64Array, Int32Array, RecordBatch, StringArray,
 };
 use arrow::datatypes::{DataType, Float64Type, Int32Type, Int64Type, TimestampMicrosecondType, TimestampNanosecondType};
 use serde_json::{Value, json};
-use sheaf_dataflow::plan::{self, RequiredPass};
+use sheaf_dataflow::plan;
+use sheaf_dataset::plan::RequiredPass;
+use sheaf_errors::JobError;
 use sheaf_formats::types;
-use sheaf_job::{Job, JobError};
-use sheaf_learn::math;
+use sheaf_job::Job;
+use sheaf_numeric::math;
 use sheaf_storage::error::DataError;
+
+use crate::support::*;
 
 fn small_table() -> TestDirectory {
     let folder = TestDirectory::new();
@@ -250,7 +253,7 @@ async fn plans_report_their_required_pass() {
     let with = needs(json!({"prepare": "WITH a AS (SELECT id + 1 AS b FROM t) SELECT b * 2 AS c FROM a"})).await;
     assert_eq!((with.required_pass, with.schema.field(0).name().as_str()), (RequiredPass::NotNeeded, "c"));
     let text = serde_json::to_string(&with.dataset).unwrap();
-    assert_eq!(serde_json::from_str::<sheaf_dataflow::dataset::Dataset>(&text).unwrap(), with.dataset);
+    assert_eq!(serde_json::from_str::<sheaf_dataset::Dataset>(&text).unwrap(), with.dataset);
 }
 
 #[tokio::test]
@@ -287,7 +290,7 @@ async fn missing_or_empty_input_is_a_job_error() {
     std::fs::copy(folder.path("t.parquet"), folder.path("t.bin")).unwrap();
     assert!(job_error(&folder, &folder.job("t.bin", json!({}))).await.message.contains("format"));
     let mut named = folder.job("t.bin", json!({}));
-    named.tables[0].format = Some(sheaf_job::TableFormat::Parquet);
+    named.tables[0].format = Some(sheaf_table_spec::TableFormat::Parquet);
     assert_eq!(prepare_dataset(&folder, &named).await.rows(), 100);
 
     let none = folder.job("t.parquet", json!({"prepare": "SELECT id FROM t WHERE id > 1000"}));
@@ -559,7 +562,7 @@ fn row_count_overflow_is_rejected() {
         "format": 1, "table": "t", "source": "parquet", "files": [], "table_columns": [], "sql": null, "params": {},
         "now_ns": null, "columns": [], "key": [], "shard_rows": 1024, "counted": true, "units": [unit, unit], "origin": null,
     });
-    let dataset: sheaf_dataflow::dataset::Dataset = serde_json::from_value(dataset).unwrap();
+    let dataset: sheaf_dataset::Dataset = serde_json::from_value(dataset).unwrap();
     assert_eq!(dataset.rows(), u64::MAX);
     assert!(dataset.check_rows().unwrap_err().to_string().contains("2^32 shards"));
 }

@@ -5,10 +5,10 @@ use std::num::NonZeroUsize;
 
 use arrow::util::pretty::pretty_format_batches;
 use futures::TryStreamExt;
-use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
-use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRunner};
-use sheaf_job::{JobParam, TableSpec};
+use sheaf_dataset::query::local::{LocalOptions, LocalQueryRunner};
+use sheaf_dataset::query::{QueryProgress, QueryRequest, QueryRunner};
 use sheaf_storage::error::DataError;
+use sheaf_table_spec::{JobParam, TableSpec};
 use tokio::sync::watch;
 
 use crate::support::{self, NOW_NS, TestDirectory, write_table};

@@ -5,19 +5,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::support::{
-    self, NOW_NS, TestDirectory, concat, prepare_dataset, read_all, row_ids_of, run_required_pass, write_parquet,
-};
 use arrow::array::{ArrayRef, AsArray, Float64Array, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::Int64Type;
 use serde_json::{Value, json};
-use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::encoding::EncodingSpec;
-use sheaf_dataflow::plan::{self, RequiredPass};
+use sheaf_dataflow::plan;
 use sheaf_dataflow::prepared::PreparedShard;
-use sheaf_learn::shard::{DataSplit, EncodedShard};
+use sheaf_dataset::Dataset;
+use sheaf_dataset::plan::RequiredPass;
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
 
 use crate::fitting;
+use crate::support::{
+    self, NOW_NS, TestDirectory, concat, prepare_dataset, read_all, row_ids_of, run_required_pass, write_parquet,
+};
 
 const ROWS: i64 = 3_000;
 

@@ -15,15 +15,16 @@ use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features, set_scoring_input};
 use sheaf_formats::convert::default_parse_options;
-use sheaf_job::{Job, LabelUse, PredictionDetails};
+use sheaf_job::{Job, PredictionDetails};
 use sheaf_learn::decision::calibration::ProbabilityCalibration;
 use sheaf_learn::decision::with_calibration_and_threshold;
 use sheaf_learn::model::ensemble::{EnsembleMember, EnsembleModel};
 use sheaf_learn::model::{KINDS, Model};
-use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::registry;
-use sheaf_learn::shard::DataSplit;
-use sheaf_learn::target_transform::TargetTransform;
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_learn_core::shard::DataSplit;
+use sheaf_numeric::target_transform::TargetTransform;
+use sheaf_table_spec::LabelUse;
 
 use crate::fitting::{encode, fit, job, session, shards};
 
@@ -71,7 +72,7 @@ fn train(job: &Job, batch: &RecordBatch) -> ScorerSpec {
     let program =
         registry::build(&ProgramSpec { name: train.algorithm.clone(), params, schema: pipeline.schema.clone() }).unwrap();
     let encoded = encode(&EncodingSpec::features(job, &pipeline), &shards(batch, 1536)).unwrap();
-    let output = sheaf_learn::program::run(program.as_ref(), &encoded).unwrap();
+    let output = sheaf_learn_core::program::run(program.as_ref(), &encoded).unwrap();
     let model: Model = serde_json::from_value(output["model"].clone()).unwrap();
     let scorer = ScorerSpec {
         drift: None,

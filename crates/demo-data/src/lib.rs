@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use anyhow::{Context, bail, ensure};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use sheaf_learn::number_format;
+use sheaf_numeric::number_format;
 
 /// Target number of rows per file if the number of files is not given.
 const ROWS_PER_FILE: u64 = 250_000;

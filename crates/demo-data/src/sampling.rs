@@ -5,8 +5,8 @@
 //! sample therefore does not depend on the thread or file that requests it, and there is no mutable generator state.
 //! Distributions are sampled by inverse transform, without libm, so results are the same on every platform.
 
-use sheaf_learn::math;
-use sheaf_learn::philox::RandomStream;
+use sheaf_numeric::math;
+use sheaf_numeric::philox::RandomStream;
 
 /// The random streams for one purpose, indexed by slot.
 ///

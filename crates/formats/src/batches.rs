@@ -10,8 +10,8 @@ use arrow::array::{
 use arrow::compute::{CastOptions, cast, cast_with_options};
 use arrow::datatypes::{DataType, Date32Type, Field, Float32Type, Float64Type, Int64Type, Schema, SchemaRef, TimeUnit};
 use datafusion::common::DataFusionError;
-use sheaf_job::JobError;
-use sheaf_learn::hash;
+use sheaf_errors::JobError;
+use sheaf_numeric::hash;
 
 use crate::{nested, rowid, types, vectors};
 

@@ -15,8 +15,8 @@ use arrow::datatypes::{DataType, Float32Type, Float64Type, TimeUnit};
 use arrow::util::display::array_value_to_string;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use sheaf_job::CsvOptions;
-use sheaf_learn::suggest::closest_name;
+use sheaf_errors::suggest::closest_name;
+use sheaf_table_spec::CsvOptions;
 
 use crate::batches::{cast_strict, saturating_to_nanos};
 use crate::{text, types};

@@ -10,7 +10,7 @@ use arrow::datatypes::{
     DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, TimeUnit,
     TimestampNanosecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
 };
-use sheaf_learn::hash::ValueHasher;
+use sheaf_numeric::hash::ValueHasher;
 use sheaf_storage::error::DataError;
 
 /// Name of the row ID column in materialized files. Each value is 16 bytes, little-endian.

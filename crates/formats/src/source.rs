@@ -5,9 +5,9 @@
 //! written to Parquet files of the job. The `serde(rename)` keys are kept for compatibility with stored datasets.
 
 use serde::{Deserialize, Serialize};
-use sheaf_job::python::PythonTable;
-use sheaf_job::{CsvOptions, TableFormat};
 use sheaf_storage::pin::PinnedFile;
+use sheaf_table_spec::python::PythonTable;
+use sheaf_table_spec::{CsvOptions, TableFormat};
 
 use crate::types::ColumnSpec;
 

@@ -10,12 +10,12 @@ mod schema_merge;
 mod statistics;
 
 use arrow::datatypes::{DataType, SchemaRef};
-use sheaf_job::{JobError, TableFormat};
+use sheaf_errors::JobError;
 use sheaf_storage::pin::PinnedFile;
+use sheaf_table_spec::TableFormat;
 
 use crate::source::{DatasetSource, LoadUnit, MetadataColumns, TableInferenceStats};
 use crate::types::{self, ColumnSpec};
-
 pub use discovery::{check_path_allowed, find_table_files};
 pub use partitions::TablePartitions;
 pub(crate) use schema_merge::{MergedSchema, common_type, merge_schemas};

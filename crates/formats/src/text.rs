@@ -31,10 +31,11 @@ use arrow::error::ArrowError;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use sheaf_job::{CsvOptions, JobError, TableSpec};
+use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::{CsvOptions, TableSpec};
 
 use crate::batches::BATCH_ROWS;
 use crate::inference_cache::{self, InferenceCache};

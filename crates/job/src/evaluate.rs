@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_learn::decision::calibration::CalibrationMethod;
 use sheaf_learn::decision::threshold::ThresholdCriterion;
 use sheaf_learn::metrics::{self, fairness};
-use sheaf_learn::task::PredictionTask;
+use sheaf_model_spec::task::PredictionTask;
 
 /// The pseudo-split name with which a metric threshold refers to the cross-validation mean.
 pub const FOLDS: &str = "folds";

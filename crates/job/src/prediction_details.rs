@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use sheaf_errors::JobError;
 
-use super::{JobError, TrainSpec};
+use super::TrainSpec;
 use crate::RecommenderQuery;
 
 /// Additional outputs to write with the predictions.

@@ -1,15 +1,10 @@
 //! Python user code in a job: the `python` section, SQL functions and Python tables.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_learn::user_code::{ComputeDevice, FileBundle, PythonEnvironment};
+use sheaf_model_spec::user_code::{ComputeDevice, FileBundle, PythonEnvironment};
 
 use crate::FeatureStep;
-
-/// The default of [`PythonTable::max_group_rows`].
-pub(crate) const DEFAULT_MAX_GROUP_ROWS: u64 = 1_000_000;
 
 /// The `python` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,36 +20,6 @@ pub struct PythonSection {
     pub timeout: Option<u64>,
     /// The snapshots of `code` and `lock`, once the job is pinned.
     pub environment: PythonEnvironment,
-}
-
-/// A Python function or class, with everything that is needed to call it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PythonCall {
-    /// The code and packages.
-    #[serde(default)]
-    pub environment: PythonEnvironment,
-    /// The object, as `module:name`.
-    pub call: String,
-    /// Keyword arguments.
-    #[serde(default)]
-    pub arguments: BTreeMap<String, Value>,
-    /// The name and type name of each result column. A SQL function has one, which has the function's name.
-    pub returns: Vec<(String, String)>,
-}
-
-/// A function that computes a table from the rows of a view.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PythonTable {
-    /// The function.
-    pub function: PythonCall,
-    /// The grouping columns. Without any, the function receives batches.
-    pub by: Vec<String>,
-    /// The columns that order the rows of a group.
-    pub order: Vec<String>,
-    /// The largest group that the function may receive.
-    pub max_group_rows: u64,
 }
 
 /// A use of a pretrained model.

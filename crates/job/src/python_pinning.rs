@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use sheaf_learn::registry;
-use sheaf_learn::user_code::{ComputeDevice, FileBundle, PythonEnvironment};
+use sheaf_model_spec::user_code::{ComputeDevice, FileBundle, PythonEnvironment};
+use sheaf_table_spec::TableSpec;
+use sheaf_table_spec::python::PythonCall;
 
 use crate::evaluate::unique_in_order;
-use crate::python::{PretrainedSource, PythonCall, PythonPins};
-use crate::{FeatureStep, Job, TableSpec, TrainSpec};
+use crate::python::{PretrainedSource, PythonPins};
+use crate::{FeatureStep, Job, TrainSpec};
 
 const ENVIRONMENT_KEY: &str = "environment";
 const FILES_KEY: &str = "files";

@@ -3,9 +3,9 @@
 //! Job files, `sheaf predict` and the model server use the same option names.
 
 use serde::{Deserialize, Serialize};
-use sheaf_learn::recommender::MatrixSide;
 use sheaf_learn::recommender::model::MAX_RANK;
 use sheaf_learn::recommender::top_k::MAX_TOP;
+use sheaf_model_spec::matrix_side::MatrixSide;
 
 /// The number of results per row if `top` is not set.
 const DEFAULT_TOP: usize = 10;

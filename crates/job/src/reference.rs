@@ -6,9 +6,9 @@
 use std::fmt::Write as _;
 
 use sheaf_learn::metrics;
-use sheaf_learn::parameter::ParameterSpec;
 use sheaf_learn::registry::{self, RegistryEntry};
-use sheaf_learn::task::{PredictionTask, TASKS};
+use sheaf_model_spec::parameter::ParameterSpec;
+use sheaf_model_spec::task::{PredictionTask, TASKS};
 
 pub use crate::checks::{CheckDefinition, KINDS, find_check};
 pub use crate::features::{STEPS, StepDefinition, StepSyntax};

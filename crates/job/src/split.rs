@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ColumnRoles, Job, TimeSplit, TimeSplitBounds};
+use crate::{Job, TimeSplit, TimeSplitBounds};
 
 /// The cross-validation fold of each group, sorted by the group's canonical string. All nulls form one group.
 pub type GroupFolds = Vec<(Option<String>, u32)>;
@@ -60,13 +60,6 @@ pub enum SplitSpec {
     },
     /// Assigns rows by time, with the most recent rows as the test split.
     Time(TimeSplit),
-}
-
-impl ColumnRoles {
-    /// Returns the column whose groups stay together, both in the split and in the cross-fitting folds of an encoder.
-    pub fn split_group(&self) -> Option<&str> {
-        self.query.as_deref().or(self.group.as_deref())
-    }
 }
 
 impl Job {

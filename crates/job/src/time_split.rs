@@ -2,8 +2,7 @@
 //! rest are for training. The boundaries are resolved from the rows' timestamps.
 
 use serde::{Deserialize, Serialize};
-
-use crate::JobError;
+use sheaf_errors::JobError;
 
 const SECOND_NS: i64 = 1_000_000_000;
 /// Timestamps are measured as 64-bit floats, whose resolution in this century is 256 ns.

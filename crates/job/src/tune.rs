@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use sheaf_errors::JobError;
 use sheaf_learn::registry;
 use sheaf_learn::search::{SearchCandidate, SearchDimension, SearchMethod, SearchSpace};
 
 use crate::features::STEPS;
 use crate::features::step::{ParsedArguments, StepSyntax};
-use crate::{Job, JobError, PINNED_KEYS, SplitSpec, TrainSpec};
+use crate::{Job, PINNED_KEYS, SplitSpec, TrainSpec};
 
 /// Maximum number of trials in a search.
 pub const MAX_TRIALS: usize = 2_000;

@@ -7,11 +7,10 @@ use std::path::PathBuf;
 
 use proptest::prelude::*;
 use serde_json::json;
+use sheaf_errors::JobError;
 use sheaf_job::file::{JobDiagnostic, JobFile, JobOverrides, JobSource, read, render, schema};
-use sheaf_job::{
-    CheckRule, CheckSeverity, ContributionOutput, ExportFormat, Job, JobError, JobParam, PredictionDetails, SplitSpec,
-    TableFormat,
-};
+use sheaf_job::{CheckRule, CheckSeverity, ContributionOutput, ExportFormat, Job, PredictionDetails, SplitSpec};
+use sheaf_table_spec::{JobParam, TableFormat};
 
 const CARD_FRAUD: &str = include_str!("file/card-fraud.yaml");
 const CARD_FRAUD_JSON: &str = include_str!("file/card-fraud.json");

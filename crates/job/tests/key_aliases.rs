@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use serde_json::json;
-use sheaf_job::JobError;
+use sheaf_errors::JobError;
 use sheaf_job::file::{JobDiagnostic, JobFile, JobOverrides, JobSource, read, schema};
 
 const STANDARD_JOB: &str = "version: 1

@@ -6,7 +6,7 @@ use sheaf_job::Job;
 use sheaf_job::file::{self, JobOverrides, JobSource};
 use sheaf_job::python::{PinnedModel, PythonPins};
 use sheaf_learn::search::SearchCandidate;
-use sheaf_learn::user_code::{FileBundle, PythonEnvironment};
+use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment};
 
 const ROWS: &str = "tables: {rows: rows.csv}";
 const SEARCH: &str = "split: {by: random, validation: 0.2}

@@ -10,9 +10,9 @@ use std::io::Write;
 use std::time::Instant;
 
 use serde_json::{Value, json};
-use sheaf_learn::program::{ProgramSpec, run};
 use sheaf_learn::registry;
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_core::program::{ProgramSpec, run};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 const SHARD_ROWS: usize = 65_536;
 const SEEDS: u64 = 8;

@@ -6,19 +6,17 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-use sheaf_learn::kernels::gemm::{MatrixView, PackedMatrix, gemm};
-use sheaf_learn::kernels::simd::{F32Vector, SimdKernel};
-use sheaf_learn::kernels::{
-    AffineTransform, DesignMatrix, GlmLoss, LinearPredictor, RowTargets, SimdLevel, SimdVector, gradient, second_order,
-};
-use sheaf_learn::philox::RandomStream;
-use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::registry;
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn::trees::bins::{BinMappers, FeatureBins};
-use sheaf_learn::trees::cell_layout::CellLayout;
-use sheaf_learn::trees::histogram::{Histogram, pack};
-use sheaf_learn::trees::layout::BinnedShard;
+use sheaf_learn_core::kernels::gemm::{MatrixView, PackedMatrix, gemm};
+use sheaf_learn_core::kernels::{AffineTransform, DesignMatrix, GlmLoss, LinearPredictor, RowTargets, gradient, second_order};
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_numeric::philox::RandomStream;
+use sheaf_numeric::simd::{F32Vector, SimdKernel, SimdLevel, SimdVector};
+use sheaf_trees::bins::{BinMappers, FeatureBins};
+use sheaf_trees::cell_layout::CellLayout;
+use sheaf_trees::histogram::{Histogram, pack};
+use sheaf_trees::layout::BinnedShard;
 
 const SHARDS: u32 = 16;
 const SHARD_ROWS: usize = 65_536;
@@ -161,8 +159,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let time_kmeans = |iterations: u32| -> Result<f64, Box<dyn std::error::Error>> {
         let params = format!(r#"{{"k": {CLUSTERS}, "starts": 1, "tolerance": 0, "max_iterations": {iterations}}}"#).parse()?;
         let program = registry::build(&ProgramSpec { name: "kmeans".into(), params, schema: schema.clone() })?;
-        sheaf_learn::program::run(program.as_ref(), &shards)?;
-        Ok(time(|| sheaf_learn::program::run(program.as_ref(), &shards)))
+        sheaf_learn_core::program::run(program.as_ref(), &shards)?;
+        Ok(time(|| sheaf_learn_core::program::run(program.as_ref(), &shards)))
     };
     single.compare("k-means iteration", 10 * 2 * VALUES * CLUSTERS, time_kmeans(11)? - time_kmeans(1)?);
 

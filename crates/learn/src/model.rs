@@ -26,20 +26,18 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer};
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::isolation::model::IsolationModel;
+use sheaf_trees::model::TreeModel;
 
 use self::decided::{DEFAULT_THRESHOLD, DecidedModel};
-use crate::algorithm::LearnError;
 use crate::clusters::model::ClusterModel;
-use crate::isolation::model::IsolationModel;
-use crate::kernels::SimdLevel;
-pub use crate::model_kind::{ModelKind, ModelScorer};
 use crate::networks::NetworkModel;
 use crate::recommender::model::FactorModel;
-pub use crate::scaling::feature_shifts_and_scales;
-use crate::shard::{EncodedSchema, EncodedShard};
-pub use crate::task::PredictionTask;
-use crate::trees::model::TreeModel;
-
 pub use linear::{LinearModel, SoftmaxModel};
 pub use transformed::TransformedModel;
 
@@ -120,7 +118,7 @@ kinds! {
 }
 
 /// The training result of any learner. Every learner's own result can be deserialized as this type.
-pub type FitResult = crate::fit_result::FitResult<Model>;
+pub type FitResult = sheaf_learn_core::fit_result::FitResult<Model>;
 
 impl Model {
     /// Returns the model's task.
@@ -239,10 +237,11 @@ fn write_canonical(value: &Value, out: &mut String) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::fit_result::{ModelTag, TaggedModel};
-    use crate::shard::{EncodedColumn, EncodedFeature, FeatureKind};
     use serde_json::json;
+    use sheaf_learn_core::fit_result::{ModelTag, TaggedModel};
+    use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, FeatureKind};
+
+    use super::*;
 
     /// Returns a schema, shard and model with f32, f64, categorical and sparse columns.
     fn mixed_fixture(rows: usize) -> (EncodedSchema, EncodedShard, Model) {

@@ -6,8 +6,16 @@ pub mod shared_scan;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_errors::suggest::{closest_name, normalize_name};
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_statistics::{
+    category_targets, counts, covariance, duplicates, examples, moments, power_transform, profile, quantiles, strata,
+    target_association, target_summary, term_vocabulary, vocabulary, word_vectors,
+};
 
-use crate::algorithm::LearnError;
 use crate::algorithms::glm::{regularization_path, summary};
 use crate::algorithms::{
     aft, als, auto, bisecting_kmeans, cox, decision_tree, extra_trees, factorization_machine, fp_growth, gaussian_mixture,
@@ -17,17 +25,10 @@ use crate::algorithms::{
 };
 use crate::decision::scores;
 use crate::explain::{dependence, sample};
-use crate::kernels::SimdLevel;
 use crate::metrics::model_assessment;
-use crate::model::PredictionTask;
-use crate::program::{DistributedProgram, ProgramSpec};
+use crate::prediction_statistics as predictions;
 use crate::registry_entry::find_hint;
 pub use crate::registry_entry::{BuildFn, ParameterLookup, ProgramKind, RegistryEntry};
-use crate::statistics::{
-    category_targets, counts, covariance, duplicates, examples, moments, power_transform, predictions, profile, quantiles,
-    strata, target_association, target_summary, term_vocabulary, vocabulary, word_vectors,
-};
-use crate::suggest::{closest_name, normalize_name};
 
 /// All programs. Their names appear in serialized program specifications, so some differ from the names of their
 /// modules.
@@ -182,7 +183,7 @@ mod tests {
     use serde_json::json;
 
     fn check(name: &str, params: Value, expected: &str) {
-        let map = crate::parameter_reader::to_parameter_map(&params).unwrap();
+        let map = sheaf_model_spec::parameter_reader::to_parameter_map(&params).unwrap();
         let text = check_params(name, &map).map_or_else(|e| e.to_string(), |()| "ok".into());
         assert!(text.contains(expected), "{name} {params}: {text}");
     }

@@ -5,13 +5,12 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::parameter::ParameterSpec;
-use crate::program::{DistributedProgram, ProgramSpec};
-use crate::suggest::normalize_name;
-use crate::task::PredictionTask;
+use sheaf_errors::LearnError;
+use sheaf_errors::suggest::normalize_name;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_model_spec::parameter::ParameterSpec;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
 /// Builds a program for a given SIMD instruction set.
 pub type BuildFn = fn(&ProgramSpec, SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError>;

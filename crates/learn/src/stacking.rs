@@ -4,16 +4,17 @@
 //! and no out-of-fold prediction is stored. For classifiers, the squared error is the Brier score.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::feature_rows::add_scaled;
+use sheaf_learn_core::model_kind::ModelKind;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 
-use crate::algorithm::{LearnError, MergeablePartial};
-use crate::kernels::SimdLevel;
-use crate::kernels::feature_rows::add_scaled;
-use crate::model::ModelKind;
 use crate::model::ensemble::{EnsembleModel, EnsembleScorer};
 use crate::optimizer::dot;
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use crate::shard::{DataSplit, EncodedShard};
-use crate::statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 use crate::summation::check_finite;
 
 /// The name of the program that computes [`ResidualProducts`]. Its parameters are an [`EnsembleModel`].

@@ -5,18 +5,21 @@
 //! whose result is the starting point.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric, WireValue};
+use sheaf_learn_core::kernels::{DesignMatrix, DesignStatistics, RowTargets, compute_statistics};
+use sheaf_learn_core::program::elementwise::ElementwisePartial;
+use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm};
+use sheaf_learn_core::scaling::{ClassWeight, FeatureScaling, ScalingOptions, check_training_data};
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_statistics::SinglePassAlgorithm;
+use sheaf_statistics::value_grid::GridPass;
 
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, ProgressMetric, WireValue};
-use crate::kernels::{DesignMatrix, DesignStatistics, RowTargets, SimdLevel, compute_statistics};
 use crate::model::FitResult;
-use crate::program::elementwise::ElementwisePartial;
-use crate::program::reduce_scatter::ErasedReduceScatter;
-use crate::program::{DistributedProgram, ErasedAlgorithm};
-use crate::scaling::{ClassWeight, FeatureScaling, ScalingOptions, check_training_data};
-use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
-use crate::statistics::SinglePassAlgorithm;
-use crate::statistics::value_grid::GridPass;
-use crate::task::PredictionTask;
 
 /// The training rows of a shard.
 pub(crate) struct TrainingRows<'a> {

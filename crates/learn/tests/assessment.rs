@@ -2,15 +2,17 @@
 //! sampling, and DeLong's test against R.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use crate::common::{MmixRng, TestDataset, assert_independent_of_workers, program, run};
 use serde_json::{Value, json};
 use sheaf_learn::decision::scores::ScoreDistribution;
 use sheaf_learn::decision::threshold::ThresholdCriterion;
-use sheaf_learn::math::sigmoid;
 use sheaf_learn::metrics::intervals::MetricDifference;
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, AssessmentSpec};
-use sheaf_learn::model::{LinearModel, Model, PredictionTask};
-use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedShard};
+use sheaf_learn::model::{LinearModel, Model};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::math::sigmoid;
+
+use crate::common::{MmixRng, TestDataset, assert_independent_of_workers, program, run};
 
 const NAMES: [&str; 3] = ["a", "b", "lot"];
 

@@ -4,12 +4,12 @@
 
 use serde_json::{Value, json};
 use sheaf_learn::clusters::kmeans::KMeans;
-use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::metrics::MetricsOutput;
 use sheaf_learn::model::{FitResult, Model};
-use sheaf_learn::program::{ErasedAlgorithm, ProgramSpec, run};
 use sheaf_learn::registry;
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_core::program::{ErasedAlgorithm, ProgramSpec, run};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_numeric::simd::SimdLevel;
 
 fn reference() -> Value {
     serde_json::from_str(include_str!("../../../tests/reference/clusters.json")).unwrap()

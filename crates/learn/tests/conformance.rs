@@ -21,12 +21,12 @@ mod special_inputs;
 mod user_modules;
 
 use serde_json::{Value, json};
-use sheaf_learn::algorithm::MergeStrategy;
-use sheaf_learn::kernels::SimdLevel;
-use sheaf_learn::model::PredictionTask;
-use sheaf_learn::program::{ProgramSpec, run};
 use sheaf_learn::registry;
-use sheaf_learn::shard::{EncodedColumn, EncodedShard};
+use sheaf_learn_core::algorithm::MergeStrategy;
+use sheaf_learn_core::program::{ProgramSpec, run};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
 use cases::{ConformanceCase, each_case, each_spec, is_linear, schema, shards, shards_of, statistics, task_of};
 use cluster::{FaultInjection, record, resume_from, run_cluster};
@@ -156,7 +156,7 @@ fn first_order_runs_take_many_steps() {
 #[test]
 fn a_constant_column_gets_zero_and_a_warning() {
     each_spec(is_linear, |spec| {
-        let result = run(registry::build(&spec).unwrap().as_ref(), &shards_of(spec, 64)).unwrap();
+        let result = run(registry::build(spec).unwrap().as_ref(), &shards_of(spec, 64)).unwrap();
         let coefficients = match &result["model"]["softmax"]["coefficients"] {
             Value::Array(classes) => &classes[0],
             _ => &result["model"]["linear"]["coefficients"],
@@ -178,7 +178,7 @@ fn a_constant_column_gets_zero_and_a_warning() {
 fn assert_rejected(spec: &ProgramSpec, corrupt: impl Fn(&mut EncodedShard), expected: &[&str]) {
     let mut shards = shards_of(spec, 64);
     shards.iter_mut().for_each(corrupt);
-    let program = registry::build(&spec).unwrap();
+    let program = registry::build(spec).unwrap();
     let error = run(program.as_ref(), &shards).expect_err("bad data").to_string();
     assert!(expected.iter().all(|e| error.contains(e)), "{}: {error}", spec.name);
 }
@@ -275,7 +275,7 @@ fn held_out_rows_do_not_affect_training() {
                 }
             }
         }
-        let program = registry::build(&spec).unwrap();
+        let program = registry::build(spec).unwrap();
         assert_eq!(run(program.as_ref(), &clean).unwrap(), run(program.as_ref(), &corrupted).unwrap());
     });
 }

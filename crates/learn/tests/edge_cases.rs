@@ -10,10 +10,10 @@ use sheaf_learn::algorithms::glm::summary;
 use sheaf_learn::metrics;
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, AssessmentSpec, CaseMetrics};
 use sheaf_learn::model::Model;
-use sheaf_learn::program::{DistributedProgram, ProgramSpec, ProgramState, run};
 use sheaf_learn::registry::{self, ALGORITHMS, ProgramKind};
-use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn::task::PredictionTask;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec, ProgramState, run};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_model_spec::task::PredictionTask;
 
 fn schema(names: &[&str]) -> EncodedSchema {
     let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };

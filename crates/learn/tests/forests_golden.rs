@@ -6,7 +6,7 @@
 
 use serde_json::{Value, json};
 use sheaf_learn::registry;
-use sheaf_learn::shard::{EncodedColumn, EncodedSchema, EncodedShard};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard};
 
 use crate::common;
 
@@ -91,7 +91,7 @@ fn multiclass_trees_are_independent_of_the_number_of_workers() {
     let number = |x: &u32| if x.is_multiple_of(17) { f32::NAN } else { *x as f32 };
     let class = |i: usize| if noise[i] < 3 { noise[i] } else { (numbers[i] / 1_300 + codes[i] / 3) % 4 };
     let rows = common::TestDataset {
-        segments: vec![sheaf_learn::shard::DataSplit::Train; ROWS],
+        segments: vec![sheaf_learn_core::shard::DataSplit::Train; ROWS],
         columns: vec![EncodedColumn::F32(numbers.iter().map(number).collect()), EncodedColumn::Code(codes.clone().into())],
         target: Some((0..ROWS).map(|i| f64::from(class(i))).collect()),
         weight: Some((0..ROWS).map(|i| 0.3 + f64::from(noise[i])).collect()),
@@ -99,14 +99,14 @@ fn multiclass_trees_are_independent_of_the_number_of_workers() {
     };
     let names = (0..9).map(|code| format!("c{code}")).collect();
     let mut schema = common::schema(&["x", "c"]);
-    schema.features[1].kind = sheaf_learn::shard::FeatureKind::Categorical { names };
+    schema.features[1].kind = sheaf_learn_core::shard::FeatureKind::Categorical { names };
     schema.classes = (0..4).map(|class| class.to_string()).collect();
     for (name, params) in [
         ("random_forest", json!({"task": "multiclass", "trees": 3})),
         ("extra_trees", json!({"task": "multiclass", "trees": 3})),
         ("decision_tree", json!({"task": "multiclass", "min_samples_leaf": 4, "max_leaves": 90})),
     ] {
-        let spec = sheaf_learn::program::ProgramSpec { name: name.into(), params, schema: schema.clone() };
+        let spec = sheaf_learn_core::program::ProgramSpec { name: name.into(), params, schema: schema.clone() };
         let found = common::assert_independent_of_workers(registry::build(&spec).unwrap().as_ref(), &rows.shards(1_000));
         assert_eq!(found["warnings"], json!([]), "{name}");
     }

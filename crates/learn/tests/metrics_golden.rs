@@ -10,10 +10,12 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sheaf_learn::metrics::{MetricsOutput, metric_names};
-use sheaf_learn::model::{LinearModel, Model, PredictionTask};
-use sheaf_learn::program::{DistributedProgram, ProgramSpec};
-use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard};
-use sheaf_learn::{math, registry};
+use sheaf_learn::model::{LinearModel, Model};
+use sheaf_learn::registry;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::math;
 
 use crate::common::{MmixRng, TestDataset, assert_independent_of_workers, program, run, schema};
 use crate::reduce_scatter::run_exchanged;
@@ -356,7 +358,7 @@ fn undefined_metrics_have_a_reason() {
 #[test]
 fn invalid_rows_are_counted_in_the_error() {
     let error =
-        |task, rows: &TestDataset| sheaf_learn::program::run(&*metrics(task, 10), &rows.shards(2)).unwrap_err().to_string();
+        |task, rows: &TestDataset| sheaf_learn_core::program::run(&*metrics(task, 10), &rows.shards(2)).unwrap_err().to_string();
     let bad_target = small_dataset(&[0.1, 0.2, 0.3], &[0.0, 2.0, f64::NAN], None);
     let expected = "2 rows of the train split have a target other than 0 and 1: remove them or set `columns.positive`";
     assert_eq!(error(PredictionTask::Binary, &bad_target), expected);

@@ -6,11 +6,11 @@
 
 use serde_json::{Value, json};
 use sheaf_learn::metrics::MetricsOutput;
-use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::registry;
-use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedShard};
-use sheaf_learn::statistics::moments::MomentsOutput;
-use sheaf_learn::statistics::profile::{ColumnProfile, PROBABILITIES, PROFILE_SAMPLE_ROWS, ProfileOutput};
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard};
+use sheaf_statistics::moments::MomentsOutput;
+use sheaf_statistics::profile::{ColumnProfile, PROBABILITIES, PROFILE_SAMPLE_ROWS, ProfileOutput};
 
 use crate::common::{self, MmixRng, TestDataset, assert_independent_of_workers, program, run};
 
@@ -153,7 +153,8 @@ fn wide_tables_take_several_steps_and_give_the_same_profiles() {
 fn predictions_fixture(rows: usize) -> (ProgramSpec, Vec<EncodedShard>) {
     let mut rows = high_cardinality_dataset(rows);
     rows.target = Some((0..rows.segments.len()).map(|i| f64::from(u8::from(i % 3 == 0))).collect());
-    let schema = sheaf_learn::shard::EncodedSchema { classes: vec!["no".into(), "yes".into()], ..common::schema(&["x", "k"]) };
+    let schema =
+        sheaf_learn_core::shard::EncodedSchema { classes: vec!["no".into(), "yes".into()], ..common::schema(&["x", "k"]) };
     let model = json!({"linear": {"task": "binary", "intercept": -0.5, "coefficients": [0.25, 0.0001]}});
     let params = json!({"model": model, "draw": {"seed": 3, "rows": rows.segments.len()}});
     (ProgramSpec { name: "predictions".into(), params, schema }, rows.shards(1_000))

@@ -6,10 +6,10 @@
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
 use serde_json::{Value, json};
-use sheaf_learn::program::{ProgramSpec, run};
-use sheaf_learn::query_group::{RankedQuery, query_ranges};
 use sheaf_learn::registry;
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_core::program::{ProgramSpec, run};
+use sheaf_learn_core::query_group::{RankedQuery, query_ranges};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 use crate::common::{self, MmixRng};
 

@@ -9,19 +9,20 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde_json::{Value, json};
-use sheaf_learn::algorithm::{AlgorithmProgress, LearnError, MergeStrategy};
+use sheaf_errors::LearnError;
 use sheaf_learn::algorithms::gradient_boosting::from_params;
-use sheaf_learn::kernels::SimdLevel;
-use sheaf_learn::program::reduce_scatter::{ErasedOwnerCache, ExchangePlan, ExchangeResources, ShuffleCapacity};
-use sheaf_learn::program::{
+use sheaf_learn::registry;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, MergeStrategy};
+use sheaf_learn_core::program::reduce_scatter::{ErasedOwnerCache, ExchangePlan, ExchangeResources, ShuffleCapacity};
+use sheaf_learn_core::program::{
     BroadcastVariables, DistributedProgram, ErasedAlgorithm, ErasedPartial, ErasedShardState, ProgramSpec, ProgramStep, run,
     sync_broadcast_variables,
 };
-use sheaf_learn::reduction_tree::{covering_blocks, reduce};
-use sheaf_learn::registry;
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn::shared_merger::SharedMerger;
-use sheaf_learn::trees::batch::TreeBatchLimits;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_core::shared_merger::SharedMerger;
+use sheaf_numeric::reduction_tree::{covering_blocks, reduce};
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::batch::TreeBatchLimits;
 
 use crate::common::MmixRng;
 

@@ -5,16 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
-use sheaf_learn::hash::physical_row_id;
-use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::registry;
-use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedShard};
-use sheaf_learn::statistics::counts::CountsOutput;
-use sheaf_learn::statistics::duplicates::DuplicatesOutput;
-use sheaf_learn::statistics::moments::MomentsOutput;
-use sheaf_learn::statistics::quantiles::QuantilesOutput;
-use sheaf_learn::statistics::target_summary::TargetSummaryOutput;
-use sheaf_learn::statistics::vocabulary::{VocabularyOutput, VocabularyValue};
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard};
+use sheaf_numeric::hash::physical_row_id;
+use sheaf_statistics::counts::CountsOutput;
+use sheaf_statistics::duplicates::DuplicatesOutput;
+use sheaf_statistics::moments::MomentsOutput;
+use sheaf_statistics::quantiles::QuantilesOutput;
+use sheaf_statistics::target_summary::TargetSummaryOutput;
+use sheaf_statistics::vocabulary::{VocabularyOutput, VocabularyValue};
 
 use crate::common::{self, MmixRng, TestDataset, assert_independent_of_workers, program, run};
 
@@ -150,11 +150,11 @@ fn vocabulary_is_sorted_and_counted() {
 fn too_many_values_error_names_the_column_limit_and_fix() {
     let rows = dataset(700);
     let program = program("vocabulary", json!({"limit": 4}), &COLUMNS);
-    let error = sheaf_learn::program::run(&*program, &shards(&rows)).unwrap_err().to_string();
+    let error = sheaf_learn_core::program::run(&*program, &shards(&rows)).unwrap_err().to_string();
     let expected = "column `category` has more than 4 distinct values: hash it, drop it, or group rare values in SQL";
     assert_eq!(error, expected);
     let program = self::program("vocabulary", json!({"limit": 4, "advice": "keep fewer"}), &COLUMNS);
-    let error = sheaf_learn::program::run(&*program, &shards(&rows)).unwrap_err().to_string();
+    let error = sheaf_learn_core::program::run(&*program, &shards(&rows)).unwrap_err().to_string();
     assert_eq!(error, "column `category` has more than 4 distinct values: keep fewer");
 }
 
@@ -268,7 +268,7 @@ fn duplicates_in_one_pass_and_in_many() {
     }
     let without_ids = TestDataset { row_ids: None, ..rows };
     let program = program("duplicates", json!({}), &COLUMNS);
-    assert!(sheaf_learn::program::run(&*program, &without_ids.shards(64)).is_err());
+    assert!(sheaf_learn_core::program::run(&*program, &without_ids.shards(64)).is_err());
 }
 
 #[test]
@@ -298,7 +298,7 @@ fn weight_sum_is_the_row_count_without_weights() {
         serde_json::from_value(run(&*program("target_summary", json!({}), &COLUMNS), &rows.shards(64))).unwrap();
     assert!(output.splits.values().all(|s| s.weight_sum == s.rows as f64));
     let none = TestDataset { target: None, ..rows };
-    let error = sheaf_learn::program::run(&*program("target_summary", json!({}), &COLUMNS), &none.shards(64)).unwrap_err();
+    let error = sheaf_learn_core::program::run(&*program("target_summary", json!({}), &COLUMNS), &none.shards(64)).unwrap_err();
     assert_eq!(error.to_string(), "the rows have no target: set `columns.target`");
 }
 

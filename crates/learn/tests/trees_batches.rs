@@ -6,17 +6,18 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::MmixRng;
 use serde_json::{Value, json};
-use sheaf_learn::algorithm::AlgorithmProgress;
 use sheaf_learn::algorithms::gradient_boosting::from_params;
-use sheaf_learn::kernels::SimdLevel;
-use sheaf_learn::program::{DistributedProgram, ErasedAlgorithm, ErasedShardState, sync_broadcast_variables};
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn::trees::batch::TreeBatchLimits;
-use sheaf_learn::trees::boosting::TreeBoosting;
-use sheaf_learn::trees::objective::{MulticlassBrierObjective, TreeObjective};
-use sheaf_learn::trees::params::GrowthPolicy;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ErasedShardState, sync_broadcast_variables};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::batch::TreeBatchLimits;
+use sheaf_trees::boosting::TreeBoosting;
+use sheaf_trees::objective::{MulticlassBrierObjective, TreeObjective};
+use sheaf_trees::params::GrowthPolicy;
+
+use crate::common::MmixRng;
 
 const ROWS: usize = 1_200;
 const FEATURES: usize = 52;
@@ -154,7 +155,7 @@ fn limits_change_no_tree() {
         );
         check("few histograms cached", TreeBatchLimits { max_cached_cells: 60_000, ..defaults }, true);
         for (range, count) in [(8, 7), (24, 3), (32, 2)] {
-            assert_eq!(sheaf_learn::trees::feature_partitions::feature_ranges(FEATURES, range).len(), count);
+            assert_eq!(sheaf_trees::feature_partitions::feature_ranges(FEATURES, range).len(), count);
             check("ranges", TreeBatchLimits { features_per_range: range, ..defaults }, false);
             check(
                 "ranges, restarts and few histograms",

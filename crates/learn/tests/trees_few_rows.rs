@@ -6,9 +6,9 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use serde_json::{Value, json};
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn::trees::model::TreeModel;
-use sheaf_learn::trees::shap::contributions;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_trees::model::TreeModel;
+use sheaf_trees::shap::contributions;
 
 use crate::common;
 

@@ -5,9 +5,10 @@
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
-use crate::common::{self, MmixRng};
 use serde_json::{Value, json};
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+
+use crate::common::{self, MmixRng};
 
 const ROWS: usize = 16_000;
 const NUMERIC: usize = 8;

@@ -4,15 +4,15 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use serde_json::{Value, json};
-use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::model::Model;
-use sheaf_learn::program::{ProgramSpec, run};
 use sheaf_learn::registry;
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn::trees::importance::importance;
-use sheaf_learn::trees::model::TreeModel;
-use sheaf_learn::trees::shap::{contributions, contributions_with_simd_level};
-use sheaf_learn::trees::tree::DecisionTree;
+use sheaf_learn_core::program::{ProgramSpec, run};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::importance::importance;
+use sheaf_trees::model::TreeModel;
+use sheaf_trees::shap::{contributions, contributions_with_simd_level};
+use sheaf_trees::tree::DecisionTree;
 
 use crate::common::{self, MmixRng};
 

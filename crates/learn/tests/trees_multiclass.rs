@@ -7,14 +7,15 @@
 
 use serde_json::{Value, json};
 use sheaf_learn::model::Model;
-use sheaf_learn::program::ProgramSpec;
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn::trees::importance::importance;
-use sheaf_learn::trees::model::TreeModel;
-use sheaf_learn::trees::objective::LinkFunction;
-use sheaf_learn::trees::shap::contributions;
-use sheaf_learn::trees::tree::DecisionTree;
-use sheaf_learn::{math, registry};
+use sheaf_learn::registry;
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_numeric::math;
+use sheaf_trees::importance::importance;
+use sheaf_trees::model::TreeModel;
+use sheaf_trees::objective::LinkFunction;
+use sheaf_trees::shap::contributions;
+use sheaf_trees::tree::DecisionTree;
 
 use crate::common::{self, MmixRng};
 

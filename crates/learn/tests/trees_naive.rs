@@ -8,10 +8,10 @@
 
 use serde_json::json;
 use sheaf_learn::model::Model;
-use sheaf_learn::program::{ProgramSpec, run};
 use sheaf_learn::registry;
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn::trees::tree::DecisionTree;
+use sheaf_learn_core::program::{ProgramSpec, run};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_trees::tree::DecisionTree;
 
 use crate::common::MmixRng;
 

@@ -5,8 +5,8 @@ use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
-use sheaf_learn::user_code::FileBundle;
-use sheaf_records::canonical_json::hash_bytes;
+use sheaf_model_spec::user_code::FileBundle;
+use sheaf_numeric::canonical_json::hash_bytes;
 
 const MAX_PART_BYTES: usize = 32 << 20;
 

@@ -9,9 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use sheaf_learn::user_code::{
-    ComputeDevice, FileBundle, UserCodeError, UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope,
-};
+use sheaf_errors::UserCodeError;
+use sheaf_model_spec::user_code::{ComputeDevice, FileBundle, UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope};
 use sheaf_storage::stores::StoreRegistry;
 use tempfile::TempDir;
 use tokio::runtime::{Handle, RuntimeFlavor};

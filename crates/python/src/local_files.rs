@@ -9,8 +9,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 
-use sheaf_learn::user_code::{FileBundle, UserCodeError, UserCodeScope};
-use sheaf_records::documents::DocumentStore;
+use sheaf_errors::UserCodeError;
+use sheaf_model_spec::user_code::{FileBundle, UserCodeScope};
+use sheaf_storage::documents::DocumentStore;
 use sheaf_storage::scratch::ScratchDir;
 use tempfile::TempDir;
 

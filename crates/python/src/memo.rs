@@ -1,8 +1,9 @@
 //! Memoization of replies in a job's directory. The first stored reply wins, so all workers see the same one.
 
-use sheaf_learn::user_code::{UserCodeError, UserCodeReply, UserCodeRequest};
-use sheaf_records::json_store::JsonStore;
+use sheaf_errors::UserCodeError;
+use sheaf_model_spec::user_code::{UserCodeReply, UserCodeRequest};
 use sheaf_storage::checksum;
+use sheaf_storage::json_store::JsonStore;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::frame::{read_frame, write_frame};

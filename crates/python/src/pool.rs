@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use sheaf_learn::user_code::{ComputeDevice, PythonEnvironment, UserCodeScope};
+use sheaf_model_spec::user_code::{ComputeDevice, PythonEnvironment, UserCodeScope};
 
 use crate::lock;
 use crate::process::{POLL_INTERVAL, PythonProcess};

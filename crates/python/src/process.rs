@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use sheaf_learn::user_code::{ComputeDevice, UserCodeReply, UserCodeRequest};
+use sheaf_model_spec::user_code::{ComputeDevice, UserCodeReply, UserCodeRequest};
 use tempfile::TempDir;
 use tracing::debug;
 

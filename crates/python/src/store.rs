@@ -1,7 +1,6 @@
 //! Blocking access to the object stores, from threads inside or outside the runtime.
 
-use sheaf_learn::user_code::UserCodeError;
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::{ExecutionError, UserCodeError};
 use sheaf_storage::stores::StoreRegistry;
 use tokio::runtime::Handle;
 

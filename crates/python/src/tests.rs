@@ -4,7 +4,8 @@
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use sheaf_learn::user_code::{ComputeDevice, PythonEnvironment, UserCodeError, UserCodeHost, UserCodeRequest, UserCodeScope};
+use sheaf_errors::UserCodeError;
+use sheaf_model_spec::user_code::{ComputeDevice, PythonEnvironment, UserCodeHost, UserCodeRequest, UserCodeScope};
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 use tempfile::TempDir;
 

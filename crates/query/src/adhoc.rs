@@ -14,21 +14,19 @@ use datafusion::common::tree_node::TreeNode;
 use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
 use datafusion::prelude::SessionContext;
 use futures::{StreamExt, TryStreamExt};
+use sheaf_dataset::query::planned_query::AdhocQueryPlan;
+use sheaf_dataset::query::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, QueryRunner, RowStream};
+use sheaf_errors::JobError;
+use sheaf_sql::python::PythonTableExec;
+use sheaf_storage::error::DataError;
 use tokio::sync::{broadcast, watch};
 
-use super::config;
 use super::scheduler::RunningQuery;
 use super::task_memory::MemoryMode;
-use super::{DistributedQueryRunner, parse_task_error};
+use super::{DistributedQueryRunner, config, parse_task_error};
 use crate::shuffle::fetch_proxy::FetchProxyPool;
 use crate::shuffle::partition_count;
 use crate::tuning::QueryTuning;
-use sheaf_dataflow::query::JOB_PATH;
-use sheaf_dataflow::query::planned_query::AdhocQueryPlan;
-use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRows, QueryRunner, RowStream};
-use sheaf_job::JobError;
-use sheaf_sql::python::PythonTableExec;
-use sheaf_storage::error::DataError;
 
 /// Maximum number of attempts for one query.
 const MAX_ATTEMPTS: usize = 10;
@@ -77,12 +75,12 @@ impl DistributedQueryRunner {
             let query_plan = AdhocQueryPlan::plan(&context, &self.stores, request, JOB_PATH).await?;
             let physical = query_plan.create_physical_plan(&context.state()).await?;
             // The permission to run code is checked only for jobs.
-            if physical.exists(|node| Ok(node.is::<PythonTableExec>())).map_err(|e| sheaf_dataflow::query::to_data_error(&e))? {
+            if physical.exists(|node| Ok(node.is::<PythonTableExec>())).map_err(|e| sheaf_dataset::query::to_data_error(&e))? {
                 let error = JobError::at(JOB_PATH, "an ad-hoc query on a cluster cannot read a Python table");
                 return Err(error.hint("run the query as the `prepare` of a job, with `write.prepared`").into());
             }
-            let required_partitions = partition_count::partitions(&physical, &tuning, &workers)
-                .map_err(|e| sheaf_dataflow::query::to_data_error(&e))?;
+            let required_partitions =
+                partition_count::partitions(&physical, &tuning, &workers).map_err(|e| sheaf_dataset::query::to_data_error(&e))?;
             if request.partitions.is_some() || required_partitions <= tuning.partitions {
                 return Ok((context, query_plan, physical));
             }

@@ -19,9 +19,7 @@ use datafusion::physical_expr::EquivalenceProperties;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{Stream, StreamExt};
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::sink::RowOrdering;
-
-use sheaf_dataflow::sink;
+use sheaf_dataset::sink::{self, RowOrdering};
 use sheaf_sql::unary;
 use sheaf_sql::unary::unknown_partitioning;
 

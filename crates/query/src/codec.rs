@@ -17,8 +17,7 @@ use datafusion_proto::physical_plan::{
 };
 use datafusion_proto::protobuf::PhysicalPlanNode;
 use serde::{Deserialize, Serialize};
-use sheaf_job::TableFormat;
-use sheaf_learn::user_code::UserCodeHost;
+use sheaf_model_spec::user_code::UserCodeHost;
 use sheaf_sql::blocking::run_blocking;
 use sheaf_sql::models::ModelFunc;
 use sheaf_sql::physical::{RequireSinglePartitionExec, ResetEquivalencesExec, SequentialUnionExec};
@@ -30,6 +29,7 @@ use sheaf_sql::sql::bundles::{BatchLayout, BundleExec};
 use sheaf_sql::workarounds::window_ignore_nulls::{self, FlaggedWindowFunc};
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_storage::stores::model_source::ModelLoader;
+use sheaf_table_spec::TableFormat;
 
 use super::bucket::{BucketExec, BucketSpec};
 use super::shard_writer::{ShardWriterOptions, ShardsExec};

@@ -12,7 +12,7 @@ use datafusion::common::Result;
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::spill_file::SpillFile;
-use sheaf_dataflow::sink::{RowOrdering, SortedRows};
+use sheaf_dataset::sink::{RowOrdering, SortedRows};
 
 use super::bucket::external_error;
 use super::spill_file::{SegmentReader, SegmentWriter, SpillSegment};

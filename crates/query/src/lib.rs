@@ -67,6 +67,14 @@ mod workarounds;
 
 use std::sync::Arc;
 
+use sheaf_cluster::WorkerRequirement;
+use sheaf_dataset::query::{INPUT_CHANGED_PREFIX, JOB_PATH};
+use sheaf_errors::JobError;
+use sheaf_sql::python::PythonQueryError;
+use sheaf_sql::sql;
+use sheaf_storage::error::DataError;
+use sheaf_storage::scratch::ScratchDir;
+use sheaf_storage::stores::StoreRegistry;
 use tokio::runtime::Handle;
 use tonic::service::Routes;
 
@@ -79,15 +87,6 @@ pub use prepare::PrepareQueryOptions;
 pub use progress::{QueryProgressSnapshot, QueryProgressTracker, QueryStageProgress, StageState, TaskMetricSummary};
 pub use scheduler::{QueryScheduler, QuerySignal};
 pub use scheduler_auth::QueryWorker;
-use sheaf_cluster::WorkerRequirement;
-use sheaf_job::JobError;
-
-use sheaf_dataflow::query::{INPUT_CHANGED_PREFIX, JOB_PATH};
-use sheaf_sql::python::PythonQueryError;
-use sheaf_sql::sql;
-use sheaf_storage::error::DataError;
-use sheaf_storage::scratch::ScratchDir;
-use sheaf_storage::stores::StoreRegistry;
 
 /// The coordinator's entry point for running distributed queries. Cheap to clone.
 #[derive(Clone)]

@@ -9,7 +9,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{DistributedQueryRunner, QueryWorker};
 use datafusion::common::DataFusionError;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::repartition::RepartitionExec;
@@ -17,18 +16,19 @@ use datafusion::physical_plan::{ExecutionPlan, Partitioning};
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
-use sheaf_dataflow::dataset::{Dataset, DatasetSource};
-use sheaf_dataflow::plan::{DatasetPlan, DistributedQuery};
-use sheaf_dataflow::query::{QueryProgress, to_data_error};
-use sheaf_dataflow::sink::{MaterializedDatasetBuilder, RowOrdering};
+use sheaf_dataset::Dataset;
+use sheaf_dataset::descriptor::DatasetSource;
+use sheaf_dataset::plan::{DatasetPlan, DistributedQuery};
+use sheaf_dataset::query::{QueryProgress, to_data_error};
+use sheaf_dataset::sink::{MaterializedDatasetBuilder, RowOrdering};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 
 use super::bucket::{BUCKET_COLUMN, BucketExec, BucketSpec};
 use super::commit_markers::{BucketFile, CommitMarker, CommitMarkerStore};
-use super::config;
 use super::shard_writer::{ShardWriterOptions, ShardsExec};
 use super::task_memory::MemoryMode;
+use super::{DistributedQueryRunner, QueryWorker, config};
 use crate::shuffle::partition_count;
 use crate::tuning::QueryTuning;
 

@@ -25,8 +25,11 @@ use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
 use sheaf_cluster::WorkerCapabilities;
+use sheaf_dataset::query::QueryProgress;
 use sheaf_sql::blocking::run_blocking;
 use sheaf_sql::session::create_session;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::{RwLock, broadcast, mpsc, watch};
 use tonic::service::Routes;
 
@@ -40,9 +43,6 @@ use crate::progress::graph::task_rows;
 use crate::scheduler_handle::SchedulerHandle;
 use crate::stage_reuse::ReusingStagePlanner;
 use crate::workarounds::graph_submission::{SharedExecutionGraph, submit_graph};
-use sheaf_dataflow::query::QueryProgress;
-use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 
 /// Capacity of the broadcast channels. A worker that lags behind still finds its tasks by polling.
 const CHANNEL_CAPACITY: usize = 1024;

@@ -21,7 +21,7 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::sink::{BucketEncoder, BucketLayout, RowOrdering, SortedRows};
+use sheaf_dataset::sink::{BucketEncoder, BucketLayout, RowOrdering, SortedRows};
 use sheaf_sql::unary;
 use sheaf_sql::unary::unknown_partitioning;
 use sheaf_storage::stores::StoreRegistry;

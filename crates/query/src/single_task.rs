@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use sheaf_dataflow::dataset::Dataset;
-use sheaf_dataflow::plan::{DatasetPlan, SingleTaskPlan};
-use sheaf_dataflow::query::{QueryProgress, to_data_error};
-use sheaf_dataflow::sink::RowOrdering;
+use sheaf_dataset::Dataset;
+use sheaf_dataset::plan::{DatasetPlan, SingleTaskPlan};
+use sheaf_dataset::query::{QueryProgress, to_data_error};
+use sheaf_dataset::sink::RowOrdering;
 use sheaf_storage::error::DataError;
 
 use super::DistributedQueryRunner;

@@ -5,7 +5,7 @@
 //! document store is keyed by its SHA-256. A *transient* value, which exists only in the coordinator's memory, is keyed
 //! by a faster hash.
 
-use sheaf_records::canonical_json::hash_bytes;
+use sheaf_numeric::canonical_json::hash_bytes;
 
 /// The prefix of transient keys. They use XXH3, because SHA-256 is too slow to compute on every worker in every step.
 const TRANSIENT_PREFIX: &str = "xxh3-";

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use sheaf_records::NUMERIC_VERSION;
+use sheaf_numeric::version::NUMERIC_VERSION;
 use tonic::metadata::MetadataMap;
 
 /// The version of the worker protocol: `workers.proto`, and the stage specifications and partial results that it

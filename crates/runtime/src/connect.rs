@@ -23,22 +23,12 @@ mod locator;
 mod peers;
 mod transport;
 
-pub use address_list::split_addresses;
-pub use channel::ChannelTransport;
-use enrollment::spawn_renewal;
-pub use enrollment::{JoinError, join, join_with_retry};
-use failover::FailoverChannel;
-pub use failover::FailoverOptions;
-pub use locator::{LeaderConnection, LeaderLocator};
-pub use peers::ClusterPeers;
-pub use transport::TransportStream;
-
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::ExitReason;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -50,6 +40,15 @@ use tonic::{Code, Request, Status};
 use crate::api_token::ApiToken;
 use crate::secret::{ClusterSecret, MalformedSecretError};
 use crate::tls::{TlsError, TlsFiles};
+pub use address_list::split_addresses;
+pub use channel::ChannelTransport;
+use enrollment::spawn_renewal;
+pub use enrollment::{JoinError, join, join_with_retry};
+use failover::FailoverChannel;
+pub use failover::FailoverOptions;
+pub use locator::{LeaderConnection, LeaderLocator};
+pub use peers::ClusterPeers;
+pub use transport::TransportStream;
 
 /// An authenticated channel for any generated gRPC client. It is cheap to clone and reconnects automatically.
 pub type ClusterChannel = InterceptedService<ChannelTransport, AuthInterceptor>;
@@ -283,9 +282,9 @@ async fn open_channel(dialer: dial::TransportDialer, keep_alive_timeout: Duratio
         async move { dialer.dial().await }
     });
     let channel = endpoint.connect_with_connector(connector).await;
-    channel.map(ChannelTransport::to_server).map_err(|error| {
-        find_connect_error(&error).unwrap_or_else(|| unreachable(sheaf_records::error::format_error_chain(&error)))
-    })
+    channel
+        .map(ChannelTransport::to_server)
+        .map_err(|error| find_connect_error(&error).unwrap_or_else(|| unreachable(sheaf_errors::format_error_chain(&error))))
 }
 
 /// Finds the dialer's [`ConnectError`] in the source chain of tonic's transport error.

@@ -18,4 +18,3 @@ pub mod secret;
 pub mod shutdown;
 pub mod telemetry;
 pub mod tls;
-pub mod webhook;

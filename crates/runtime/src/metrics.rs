@@ -4,7 +4,7 @@
 //! bounded. `docs/reference/metrics.md` lists every metric.
 
 mod aliases;
-mod dynamic_labels;
+pub mod dynamic_labels;
 
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry};
 
-pub use dynamic_labels::{DynamicLabelFamily, ModelMonitorGauges};
+pub use dynamic_labels::DynamicLabelFamily;
 
 /// The clock ticks per second in `/proc/self/stat`. It is 100 on every Linux target that Sheaf supports.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -105,7 +105,7 @@ impl MetricsRegistry {
         let labels = vec![
             ("program", program.to_owned()),
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
-            ("numeric_version", sheaf_records::NUMERIC_VERSION.to_string()),
+            ("numeric_version", sheaf_numeric::version::NUMERIC_VERSION.to_string()),
         ];
         registry.register("build", "The program and its version", Info::new(labels));
         registry.register_collector(Box::new(ProcessCollector { started_at: Instant::now() }));

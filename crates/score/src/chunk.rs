@@ -21,13 +21,13 @@ use parquet::arrow::ArrowWriter;
 use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::prepared::PreparedShard;
 use sheaf_dataflow::reader::ShardReader;
+use sheaf_errors::ExecutionError;
 use sheaf_formats::delta::{DeltaLayout, FileDescription, NanColumns, PartitionBuffer};
 use sheaf_formats::encoding;
-use sheaf_learn::drift::DriftCounts;
-use sheaf_records::documents::join;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::output::StagedFile;
-use sheaf_records::retry;
+use sheaf_output::StagedFile;
+use sheaf_statistics::drift::DriftCounts;
+use sheaf_storage::documents::join;
+use sheaf_storage::retry;
 use sheaf_storage::scratch::ScratchDir;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 

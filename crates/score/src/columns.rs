@@ -12,10 +12,10 @@ use arrow::compute::{CastOptions, cast_with_options, interleave};
 use arrow::datatypes::{DataType, Field, Float64Type, Int64Type};
 use serde_json::Value;
 use sheaf_dataflow::score::flatten_structs;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_formats::convert::{ConversionError, convert, convert_json_values};
 use sheaf_formats::{nested, types};
-use sheaf_job::CsvOptions;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_table_spec::CsvOptions;
 
 /// The rows of a request.
 pub enum RequestRows {

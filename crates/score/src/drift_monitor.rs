@@ -8,21 +8,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use sheaf_job::features::schema::suggest_name;
-use sheaf_job::{JobError, LABEL_FREE_FAIRNESS_METRICS, MonitorSpec, MonitorThreshold};
-use sheaf_learn::drift::{
+use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_errors::suggest::suggest_name;
+use sheaf_errors::{ExecutionError, JobError};
+use sheaf_job::{LABEL_FREE_FAIRNESS_METRICS, MonitorSpec, MonitorThreshold};
+use sheaf_learn::metrics::fairness::{FairnessGroups, GroupMetrics};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_registry::job_result::{JobResult, ResultState};
+use sheaf_registry::models::{ModelRecord, ModelRegistry, model_name};
+use sheaf_registry::observation::{MonitoringObservation, ObservationLog, ThresholdCheck};
+use sheaf_registry::profile::TrainingProfile;
+use sheaf_requests::job_request::PredictRequest;
+use sheaf_statistics::drift::{
     DRIFT_METRICS, DriftComparison, DriftCounts, DriftReference, DriftSpec, MAX_DRIFT_SLICES, SlicePredictions, find_drift_metric,
 };
-use sheaf_learn::metrics::fairness::{FairnessGroups, GroupMetrics};
-use sheaf_learn::model::PredictionTask;
-use sheaf_learn::statistics::profile::ColumnProfile;
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_request::PredictRequest;
-use sheaf_records::job_result::{JobResult, ResultState};
-use sheaf_records::observation::{MonitoringObservation, ObservationLog, ThresholdCheck};
-use sheaf_records::profile::TrainingProfile;
-use sheaf_records::registry::{ModelRecord, ModelRegistry, model_name};
+use sheaf_statistics::profile::ColumnProfile;
 
 /// Monitors one version of a model.
 pub struct DriftMonitor {
@@ -90,7 +90,7 @@ impl DriftMonitor {
     /// Computes the metrics of `counts` and checks them against the thresholds. `id` uniquely identifies the
     /// observation, and `source` names what scored the rows.
     pub fn observe(&self, counts: &DriftCounts, id: &str, source: &str, now_ns: i64) -> MonitoringObservation {
-        let (model, at) = (self.model.clone(), sheaf_records::format_rfc3339(now_ns));
+        let (model, at) = (self.model.clone(), sheaf_storage::timestamp::format_rfc3339(now_ns));
         let mut observation = MonitoringObservation {
             id: id.to_owned(),
             model,

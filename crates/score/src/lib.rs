@@ -16,10 +16,10 @@ pub mod sql_models;
 mod warm_up;
 
 use arrow::datatypes::Schema;
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::output_rows::OutputRows;
 use sheaf_dataflow::score::ScorerSpec;
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::job_request::PredictRequest;
+use sheaf_requests::job_request::PredictRequest;
 
 /// Returns the scorer for a prediction request: the artifact's pipeline and model, with the requested output columns.
 pub fn build_scorer(artifact: ModelArtifact, request: &PredictRequest) -> ScorerSpec {

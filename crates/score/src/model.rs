@@ -9,21 +9,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::features::warm_up_python;
 use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features, set_scoring_input, training_parse_options};
+use sheaf_errors::suggest::closest_name;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_formats::convert::is_omitted_field;
 use sheaf_formats::types;
-use sheaf_job::{Job, LabelUse, RecommenderQuery, TableFormat};
-use sheaf_learn::drift::DriftCounts;
-use sheaf_learn::suggest::closest_name;
-use sheaf_learn::user_code::UserCodeScope;
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::documents::DocumentStore;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_records::job_request::{pin_now, prepare_only};
-use sheaf_records::registry::{ModelRecord, ModelRegistry};
+use sheaf_job::{Job, RecommenderQuery};
+use sheaf_model_spec::user_code::UserCodeScope;
+use sheaf_registry::models::{ModelRecord, ModelRegistry};
+use sheaf_requests::job_request::{pin_now, prepare_only};
 use sheaf_sql::session::create_session;
+use sheaf_statistics::drift::DriftCounts;
+use sheaf_storage::documents::DocumentStore;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::{LabelUse, TableFormat};
 
 use crate::columns::{RequestRows, TrainingFormat};
 use crate::drift_monitor::DriftMonitor;
@@ -74,7 +75,7 @@ impl LoadedModel {
     /// Loads and plans the model of `record`. If `monitored` is `None`, the model is monitored when its job has a
     /// `monitor` section.
     pub async fn open(registry: &ModelRegistry, record: ModelRecord, monitored: Option<bool>) -> Result<Self, ExecutionError> {
-        let (store, now_ns) = (registry.json_store(), sheaf_records::now_ns());
+        let (store, now_ns) = (registry.json_store(), sheaf_storage::timestamp::now_ns());
         let stores = store.stores.with_user_code_scope(UserCodeScope {
             timeout_seconds: record.job.python_timeout_seconds(),
             ..UserCodeScope::clone(&store.stores.user_code().scope)
@@ -174,7 +175,7 @@ impl LoadedModel {
     pub async fn default_plan(&self) -> Result<Arc<ScoringPlan>, ExecutionError> {
         let Ok(table) = &self.table_plan else { return Ok(Arc::clone(&self.prepared_plan)) };
         let (now_ns, (planned_ns, scoring_plan)) =
-            (sheaf_records::now_ns(), table.lock().unwrap_or_else(PoisonError::into_inner).clone());
+            (sheaf_storage::timestamp::now_ns(), table.lock().unwrap_or_else(PoisonError::into_inner).clone());
         if !self.uses_current_time || (now_ns - planned_ns).abs() < REPLAN_INTERVAL_NS {
             return Ok(scoring_plan);
         }
@@ -192,7 +193,7 @@ impl LoadedModel {
         let mut scorer = ScorerSpec::new(self.scorer.pipeline.clone(), self.scorer.model.clone());
         scorer.details.query = Some(query);
         let (columns, format) = (prepared_columns(&self.record, &scorer), training_format(&self.record));
-        let session = create_session(&self.stores, sheaf_records::now_ns());
+        let session = create_session(&self.stores, sheaf_storage::timestamp::now_ns());
         let scorer = StreamingScorer::for_prepared_rows(&scorer, &columns, &format.parse_options, &session)?;
         if plans.len() == MAX_QUERY_PLANS {
             plans.clear();

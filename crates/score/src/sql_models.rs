@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features};
+use sheaf_errors::{ExecutionError, JobError};
 use sheaf_formats::convert::default_parse_options;
 use sheaf_formats::types;
-use sheaf_job::sql_models::{SqlModel, SqlModels};
-use sheaf_job::{Job, JobError};
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::documents::DocumentStore;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::registry::{ModelRegistry, RegistryError};
+use sheaf_job::Job;
+use sheaf_registry::models::{ModelRegistry, RegistryError};
 use sheaf_sql::models::parse_columns;
 use sheaf_sql::session::create_session;
+use sheaf_storage::documents::DocumentStore;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_storage::stores::model_source::{BatchScorer, ModelLoader, ModelSource};
+use sheaf_table_spec::sql_models::{SqlModel, SqlModels};
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 
@@ -96,7 +96,7 @@ fn compile(
     stores: &StoreRegistry,
 ) -> Result<StreamingScorer, ExecutionError> {
     let (spec, schema) = (ScorerSpec::new(artifact.pipeline, artifact.model), parse_columns(inputs)?);
-    let session = create_session(stores, sheaf_records::now_ns());
+    let session = create_session(stores, sheaf_storage::timestamp::now_ns());
     Ok(StreamingScorer::for_prepared_rows(&spec, &schema, &default_parse_options(), &session)?)
 }
 

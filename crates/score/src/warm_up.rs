@@ -5,8 +5,9 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema};
 use serde_json::json;
+use sheaf_errors::UserCodeError;
 use sheaf_job::Job;
-use sheaf_learn::user_code::{UserCodeError, UserCodeRunner};
+use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_sql::python::{ArrowCall, call_arrow};
 
 /// Loads the SQL functions whose names occur in a job's queries.

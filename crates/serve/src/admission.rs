@@ -9,7 +9,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, StatusCode, header};
 use bytes::Bytes;
 use futures::StreamExt as _;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_runtime::admin::has_local_host_header;
 use sheaf_runtime::secret::ClusterSecret;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

@@ -3,7 +3,7 @@
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind, truncate_message};
+use sheaf_errors::{ExecutionError, ExecutionErrorKind, truncate_message};
 
 /// An error response: its status code and message.
 #[derive(Debug)]

@@ -10,9 +10,9 @@ use arrow::datatypes::{DataType, FieldRef};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
+use sheaf_errors::ExecutionError;
 use sheaf_formats::types;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::registry::ModelRecord;
+use sheaf_registry::models::ModelRecord;
 use sheaf_score::columns::{RequestRows, to_json_values};
 use sheaf_score::model::{LoadedModel, ScoringPlan};
 

@@ -18,11 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_records::registry::ModelRegistry;
+use sheaf_alerts::webhook::AlertWebhook;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_registry::models::ModelRegistry;
 use sheaf_runtime::http_server;
 use sheaf_runtime::tls::ServerTls;
-use sheaf_runtime::webhook::AlertWebhook;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -1,8 +1,7 @@
 //! Prometheus metrics of the model server. The `model` label is the reference that the server was started with.
 
-use sheaf_runtime::metrics::{
-    CounterMetric, DurationHistogram, DynamicLabelFamily, GaugeMetric, MetricsRegistry, ModelMonitorGauges,
-};
+use sheaf_alerts::gauges::ModelMonitorGauges;
+use sheaf_runtime::metrics::{CounterMetric, DurationHistogram, DynamicLabelFamily, GaugeMetric, MetricsRegistry};
 
 /// The metrics of one server process. [`ServeMetrics::new`] gives the name, description and labels of each.
 pub struct ServeMetrics {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use arrow::array::RecordBatch;
 use arrow::datatypes::FieldRef;
 use serde_json::{Value, json};
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 use sheaf_score::columns::{RequestRows, to_json_values};
 
 use crate::body::{check_request_size, from_columns, from_rows};

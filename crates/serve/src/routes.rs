@@ -15,17 +15,16 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use serde_json::{Value, json};
+use sheaf_errors::ExecutionError;
 use sheaf_job::{RecommenderOperation, RecommenderQuery};
-use sheaf_records::error::ExecutionError;
 use sheaf_runtime::admin::metrics_response;
 use sheaf_score::model::{LoadedModel, ScoringPlan};
 
 use crate::admission::SMALL_BODY_BYTES;
 use crate::body::{self, BodyFormat};
 use crate::http_error::{HttpError, bad_request};
-use crate::json_response;
 use crate::served_model::ServedModel;
-use crate::{ServerState, inference, mlflow};
+use crate::{ServerState, inference, json_response, mlflow};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 

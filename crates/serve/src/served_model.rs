@@ -7,10 +7,10 @@
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use sheaf_learn::algorithm::MergeablePartial as _;
-use sheaf_records::alert::WebhookAlert;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::registry::{ModelRegistry, model_name};
+use sheaf_alerts::alert::WebhookAlert;
+use sheaf_errors::ExecutionError;
+use sheaf_numeric::partial::MergeablePartial as _;
+use sheaf_registry::models::{ModelRegistry, model_name};
 use sheaf_score::drift_monitor;
 use sheaf_score::model::LoadedModel;
 use tokio::sync::{Semaphore, mpsc};
@@ -133,7 +133,7 @@ impl ServedModel {
         }
         let interval_counts = std::mem::replace(&mut *counts(), drift_monitor.drift_spec.empty_counts());
         let observation =
-            drift_monitor.observe(&interval_counts, &ulid::Ulid::new().to_string(), "serve", sheaf_records::now_ns());
+            drift_monitor.observe(&interval_counts, &ulid::Ulid::new().to_string(), "serve", sheaf_storage::timestamp::now_ns());
         let observation = match drift_monitor::store_observation(&state.registry, observation).await {
             Ok(observation) => observation,
             Err(error) => {

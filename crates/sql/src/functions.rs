@@ -7,7 +7,7 @@
 //! * Floating-point aggregates use exact sums or a total order.
 //! * Nondeterministic functions, such as `random()`, are rejected during planning.
 
-mod aggregates;
+pub(crate) mod aggregates;
 pub(crate) mod arithmetic;
 pub(crate) mod as_trained;
 pub mod catalog;

@@ -15,9 +15,10 @@ use datafusion::datasource::listing::{ListingOptions, ListingTable, ListingTable
 use datafusion::execution::SessionStateBuilder;
 use datafusion::physical_plan::collect;
 use datafusion::prelude::SessionContext;
-use sheaf_job::{JobError, JobParam};
+use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::JobParam;
 
 use crate::session::create_session;
 use crate::sql::{SqlTable, SqlView, message, plan_without_bundles};

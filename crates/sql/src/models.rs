@@ -14,12 +14,12 @@ use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
+use sheaf_errors::JobError;
 use sheaf_formats::batches::new_batch;
 use sheaf_formats::convert::{convert, default_parse_options};
 use sheaf_formats::types;
-use sheaf_job::JobError;
-use sheaf_job::sql_models::{ModelOutput, SqlModel, SqlModels};
 use sheaf_storage::stores::model_source::{BatchScorer, ModelLoader, ModelSource};
+use sheaf_table_spec::sql_models::{ModelOutput, SqlModel, SqlModels};
 
 use crate::blocking::run_blocking;
 

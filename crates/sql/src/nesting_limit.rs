@@ -11,8 +11,7 @@ mod backtracking;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
-
-use sheaf_job::JobError;
+use sheaf_errors::JobError;
 
 /// The maximum length of a query in bytes.
 pub const MAX_SQL_BYTES: usize = 1 << 20;

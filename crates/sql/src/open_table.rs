@@ -4,16 +4,17 @@
 
 mod pruning;
 
+use sheaf_errors::JobError;
 use sheaf_formats::delta::LogStatistics;
+use sheaf_formats::formats;
 use sheaf_formats::source::{QueryTable, TableInferenceStats};
 use sheaf_formats::table::listing::pin_files;
-use sheaf_formats::table::partitions::TablePartitions;
-use sheaf_formats::table::{OpenTable, delta_table, find_table_files, partitions};
-use sheaf_formats::types::ColumnSpec;
-use sheaf_formats::{formats, types};
-use sheaf_job::{JobError, TableFormat, TableSpec};
+use sheaf_formats::table::partitions::{self, TablePartitions};
+use sheaf_formats::table::{OpenTable, delta_table, find_table_files};
+use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::{TableFormat, TableSpec};
 
 use pruning::FilePruner;
 pub use pruning::{PruningQuery, open_for_query};

@@ -3,12 +3,11 @@
 //! A predicate is later inserted into a query in parentheses. It must be exactly one expression, so that it cannot
 //! change the structure of that query.
 
-use sheaf_job::JobError;
+use sheaf_errors::JobError;
 use sheaf_spark::dialect::strip_spark_prefix;
 use sheaf_spark::syntax::check_expression;
 
-use crate::nesting_limit;
-use crate::nesting_limit::MAX_SQL_BYTES;
+use crate::nesting_limit::{self, MAX_SQL_BYTES};
 use crate::sql::{message, spark};
 use crate::workarounds::distinct_from_precedence;
 
@@ -47,7 +46,7 @@ mod tests {
             ["", "a >", "a > 1) OR (1 = 1", "a > 1; SELECT 2", "a > 1 UNION SELECT 2", "a > 1 AS b", "a /* b", "a ORDER BY b"]
         {
             assert!(check(bad, "p").is_err(), "{bad}");
-            assert!(check(&sheaf_job::SqlDialect::Spark.mark(bad), "p").is_err(), "{bad}");
+            assert!(check(&sheaf_table_spec::SqlDialect::Spark.mark(bad), "p").is_err(), "{bad}");
         }
     }
 }

@@ -16,9 +16,9 @@ use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use datafusion::prelude::SessionContext;
+use sheaf_errors::JobError;
 use sheaf_formats::batches::{cast_strict, new_batch, prepared_schema};
 use sheaf_formats::types;
-use sheaf_job::JobError;
 use sheaf_storage::error::DataError;
 
 use crate::physical::short_circuit::short_circuit;

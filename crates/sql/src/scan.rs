@@ -47,16 +47,16 @@ use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 use object_store::ObjectMeta;
-
-use self::statistics::ScanProperties;
-use crate::functions::from_text::{ConversionSpec, from_text};
 use sheaf_formats::table::{self, OpenTable, TablePartitions};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_formats::{formats, pinned};
-use sheaf_job::{CsvOptions, TableFormat};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::{CsvOptions, TableFormat};
+
+use self::statistics::ScanProperties;
+use crate::functions::from_text::{ConversionSpec, from_text};
 
 /// The result of planning a scan.
 type ScanPlanResult = QueryResult<Arc<dyn ExecutionPlan>>;

@@ -1,7 +1,6 @@
 //! Errors from reading and writing data, classified by what the caller can do about them.
 
-use sheaf_job::JobError;
-use sheaf_learn::user_code::UserCodeError;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError, UserCodeError, format_error_chain};
 
 /// The reason why a [`WriteFence`](crate::fence::WriteFence) refused a change.
 #[derive(Debug, thiserror::Error)]
@@ -171,5 +170,24 @@ impl DataError {
     /// Returns whether the job itself must be changed.
     pub fn is_job_error(&self) -> bool {
         matches!(self, Self::Job(_))
+    }
+}
+
+impl From<DataError> for ExecutionError {
+    fn from(error: DataError) -> Self {
+        let (is_retryable, is_host_specific) = (error.is_retryable(), error.is_host_specific());
+        match error {
+            DataError::Job(error) => error.into(),
+            DataError::UserCode(error) => error.into(),
+            fenced @ DataError::Fenced { .. } => ExecutionError::internal(fenced),
+            other => {
+                let kind = if is_retryable { ExecutionErrorKind::Internal } else { ExecutionErrorKind::Data };
+                ExecutionError {
+                    retry: is_retryable,
+                    own: is_host_specific,
+                    ..ExecutionError::new(kind, format_error_chain(&other))
+                }
+            }
+        }
     }
 }

@@ -5,10 +5,16 @@
 //! This crate does not decode any file format and does not use DataFusion.
 
 pub mod checksum;
+pub mod documents;
 pub mod error;
 pub mod fence;
+pub mod gc_roots;
+pub mod json_store;
 pub mod pin;
 pub mod read_transform;
+pub mod record_checksum;
+pub mod retry;
 mod sandbox;
 pub mod scratch;
 pub mod stores;
+pub mod timestamp;

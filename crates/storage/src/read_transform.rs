@@ -11,7 +11,7 @@ use std::str::FromStr;
 use encoding_rs::UTF_8;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sheaf_job::{CsvOptions, ExcelOptions};
+use sheaf_table_spec::{CsvOptions, ExcelOptions};
 
 /// The conversions that are applied to a file's bytes when it is read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

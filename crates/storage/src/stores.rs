@@ -38,7 +38,7 @@ use object_store::{
     CopyMode, CopyOptions, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, WriteMultipart,
 };
 use serde::{Deserialize, Serialize};
-use sheaf_learn::user_code::{UserCodeHost, UserCodeRunner, UserCodeScope};
+use sheaf_model_spec::user_code::{UserCodeHost, UserCodeRunner, UserCodeScope};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use url::Position;
 

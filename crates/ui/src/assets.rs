@@ -3,7 +3,7 @@
 use async_compression::tokio::bufread::GzipEncoder;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use sheaf_records::canonical_json::hash_bytes;
+use sheaf_numeric::canonical_json::hash_bytes;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::OnceCell;
 

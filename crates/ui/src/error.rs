@@ -1,9 +1,8 @@
 //! API errors: an HTTP status and a message for the user.
 
 use axum::http::StatusCode;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::registry::RegistryError;
+use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_registry::models::RegistryError;
 use tonic::{Code, Status};
 
 pub type ApiResult<T> = Result<T, ApiError>;

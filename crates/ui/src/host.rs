@@ -1,6 +1,6 @@
 //! Requests to the program that hosts the UI, for the features that it shares with the command line.
 
-use sheaf_records::job_result::JobResult;
+use sheaf_registry::job_result::JobResult;
 use sheaf_runtime::connect::ClusterChannel;
 use tokio::sync::oneshot;
 

@@ -7,7 +7,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{Html, IntoResponse as _, Response};
 use serde_json::{Value, json};
-use sheaf_records::job_history::abbreviate;
+use sheaf_registry::job_history::abbreviate;
 use sheaf_runtime::http_server;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use sheaf_records::canonical_json::hash_bytes;
+use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_runtime::secret::ClusterSecret;
 
 use crate::error::{ApiError, ApiResult};

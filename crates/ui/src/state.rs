@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use sheaf_proto::v1::{self, access_service_client::AccessServiceClient};
-use sheaf_records::registry::ModelRegistry;
+use sheaf_proto::v1;
+use sheaf_proto::v1::access_service_client::AccessServiceClient;
+use sheaf_registry::models::ModelRegistry;
 use sheaf_runtime::api_token::ApiToken;
 use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget, FailoverOptions, connect_to_leader};
 use tokio::sync::{Semaphore, mpsc, oneshot};

@@ -22,7 +22,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The warnings that are expected in every group. On a busy machine, the leader may change even without a fault.
 const FAILOVER_WARNINGS: &[&str] = &[
-    "\"target\":\"sheaf_coordinator::consensus",
+    "\"target\":\"sheaf_consensus",
     // A killed or partitioned process leaves TLS handshakes unfinished.
     "handshake",
     "not connected to the coordinator",

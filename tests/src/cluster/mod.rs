@@ -24,7 +24,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use sheaf_client::connect::ClusterConnection;
 use sheaf_job::file::{self, JobOverrides, JobSource};
-use sheaf_records::job_request::JobRequest;
+use sheaf_requests::job_request::JobRequest;
 use sheaf_runtime::auth::PeerRole;
 use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget};
 use sheaf_runtime::secret::{ClusterSecret, SECRET_VARIABLE};
@@ -34,7 +34,6 @@ use crate::chaos::HUB_HOST;
 use crate::evidence::{self, LoggedSchedulingEvent};
 pub use crate::process::POLL_INTERVAL;
 use crate::process::{ProcessOutput, run_to_completion};
-
 pub use group::MEMBER_PORT;
 pub use job::{FollowedJob, JobLogLine};
 pub use node::{LogWarning, NodeProcess};

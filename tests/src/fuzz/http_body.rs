@@ -12,8 +12,9 @@ use arrow::array::{ArrayRef, BooleanArray, DictionaryArray, Float64Array, Int64A
 use arrow::datatypes::Int8Type;
 use arrow::ipc::writer::StreamWriter;
 use serde_json::json;
-use sheaf_records::model_import::{self as importer, ImportOptions};
-use sheaf_records::registry::ModelRegistry;
+use sheaf_model_interop::import as importer;
+use sheaf_model_interop::import::ImportOptions;
+use sheaf_registry::models::ModelRegistry;
 use sheaf_serve::{ModelServer, ServeOptions};
 
 use super::{FuzzTarget, InputParser, ScratchStore, copy_seeds, model_import};

@@ -1,13 +1,14 @@
 //! Fuzz target: model files of XGBoost (JSON and UBJSON), LightGBM and ONNX. A model that is accepted must also be storable.
 
-use sheaf_records::model_import::{self, ImportOptions};
+use sheaf_model_interop::import as model_import;
+use sheaf_model_interop::import::ImportOptions;
 
 use super::{FuzzTarget, InputParser, list_repository_files};
 
 pub(super) const TARGET: FuzzTarget = FuzzTarget { name: "model_import", seeds: load_seeds, tokens: TOKENS, open };
 
 /// The directory of the model files that the importers' own tests use.
-const FIXTURES: &str = "crates/records/tests/foreign";
+const FIXTURES: &str = "crates/model-interop/tests/foreign";
 
 const SEED_FILES: [&str; 13] = [
     "xgb-town.json",

@@ -1,11 +1,11 @@
 //! Fuzz target: SQL text, through the size limits, the rewrites of the syntax tree and the logical optimizer. Nothing
 //! is executed.
 
-use sheaf_dataflow::query::QueryRequest;
-use sheaf_dataflow::query::planned_query::AdhocQueryPlan;
-use sheaf_job::TableSpec;
+use sheaf_dataset::query::QueryRequest;
+use sheaf_dataset::query::planned_query::AdhocQueryPlan;
 use sheaf_sql::predicate;
 use sheaf_sql::session::create_session;
+use sheaf_table_spec::TableSpec;
 
 use super::{FuzzTarget, InputParser, ScratchStore, copy_seeds};
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, setrlimit};
-use sheaf_records::canonical_json::hash_bytes;
+use sheaf_numeric::canonical_json::hash_bytes;
 
 use super::{FuzzTarget, InputGenerator, run_with_fixed_stack};
 use crate::cluster::usage::cpu_time;

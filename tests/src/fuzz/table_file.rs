@@ -1,7 +1,7 @@
 //! Shared driver of the file format fuzz targets. It writes an input to a file and reads that file as a table.
 
-use sheaf_dataflow::inspect;
-use sheaf_job::TableSpec;
+use sheaf_dataset::inspect;
+use sheaf_table_spec::TableSpec;
 
 use super::{InputParser, ScratchStore};
 

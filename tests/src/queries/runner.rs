@@ -6,9 +6,11 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use sheaf_client::connect::connect_query_service;
 use sheaf_client::embedded::QueryClient;
-use sheaf_dataflow::query::wire::QueryResultDecoder;
-use sheaf_job::{JobError, TableSpec};
-use sheaf_proto::v1::{RunQueryRequest, run_query_response::Part};
+use sheaf_dataset::query::wire::QueryResultDecoder;
+use sheaf_errors::JobError;
+use sheaf_proto::v1::RunQueryRequest;
+use sheaf_proto::v1::run_query_response::Part;
+use sheaf_table_spec::TableSpec;
 use tokio::runtime::Runtime;
 
 use super::result_set::ResultSet;

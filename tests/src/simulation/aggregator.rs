@@ -7,9 +7,10 @@
 use std::collections::VecDeque;
 
 use sheaf_cluster::StageId;
-use sheaf_learn::algorithm::{AlgorithmProgress, LearnError};
-use sheaf_learn::program::ProgramState;
-use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::program::ProgramState;
+use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger};
 
 use super::event_queue::SimEvent;
 use super::invariants::SimObservation;

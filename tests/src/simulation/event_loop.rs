@@ -117,7 +117,7 @@ impl SimWorld {
             SchedulerCommand::CloseStage { worker, stage } => self.send_to_worker(worker, CoordinatorFrame::Close { stage }),
             SchedulerCommand::Accept { stage, block, .. } => {
                 if let Some((_, value)) = payload.clone() {
-                    let block = sheaf_learn::reduction_tree::ReductionBlock { level: block.level, index: block.index };
+                    let block = sheaf_numeric::reduction_tree::ReductionBlock { level: block.level, index: block.index };
                     self.send_to_aggregator(&stage, AggregatorCommand::Merge(block, value));
                 }
             }

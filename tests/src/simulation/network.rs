@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use sheaf_cluster::{FencingToken, StageId, Step, Term, WorkerId};
-use sheaf_learn::reduction_tree::ReductionBlock;
+use sheaf_numeric::reduction_tree::ReductionBlock;
 
 use super::event_queue::{EventOwner, MS, SECOND, SimEvent};
 use super::problem::{BlockPayload, SimStageSpec};

@@ -6,11 +6,12 @@
 use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
-use sheaf_learn::algorithm::{AlgorithmProgress, LearnError};
-use sheaf_learn::program::{DistributedProgram, ProgramSpec};
-use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger, reduce};
+use sheaf_errors::LearnError;
 use sheaf_learn::registry;
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger, reduce};
 
 use super::rng::{FNV_OFFSET_BASIS, SeededRng, fnv};
 

@@ -11,7 +11,7 @@ use sheaf_proto::v1::member_service_client::MemberServiceClient;
 use sheaf_proto::v1::model_service_client::ModelServiceClient;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
 use sheaf_proto::v1::trigger_service_client::TriggerServiceClient;
-use sheaf_records::trigger::{JobTemplate, JobTrigger, TriggerCondition};
+use sheaf_requests::trigger::{JobTemplate, JobTrigger, TriggerCondition};
 use sheaf_runtime::api_token::ApiToken;
 use sheaf_runtime::auth::listed_methods;
 use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget, connect, connect_for_enrollment};

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use serde_json::Value;
-use sheaf_records::{format_rfc3339, now_ns};
+use sheaf_storage::timestamp::{format_rfc3339, now_ns};
 use sheaf_tests::cluster::DEFAULT_TIMEOUT;
 use sheaf_tests::{TestCluster, TestRowGenerator, write_table};
 

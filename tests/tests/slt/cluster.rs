@@ -7,9 +7,11 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use sheaf_client::connect::connect_query_service;
 use sheaf_client::embedded::QueryClient;
-use sheaf_dataflow::query::wire::QueryResultDecoder;
-use sheaf_job::{JobError, TableSpec};
-use sheaf_proto::v1::{self, RunQueryRequest, run_query_response::Part};
+use sheaf_dataset::query::wire::QueryResultDecoder;
+use sheaf_errors::JobError;
+use sheaf_proto::v1::run_query_response::Part;
+use sheaf_proto::v1::{self, RunQueryRequest};
+use sheaf_table_spec::TableSpec;
 use sheaf_tests::TestCluster;
 
 use super::data::{SltFileLayout, write_tables};

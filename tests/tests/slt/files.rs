@@ -26,7 +26,7 @@ use std::sync::Mutex;
 use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow::datatypes::{Schema, SchemaRef};
 use serde_json::Value;
-use sheaf_job::TableSpec;
+use sheaf_table_spec::TableSpec;
 use sheaf_tests::TestCluster;
 
 use super::SqlBackend;

@@ -27,11 +27,7 @@ fn queries_are_listed_counted_and_canceled() {
     check_running_job_shows_its_stages(&mut cluster);
     check_finished_stages_are_shown(&mut cluster);
     assert_exit(&cluster.run(&["sql", "SELECT nothing"]), 2, "nothing");
-    assert_exit(
-        &cluster.run(&["jobs", "cancel", "QUUU"]),
-        sheaf_records::exit::ExitReason::NotFound as i32,
-        "query QUUU not found",
-    );
+    assert_exit(&cluster.run(&["jobs", "cancel", "QUUU"]), sheaf_errors::ExitReason::NotFound as i32, "query QUUU not found");
     for (outcome, count) in [("succeeded", 3.0), ("failed", 1.0), ("cancelled", 2.0)] {
         wait_metric(&mut cluster, &format!("sheaf_queries_ended_total{{outcome=\"{outcome}\"}}"), |n| n == count);
     }

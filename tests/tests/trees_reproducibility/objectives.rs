@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use sheaf_learn::parameter::ParameterRange;
 use sheaf_learn::registry::learner;
+use sheaf_model_spec::parameter::ParameterRange;
 use sheaf_tests::cluster::{ClusterOptions, FollowedJob, TestCluster};
 use sheaf_tests::evidence::{events_of_kind, find_loss_during_training};
 use sheaf_tests::matrix::shards_per_worker;

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use sheaf_errors::format_error_chain;
 use sheaf_formats::schema_tasks::TASK_PROTOCOL;
 use sheaf_formats::task_dispatch::execute;
-use sheaf_proto::MAX_MESSAGE_BYTES;
-use sheaf_proto::v1::{self, infer_schemas_request::Report, infer_schemas_response::Command};
+use sheaf_proto::v1::infer_schemas_request::Report;
+use sheaf_proto::v1::infer_schemas_response::Command;
+use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
 use sheaf_query::QueryWorker;
-use sheaf_records::error::format_error_chain;
-use sheaf_records::inspection_task::INSPECTION_TASK_KIND;
+use sheaf_requests::inspection_task::INSPECTION_TASK_KIND;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::{Semaphore, mpsc};

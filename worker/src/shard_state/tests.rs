@@ -6,10 +6,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use sheaf_learn::algorithm::AlgorithmProgress;
-use sheaf_learn::program::{ProgramSpec, run, sync_broadcast_variables};
 use sheaf_learn::registry;
-use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::program::{ProgramSpec, run, sync_broadcast_variables};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_runtime::memory::MemoryBudget;
 
 use super::*;

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sheaf_learn::user_code::{UserCodeError, UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeRunner, UserCodeScope};
+use sheaf_errors::UserCodeError;
+use sheaf_model_spec::user_code::{UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeRunner, UserCodeScope};
 use tokio_util::sync::CancellationToken;
 
 /// Rejects the calls of a closed stage, whose compute threads cannot be interrupted otherwise.

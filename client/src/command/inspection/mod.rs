@@ -9,17 +9,17 @@ mod wire;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::query::QueryRows;
-use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
-use sheaf_job::{Job, JobError, TableSpec};
-use sheaf_learn::user_code::UserCodeScope;
+use sheaf_dataset::query::QueryRows;
+use sheaf_dataset::query::local::{LocalOptions, LocalQueryRunner};
+use sheaf_errors::{ExecutionError, ExitReason, JobError};
+use sheaf_job::Job;
+use sheaf_model_spec::user_code::UserCodeScope;
 use sheaf_proto::v1;
-use sheaf_records::documents::{DocumentStore, join};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
 use sheaf_score::sql_models::{attach_models, pin_job_models};
+use sheaf_storage::documents::{DocumentStore, join};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::TableSpec;
 
 pub use self::process::run_task;
 use super::compare::ComparisonRequest;

@@ -5,12 +5,12 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use sheaf_learn::user_code::UserCodeScope;
+use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_model_spec::user_code::UserCodeScope;
 use sheaf_python::PythonOptions;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::inspection_task::InspectionProcessInput;
-use sheaf_records::registry::ModelRegistry;
+use sheaf_registry::models::ModelRegistry;
+use sheaf_report::format;
+use sheaf_requests::inspection_task::InspectionProcessInput;
 use sheaf_runtime::metrics::current_resident_bytes;
 use sheaf_score::sql_models::{attach_models, pin_job_models};
 
@@ -18,7 +18,6 @@ use super::{InspectionContext, InspectionError, wire};
 use crate::command::python::{LocalPython, create_scope};
 use crate::command::setup;
 use crate::error::CommandError;
-use crate::render::format;
 
 /// The interval at which the process compares its resident memory with its limit.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(20);

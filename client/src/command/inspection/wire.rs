@@ -4,9 +4,9 @@
 //! the report has rows.
 
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::query::QueryRows;
-use sheaf_dataflow::query::wire::{QueryResultDecoder, QueryResultEncoder};
-use sheaf_records::error::ExecutionError;
+use sheaf_dataset::query::QueryRows;
+use sheaf_dataset::query::wire::{QueryResultDecoder, QueryResultEncoder};
+use sheaf_errors::ExecutionError;
 
 use super::{InspectionError, InspectionReport, InspectionRequest};
 use crate::command::remote::parse_response;

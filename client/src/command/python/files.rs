@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use sheaf_report::format;
 use walkdir::{DirEntry, WalkDir};
-
-use crate::render::format;
 
 /// Files, each with its name in a bundle.
 pub(super) type NamedFiles = Vec<(String, PathBuf)>;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use sheaf_learn::user_code::UserCodeScope;
+use sheaf_model_spec::user_code::UserCodeScope;
 use sheaf_python::{PythonHost, PythonOptions};
-use sheaf_records::registry::ModelRegistry;
+use sheaf_registry::models::ModelRegistry;
 use sheaf_storage::stores::StoreRegistry;
 use tokio::runtime::Handle;
 

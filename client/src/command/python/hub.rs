@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use reqwest::{StatusCode, Url};
 use serde::Deserialize;
-use sheaf_records::canonical_json::hash_bytes;
-use sheaf_records::error::format_error_chain;
+use sheaf_errors::format_error_chain;
+use sheaf_numeric::canonical_json::hash_bytes;
+use sheaf_report::format;
 
 use crate::connect::env_var;
 use crate::render::escape::escape_value;
-use crate::render::format;
 
 const DEFAULT_ENDPOINT: &str = "https://huggingface.co";
 /// The time without any data after which a download fails, unless `HF_HUB_DOWNLOAD_TIMEOUT` sets another.

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use serde_json::Value;
+use sheaf_errors::{ExitReason, JobError};
 use sheaf_job::features::pretrained::{HUB_FILES, inspect_model};
 use sheaf_job::python::{PinnedModel, PretrainedSource, PythonPins};
-use sheaf_job::{FeatureStep, Job, JobError};
-use sheaf_learn::user_code::FileBundle;
-use sheaf_records::documents::DocumentStore;
-use sheaf_records::exit::ExitReason;
+use sheaf_job::{FeatureStep, Job};
+use sheaf_model_spec::user_code::FileBundle;
+use sheaf_storage::documents::DocumentStore;
 
 use super::files::{self, NamedFiles};
 use super::hub::HubName;

@@ -5,7 +5,7 @@
 
 use sheaf_coordinator::validate::baseline::qualified_reference;
 use sheaf_job::Job;
-use sheaf_records::registry::{ModelRecord, RegistryError};
+use sheaf_registry::models::{ModelRecord, RegistryError};
 use sheaf_storage::stores::is_remote;
 
 use super::LOCAL_NAMESPACE;

@@ -4,13 +4,13 @@ use std::fs::File;
 use std::path::Path;
 
 use parquet::file::metadata::ParquetMetaDataReader;
-use sheaf_job::WriteMode;
+use sheaf_errors::ExitReason;
+use sheaf_output::{MARKER, OutputMarker, OutputTarget, StagedFile};
 use sheaf_proto::v1;
-use sheaf_records::exit::ExitReason;
-use sheaf_records::job_request::{JobRequest, PredictRequest};
-use sheaf_records::output::{MARKER, OutputMarker, OutputTarget, StagedFile};
-use sheaf_records::transfer::check_relative_path;
+use sheaf_requests::job_request::{JobRequest, PredictRequest};
+use sheaf_requests::transfer::check_relative_path;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::WriteMode;
 
 use super::{RemoteCluster, copy_pieces, parse_response};
 use crate::command::print_warning;

@@ -6,11 +6,13 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use sheaf_job::{Job, TableSpec};
+use sheaf_job::Job;
 use sheaf_proto::v1;
-use sheaf_records::documents::join;
-use sheaf_records::transfer::{LocalTable, TableUpload};
+use sheaf_report::format;
+use sheaf_requests::transfer::{LocalTable, TableUpload};
+use sheaf_storage::documents::join;
 use sheaf_storage::stores::{StoreOptions, is_remote};
+use sheaf_table_spec::TableSpec;
 use tonic::Code;
 
 use super::{RemoteCluster, split_into_pieces};
@@ -18,7 +20,6 @@ use crate::command::scoring_input::implicit_root;
 use crate::command::{print_warning, setup};
 use crate::error::CommandError;
 use crate::render::escape::escape_value;
-use crate::render::format;
 
 /// Hint for a local table outside the directories from which the command may upload.
 const ALLOW_ROOT_HINT: &str = "the cluster does not have this path; to upload it, allow its directory with `--allow-root DIR`";

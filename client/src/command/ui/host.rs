@@ -1,6 +1,7 @@
 //! The program's services to the web UI: HTML reports, and an embedded cluster for queries.
 
 use futures::FutureExt as _;
+use sheaf_report::html::render_report;
 use sheaf_runtime::connect::ClusterChannel;
 use sheaf_ui::{ApiError, HostRequest, UiServer};
 
@@ -10,7 +11,6 @@ use crate::command::target::CommandTarget;
 use crate::command::{print, print_warning};
 use crate::embedded::{EmbeddedCluster, EmbeddedOptions};
 use crate::error::CommandError;
-use crate::report::render_report;
 
 /// Answers the UI's requests one at a time, which bounds the memory for model cards.
 #[derive(Default)]

@@ -5,8 +5,7 @@ pub mod links;
 
 use std::net::SocketAddr;
 
-use sheaf_records::error::ExecutionError;
-use sheaf_records::exit::ExitReason;
+use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_runtime::auth::PeerRole;
 use sheaf_runtime::connect::ClusterCredentials;
 use sheaf_ui::{UiEndpoint, UiServer, UiSource};

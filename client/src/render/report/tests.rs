@@ -1,9 +1,9 @@
 //! Golden tests for job results at several terminal widths.
 
+use crate::render::parse_result;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::render::parse_result;
 
 fn result() -> Value {
     json!({

@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_dataflow::target::TargetSpec;
-use sheaf_job::{Job, JobError, TrainSpec};
+use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
+use sheaf_job::{Job, TrainSpec};
 use sheaf_learn::algorithms::glm::regularization_path;
 use sheaf_learn::algorithms::gradient_boosting::metric_to_validation_loss;
 use sheaf_learn::registry;
 use sheaf_learn::search::{SearchMethod, SearchRound, SearchTrial};
-use sheaf_learn::trees::trial_pruning;
-use sheaf_learn::user_code::list_raw_columns;
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_model_spec::user_code::list_raw_columns;
+use sheaf_trees::trial_pruning;
 use tokio::sync::OnceCell;
 
 use super::open_saved_values;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job::{Job, TuneSpec};
 use sheaf_learn::search::{HyperparameterSearch, SearchTrial};
-use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use sheaf_records::job_result::{TrialResult, TrialState, TuningSummary};
+use sheaf_registry::job_result::{TrialResult, TrialState, TuningSummary};
 
 use super::TuningOutcome;
 use super::batches::TrialOutcome;

@@ -11,13 +11,14 @@ pub mod stacking;
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::target::TargetSpec;
+use sheaf_errors::ExecutionError;
 use sheaf_job::{FOLDS, Job, TuneSpec};
 use sheaf_learn::search::{HyperparameterSearch, SearchCandidate, SearchConfig};
-use sheaf_learn::shard::DataSplit;
-use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_result::TuningSummary;
-use sheaf_records::json_store::JsonStore;
+use sheaf_learn_core::shard::DataSplit;
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
+use sheaf_registry::job_result::TuningSummary;
+use sheaf_storage::json_store::JsonStore;
 
 use self::batches::{TrialContext, TrialRunner};
 use self::leaderboard::Leaderboard;

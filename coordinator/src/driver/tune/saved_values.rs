@@ -6,11 +6,11 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sheaf_records::NUMERIC_VERSION;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::json_store::JsonStore;
+use sheaf_errors::ExecutionError;
+use sheaf_numeric::version::NUMERIC_VERSION;
 use sheaf_storage::checksum::{seal, unseal};
 use sheaf_storage::error::DataError;
+use sheaf_storage::json_store::JsonStore;
 use tracing::warn;
 
 /// The values that one search has saved.

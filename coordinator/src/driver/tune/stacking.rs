@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sheaf_dataflow::pipeline::FeaturePipeline;
-use sheaf_learn::algorithm::MergeablePartial;
+use sheaf_errors::ExecutionError;
 use sheaf_learn::model::Model;
 use sheaf_learn::model::ensemble::{EnsembleMember, EnsembleModel};
 use sheaf_learn::search::SearchCandidate;
 use sheaf_learn::stacking::{self, ResidualProducts};
-use sheaf_records::error::ExecutionError;
-use sheaf_records::job_result::{EnsembleResult, EnsembleWeight, TrialState};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_registry::job_result::{EnsembleResult, EnsembleWeight, TrialState};
 
 use super::TuningOutcome;
 use super::batches::TrialContext;

@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::{JobRecord, MAX_ENDED_JOBS};
 use sheaf_proto::v1;
-use sheaf_records::job_history::{JobLabels, JobOverview, JobPage, JobSearch, JobSortKey};
+use sheaf_registry::job_history::{JobLabels, JobOverview, JobPage, JobSearch, JobSortKey};
 use tonic::{Request, Response, Status};
 
 use super::lookup;

@@ -7,9 +7,12 @@
 mod parser;
 
 use arrow::datatypes::Schema;
-use sheaf_job::{Job, JobError, SqlDialect};
+use sheaf_errors::JobError;
+use sheaf_job::Job;
 use sheaf_learn::metrics::formula::{CustomMetrics, MetricFormula};
-use sheaf_learn::model::{Model, PredictionTask};
+use sheaf_learn::model::Model;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_table_spec::SqlDialect;
 
 use crate::encoding::metric_term::{MetricTerm, TermInput};
 use crate::encoding::{AuxiliaryColumn, EncodingSpec};

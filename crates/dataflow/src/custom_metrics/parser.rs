@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 
 use datafusion::sql::parser::DFParserBuilder;
 use datafusion::sql::sqlparser::ast::{DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, UnaryOperator};
-use sheaf_job::{JobError, JobParam, SqlDialect};
+use sheaf_errors::JobError;
 use sheaf_learn::metrics::formula::{FUNCTIONS, MetricFormula};
 use sheaf_sql::nesting_limit::MAX_SQL_DEPTH;
 use sheaf_sql::predicate;
 use sheaf_sql::sql::{message, spark};
+use sheaf_table_spec::{JobParam, SqlDialect};
 
 const AGGREGATES: [&str; 6] = ["sum", "avg", "mean", "count", "min", "max"];
 /// Maximum nesting depth of a formula, which is serialized as JSON.

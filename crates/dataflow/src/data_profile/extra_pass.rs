@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use serde::Serialize;
-use sheaf_job::features::schema::suggest_name;
-use sheaf_learn::distributions::ln_gamma;
-use sheaf_learn::math::ln;
-use sheaf_learn::statistics::category_targets::WeightedMoments;
-use sheaf_learn::statistics::profile::ColumnProfile;
+use sheaf_errors::suggest::suggest_name;
+use sheaf_numeric::distributions::ln_gamma;
+use sheaf_numeric::math::ln;
+use sheaf_numeric::moments::WeightedMoments;
+use sheaf_statistics::profile::ColumnProfile;
 use sheaf_storage::error::DataError;
 
 use super::{DataProfileOptions, DataProfileReport, DataProfiler, LEAKAGE_THRESHOLD, MAX_CLASSES};

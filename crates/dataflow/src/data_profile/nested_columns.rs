@@ -9,10 +9,9 @@ use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use futures::StreamExt;
+use sheaf_dataset::query::{QueryRows, RowStream};
 use sheaf_formats::{nested, types};
 use sheaf_storage::error::DataError;
-
-use crate::query::{QueryRows, RowStream};
 
 /// Adds the derived columns after each nested column. The nested columns stay, because duplicate detection reads them.
 pub(super) fn expand(input: QueryRows) -> Result<QueryRows, DataError> {

@@ -6,13 +6,13 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
-use sheaf_learn::shard::EncodedColumn;
+use sheaf_dataset::ranking_groups;
+use sheaf_learn_core::shard::EncodedColumn;
 
 use super::metric_term::{CompiledTerm, MetricTerm};
 use super::{ColumnReader, column_reader};
 use crate::features::FitError;
 use crate::features::distinct::distinct_strings;
-use crate::ranking_groups;
 use crate::split::SplitPermutation;
 
 /// The source of an auxiliary column.

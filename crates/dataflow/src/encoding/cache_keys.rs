@@ -11,9 +11,9 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
-use sheaf_job::JobParam;
-use sheaf_learn::shard::FeatureKind;
-use sheaf_learn::target_transform::TargetTransform;
+use sheaf_learn_core::shard::FeatureKind;
+use sheaf_numeric::target_transform::TargetTransform;
+use sheaf_table_spec::JobParam;
 
 use crate::encoding::{EncodingSpec, OutputSource, RowIds, RowPredicate};
 use crate::features::FeatureType;

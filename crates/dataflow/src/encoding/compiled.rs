@@ -11,10 +11,11 @@ use arrow::compute::filter_record_batch;
 use arrow::datatypes::{Decimal128Type, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
-use sheaf_job::features::schema::suggest_name;
-use sheaf_learn::hash::ValueHasher;
-use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, ShardRowLayout};
-use sheaf_learn::statistics::profile::{abbreviate, needs_abbreviation};
+use sheaf_dataset::ranking_groups;
+use sheaf_errors::suggest::suggest_name;
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, ShardRowLayout};
+use sheaf_numeric::hash::ValueHasher;
+use sheaf_statistics::profile::{abbreviate, needs_abbreviation};
 
 use crate::encoding::auxiliary::CompiledAuxiliaryColumn;
 use crate::encoding::numeric_column::encode_numeric;
@@ -27,7 +28,7 @@ use crate::features::expression::{self, CompiledExpression};
 use crate::features::run::{self, BatchRows, ColumnValues, ColumnsByName, CompiledOp, TrainingRows, plain_column};
 use crate::features::{FeatureType, FitError};
 use crate::prepared::PreparedShard;
-use crate::ranking_groups;
+use crate::ranking_checks::{check_groups_not_split, group_numbers};
 use crate::split::{SplitAssignment, SplitPermutation, group_by_split};
 use crate::target::transform_value;
 
@@ -383,9 +384,8 @@ impl ColumnReader {
     /// Returns the number of each row's ranking group. Fails if a group has rows in several splits.
     fn ranking_group_numbers(&self, batch: &RecordBatch, splits: &[DataSplit]) -> Result<Vec<u32>, FitError> {
         let column = self.read(batch)?;
-        let numbers =
-            ranking_groups::group_numbers(&ranking_groups::group_ids(&column).map_err(|e| FitError::Data(e.to_string()))?);
-        ranking_groups::check_groups_not_split(&self.name, &column, &numbers, splits)?;
+        let numbers = group_numbers(&ranking_groups::group_ids(&column).map_err(|e| FitError::Data(e.to_string()))?);
+        check_groups_not_split(&self.name, &column, &numbers, splits)?;
         Ok(numbers)
     }
 }

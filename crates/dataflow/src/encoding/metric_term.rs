@@ -9,7 +9,7 @@ use arrow::datatypes::{Field, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
-use sheaf_job::{JobParam, SqlDialect};
+use sheaf_table_spec::{JobParam, SqlDialect};
 
 use crate::encoding::{EncodingSpec, ModelPredictor, column_reader};
 use crate::features::column_types::{cast_to, to_f64};

@@ -5,7 +5,7 @@
 
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type};
-use sheaf_learn::shard::EncodedColumn;
+use sheaf_learn_core::shard::EncodedColumn;
 
 use crate::features::FeatureType;
 use crate::features::column_types::to_f64;
@@ -75,7 +75,7 @@ mod tests {
     use arrow::array::Float64Array;
     use arrow::compute::cast;
     use arrow::datatypes::DataType;
-    use sheaf_learn::shard::ShardRowLayout;
+    use sheaf_learn_core::shard::ShardRowLayout;
 
     use super::*;
 

@@ -11,9 +11,11 @@ use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int32Array, Stri
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
-use sheaf_learn::algorithm::LearnError;
-use sheaf_learn::model::{Model, ModelScorer, PredictionTask, most_probable_class};
-use sheaf_learn::shard::{EncodedSchema, EncodedShard};
+use sheaf_errors::LearnError;
+use sheaf_learn::model::{Model, most_probable_class};
+use sheaf_learn_core::model_kind::ModelScorer;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
 
 use super::{CompiledEncoding, EncodingSpec};
 use crate::features::canonical_string::parse_scalar;

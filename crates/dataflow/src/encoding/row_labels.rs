@@ -2,7 +2,7 @@
 
 use arrow::array::RecordBatch;
 use arrow::util::display::array_value_to_string;
-use sheaf_job::ColumnRoles;
+use sheaf_table_spec::ColumnRoles;
 
 /// The column with the file name in a table of files.
 const PATH_COLUMN: &str = "path";

@@ -4,10 +4,10 @@
 
 use arrow::array::ArrayRef;
 use sheaf_job::features::op::{BagOfWordsOp, TermFrequencyMode, TermIndex, VectorNorm};
-use sheaf_learn::interner::StringInterner;
-use sheaf_learn::math;
-use sheaf_learn::murmur3::feature_bucket;
-use sheaf_learn::text::TextAnalyzer;
+use sheaf_learn_core::interner::StringInterner;
+use sheaf_numeric::math;
+use sheaf_numeric::murmur3::feature_bucket;
+use sheaf_text::analyzer::TextAnalyzer;
 
 use crate::features::canonical_string::for_each_string;
 use crate::features::{FeatureType, FitError, hash};

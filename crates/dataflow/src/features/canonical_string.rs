@@ -16,10 +16,10 @@ use arrow::datatypes::{
 };
 use chrono::{NaiveDate, NaiveDateTime};
 use sheaf_formats::types::UTC;
+pub(crate) use sheaf_table_spec::feature_type::canonical_float;
 
 use crate::features::column_types::{FeatureType, to_f64};
 use crate::features::date_parts::{civil_from_days, split_ns};
-pub(crate) use sheaf_job::features::canonical_float;
 
 /// Calls `visit(row, string)` for every row. `None` is a missing value (null or NaN).
 pub(crate) fn for_each_string<'a>(array: &'a ArrayRef, ty: FeatureType, mut visit: impl FnMut(usize, Option<Cow<'a, str>>)) {

@@ -9,7 +9,7 @@ use arrow::datatypes::{
     UInt8Type, UInt16Type, UInt32Type, UInt64Type,
 };
 use sheaf_formats::convert::{convert, default_parse_options};
-pub(crate) use sheaf_job::features::{FeatureType, type_name};
+pub(crate) use sheaf_table_spec::feature_type::{FeatureType, type_name};
 
 use crate::features::FitError;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, Int32Array};
 use arrow::datatypes::{Date32Type, TimestampNanosecondType};
 use sheaf_job::features::op::DatePart;
-use sheaf_job::features::time_zone::TimeZoneSpec;
+use sheaf_table_spec::time_zone::TimeZoneSpec;
 
 use crate::features::column_types::FeatureType;
 

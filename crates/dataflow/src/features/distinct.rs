@@ -6,8 +6,8 @@ use arrow::compute::{cast, take};
 use arrow::datatypes::{
     DataType, Date32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type,
 };
-use sheaf_learn::interner::StringInterner;
-use sheaf_learn::shard::NULL;
+use sheaf_learn_core::interner::StringInterner;
+use sheaf_learn_core::shard::NULL;
 
 use crate::features::FitError;
 use crate::features::canonical_string::{for_each_string, join_list};

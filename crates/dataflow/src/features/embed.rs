@@ -2,7 +2,7 @@
 
 use arrow::array::ArrayRef;
 use sheaf_job::features::op::EmbeddingOp;
-use sheaf_learn::text::TextAnalyzer;
+use sheaf_text::analyzer::TextAnalyzer;
 
 use crate::features::canonical_string::for_each_string;
 use crate::features::numeric::float_column;

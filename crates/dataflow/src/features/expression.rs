@@ -14,10 +14,10 @@ use datafusion::common::{DFSchema, DataFusionError, ScalarValue};
 use datafusion::logical_expr::{Expr, Volatility};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::prelude::SessionContext;
+use sheaf_errors::JobError;
+use sheaf_errors::suggest::{format_name_list, suggest_name};
 use sheaf_formats::types::UTC;
-use sheaf_job::features::schema::{format_name_list, suggest_name};
 use sheaf_job::features::{PlannedExpression, SqlExpressionPlanner};
-use sheaf_job::{JobError, JobParam, SqlDialect};
 use sheaf_sql::conditional_calls::expand_conditional_calls;
 use sheaf_sql::functions::CLOCK_FUNCTIONS;
 use sheaf_sql::nesting_limit;
@@ -25,6 +25,7 @@ use sheaf_sql::session::create_session;
 use sheaf_sql::sql::plan_expression;
 use sheaf_sql::sql::spark::{self, BoundExpression};
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_table_spec::{JobParam, SqlDialect};
 
 use crate::features::FitError;
 use crate::features::column_types::{FeatureType, cast_to, type_name};
@@ -229,7 +230,7 @@ fn planning_error(path: &str, sql: &str, error: &DataFusionError, columns: &[(St
         && let datafusion::common::SchemaError::FieldNotFound { field, .. } = schema.as_ref()
     {
         let job_error = JobError::at(path, format!("column `{}` not found in `{sql}`", field.name));
-        return job_error.with_kind(sheaf_job::ErrorKind::UnknownColumn(field.name.clone())).hint(suggest_name(
+        return job_error.with_kind(sheaf_errors::ErrorKind::UnknownColumn(field.name.clone())).hint(suggest_name(
             &field.name,
             names,
             "available columns:",

@@ -2,7 +2,7 @@
 
 use arrow::array::ArrayRef;
 use sheaf_job::features::op::HashOp;
-use sheaf_learn::murmur3::Murmur3Prefix;
+use sheaf_numeric::murmur3::Murmur3Prefix;
 
 use crate::features::canonical_string::{for_each_string, list_elements};
 use crate::features::column_types::FeatureType;
@@ -72,7 +72,7 @@ mod tests {
     use std::sync::Arc;
 
     use arrow::array::StringArray;
-    use sheaf_learn::murmur3::feature_bucket;
+    use sheaf_numeric::murmur3::feature_bucket;
 
     use super::*;
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use sheaf_job::features::op::TermIndex;
 use sheaf_job::features::{FeatureOp, FittedStep};
-use sheaf_learn::shard::{EncodedFeature, FeatureKind};
+use sheaf_learn_core::shard::{EncodedFeature, FeatureKind};
 
 /// Indices, counted over all steps, of the affine operations that are folded into the kernels.
 pub(crate) type FoldedOps = BTreeSet<usize>;
@@ -100,9 +100,10 @@ fn compose_shift(shift: f64, scale: f64, later_shift: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use sheaf_job::features::FeatureType;
     use sheaf_job::features::op::{AffineOp, SqlColumn};
+    use sheaf_table_spec::feature_type::FeatureType;
+
+    use super::*;
 
     fn step(op: FeatureOp) -> FittedStep {
         FittedStep { id: "s".into(), key_path: "features[0]".into(), ops: vec![op] }

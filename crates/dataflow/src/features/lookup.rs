@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrow::array::ArrayRef;
 use sheaf_job::features::op::{CROSS_FITTING_PURPOSE, CategoryLookupOp, FoldEncoding, OneHotOp, UnknownCategoryPolicy};
-use sheaf_learn::hash::FoldAssignment;
+use sheaf_numeric::hash::FoldAssignment;
 
 use crate::features::distinct::map_strings;
 use crate::features::run::{BatchRows, TrainingRows};

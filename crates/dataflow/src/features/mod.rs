@@ -21,13 +21,13 @@ pub(crate) mod sparse_vector;
 pub(crate) mod vectors;
 
 use datafusion::common::DataFusionError;
-use sheaf_job::JobError;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError, UserCodeError, format_error_chain};
 use sheaf_job::features::FeatureFitError;
-use sheaf_learn::user_code::UserCodeError;
+pub use sheaf_job::features::{FeatureOp, FittedStep};
 use sheaf_storage::error::DataError;
+pub use sheaf_table_spec::feature_type::FeatureType;
 
 pub use python::warm_up_python;
-pub use sheaf_job::features::{FeatureOp, FeatureType, FittedStep};
 
 /// An error while fitting or applying feature steps. Only [`UserCodeError::Unavailable`] is retryable.
 #[derive(Debug, thiserror::Error)]
@@ -69,10 +69,10 @@ pub enum FitError {
 
 impl FitError {
     /// Converts an error of loading, checking or running a model.
-    pub(crate) fn from_model_error(error: sheaf_learn::algorithm::LearnError) -> Self {
+    pub(crate) fn from_model_error(error: sheaf_errors::LearnError) -> Self {
         match error {
-            sheaf_learn::algorithm::LearnError::Storage(message) => Self::Data(format!("cannot load the model: {message}")),
-            sheaf_learn::algorithm::LearnError::UserCode(error) => Self::UserCode(error),
+            sheaf_errors::LearnError::Storage(message) => Self::Data(format!("cannot load the model: {message}")),
+            sheaf_errors::LearnError::UserCode(error) => Self::UserCode(error),
             other => Self::Data(other.to_string()),
         }
     }
@@ -95,6 +95,22 @@ impl From<FitError> for DataError {
             FitError::UserCode(error) => error.into(),
             FitError::Expression { .. } => DataError::input("features", error.to_string()),
             FitError::MalformedResult { .. } | FitError::Arrow { .. } => DataError::internal("features", error),
+        }
+    }
+}
+
+impl From<FitError> for ExecutionError {
+    fn from(error: FitError) -> Self {
+        match error {
+            FitError::Job(error) => error.into(),
+            FitError::UserCode(error) => error.into(),
+            FitError::Data(message) => ExecutionError::new(ExecutionErrorKind::Data, message),
+            expression @ FitError::Expression { .. } => {
+                ExecutionError::new(ExecutionErrorKind::Data, format_error_chain(&expression))
+            }
+            internal @ (FitError::MalformedResult { .. } | FitError::Arrow { .. }) => {
+                ExecutionError::internal(format_error_chain(&internal))
+            }
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Float64Array, Int32Array};
 use sheaf_job::features::op::{AffineOp, BinningOp, PowerTransformOp, ProductOp, ProjectionOp, QuantileTransformOp, VectorNorm};
-use sheaf_learn::distributions::normal_quantile;
+use sheaf_numeric::distributions::normal_quantile;
 
 use crate::features::FeatureType;
 use crate::features::column_types::to_f64;

@@ -10,9 +10,10 @@ use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use sheaf_errors::UserCodeError;
 use sheaf_formats::batches::BATCH_ROWS;
 use sheaf_job::features::python::{PythonFunction, PythonOp};
-use sheaf_learn::user_code::{UserCodeError, UserCodeRunner};
+use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_sql::python::{ArrowCall, call_arrow};
 
 use crate::features::run::{BatchRows, ColumnValues, ColumnsByName, plain_column};

@@ -11,8 +11,8 @@ use datafusion::prelude::SessionContext;
 use serde::{Serialize, Serializer};
 use sheaf_job::features::FeatureOp;
 use sheaf_job::features::op::SqlColumn;
-use sheaf_job::features::time_zone::TimeZoneSpec;
 use sheaf_sql::session::find_user_code;
+use sheaf_table_spec::time_zone::TimeZoneSpec;
 
 use crate::features::bag_of_words::WordCounter;
 use crate::features::column_types::check_timestamp_range;

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use arrow::datatypes::Schema;
 use serde::{Deserialize, Serialize};
 use sheaf_job::Job;
+use sheaf_job::features::FeaturePlan;
 use sheaf_job::features::schema::{FeatureColumn, FeatureColumnKind};
-use sheaf_job::features::{FeaturePlan, type_name};
+use sheaf_table_spec::feature_type::type_name;
 
 use crate::encoding::{EncodedOutput, EncodingSpec};
 use crate::pipeline::{fit_statistics, is_encodable};

@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use sheaf_job::features::statistics::{self, FeatureStatistic};
 use sheaf_job::features::{FeatureOp, PlannedStep, StepAction, StepFitResult, UnfittedStep};
-use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::registry::shared_scan;
-use sheaf_learn::shard::DataSplit;
-use sheaf_learn::statistics::counts::CountsOutput;
-use sheaf_learn::statistics::moments::{ColumnMoments, MomentsOutput};
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_learn_core::shard::DataSplit;
+use sheaf_statistics::counts::CountsOutput;
+use sheaf_statistics::moments::{ColumnMoments, MomentsOutput};
 
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds, RowPredicate, find_label_columns};
 use crate::features::{FeatureType, FitError, FittedStep};

@@ -4,7 +4,8 @@ use std::collections::{BTreeSet, HashSet};
 
 use sheaf_formats::table::OpenTable;
 use sheaf_formats::types::ColumnSpec;
-use sheaf_job::{Job, TableFormat};
+use sheaf_job::Job;
+use sheaf_table_spec::TableFormat;
 
 /// Gives each LIBSVM table the features that it had in training. If the job combines tables with `UNION ALL BY NAME`,
 /// as it does when each data split comes from its own table, each also gets the features of the other LIBSVM tables.

@@ -3,12 +3,12 @@
 //! The shard size affects the model, so it follows only the job and its input files, and never the cluster.
 
 use arrow::datatypes::{DataType, SchemaRef};
+use sheaf_dataset::descriptor as dataset;
+use sheaf_errors::JobError;
 use sheaf_formats::table::OpenTable;
 use sheaf_formats::types;
+use sheaf_job::Job;
 use sheaf_job::features::python::max_shard_rows;
-use sheaf_job::{Job, JobError};
-
-use crate::dataset;
 
 /// The target size of a shard with binary values, in bytes.
 const BINARY_SHARD_BYTES: u64 = 8 << 20;

@@ -7,11 +7,10 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
+use sheaf_dataset::loader::{CompiledPrepare, DecodeJob, DecodedBatches, UnitLoader};
 use sheaf_formats::source::LoadUnit;
 use sheaf_storage::error::DataError;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::loader::{CompiledPrepare, DecodeJob, DecodedBatches, UnitLoader};
 
 /// The maximum number of row groups or footers that one reader fetches ahead.
 pub(crate) const PREFETCH_UNITS: usize = 16;

@@ -1,7 +1,8 @@
 //! Key roles, whose columns are the only inputs of some learners: user and item, items, or source and destination.
 
+use sheaf_errors::JobError;
+use sheaf_job::Job;
 use sheaf_job::features::schema::FeatureSchema;
-use sheaf_job::{Job, JobError};
 use sheaf_learn::registry;
 
 use crate::features::FeatureType;

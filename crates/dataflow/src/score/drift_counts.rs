@@ -4,9 +4,9 @@
 //! Predictions are also aggregated by *slice*, that is, by each distinct value of the configured slice columns.
 
 use arrow::array::{ArrayRef, RecordBatch};
-use sheaf_learn::drift::{CellCounts, DriftCounts, HistogramGrid, SlicePredictions};
-use sheaf_learn::model::PredictionTask;
-use sheaf_learn::statistics::profile::abbreviate;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_statistics::drift::{CellCounts, DriftCounts, HistogramGrid, SlicePredictions};
+use sheaf_statistics::profile::abbreviate;
 
 use super::CompiledScorer;
 use crate::features::column_types::{cast_to, to_f64};

@@ -1,11 +1,12 @@
 //! Scoring input: describes the rows that a model scores to the planner ([`ScoringInput`]).
 
+use sheaf_dataset::read_options::{ResolvedCsvOptions, TableReadOptions};
 use sheaf_formats::convert::default_parse_options;
-use sheaf_job::{CsvOptions, Job, LabelUse, ScoringInput, TrainingTable};
+use sheaf_job::Job;
 use sheaf_sql::sql::select_all_sql;
+use sheaf_table_spec::{CsvOptions, LabelUse, ScoringInput, TrainingTable};
 
 use crate::fitted_pipeline::FeaturePipeline;
-use crate::read_options::{ResolvedCsvOptions, TableReadOptions};
 
 /// Marks a job as one that prepares rows for a model to score. `read_options` specifies how the tables were read in
 /// training, and `features` holds the name and type name of each prepared column that the model depends on.

@@ -9,11 +9,13 @@ use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use sheaf_job::{ContributionOutput, PredictionDetails, requires_tree_model};
 use sheaf_learn::explain::linear;
-use sheaf_learn::model::{Model, ModelScorer, PredictionTask};
-use sheaf_learn::shard::{EncodedSchema, EncodedShard};
-use sheaf_learn::target_transform::TargetTransform;
-use sheaf_learn::trees::model::TreeModel;
-use sheaf_learn::trees::shap::contributions;
+use sheaf_learn::model::Model;
+use sheaf_learn_core::model_kind::ModelScorer;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::target_transform::TargetTransform;
+use sheaf_trees::model::TreeModel;
+use sheaf_trees::shap::contributions;
 
 use super::ScorerSpec;
 use crate::features::FitError;

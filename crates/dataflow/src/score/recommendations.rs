@@ -9,10 +9,10 @@ use arrow::datatypes::{DataType, Field, SchemaRef};
 use arrow::error::ArrowError;
 use sheaf_job::{RecommenderOperation, RecommenderQuery};
 use sheaf_learn::model::Model;
-use sheaf_learn::recommender::MatrixSide;
 use sheaf_learn::recommender::keys::KeyColumn;
 use sheaf_learn::recommender::model::FactorModel;
 use sheaf_learn::recommender::top_k::{MAX_TOP, TopKSearch};
+use sheaf_model_spec::matrix_side::MatrixSide;
 
 use crate::encoding::{ColumnReader, column_reader};
 use crate::features::FitError;

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use sheaf_dataflow::checks;
 use sheaf_job::Job;
-use sheaf_learn::statistics::examples::ExamplesOutput;
-use sheaf_learn::statistics::vocabulary::VocabularyValue;
+use sheaf_statistics::examples::ExamplesOutput;
+use sheaf_statistics::vocabulary::VocabularyValue;
 
 use super::{ROWS, batch};
 use crate::fitting::{job, run_request, shards};

@@ -10,9 +10,9 @@ use sheaf_dataflow::features::FitError;
 use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest, PipelineFitter};
 use sheaf_dataflow::prepared::PreparedShard;
 use sheaf_job::Job;
-use sheaf_learn::hash::physical_row_id;
 use sheaf_learn::registry;
-use sheaf_learn::shard::EncodedShard;
+use sheaf_learn_core::shard::EncodedShard;
+use sheaf_numeric::hash::physical_row_id;
 use sheaf_sql::session::create_session;
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
@@ -69,7 +69,7 @@ pub fn run_request(request: &FitRequest, shards: &[PreparedShard]) -> Result<Val
         .collect();
     let encoded = encode(&request.encoding, &projected)?;
     let program = registry::build(&request.program).map_err(|e| FitError::Data(e.to_string()))?;
-    sheaf_learn::program::run(program.as_ref(), &encoded).map_err(|e| FitError::Data(e.to_string()))
+    sheaf_learn_core::program::run(program.as_ref(), &encoded).map_err(|e| FitError::Data(e.to_string()))
 }
 
 /// Fits a job's features on a batch. Returns the pipeline, the warnings and the labels of the requests.

@@ -13,8 +13,8 @@ use sheaf_dataflow::prepared::PreparedShard;
 use sheaf_job::features::STEPS;
 use sheaf_job::file::{JobOverrides, JobSource, read, render};
 use sheaf_job::{FeatureStep, Job};
-use sheaf_learn::model::feature_shifts_and_scales;
-use sheaf_learn::shard::EncodedColumn;
+use sheaf_learn_core::scaling::feature_shifts_and_scales;
+use sheaf_learn_core::shard::EncodedColumn;
 
 use super::{batches, check_each};
 use crate::fitting::{fit, session};

@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use sheaf_learn::math;
+use sheaf_numeric::math;
 
 use self::attack::{AttackGenerator, AttackKind, BLOCK_ROWS, CardAttack};
 use self::catalog::{CATEGORIES, CHANNELS, COUNTRIES, DIGITAL_GOODS, MERCHANTS, ONLINE, SWIPE, TAKEOVER_CATEGORIES};

@@ -4,7 +4,7 @@
 //! rates of the customer's events and the probability of canceling. The literal indices passed to `uniform` select
 //! independent random streams.
 
-use sheaf_learn::math;
+use sheaf_numeric::math;
 
 use super::super::sampling::{RandomStreams, UniformDraws, exponential, hundredths, normal, poisson, tenths, uniform_index};
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, SchemaRef};
-use sheaf_learn::math;
+use sheaf_numeric::math;
 
 use super::TableGenerator;
 use super::arrays::{self, booleans, ints_or_null, longs};

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
-use sheaf_learn::math;
+use sheaf_numeric::math;
 
 use super::TableGenerator;
 use super::arrays::{self, booleans, dates, floats, ints};

@@ -4,7 +4,7 @@
 //! random stream counters multiply the patient's number by a power of ten, which reserves a separate range for each
 //! patient.
 
-use sheaf_learn::math;
+use sheaf_numeric::math;
 
 use super::super::sampling::{RandomStreams, UniformDraws, normal, poisson, round_half_up, tenths};
 use super::patient::{AS_OF, PatientSampler, PatientState};

@@ -3,7 +3,7 @@
 //!
 //! The tables contain only noisy measurements of this state.
 
-use sheaf_learn::math;
+use sheaf_numeric::math;
 
 use super::super::sampling::{RandomStreams, UniformDraws, normal, round_half_up, weighted_index};
 

@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use sheaf_learn::math;
+use sheaf_numeric::math;
 
 use super::TableGenerator;
 use super::sampling::{

@@ -9,7 +9,7 @@ use arrow::array::{Array, ArrayRef, StringArray};
 use arrow::datatypes::{DataType, Fields};
 use arrow::error::ArrowError;
 use serde_json::Value;
-use sheaf_learn::suggest::closest_name;
+use sheaf_errors::suggest::closest_name;
 
 use super::{ConversionError, convert_values, default_parse_options, format_value};
 use crate::{nested, types};

@@ -13,7 +13,7 @@ use arrow::error::ArrowError;
 use arrow::util::display::array_value_to_string;
 use delta_kernel::engine::arrow_conversion::TryIntoArrow;
 use delta_kernel::schema::{ArrayType, DataType as DeltaType, MapType, StructField};
-use sheaf_job::JobError;
+use sheaf_errors::JobError;
 
 use crate::types;
 

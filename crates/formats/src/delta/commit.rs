@@ -10,7 +10,7 @@ use delta_kernel::{KernelResult, Snapshot};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use sheaf_job::WriteMode;
+use sheaf_table_spec::WriteMode;
 
 use super::engine::KernelEngine;
 use super::layout::DeltaLayout;

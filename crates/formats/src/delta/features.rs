@@ -6,7 +6,7 @@
 
 use delta_kernel::Snapshot;
 use delta_kernel::schema::{DataType, StructField};
-use sheaf_job::JobError;
+use sheaf_errors::JobError;
 
 /// The newest writer version of the protocol.
 const MAX_WRITER_VERSION: i32 = 7;

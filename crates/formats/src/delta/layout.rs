@@ -16,7 +16,7 @@ use delta_kernel::schema::{ArrayType, DataType as DeltaType, MapType, StructFiel
 use delta_kernel::table_features::{ColumnMappingMode, TableFeature};
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use serde::{Deserialize, Serialize};
-use sheaf_job::JobError;
+use sheaf_errors::JobError;
 
 use super::cast::{arrow_error, cast_primitive, delta_type, type_mismatch};
 use crate::{nested, types};

@@ -9,16 +9,17 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use delta_kernel::table_features::TableFeature;
 use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
-use sheaf_job::{JobError, WriteMode};
+use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::WriteMode;
 
 use super::commit::{PendingCommit, transaction_id};
 use super::engine::KernelEngine;
 use super::layout::DeltaLayout;
 use super::log::{self, DeltaDataFile};
-use super::statistics::FileDescription;
-use super::{checkpoint, features, open_table, statistics, table_error};
+use super::statistics::{self, FileDescription};
+use super::{checkpoint, features, open_table, table_error};
 
 /// The number of times that a commit is retried after another writer took its version.
 const MAX_CONFLICTS: u32 = 100;

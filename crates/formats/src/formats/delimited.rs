@@ -2,16 +2,16 @@
 //! and parsing are in the `text` module.
 
 use async_trait::async_trait;
-use sheaf_job::{CsvOptions, JobError, TableFormat, TableSpec};
+use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::{CsvOptions, TableFormat, TableSpec};
 
 use super::{FileFormat, drop_empty_files};
 use crate::source::{DatasetSource, LoadUnit, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats, TablePartitions};
-use crate::text;
-use crate::text::schema_hints;
+use crate::text::{self, schema_hints};
 
 /// The CSV format, with any delimiter.
 pub(super) struct CsvFormat;

@@ -12,7 +12,7 @@ use std::io::Cursor;
 use arrow::datatypes::Schema;
 use bytes::Bytes;
 use calamine::{Reader, Sheet, SheetType, SheetVisible, Xls, Xlsb, Xlsx};
-use sheaf_job::ExcelOptions;
+use sheaf_table_spec::ExcelOptions;
 
 use super::{BatchIterator, FileInput, RangeReader, RowFormat};
 use cells::SheetCells;

@@ -10,10 +10,10 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
-use sheaf_job::ExcelOptions;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedObject;
 use sheaf_storage::read_transform::FileDecoding;
+use sheaf_table_spec::ExcelOptions;
 use tokio::runtime::Handle;
 
 use crate::{pinned, text};

@@ -1,11 +1,12 @@
 //! Adapts a [`RowFormat`], which only decodes a file sequentially, to the [`FileFormat`] trait.
 
 use async_trait::async_trait;
-use sheaf_job::{JobError, TableFormat, TableSpec};
+use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::read_transform::FileDecoding;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::schema_inference::infer_table;
 use super::{FileFormat, RowFormat, drop_empty_files};

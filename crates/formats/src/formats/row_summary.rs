@@ -13,10 +13,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
-use sheaf_job::TableFormat;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::{PinnedFile, PinnedObject};
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::TableFormat;
 
 use super::avro::{SYNC_MARKER_BYTES, measure_header};
 use super::{FileBytes, RowFormat, UNTYPED_KEY, file_format, json, read_raw_batches, value_parse_options};

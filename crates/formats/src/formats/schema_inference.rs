@@ -5,11 +5,11 @@ use std::collections::{HashMap, HashSet};
 
 use arrow::datatypes::DataType;
 use futures::TryStreamExt;
-use sheaf_job::TableFormat;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::read_transform::FileDecoding;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::TableFormat;
 
 use super::row_summary::{RowColumnSummary, RowSchemaPass, TypeEvidence};
 use super::{RowFormat, value_parse_options};

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use sheaf_job::{JobError, TableFormat, TableSpec};
+use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::read_transform::{FileDecoding, ParquetRewrite};
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::listing::{ListedObjects, pin_files};
 use super::partitions::TablePartitions;

@@ -4,10 +4,11 @@ mod unsupported;
 
 use std::collections::BTreeSet;
 
-use sheaf_job::read_rules::ReadRules;
-use sheaf_job::{JobError, TableFormat, TableSpec};
+use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::{self, StoreRegistry, TableFileListing};
+use sheaf_table_spec::read_rules::ReadRules;
+use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::listing::ListedObjects;
 use unsupported::find_unsupported;

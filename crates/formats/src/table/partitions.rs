@@ -7,7 +7,8 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use datafusion::common::{DataFusionError, ScalarValue};
-use sheaf_job::{JobError, TableSpec};
+use sheaf_errors::JobError;
+use sheaf_table_spec::TableSpec;
 
 use crate::hive_paths::parse_partition_segments;
 use crate::types::{self, ColumnSpec};

@@ -15,7 +15,7 @@ use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer};
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use bytes::{Buf, Bytes};
-use sheaf_job::CsvOptions;
+use sheaf_table_spec::CsvOptions;
 
 use super::BOM;
 use super::field_decoder::{FieldDecoder, reader_builder};

@@ -12,10 +12,10 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use rayon::prelude::*;
 use serde::{Deserialize, Serialize};
-use sheaf_job::CsvOptions;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::CsvOptions;
 use tokio::sync::mpsc::Receiver;
 
 use super::field_decoder::string_schema;

@@ -7,10 +7,10 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use sheaf_job::CsvOptions;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::read_transform::ColumnAlignment;
+use sheaf_table_spec::CsvOptions;
 
 use super::{FieldDecoder, ParsedHeader, field_decoder, parse_error_message};
 

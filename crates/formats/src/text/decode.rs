@@ -10,15 +10,15 @@ use bytes::Bytes;
 use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use sheaf_job::{CsvOptions, JobError};
+use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::{PinnedFile, PinnedObject};
 use sheaf_storage::read_transform::{FileDecoding, TextCompression};
+use sheaf_table_spec::CsvOptions;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::io::StreamReader;
 
-use super::column_alignment;
-use super::magic_bytes;
+use super::{column_alignment, magic_bytes};
 
 /// The size of the chunks of decoded text.
 const TEXT_CHUNK_BYTES: usize = 1 << 20;

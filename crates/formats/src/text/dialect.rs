@@ -3,7 +3,7 @@
 //! A setting is only inferred if it is unambiguous. Otherwise this module produces a hint that tells the user which
 //! option to set.
 
-use sheaf_job::CsvOptions;
+use sheaf_table_spec::CsvOptions;
 
 use super::BOM;
 use super::decode::FileHead;

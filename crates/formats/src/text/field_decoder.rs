@@ -12,7 +12,7 @@ use arrow::csv::ReaderBuilder;
 use arrow::csv::reader::Decoder;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
-use sheaf_job::CsvOptions;
+use sheaf_table_spec::CsvOptions;
 
 use super::batch_rows;
 

@@ -4,7 +4,7 @@
 //! *regular* text: valid UTF-8 with RFC 4180 quoting, records of equal width, and no escape character or comment. The index
 //! rejects any other text.
 
-use sheaf_job::CsvOptions;
+use sheaf_table_spec::CsvOptions;
 
 use super::byte_masks::equal_mask;
 

@@ -83,7 +83,7 @@ fn combine_digits(digits: u64) -> u64 {
 mod tests {
     use arrow::array::AsArray;
     use arrow::datatypes::DataType;
-    use sheaf_learn::philox::RandomStream;
+    use sheaf_numeric::philox::RandomStream;
 
     use super::*;
 

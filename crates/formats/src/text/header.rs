@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 
 use arrow::csv::reader::Format;
 use serde::{Deserialize, Serialize};
-use sheaf_job::CsvOptions;
+use sheaf_table_spec::CsvOptions;
 
 use super::decode::HEAD_BYTES;
 use super::{MAX_COLUMNS, dialect, parse_error_message};

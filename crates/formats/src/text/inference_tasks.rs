@@ -10,10 +10,10 @@ use arrow::array::{Array, AsArray};
 use async_trait::async_trait;
 use rayon::prelude::*;
 use serde::{Deserialize, Serialize};
-use sheaf_job::CsvOptions;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::CsvOptions;
 
 use super::blocks::{self, CsvRecordSummary};
 use super::{CsvStringReader, CsvTypedReader, dialect, value};

@@ -14,7 +14,7 @@ use arrow::error::ArrowError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::value::RawValue;
-use sheaf_job::CsvOptions;
+use sheaf_table_spec::CsvOptions;
 
 use super::value::parse_strings;
 use crate::{nested, types};

@@ -3,15 +3,14 @@
 use async_trait::async_trait;
 use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
-use sheaf_job::CsvOptions;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::read_transform::{FileDecoding, TextCompression};
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::CsvOptions;
 
-use super::decode;
 use super::header::{ParsedHeader, read_header};
-use super::{SEPARATE_TABLES_HINT, column_alignment, dialect};
+use super::{SEPARATE_TABLES_HINT, column_alignment, decode, dialect};
 use crate::inference_cache::{self, InferenceCache};
 use crate::schema_tasks::{SchemaTask, TaskRunner};
 

@@ -14,7 +14,7 @@ use arrow::compute::kernels::cast_utils::string_to_datetime;
 use arrow::datatypes::{DataType, TimeUnit};
 use chrono::Utc;
 use serde::{Deserialize, Serialize};
-use sheaf_job::{CsvOptions, DateOrder};
+use sheaf_table_spec::{CsvOptions, DateOrder};
 
 use super::value::{match_separators, parse_date, strip_zero_fraction};
 use crate::types;

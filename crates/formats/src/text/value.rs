@@ -9,7 +9,7 @@ use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Float32Type, Float64Type};
 use arrow::error::ArrowError;
-use sheaf_job::{CsvOptions, DateOrder};
+use sheaf_table_spec::{CsvOptions, DateOrder};
 
 use super::float_parser::parse_floats;
 use super::nested_json::{NestedJsonError, parse_documents};

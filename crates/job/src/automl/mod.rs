@@ -9,18 +9,20 @@ mod preprocessing;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use sheaf_errors::JobError;
 use sheaf_learn::algorithms::auto;
 use sheaf_learn::metrics::{self, MetricDefinition};
-use sheaf_learn::parameter_reader::ParameterReader;
 use sheaf_learn::search::SearchMethod;
-use sheaf_learn::statistics::profile::{ColumnProfile, ProfileValue};
-use sheaf_learn::task::PredictionTask::{self, Binary, Multiclass, Regression};
+use sheaf_model_spec::parameter_reader::ParameterReader;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::task::PredictionTask::{Binary, Multiclass, Regression};
+use sheaf_statistics::profile::{ColumnProfile, ProfileValue};
+use sheaf_table_spec::duration::JobDuration;
+use sheaf_table_spec::feature_type::FeatureType;
 
 use self::preprocessing::ColumnGroups;
-use crate::duration::JobDuration;
-use crate::features::FeatureType;
 use crate::features::schema::{FeatureColumn, FeatureSchema};
-use crate::{Job, JobError, TrainSpec, TuneSpec};
+use crate::{Job, TrainSpec, TuneSpec};
 
 /// An integer target with more distinct values than this is a quantity.
 const MAX_INTEGER_CLASSES: u64 = 10;

@@ -1,13 +1,14 @@
 //! The learners of AutoML, their search spaces, and the fixed portfolio of settings that is tried first.
 
 use serde_json::{Value, json};
+use sheaf_errors::JobError;
 use sheaf_learn::algorithms::{auto, linear_regression, logistic_regression};
 use sheaf_learn::registry;
 use sheaf_learn::search::{SearchCandidate, SearchDimension, SearchDomain, SearchInterval};
-use sheaf_learn::task::PredictionTask;
+use sheaf_model_spec::task::PredictionTask;
 
 use super::preprocessing::ColumnGroups;
-use crate::{Job, JobError, TrainSpec, TuneSpec};
+use crate::{Job, TrainSpec, TuneSpec};
 
 /// A searched parameter: its name, its bounds on a logarithmic scale, and its value in each portfolio entry.
 type SearchedParameter = (&'static str, [f64; 2], Value);

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_learn::statistics::profile::ColumnProfile;
+use sheaf_statistics::profile::ColumnProfile;
+use sheaf_table_spec::feature_type::FeatureType;
 
-use crate::features::FeatureType;
 use crate::features::schema::{FeatureColumnKind, FeatureSchema};
 
 /// A column with fewer values could be empty in a fold.

@@ -1,11 +1,12 @@
 //! The `foreign_key` check: referential integrity against another table.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::PREPARED;
 
 use super::{
-    COLUMNS, CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, PREPARED,
-    RowPredicate, plan_check, quote_identifier,
+    COLUMNS, CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, RowPredicate,
+    plan_check, quote_identifier,
 };
 use crate::features::step::store_unchanged;
 

@@ -2,13 +2,14 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::PREPARED;
+use sheaf_table_spec::duration::JobDuration;
 
 use super::{
-    CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, PREPARED, RowPredicate,
-    plan_check, quote_identifier,
+    CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, RowPredicate, plan_check,
+    quote_identifier,
 };
-use crate::duration::JobDuration;
 use crate::features::step::{ArgumentError, ParsedArguments};
 
 pub const KIND: CheckDefinition = CheckDefinition {

@@ -2,13 +2,13 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use super::{
     COLUMNS, CheckArguments, CheckDefinition, CheckPlan, CheckPlanner, RowPredicate, plan_check, quote_identifier, quote_literal,
     table_rows,
 };
-use crate::features::FeatureType;
 use crate::features::step::store_unchanged;
 
 const VALUE_LIST: ParameterRange = ParameterRange::Other(

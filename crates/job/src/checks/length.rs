@@ -1,13 +1,13 @@
 //! The `length` check: string lengths must be within bounds.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use super::{
     COLUMNS, CheckArguments, CheckDefinition, CheckPlan, CheckPlanner, RowPredicate, describe_bounds, plan_check,
     quote_identifier, table_rows, validate_bounds,
 };
-use crate::features::FeatureType;
 
 pub const KIND: CheckDefinition = CheckDefinition {
     name: "length",

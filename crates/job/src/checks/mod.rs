@@ -10,6 +10,7 @@ mod length;
 pub mod no_look_ahead;
 mod not_null;
 mod null_fraction;
+pub mod outcome;
 mod range;
 mod regex;
 mod row_count;
@@ -23,13 +24,15 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_errors::JobError;
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_table_spec::JobParam;
+use sheaf_table_spec::feature_type::FeatureType;
 
 pub(crate) use self::sql::is_query;
+use crate::features::SqlExpressionPlanner;
 use crate::features::schema::{FeatureColumn, FeatureSchema};
 use crate::features::step::{ArgumentError, ParsedArguments};
-use crate::features::{FeatureType, SqlExpressionPlanner};
-use crate::{JobError, JobParam};
 
 /// All kinds of check.
 pub const KINDS: &[CheckDefinition] = &[
@@ -81,9 +84,6 @@ pub enum CheckInput {
     /// The prepared rows, compared with their values as of earlier dates.
     PointInTime(no_look_ahead::LookAheadCheck),
 }
-
-/// The table name under which check queries see the prepared rows.
-pub const PREPARED: &str = "prepared";
 
 /// The `columns` parameter, which is the first parameter of most checks.
 pub const COLUMNS: ParameterSpec = define_parameter(
@@ -238,7 +238,7 @@ impl CheckPlanner<'_> {
         match self.sql.plan(&self.path, text, &self.schema.inputs(), self.params) {
             Ok(planned) if planned.ty == FeatureType::Bool => {}
             Ok(planned) => {
-                let text = crate::SqlDialect::split(text).1;
+                let text = sheaf_table_spec::SqlDialect::split(text).1;
                 let message = format!("`{text}` has type {}, but a boolean condition is required", planned.ty.name());
                 self.error(message, "write a comparison, for example amount > 0");
             }

@@ -6,17 +6,19 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_errors::JobError;
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::FeatureType;
+use sheaf_table_spec::history::{self, HistorySpec};
+use sheaf_table_spec::{PREPARED, TableSpec};
 
 use super::{
-    CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, PREPARED, RowPredicate,
-    plan_check, quote_identifier,
+    CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, RowPredicate, plan_check,
+    quote_identifier,
 };
-use crate::features::FeatureType;
+use crate::Job;
 use crate::features::schema::FeatureColumn;
 use crate::features::step::store_unchanged;
-use crate::history::{self, HistorySpec};
-use crate::{Job, JobError, TableSpec};
 
 /// Name of the check in job files.
 pub const NAME: &str = "no_look_ahead";

@@ -1,7 +1,7 @@
 //! The `null_fraction` check: limits the fraction of nulls in each column.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{FRACTION, ParameterDefault, define_parameter};
+use sheaf_model_spec::parameter::{FRACTION, ParameterDefault, define_parameter};
 
 use super::{
     COLUMNS, CheckArguments, CheckCounts, CheckDefinition, CheckPlan, CheckPlanner, CheckVerdict, RowPredicate, plan_check,

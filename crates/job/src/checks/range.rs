@@ -1,12 +1,12 @@
 //! The `range` check: numeric values must be within bounds.
 
 use serde::Deserialize;
+use sheaf_table_spec::feature_type::FeatureType;
 
 use super::{
     COLUMNS, CheckArguments, CheckDefinition, CheckPlan, CheckPlanner, MAX, MIN, RowPredicate, describe_bounds, plan_check,
     table_rows, validate_bounds,
 };
-use crate::features::FeatureType;
 
 pub const KIND: CheckDefinition = CheckDefinition {
     name: "range",

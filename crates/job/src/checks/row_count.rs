@@ -1,7 +1,7 @@
 //! The `row_count` check: the number of rows must be within bounds.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::{
     CheckArguments, CheckCounts, CheckDefinition, CheckPlan, CheckPlanner, CheckVerdict, describe_bounds, plan_check, table_rows,

@@ -5,13 +5,13 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::SqlDialect;
 
 use super::{
     CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, MAX, MIN, RowPredicate,
     describe_bounds, plan_check,
 };
-use crate::SqlDialect;
 use crate::features::step::{ArgumentError, ParsedArguments};
 
 pub const KIND: CheckDefinition = CheckDefinition {

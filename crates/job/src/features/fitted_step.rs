@@ -2,9 +2,9 @@
 //! operations.
 
 use serde::{Deserialize, Serialize};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use super::op::{AffineOp, DatePart, FeatureOp, FillOp, HashOp, OneHotOp, SqlColumn};
-use super::types::FeatureType;
 
 /// A feature step with all of its fitted constants.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -16,7 +16,6 @@ pub(crate) mod steps;
 mod supervised;
 pub mod time_zone;
 pub mod tokenization;
-mod types;
 mod vectors;
 
 pub use fitted_step::FittedStep;
@@ -26,4 +25,3 @@ pub use statistics::{FeatureFitError, FeatureStatistic};
 pub use step::{StepAction, StepDefinition, StepFitResult, StepSyntax, UnfittedStep};
 pub use steps::STEPS;
 pub use supervised::TargetType;
-pub use types::{FeatureType, canonical_float, type_name};

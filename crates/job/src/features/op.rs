@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use sheaf_learn::statistics::power_transform::PowerTransformFamily;
-use sheaf_learn::statistics::word_vectors::WordEmbeddings;
-use sheaf_learn::text::AnalyzerConfig;
+use sheaf_statistics::power_transform::PowerTransformFamily;
+use sheaf_statistics::word_vectors::WordEmbeddings;
+use sheaf_table_spec::JobParam;
+use sheaf_table_spec::feature_type::FeatureType;
+use sheaf_text::analyzer::AnalyzerConfig;
 
 use super::python::PythonOp;
-use super::types::FeatureType;
-use crate::JobParam;
 
 /// An operation on the columns of a row, including its fitted constants.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -5,15 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_learn::user_code::{RawColumn, list_raw_columns};
+use sheaf_errors::JobError;
+use sheaf_model_spec::user_code::{RawColumn, list_raw_columns};
+use sheaf_table_spec::JobParam;
+use sheaf_table_spec::feature_type::FeatureType;
 
 use super::schema::{FeatureColumn, FeatureColumnKind, FeatureSchema};
 use super::step::StepAction;
 use super::steps::{self, one_hot};
 use super::supervised::TargetType;
-use super::types::FeatureType;
 use super::vectors::plan_expansion;
-use crate::{FeatureStep, Job, JobError, JobParam};
+use crate::{FeatureStep, Job};
 
 /// One planned part of a feature step, with the step's location in the job file.
 #[derive(Debug, Clone)]

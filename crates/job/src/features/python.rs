@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_learn::user_code::{FileBundle, PythonEnvironment};
+use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use super::op::FeatureOp;
 use super::plan::FeaturePlanner;
@@ -15,7 +16,6 @@ use super::pretrained::{ImageSettings, TextSettings};
 use super::schema::FeatureColumn;
 pub use super::steps::python::RETURNS;
 use super::steps::{embed_image, embed_text, python};
-use super::types::FeatureType;
 use crate::{FeatureStep, Job};
 
 /// The maximum length of a vector.

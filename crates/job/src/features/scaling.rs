@@ -1,12 +1,13 @@
 //! Feature scaling: shared planning for the steps that compute `(x − shift) · scale` with constants fitted on the
 //! training rows.
 
+use sheaf_table_spec::feature_type::FeatureType;
+
 use super::op::{AffineOp, FeatureOp};
 use super::plan::FeaturePlanner;
 use super::schema::FeatureColumnKind;
 use super::statistics::{FeatureFitError, FeatureStatistic, FiniteMoments, StepStatistics};
 use super::step::StepAction;
-use super::types::FeatureType;
 
 /// Plans a step that fits a shift and a scale for each column. `constants` computes the pair `(shift, scale)` from
 /// `statistic`.

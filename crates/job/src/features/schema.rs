@@ -6,10 +6,9 @@
 use std::collections::{HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
-use sheaf_learn::suggest::closest_name;
-
-use super::types::FeatureType;
-use crate::JobError;
+use sheaf_errors::JobError;
+use sheaf_errors::suggest::suggest_name;
+use sheaf_table_spec::feature_type::FeatureType;
 
 /// The contents of a column between two steps.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -237,23 +236,6 @@ pub struct ColumnSelection {
     pub names: Vec<String>,
     /// Errors in the patterns.
     pub errors: Vec<JobError>,
-}
-
-/// Formats up to twelve names as a comma-separated list, followed by the number of remaining names.
-pub fn format_name_list<'a>(names: impl Iterator<Item = &'a str> + Clone) -> String {
-    let total = names.clone().count();
-    let listed_names: Vec<String> = names.take(12).map(|n| format!("`{n}`")).collect();
-    let remainder = if total > listed_names.len() { format!(" and {} more", total - listed_names.len()) } else { String::new() };
-    format!("{}{remainder}", listed_names.join(", "))
-}
-
-/// Returns a hint for an unknown name: the closest match if there is one, and otherwise `intro` followed by the
-/// available names.
-pub fn suggest_name<'a>(name: &str, available: impl Iterator<Item = &'a str> + Clone, intro: &str) -> String {
-    match closest_name(name, available.clone()) {
-        Some(closest) => format!("did you mean `{closest}`?"),
-        None => format!("{intro} {}", format_name_list(available)),
-    }
 }
 
 #[cfg(test)]

@@ -5,18 +5,19 @@ use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use sheaf_learn::eigen::eigendecompose;
-use sheaf_learn::linalg::SymmetricMatrix;
-use sheaf_learn::shard::DataSplit;
-use sheaf_learn::statistics::category_targets::{CategoryTargetsOutput, ColumnTargets};
-use sheaf_learn::statistics::covariance::CovarianceOutput;
-use sheaf_learn::statistics::moments::{ColumnMoments, MomentsOutput};
-use sheaf_learn::statistics::power_transform::{ColumnPowerTransform, PowerTransformFamily, PowerTransformOutput};
-use sheaf_learn::statistics::quantiles::{ColumnQuantiles, ExactQuantile, QuantilesOutput};
-use sheaf_learn::statistics::target_association::{AssociationStatistics, TargetAssociationOutput};
-use sheaf_learn::statistics::term_vocabulary::{ColumnTerms, TermSelection, TermVocabularyOutput};
-use sheaf_learn::statistics::vocabulary::VocabularyOutput;
-use sheaf_learn::statistics::word_vectors::{self, Word2VecParams, WordVectorsOutput};
+use sheaf_learn_core::shard::DataSplit;
+use sheaf_numeric::association::AssociationStatistics;
+use sheaf_numeric::eigen::eigendecompose;
+use sheaf_numeric::linalg::SymmetricMatrix;
+use sheaf_statistics::category_targets::{CategoryTargetsOutput, ColumnTargets};
+use sheaf_statistics::covariance::CovarianceOutput;
+use sheaf_statistics::moments::{ColumnMoments, MomentsOutput};
+use sheaf_statistics::power_transform::{ColumnPowerTransform, PowerTransformFamily, PowerTransformOutput};
+use sheaf_statistics::quantiles::{ColumnQuantiles, ExactQuantile, QuantilesOutput};
+use sheaf_statistics::target_association::TargetAssociationOutput;
+use sheaf_statistics::term_vocabulary::{ColumnTerms, TermSelection, TermVocabularyOutput};
+use sheaf_statistics::vocabulary::VocabularyOutput;
+use sheaf_statistics::word_vectors::{self, Word2VecParams, WordVectorsOutput};
 
 use super::steps::target_encode;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 
 use super::op::FeatureOp;
 use super::plan::FeaturePlanner;

@@ -5,11 +5,11 @@
 //! the target in the same way.
 
 use sheaf_learn::registry;
-use sheaf_learn::task::PredictionTask;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_table_spec::feature_type::FeatureType;
 
 use super::plan::FeaturePlanner;
 use super::schema::FeatureColumn;
-use super::types::FeatureType;
 use crate::Job;
 
 /// The type that supervised steps read the target column as.

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use sheaf_table_spec::feature_type::FeatureType;
+
 use super::op::{FeatureOp, SqlColumn};
 use super::statistics::{FeatureFitError, FeatureStatistic, StepStatistics};
 use super::step::{FeatureSetChange, StepAction};
-use super::types::FeatureType;
 
 /// Maximum length of a vector.
 const MAX_VECTOR_LENGTH: f64 = 65_536.0;

@@ -5,8 +5,7 @@
 //! path, so source locations are recorded and looked up under the standard name.
 
 use serde_json::{Value, json};
-
-use crate::history;
+use sheaf_table_spec::history;
 
 /// A key that has a standard name and a deprecated name.
 pub struct KeyAlias {

@@ -11,8 +11,8 @@ mod key_aliases;
 mod overrides;
 mod params;
 mod reader;
-mod render;
-mod schema;
+pub mod render;
+pub mod schema;
 mod sections;
 mod suggest;
 mod winner;
@@ -22,9 +22,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-pub use crate::duration::parse_duration;
-use crate::{Job, JobError};
+use sheaf_errors::JobError;
 
+use crate::Job;
 pub use params::parse_query_param;
 pub use render::render;
 pub use schema::schema;

@@ -7,10 +7,8 @@ use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset, NaiveDate, NaiveDateTime, SecondsFormat, Utc};
 use serde_json::{Value, json};
-
-use crate::JobParam;
-use crate::SqlDialect;
-use crate::sql_tokens::SqlTokens;
+use sheaf_table_spec::sql_tokens::SqlTokens;
+use sheaf_table_spec::{JobParam, SqlDialect};
 
 use super::SourceSpan;
 use super::overrides::is_key_path;

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use sheaf_learn::suggest::closest_name;
+use sheaf_errors::suggest::closest_name;
+use sheaf_table_spec::SqlDialect;
 
 use super::key_aliases::standard_key;
 use super::params::ParamScope;
 use super::suggest::{did_you_mean, normalize_name};
 use super::yaml::{YamlEntry, YamlNode, YamlScalar, YamlScalarStyle, YamlValue, describe_scalar, resolve_scalar, shorten};
 use super::{JobDiagnostic, JobOverrides, SourceSpan, SpanMap};
-use crate::SqlDialect;
 use crate::features::step::ParsedArguments;
 
 /// The keys that a YAML map may contain.

@@ -1,8 +1,7 @@
 //! "Did you mean" suggestions for unknown names.
 
-use sheaf_learn::suggest::closest_name;
-
-pub use sheaf_learn::suggest::normalize_name;
+use sheaf_errors::suggest::closest_name;
+pub use sheaf_errors::suggest::normalize_name;
 
 /// Returns a hint with the closest known name, or with all known names if none is close.
 pub fn did_you_mean(name: &str, candidates: &[&str]) -> String {

@@ -1,11 +1,12 @@
 //! Rewrites a job file so that it trains the winner of its search, without searching.
 
 use serde_json::{Value, json};
+use sheaf_errors::JobError;
 use sheaf_learn::search::SearchCandidate;
 
 use super::overrides::{parse_value, set_at_path};
 use super::yaml::{self, YamlNode, YamlScalarStyle, YamlValue};
-use crate::{Job, JobError};
+use crate::Job;
 
 /// Quotes a string unless it is a simple word.
 fn format_text(text: &str) -> String {

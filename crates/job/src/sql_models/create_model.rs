@@ -5,12 +5,14 @@ use std::ops::Range;
 
 use arrow_schema::Schema;
 use serde_json::{Map, Value};
+use sheaf_errors::JobError;
+use sheaf_table_spec::sql_models::STATEMENT_PATH;
+use sheaf_table_spec::sql_models::calls::parse_reference;
+use sheaf_table_spec::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_table_spec::{JobParam, SqlDialect, TableSpec};
 
-use super::STATEMENT_PATH;
-use super::calls::parse_reference;
 use super::model_options::ModelOptions;
-use crate::sql_tokens::{SqlTokens, TokenKind};
-use crate::{Job, JobError, JobParam, SplitSpec, SqlDialect, TableSpec};
+use crate::{Job, SplitSpec};
 
 /// The name under which generated SQL reads the query of a `CREATE MODEL` statement.
 pub const TRAINING_VIEW: &str = "ml_training_rows";

@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use sheaf_errors::JobError;
 use sheaf_learn::metrics::{canonical_name, default_metric_names};
-use sheaf_learn::task::PredictionTask;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_table_spec::sql_models::STATEMENT_PATH;
+use sheaf_table_spec::sql_models::calls::parse_table_function;
+use sheaf_table_spec::sql_tokens::SqlTokens;
+use sheaf_table_spec::{JobParam, SqlDialect, TableSpec};
 
-use super::STATEMENT_PATH;
-use super::calls::parse_table_function;
-use crate::sql_tokens::SqlTokens;
-use crate::{Job, JobError, JobParam, SqlDialect, TableSpec};
+use crate::Job;
 
 /// Returns the result columns for a task under BigQuery ML's names, each with the metric that it holds.
 pub(super) fn list_metric_columns(task: PredictionTask) -> Vec<(&'static str, &'static str)> {

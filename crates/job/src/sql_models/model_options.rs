@@ -2,14 +2,15 @@
 
 use arrow_schema::Schema;
 use serde_json::{Map, Value, json};
+use sheaf_errors::JobError;
 use sheaf_learn::registry::{self, LearnerLookup, ParameterLookup, RegistryEntry};
-use sheaf_learn::task::PredictionTask;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_table_spec::feature_type::FeatureType;
+use sheaf_table_spec::sql_models::STATEMENT_PATH;
 
-use super::STATEMENT_PATH;
 use super::evaluate::list_metric_columns;
-use crate::features::FeatureType;
+use crate::Job;
 use crate::file::{self, JobOverrides, JobSource};
-use crate::{Job, JobError};
 
 /// BigQuery ML's options, and the hyperparameters that they can stand for. The first one that the learner has is used.
 const PARAMETER_NAMES: &[(&str, &[&str])] = &[

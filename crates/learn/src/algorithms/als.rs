@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::program::block_shuffle::BlockShuffle;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_model_spec::parameter::{NON_NEGATIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask::{Recommendation, Regression};
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::params::seed;
 
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::model::PredictionTask::{Recommendation, Regression};
-use crate::parameter::{NON_NEGATIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::{ParameterReader, to_parameter_map};
-use crate::program::block_shuffle::BlockShuffle;
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::recommender::als::{AlternatingLeastSquares, MAX_BLOCKS};
 use crate::recommender::model::{FactorModel, MAX_RANK};
 use crate::recommender::normal_equations::AlsObjective;
 use crate::registry_entry::{ProgramKind, RegistryEntry};
-use crate::trees::params::seed;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

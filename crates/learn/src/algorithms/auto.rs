@@ -1,11 +1,12 @@
 //! The registry entry of automatic machine learning (AutoML). It trains nothing itself: once the columns are profiled, the
 //! job is expanded into a search over other learners (`sheaf_job::automl`).
 
-use crate::parameter::ParameterDefault::{Depends, Fixed};
-use crate::parameter::{ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::{ParameterReader, invalid_value_error};
+use sheaf_model_spec::parameter::ParameterDefault::{Depends, Fixed};
+use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error};
+use sheaf_model_spec::task::PredictionTask;
+
 use crate::registry_entry::RegistryEntry;
-use crate::task::PredictionTask;
 
 /// The entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

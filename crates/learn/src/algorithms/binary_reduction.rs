@@ -4,21 +4,23 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric};
+use sheaf_learn_core::kernels::feature_rows::add_scaled;
+use sheaf_learn_core::program::elementwise::ElementwisePartial;
+use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::scaling::{ClassWeight, class_index, class_weight_factors};
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_model_spec::parameter::ParameterSpec;
+use sheaf_model_spec::parameter_reader::ParameterReader;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, ProgressMetric};
-use crate::kernels::SimdLevel;
-use crate::kernels::feature_rows::add_scaled;
 use crate::model::one_vs_rest::OneVsRestModel;
 use crate::model::{FitResult, Model};
-use crate::parameter::ParameterSpec;
-use crate::parameter_reader::ParameterReader;
-use crate::program::elementwise::ElementwisePartial;
-use crate::program::reduce_scatter::ErasedReduceScatter;
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use crate::scaling::{ClassWeight, class_index, class_weight_factors};
-use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
 
 /// The maximum number of coefficients of all classes together.
 const MAX_COEFFICIENTS: usize = 1 << 24;

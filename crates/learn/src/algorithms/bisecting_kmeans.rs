@@ -6,26 +6,28 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::kernels::DesignStatistics;
+use sheaf_learn_core::kernels::dense_rows::{DenseRows, add_scaled_quads, multiply_quads};
+use sheaf_learn_core::kernels::feature_rows::{FeatureTransform, add_scaled};
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::scaling::{feature_shifts_and_scales, numeric_feature_mask};
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::ParameterDefault::{Fixed, Required};
+use sheaf_model_spec::parameter::{COUNT, NON_NEGATIVE, ParameterRange, ParameterSpec, SEED, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::philox::RandomStream;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_statistics::value_grid::ValueGrid;
+use sheaf_trees::params::seed;
 
-use crate::algorithm::{AlgorithmProgress, LearnError};
-use crate::kernels::dense_rows::{DenseRows, add_scaled_quads, multiply_quads};
-use crate::kernels::feature_rows::{FeatureTransform, add_scaled};
-use crate::kernels::{DesignStatistics, SimdLevel};
 use crate::model::hierarchy::{ClusterNode, ClusterSplit, HierarchyModel};
 use crate::model::{FitResult, Model};
 use crate::optimizer::dot;
-use crate::parameter::ParameterDefault::{Fixed, Required};
-use crate::parameter::{COUNT, NON_NEGATIVE, ParameterRange, ParameterSpec, SEED, define_parameter};
-use crate::parameter_reader::{ParameterReader, to_parameter_map};
-use crate::philox::RandomStream;
-use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::scaling::{feature_shifts_and_scales, numeric_feature_mask};
-use crate::shard::EncodedSchema;
-use crate::statistics::value_grid::ValueGrid;
 use crate::summation::{NoPrelude, SumAlgorithm, SumRunner, TrainingRows, check_finite, compute_moments};
-use crate::task::PredictionTask;
-use crate::trees::params::seed;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

@@ -5,32 +5,34 @@
 //! which each row is weighted by its cumulative hazard.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::kernels::elementwise::ElementwiseFunction;
+use sheaf_learn_core::kernels::feature_rows::{FeatureTransform, add_scaled};
+use sheaf_learn_core::kernels::weighted_gram::weighted_gram;
+use sheaf_learn_core::kernels::{AffineTransform, DesignStatistics};
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::scaling::{ClassWeight, FeatureScaling, ScalingOptions, numeric_feature_mask};
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::ParameterDefault::Fixed;
+use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::linalg::SymmetricMatrix;
+use sheaf_numeric::math::ln;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_statistics::SinglePassAlgorithm;
+use sheaf_statistics::value_grid::{GridPass, GridSource, ValueGrid};
 
 use super::linear_messages::LinearFunction;
 use super::linear_regression::rows::{L1, L2, MAX_ITERATIONS, STANDARDIZATION, TOLERANCE};
 use super::m_estimator::{compute_margins, standardize_sums, warn_about_features};
-use crate::algorithm::{AlgorithmProgress, LearnError};
-use crate::kernels::elementwise::ElementwiseFunction;
-use crate::kernels::feature_rows::{FeatureTransform, add_scaled};
-use crate::kernels::weighted_gram::weighted_gram;
-use crate::kernels::{AffineTransform, DesignStatistics, SimdLevel};
-use crate::linalg::SymmetricMatrix;
-use crate::math::ln;
 use crate::model::survival::{SurvivalBaseline, SurvivalModel, no_events_error};
 use crate::model::{FitResult, LinearModel, Model};
 use crate::optimizer::penalized::PenalizedOptimizer;
 use crate::optimizer::{NewtonOptimizer, OptimizerStatus, StoppingCriteria};
-use crate::parameter::ParameterDefault::Fixed;
-use crate::parameter::{ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::{ParameterReader, to_parameter_map};
-use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::scaling::{ClassWeight, FeatureScaling, ScalingOptions, numeric_feature_mask};
-use crate::shard::EncodedSchema;
-use crate::statistics::SinglePassAlgorithm;
-use crate::statistics::value_grid::{GridPass, GridSource, ValueGrid};
 use crate::summation::{SumAlgorithm, SumRunner, TrainingRows, check_finite};
-use crate::task::PredictionTask;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

@@ -1,10 +1,11 @@
 //! The decision tree learner (CART). It is trained as a forest of one tree, by the code in [`super::forests`].
 
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_numeric::simd::SimdLevel;
+
 use super::forests::{ForestEntry, ForestKind, SINGLE_TREE_PARAMS, build, forest_entry, from_params};
 use super::gradient_boosting::{CLASSIFIER_HINT, REGRESSOR_HINT};
-use crate::kernels::SimdLevel;
 use crate::registry_entry::RegistryEntry;
-use crate::shard::EncodedSchema;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

@@ -1,11 +1,12 @@
 //! Extremely randomized trees (P. Geurts, D. Ernst and L. Wehenkel, 2006). Each node tries one random threshold per
 //! feature. The training code is in [`super::forests`].
 
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_numeric::simd::SimdLevel;
+
 use super::forests::{ENSEMBLE_PARAMS, ForestEntry, ForestKind, build, forest_entry, from_params};
 use super::gradient_boosting::{CLASSIFIER_HINT, REGRESSOR_HINT};
-use crate::kernels::SimdLevel;
 use crate::registry_entry::RegistryEntry;
-use crate::shard::EncodedSchema;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = forest_entry(ForestEntry {

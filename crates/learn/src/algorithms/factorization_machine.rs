@@ -6,28 +6,30 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::kernels::DesignStatistics;
+use sheaf_learn_core::kernels::feature_rows::add_scaled;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::scaling::numeric_feature_mask;
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::ParameterDefault::{Depends, Fixed, Required};
+use sheaf_model_spec::parameter::{COUNT, NON_NEGATIVE, POSITIVE, ParameterRange, ParameterSpec, SEED, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::math::{log1pexp, sigmoid};
+use sheaf_numeric::philox::RandomStream;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_statistics::value_grid::ValueGrid;
+use sheaf_trees::params::seed;
 
 use super::binary_reduction::train_one_vs_rest;
-use crate::algorithm::{AlgorithmProgress, LearnError};
-use crate::kernels::feature_rows::add_scaled;
-use crate::kernels::{DesignStatistics, SimdLevel};
-use crate::math::{log1pexp, sigmoid};
 use crate::model::factorization::{FactorizationModel, score_interactions};
 use crate::model::{FitResult, Model};
 use crate::optimizer::penalized::PenalizedOptimizer;
 use crate::optimizer::{OptimizerStatus, StoppingCriteria};
-use crate::parameter::ParameterDefault::{Depends, Fixed, Required};
-use crate::parameter::{COUNT, NON_NEGATIVE, POSITIVE, ParameterRange, ParameterSpec, SEED, define_parameter};
-use crate::parameter_reader::{ParameterReader, to_parameter_map};
-use crate::philox::RandomStream;
-use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::scaling::numeric_feature_mask;
-use crate::shard::EncodedSchema;
-use crate::statistics::value_grid::ValueGrid;
 use crate::summation::{NoPrelude, SumAlgorithm, SumRunner, TrainingRows, check_finite, compute_moments};
-use crate::task::PredictionTask;
-use crate::trees::params::seed;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

@@ -3,35 +3,35 @@
 //! The trees are independent. Each minimizes the squared error of the target itself, and the prediction is the average
 //! of their leaf means. For binary targets this is a probability, and the squared error is equivalent to Gini impurity.
 //!
-//! A multiclass tree splits on all classes at once (see the Gini split search in [`crate::trees`]) and is stored as one
+//! A multiclass tree splits on all classes at once (see the Gini split search in [`sheaf_trees`]) and is stored as one
 //! tree per class. With `monotone`, or with very many classes and columns, each class gets its own one-vs-rest trees
 //! instead, and their outputs are normalized to sum to 1.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::scaling::ClassWeight;
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::{
+    COUNT, NON_NEGATIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
+};
+use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::boosting::TreeBoosting;
+use sheaf_trees::gini_split::MAX_CLASS_COLUMNS;
+use sheaf_trees::objective::{MulticlassBrierObjective, SquaredError, TreeObjective};
+use sheaf_trees::params::{GrowthPolicy, MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, settings};
+use sheaf_trees::sparse::algorithm::create_program;
 
 use super::gradient_boosting::{
     self, MAX_LEAVES_ALIASES, MIN_SAMPLES_LEAF_ALIASES, MIN_SPLIT_GAIN_ALIASES, MONOTONE, SEED, TASKS, TREES_ALIASES,
     check_sparse_features,
 };
 use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::model::PredictionTask;
-use crate::parameter::{
-    COUNT, NON_NEGATIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
-};
-use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
-use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry_entry::{ProgramKind, RegistryEntry};
-use crate::scaling::ClassWeight;
-use crate::shard::EncodedSchema;
-use crate::trees::boosting::TreeBoosting;
-use crate::trees::gini_split::MAX_CLASS_COLUMNS;
-use crate::trees::objective::{MulticlassBrierObjective, SquaredError, TreeObjective};
-use crate::trees::params::{GrowthPolicy, MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, settings};
-use crate::trees::sparse::algorithm::create_program;
 
 /// The variant of the forest learner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,16 +1,17 @@
 //! The learner for frequent itemsets and association rules: its parameters and registry entry. The algorithm is in
 //! [`crate::patterns`].
 
+use sheaf_errors::LearnError;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_model_spec::parameter::ParameterDefault::{Depends, Fixed};
+use sheaf_model_spec::parameter::{COUNT, FRACTION, POSITIVE_FRACTION, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+
 use super::pattern_mining::PatternMiner;
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::parameter::ParameterDefault::{Depends, Fixed};
-use crate::parameter::{COUNT, FRACTION, POSITIVE_FRACTION, ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::{ParameterReader, to_parameter_map};
 use crate::patterns::PatternSyntax;
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::task::PredictionTask;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

@@ -1,25 +1,27 @@
 //! The Gaussian mixture learner: expectation-maximization (EM), starting from the clusters of k-means.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
+use sheaf_learn_core::kernels::feature_rows::{FeatureTransform, add_scaled};
+use sheaf_learn_core::kernels::weighted_gram::weighted_gram;
+use sheaf_learn_core::kernels::{AffineTransform, DesignMatrix, DesignStatistics};
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::scaling::feature_shifts_and_scales;
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::ParameterDefault::{Fixed, Required};
+use sheaf_model_spec::parameter::{COUNT, NON_NEGATIVE, ParameterRange, ParameterSpec, SEED, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::params::seed;
 
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError};
 use crate::clusters::kmeans::KMeans;
-use crate::kernels::feature_rows::{FeatureTransform, add_scaled};
-use crate::kernels::weighted_gram::weighted_gram;
-use crate::kernels::{AffineTransform, DesignMatrix, DesignStatistics, SimdLevel};
 use crate::model::mixture::{BLOCK_ROWS, MixtureComponent, MixtureModel, PosteriorKernel, WhitenedComponent, fill_block};
 use crate::model::{FitResult, Model};
 use crate::optimizer::StoppingCriteria;
-use crate::parameter::ParameterDefault::{Fixed, Required};
-use crate::parameter::{COUNT, NON_NEGATIVE, ParameterRange, ParameterSpec, SEED, define_parameter};
-use crate::parameter_reader::{ParameterReader, to_parameter_map};
-use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::scaling::feature_shifts_and_scales;
-use crate::shard::EncodedSchema;
 use crate::summation::{SumAlgorithm, SumRunner, TrainingRows, check_finite};
-use crate::task::PredictionTask;
-use crate::trees::params::seed;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

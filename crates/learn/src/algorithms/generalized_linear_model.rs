@@ -5,21 +5,22 @@ use std::collections::BTreeMap;
 use std::ops::Bound::Included;
 
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::GlmLoss;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::scaling::ClassWeight;
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::{POSITIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask::{Binary, Regression};
+use sheaf_numeric::simd::SimdLevel;
 
 use super::glm::family::{GlmFamily, GlmLikelihood, GlmLink};
 use super::glm::family_learner::FamilyLearner;
 use super::glm::{GlmLearner, GlmSolver, summary};
 use super::linear_regression::rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, SUMMARY, TOLERANCE};
 use super::linear_regression::{is_too_wide, parse_stopping_criteria, too_wide_error};
-use crate::algorithm::LearnError;
-use crate::kernels::{GlmLoss, SimdLevel};
-use crate::model::PredictionTask::{Binary, Regression};
-use crate::parameter::{POSITIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry_entry::{ProgramKind, RegistryEntry};
-use crate::scaling::ClassWeight;
-use crate::shard::EncodedSchema;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

@@ -15,18 +15,21 @@ pub mod summary;
 pub mod summary_table;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric};
+use sheaf_learn_core::kernels::{self, AffineTransform, DesignMatrix, DesignStatistics, GlmLoss, LinearPredictor, RowTargets};
+use sheaf_learn_core::program::elementwise::ElementwisePartial;
+use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
+use sheaf_learn_core::scaling::{ClassWeight, FeatureScaling, ScalingOptions, check_training_data, numeric_feature_mask};
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard, SharedSlice};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::linalg::SymmetricMatrix;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::linear_messages::{GlmPartial, GlmStepInput, LinearFunction};
 use super::linear_regression::is_too_wide;
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, ProgressMetric};
-use crate::kernels::{self, AffineTransform, DesignMatrix, DesignStatistics, GlmLoss, LinearPredictor, RowTargets, SimdLevel};
-use crate::linalg::SymmetricMatrix;
-use crate::model::{LinearModel, Model, PredictionTask};
+use crate::model::{LinearModel, Model};
 use crate::optimizer::{LbfgsOptimizer, NewtonOptimizer, OptimizerStatus, StoppingCriteria};
-use crate::program::elementwise::ElementwisePartial;
-use crate::program::reduce_scatter::ErasedReduceScatter;
-use crate::scaling::{ClassWeight, FeatureScaling, ScalingOptions, check_training_data, numeric_feature_mask};
-use crate::shard::{DataSplit, EncodedSchema, EncodedShard, SharedSlice};
 
 /// A stalled fit counts as converged if its relative gradient norm is at most this.
 const STALLED_TOLERANCE: f64 = 1e-6;
@@ -94,7 +97,7 @@ pub struct FittedLinear {
     pub expected_contributions: Vec<f64>,
     /// The parameters of the [`summary`] program, if the model gets a summary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub summary_request: Option<summary::SummaryRequest>,
+    pub summary_request: Option<summary_table::SummaryRequest>,
 }
 
 /// The coordinator's training state.
@@ -301,8 +304,8 @@ impl GlmLearner {
         let warnings = self.warnings(scaling, optimizer, converged, is_separated);
         // Perfectly separated classes have no maximum likelihood estimate to summarize.
         let summary_request = (self.with_summary && !is_separated)
-            .then(|| summary::SummaryRequest::new(self, scaling, optimizer.point()))
-            .filter(summary::SummaryRequest::is_finite);
+            .then(|| summary_table::SummaryRequest::new(self, scaling, optimizer.point()))
+            .filter(summary_table::SummaryRequest::is_finite);
         let model = Model::Linear(LinearModel { link: None, task, intercept, coefficients });
         let expected_contributions = crate::explain::linear::expected_contributions(&model, &self.schema, &scaling.mean);
         Ok(FittedLinear {

@@ -5,28 +5,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
-
-use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
-use super::warm_start;
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::model::PredictionTask;
-use crate::parameter::{
+use sheaf_errors::LearnError;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::scaling::ClassWeight;
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::{
     COUNT, FRACTION, NON_NEGATIVE, POSITIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
 };
-use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
-use crate::program::{DistributedProgram, ProgramSpec};
-use crate::registry_entry::{ProgramKind, RegistryEntry};
-use crate::scaling::ClassWeight;
-use crate::shard::EncodedSchema;
-use crate::trees::boosting::TreeBoosting;
-use crate::trees::objective::{
+use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::boosting::TreeBoosting;
+use sheaf_trees::objective::{
     AbsoluteObjective, BinaryObjective, GammaObjective, HuberObjective, LambdarankObjective, MapObjective, PairwiseParams,
     PoissonObjective, QuantileObjective, SoftmaxObjective, SquaredError, TreeObjective, TweedieObjective,
 };
-use crate::trees::params::{MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, settings};
-use crate::trees::sparse::algorithm::create_program;
-use crate::trees::trial_pruning;
+use sheaf_trees::params::{MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, settings};
+use sheaf_trees::sparse::algorithm::create_program;
+use sheaf_trees::trial_pruning;
+
+use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
+use super::warm_start;
+use crate::registry_entry::{ProgramKind, RegistryEntry};
 
 /// Hint that names the settings equivalent to another library's classifier.
 pub(super) const CLASSIFIER_HINT: &str = "with `task: binary` or `task: multiclass`";

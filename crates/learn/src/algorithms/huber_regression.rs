@@ -5,16 +5,17 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
+use sheaf_errors::LearnError;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_model_spec::parameter::ParameterDefault::Fixed;
+use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+
 use super::linear_regression::rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, TOLERANCE};
 use super::m_estimator::{LossShape, LossTerms, MEstimator, RowLoss, SOLVER};
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::parameter::ParameterDefault::Fixed;
-use crate::parameter::{ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::{ParameterReader, to_parameter_map};
-use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::task::PredictionTask;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

@@ -1,21 +1,24 @@
 //! The isotonic regression learner: workers sum the target by feature value, and the coordinator runs the pool adjacent
 //! violators algorithm (PAVA) on the sums.
 
-use crate::algorithm::{AlgorithmProgress, LearnError};
-use crate::kernels::feature_rows::{FeatureTransform, add_scaled};
-use crate::kernels::{DesignStatistics, SimdLevel};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::kernels::DesignStatistics;
+use sheaf_learn_core::kernels::feature_rows::{FeatureTransform, add_scaled};
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::shard::{EncodedSchema, FeatureKind};
+use sheaf_model_spec::parameter::ParameterDefault::Fixed;
+use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_statistics::SinglePassAlgorithm;
+use sheaf_statistics::value_grid::{GridPass, GridSource, ValueGrid};
+
 use crate::model::isotonic::IsotonicModel;
 use crate::model::{FitResult, Model};
-use crate::parameter::ParameterDefault::Fixed;
-use crate::parameter::{ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::{ParameterReader, to_parameter_map};
-use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::shard::{EncodedSchema, FeatureKind};
-use crate::statistics::SinglePassAlgorithm;
-use crate::statistics::value_grid::{GridPass, GridSource, ValueGrid};
 use crate::summation::{SumAlgorithm, SumRunner, TrainingRows, check_finite};
-use crate::task::PredictionTask;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

@@ -1,24 +1,26 @@
 //! The latent Dirichlet allocation (LDA) learner, trained by batch variational Bayes.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::kernels::DesignStatistics;
+use sheaf_learn_core::kernels::feature_rows::{FeatureTransform, add_scaled};
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::scaling::feature_shifts_and_scales;
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::ParameterDefault::{Depends, Fixed};
+use sheaf_model_spec::parameter::{COUNT, POSITIVE, ParameterRange, ParameterSpec, SEED, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::philox::RandomStream;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_statistics::value_grid::ValueGrid;
+use sheaf_trees::params::seed;
 
-use crate::algorithm::{AlgorithmProgress, LearnError};
-use crate::kernels::feature_rows::{FeatureTransform, add_scaled};
-use crate::kernels::{DesignStatistics, SimdLevel};
 use crate::model::topics::{DocumentPosterior, TopicModel};
 use crate::model::{FitResult, Model};
-use crate::parameter::ParameterDefault::{Depends, Fixed};
-use crate::parameter::{COUNT, POSITIVE, ParameterRange, ParameterSpec, SEED, define_parameter};
-use crate::parameter_reader::{ParameterReader, to_parameter_map};
-use crate::philox::RandomStream;
-use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::scaling::feature_shifts_and_scales;
-use crate::shard::EncodedSchema;
-use crate::statistics::value_grid::ValueGrid;
 use crate::summation::{NoPrelude, SumAlgorithm, SumRunner, TrainingRows, check_finite};
-use crate::task::PredictionTask;
-use crate::trees::params::seed;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

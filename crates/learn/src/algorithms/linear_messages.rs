@@ -5,11 +5,10 @@
 //! position of a coefficient; a categorical or sparse column has several. Their number is the schema's *width*.
 
 use serde::{Deserialize, Serialize};
-
-use crate::algorithm::MergeablePartial;
-use crate::kernels::DesignStatistics;
-use crate::scaling::{FeatureScaling, numeric_feature_mask};
-use crate::shard::EncodedSchema;
+use sheaf_learn_core::kernels::DesignStatistics;
+use sheaf_learn_core::scaling::{FeatureScaling, numeric_feature_mask};
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_numeric::partial::MergeablePartial;
 
 /// The input of one step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

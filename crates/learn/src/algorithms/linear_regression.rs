@@ -5,20 +5,21 @@
 
 use std::collections::BTreeMap;
 
+use rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, SUMMARY, TOLERANCE};
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::GlmLoss;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::scaling::ClassWeight;
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::glm::{GlmLearner, GlmSolver};
-use crate::algorithm::LearnError;
-use crate::kernels::{GlmLoss, SimdLevel};
-use crate::model::PredictionTask;
 use crate::optimizer::StoppingCriteria;
-use crate::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::{ParameterReader, to_parameter_map};
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry_entry::{ProgramKind, RegistryEntry};
-use crate::scaling::ClassWeight;
-use crate::shard::EncodedSchema;
-use rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, SUMMARY, TOLERANCE};
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
@@ -55,7 +56,9 @@ const MAX_GRAM_WIDTH: usize = 2048;
 #[rustfmt::skip]
 // The rows of the parameter table that linear and logistic regression share.
 pub(super) mod rows {
-    use crate::parameter::{COUNT, NON_NEGATIVE, ParameterSpec, ParameterRange::Boolean, ParameterDefault::{Depends, Fixed}, define_parameter};
+    use sheaf_model_spec::parameter::{COUNT, NON_NEGATIVE, ParameterSpec, define_parameter};
+    use sheaf_model_spec::parameter::ParameterRange::Boolean;
+    use sheaf_model_spec::parameter::ParameterDefault::{Depends, Fixed};
 
     pub const L1: ParameterSpec = define_parameter("l1", NON_NEGATIVE, Fixed("0"), "strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0").with_aliases(&["l1_regularization", "l1_reg"]);
     pub const L2: ParameterSpec = define_parameter("l2", NON_NEGATIVE, Depends("0; with hashed or text features, their mean squared norm per row divided by the number of rows"), "strength of the L2 penalty Σ β² / 2, which shrinks the coefficients").with_aliases(&["l2_regularization", "l2_reg"]);

@@ -6,20 +6,21 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::GlmLoss;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::scaling::ClassWeight;
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::glm::{GlmLearner, GlmSolver};
 use super::linear_regression::rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, SUMMARY, TOLERANCE};
 use super::linear_regression::{EXTERNAL_PARAM_HINTS, is_too_wide, parse_stopping_criteria, too_wide_error};
 use super::softmax::SoftmaxLearner;
-use crate::algorithm::LearnError;
-use crate::kernels::{GlmLoss, SimdLevel};
-use crate::model::PredictionTask;
-use crate::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry_entry::{ProgramKind, RegistryEntry};
-use crate::scaling::ClassWeight;
-use crate::shard::EncodedSchema;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

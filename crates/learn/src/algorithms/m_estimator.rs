@@ -6,31 +6,32 @@
 //! variables are eliminated in closed form, so workers keep no state per row.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::kernels::feature_rows::add_scaled;
+use sheaf_learn_core::kernels::weighted_gram::weighted_gram;
+use sheaf_learn_core::kernels::{AffineTransform, DesignMatrix, DesignStatistics, LinearPredictor};
+use sheaf_learn_core::scaling::{ClassWeight, FeatureScaling, ScalingOptions, numeric_feature_mask};
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::ParameterDefault::Fixed;
+use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter_reader::ParameterReader;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::linalg::{CholeskyFactorization, SymmetricMatrix};
+use sheaf_numeric::math::{exp, ln, log1pexp, sigmoid};
+use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
+use sheaf_statistics::value_grid::ValueGrid;
+use sheaf_trees::objective::LinkFunction;
 
 use super::glm::family::sum_pairwise;
 use super::glm::family_learner::sum_products;
 use super::linear_messages::LinearFunction;
 use super::linear_regression::{is_too_wide, parse_stopping_criteria, too_wide_error};
-use crate::algorithm::{AlgorithmProgress, LearnError};
 use crate::explain::linear::expected_contributions;
-use crate::kernels::feature_rows::add_scaled;
-use crate::kernels::simd::SimdKernel;
-use crate::kernels::weighted_gram::weighted_gram;
-use crate::kernels::{AffineTransform, DesignMatrix, DesignStatistics, LinearPredictor, SimdLevel, SimdVector};
-use crate::linalg::{CholeskyFactorization, SymmetricMatrix};
-use crate::math::{exp, ln, log1pexp, sigmoid};
 use crate::model::{FitResult, LinearModel, Model};
 use crate::optimizer::penalized::PenalizedOptimizer;
 use crate::optimizer::{OptimizerStatus, StoppingCriteria};
-use crate::parameter::ParameterDefault::Fixed;
-use crate::parameter::{ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::ParameterReader;
-use crate::scaling::{ClassWeight, FeatureScaling, ScalingOptions, numeric_feature_mask};
-use crate::shard::EncodedSchema;
-use crate::statistics::value_grid::ValueGrid;
 use crate::summation::{NoPrelude, SumAlgorithm, SumRunner, TrainingRows, check_finite};
-use crate::task::PredictionTask;
-use crate::trees::objective::LinkFunction;
 
 /// The `solver` parameter.
 #[rustfmt::skip]
@@ -155,7 +156,7 @@ pub(super) fn compute_margins(
 ) -> (Vec<f64>, Vec<f64>) {
     let shift = function.expand_shifts(&numeric_feature_mask(schema)).expect("the function was made for this schema");
     let mut margins = vec![0.0; design.rows];
-    crate::kernels::margins(
+    sheaf_learn_core::kernels::margins(
         simd,
         design,
         LinearPredictor { intercept: function.intercept, shift: &shift, weight: &function.weight },

@@ -6,22 +6,24 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
 
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::scaling::ClassWeight;
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::{
+    COUNT, NON_NEGATIVE, POSITIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
+};
+use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::params::{early_stopping, seed};
 
 use super::gradient_boosting::{CLASSIFIER_HINT, EARLY_STOPPING_RANGE, REGRESSOR_HINT, SEED};
 use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::model::PredictionTask;
 use crate::networks::optimizer::{LearningRateSchedule, NetworkOptimizer, OptimizerKind};
 use crate::networks::settings::TrainingSettings;
 use crate::networks::{ActivationFunction, MlpLearner};
-use crate::parameter::{COUNT, NON_NEGATIVE, POSITIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry_entry::{ProgramKind, RegistryEntry};
-use crate::scaling::ClassWeight;
-use crate::shard::EncodedSchema;
-use crate::trees::params::{early_stopping, seed};
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

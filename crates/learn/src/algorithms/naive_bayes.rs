@@ -1,24 +1,26 @@
 //! The naive Bayes learner. One pass sums the features by class, and the Gaussian model needs another for the variances.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::kernels::DesignStatistics;
+use sheaf_learn_core::kernels::dense_rows::DenseRows;
+use sheaf_learn_core::kernels::feature_rows::{FeatureTransform, add_scaled};
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::scaling::{ClassWeight, class_index, class_weight_factors, feature_shifts_and_scales};
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter::ParameterDefault::Fixed;
+use sheaf_model_spec::parameter::{NON_NEGATIVE, POSITIVE, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::math::ln;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_statistics::value_grid::ValueGrid;
 
-use crate::algorithm::{AlgorithmProgress, LearnError};
-use crate::kernels::dense_rows::DenseRows;
-use crate::kernels::feature_rows::{FeatureTransform, add_scaled};
-use crate::kernels::{DesignStatistics, SimdLevel};
-use crate::math::ln;
 use crate::model::bayes::{BayesLikelihood, BayesModel};
 use crate::model::{FitResult, Model};
-use crate::parameter::ParameterDefault::Fixed;
-use crate::parameter::{NON_NEGATIVE, POSITIVE, ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::{ParameterReader, to_parameter_map};
-use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::scaling::{ClassWeight, class_index, class_weight_factors, feature_shifts_and_scales};
-use crate::shard::EncodedSchema;
-use crate::statistics::value_grid::ValueGrid;
 use crate::summation::{NoPrelude, SumAlgorithm, SumRunner, TrainingRows, check_finite, compute_moments};
-use crate::task::PredictionTask;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

@@ -1,18 +1,18 @@
 //! The one-vs-rest learner: its parameters and registry entry. The algorithm is in [`super::binary_reduction`].
 
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_model_spec::parameter::ParameterDefault::Depends;
+use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, SEED, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::params::seed;
 
 use super::binary_reduction::train_one_vs_rest;
 use super::{factorization_machine, linear_svm, logistic_regression};
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::parameter::ParameterDefault::Depends;
-use crate::parameter::{ParameterRange, ParameterSpec, SEED, define_parameter};
-use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
-use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::task::PredictionTask;
-use crate::trees::params::seed;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

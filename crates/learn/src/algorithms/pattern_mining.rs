@@ -6,14 +6,16 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, MergeStrategy};
+use sheaf_learn_core::fit_result::{FitResult, TaggedModel};
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_statistics::{SortedRuns, merge_runs};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeStrategy, MergeablePartial};
-use crate::fit_result::{FitResult, TaggedModel};
 use crate::patterns::model::PatternModel;
 use crate::patterns::{PatternList, PatternSyntax, index_items, remove_item};
-use crate::shard::{DataSplit, EncodedShard};
-use crate::statistics::{SortedRuns, merge_runs};
 
 const HASH_BUCKETS: usize = 1 << 16;
 const MAX_PATTERNS: usize = 1_000_000;

@@ -6,24 +6,26 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_model_spec::parameter::ParameterDefault::{Fixed, Required};
+use sheaf_model_spec::parameter::{COUNT, ParameterRange, ParameterSpec, SEED, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::distributions::normal_quantile;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::philox::RandomStream;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_statistics::{SortedRuns, merge_runs, runs_from_sorted};
+use sheaf_trees::params::seed;
 
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::clusters::initialization::choose_initial_centers;
-use crate::distributions::normal_quantile;
-use crate::kernels::SimdLevel;
 use crate::model::vertices::VertexModel;
 use crate::model::{FitResult, Model};
-use crate::parameter::ParameterDefault::{Fixed, Required};
-use crate::parameter::{COUNT, ParameterRange, ParameterSpec, SEED, define_parameter};
-use crate::parameter_reader::{ParameterReader, to_parameter_map};
-use crate::philox::RandomStream;
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::shard::{DataSplit, EncodedShard};
-use crate::statistics::{SortedRuns, merge_runs, runs_from_sorted};
 use crate::summation::check_finite;
-use crate::task::PredictionTask;
-use crate::trees::params::seed;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {

@@ -10,22 +10,25 @@
 //! result.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric};
+use sheaf_learn_core::kernels::{self, AffineTransform, DesignMatrix, DesignStatistics, LinearPredictor, RowTargets};
+use sheaf_learn_core::program::elementwise::ElementwisePartial;
+use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
+use sheaf_learn_core::scaling::{
+    ClassWeight, FeatureScaling, ScalingOptions, check_training_data, class_index, class_weight_factors, numeric_feature_mask,
+};
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_numeric::linalg::SymmetricMatrix;
+use sheaf_numeric::math;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::glm::{estimate_sum_bytes, format_name_list, l2_penalty};
 use super::linear_messages::LinearFunction;
 use super::softmax_hessian::{self, ClassTargets, compute_hessian_sums};
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, ProgressMetric};
-use crate::kernels::{self, AffineTransform, DesignMatrix, DesignStatistics, LinearPredictor, RowTargets, SimdLevel};
-use crate::linalg::SymmetricMatrix;
-use crate::math;
 use crate::model::{FitResult, Model, SoftmaxModel};
 use crate::optimizer::{LbfgsOptimizer, OptimizerStatus, StoppingCriteria, l1_norm};
-use crate::program::elementwise::ElementwisePartial;
-use crate::program::reduce_scatter::ErasedReduceScatter;
-use crate::scaling::{
-    ClassWeight, FeatureScaling, ScalingOptions, check_training_data, class_index, class_weight_factors, numeric_feature_mask,
-};
-use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 
 /// A stalled fit counts as converged if its relative gradient norm is at most this.
 const STALLED_TOLERANCE: f64 = 1e-6;

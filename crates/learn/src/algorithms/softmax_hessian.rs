@@ -1,9 +1,10 @@
 //! The Hessian of multinomial logistic regression, estimated from a sample of the rows. It preconditions the final
 //! L-BFGS steps.
 
-use crate::kernels::{self, AffineTransform, CHUNK, DesignMatrix, GlmLoss, LinearPredictor, RowTargets, SimdLevel};
-use crate::linalg::SymmetricMatrix;
-use crate::math;
+use sheaf_learn_core::kernels::{self, AffineTransform, CHUNK, DesignMatrix, GlmLoss, LinearPredictor, RowTargets};
+use sheaf_numeric::linalg::SymmetricMatrix;
+use sheaf_numeric::math;
+use sheaf_numeric::simd::SimdLevel;
 
 /// The ridge added to the diagonal, relative to its mean. Without it the Hessian is singular, because shifting all
 /// classes equally does not change the loss.
@@ -110,8 +111,9 @@ pub(super) fn assemble_hessian(
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+    use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+
     use super::*;
-    use crate::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
     /// Compares the Hessian with central differences of the gradient.
     #[test]

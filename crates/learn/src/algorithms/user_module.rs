@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment, list_raw_columns, parse_names};
+use sheaf_numeric::simd::SimdLevel;
 
 use super::gradient_boosting::SEED;
 use super::logistic_regression::CLASS_WEIGHT;
 use super::mlp;
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
 use crate::networks::user_module::{ModuleDefinition, ModuleFramework, ModuleLearner};
-use crate::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry_entry::{RegistryEntry, check_by_building};
-use crate::task::PredictionTask;
-use crate::user_code::{FileBundle, PythonEnvironment, list_raw_columns, parse_names};
 
 /// The fields of a registry entry that are the same for all frameworks.
 pub(super) const SHARED_ENTRY: RegistryEntry = RegistryEntry {

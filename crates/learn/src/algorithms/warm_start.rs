@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::parameter_reader::ParameterReader;
+use sheaf_trees::model::TreeModel;
+use sheaf_trees::objective::TreeObjective;
 
 use super::gradient_boosting::{PARAMS, parse_objective};
-use crate::algorithm::LearnError;
 use crate::model::Model;
-use crate::parameter_reader::ParameterReader;
-use crate::shard::EncodedSchema;
-use crate::trees::model::TreeModel;
-use crate::trees::objective::TreeObjective;
 
 /// The name of the parameter.
 pub const NAME: &str = "warm_start";
@@ -73,9 +73,10 @@ pub fn check_same_objective(
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
-    use super::*;
-    use crate::parameter_reader::to_parameter_map;
     use serde_json::json;
+    use sheaf_model_spec::parameter_reader::to_parameter_map;
+
+    use super::*;
 
     fn check(params: Value, previous_params: Value, expected: &str) {
         let result = check_same_objective(&to_parameter_map(&params).unwrap(), &to_parameter_map(&previous_params).unwrap());

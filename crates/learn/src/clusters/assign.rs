@@ -9,12 +9,12 @@
 //! coordinates of a point.
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector};
 
 use super::distances::{FeatureSpace, PackedCenters, PointBlock, clamp_non_negative, squared_distance};
 use super::screening::CenterScreen;
-use crate::algorithm::MergeablePartial;
-use crate::kernels::simd::SimdKernel;
-use crate::kernels::{DesignMatrix, LANES, SimdLevel, SimdVector};
 
 /// The number of rows farthest from their centers that a step keeps, to reinitialize empty clusters.
 const FARTHEST_ROWS: usize = 8;
@@ -412,8 +412,9 @@ fn rounded_down(bound: f64) -> f32 {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+    use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+
     use super::*;
-    use crate::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
     /// Covers rows at centers, between centers, far away and with missing values, and centers that move a little, a lot
     /// or not at all.

@@ -6,12 +6,12 @@
 //! A distance is computed as ‖x‖² + 2·(‖c‖²/2 − x·c). The mean of the centers is used as the origin, to limit
 //! cancellation. Sums always run over the features in order, so the result depends only on the row and the centers.
 
-use crate::kernels::design_matrix::DesignColumn;
-use crate::kernels::simd::{SimdKernel, prefetch};
-use crate::kernels::{DesignMatrix, LANES, SimdLevel, SimdVector};
-use crate::scaling::{feature_shifts_and_scales, numeric_feature_mask};
-use crate::shard::EncodedSchema;
-use crate::sparse_entry::SparseEntry;
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_learn_core::kernels::design_matrix::DesignColumn;
+use sheaf_learn_core::scaling::{feature_shifts_and_scales, numeric_feature_mask};
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_core::sparse_entry::SparseEntry;
+use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector, prefetch};
 
 /// The prefetch distance in rows. There are more columns than the hardware prefetcher can track.
 const PREFETCH_ROWS: usize = 4 * LANES;

@@ -4,11 +4,11 @@
 //! the rows nearest to it, and these weighted points are clustered with k-means++.
 
 use serde::{Deserialize, Serialize};
+use sheaf_numeric::math;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::philox::RandomStream;
 
 use super::distances::squared_distance;
-use crate::algorithm::MergeablePartial;
-use crate::math;
-use crate::philox::RandomStream;
 
 /// The approximate budget of arithmetic operations for one assignment pass of all attempts. Larger problems get fewer
 /// attempts.

@@ -5,18 +5,21 @@
 //! share each pass, and after a few iterations only the best one continues.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric};
+use sheaf_learn_core::fit_result::{FitResult, TaggedModel};
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_learn_core::kernels::random::generate_bits;
+use sheaf_learn_core::scaling::numeric_feature_mask;
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::philox::{RandomStream, uniform};
+use sheaf_numeric::simd::SimdLevel;
 
 use super::assign::{AssignmentCache, ClusterAssignment, add_elementwise, assign_rows};
 use super::distances::{FeatureSpace, nearest_centers, squared_distance};
 use super::initialization::{WeightedReservoir, choose_initial_centers, move_to_means};
 use super::model::ClusterModel;
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, ProgressMetric};
-use crate::fit_result::{FitResult, TaggedModel};
-use crate::kernels::random::generate_bits;
-use crate::kernels::{DesignMatrix, SimdLevel};
-use crate::philox::{RandomStream, uniform};
-use crate::scaling::numeric_feature_mask;
-use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 
 /// The number of sampling rounds after the first.
 const SAMPLING_ROUNDS: usize = 3;

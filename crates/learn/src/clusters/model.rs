@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::fit_result::ModelTag;
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer};
+use sheaf_learn_core::scaling::feature_shifts_and_scales;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::distances::{FeatureSpace, nearest_centers};
-use crate::algorithm::LearnError;
-use crate::fit_result::ModelTag;
-use crate::kernels::{DesignMatrix, SimdLevel};
-use crate::model_kind::{ModelKind, ModelScorer};
-use crate::scaling::feature_shifts_and_scales;
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
 
 /// The cluster centers of a k-means model. Their coordinates are the features after the shift and scale that the schema
 /// specifies.

@@ -3,9 +3,9 @@
 //! Distances in `f32` with fused multiply-add take a quarter of the time of those in `f64`. They are used only for rows
 //! whose two nearest centers differ by more than the rounding error, so screening never changes an assignment.
 
+use sheaf_numeric::simd::{F32Vector, LANES};
+
 use super::distances::DenseRowBlock;
-use crate::kernels::LANES;
-use crate::kernels::simd::F32Vector;
 
 /// The number of centers whose distances are computed together.
 const GROUP_SIZE: usize = 4;

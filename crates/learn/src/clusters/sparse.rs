@@ -5,9 +5,11 @@
 //! dense kernel in [`super::distances`]. As there, a *block* is `LANES` consecutive rows, and a *lane* is a row's
 //! position in its block.
 
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_numeric::simd::LANES;
+
 use super::assign::ClusterAssignment;
 use super::distances::{PackedCenters, PointBlock, clamp_non_negative, nearest_centers};
-use crate::kernels::{DesignMatrix, LANES};
 
 /// The sparse counterpart of `FeatureSpace::for_each_block`. The origin of sparse features is 0.
 pub(super) fn for_each_block(

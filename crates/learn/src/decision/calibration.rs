@@ -3,11 +3,11 @@
 //! A calibrated probability matches the observed frequency of the positive class.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_numeric::linalg::SymmetricMatrix;
+use sheaf_numeric::math::{ln, log1pexp, sigmoid};
 
 use super::scores::{ProbabilityBin, ScoreDistribution};
-use crate::algorithm::LearnError;
-use crate::linalg::SymmetricMatrix;
-use crate::math::{ln, log1pexp, sigmoid};
 pub use crate::model::calibration::ProbabilityCalibration;
 use crate::model::calibration::log_odds;
 use crate::optimizer::{NewtonOptimizer, OptimizerStatus, StoppingCriteria};

@@ -8,15 +8,18 @@
 use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_learn_core::model_kind::ModelScorer;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_statistics::sort_key::to_sort_key;
+use sheaf_statistics::{SinglePass, SinglePassAlgorithm, SortedRuns, merge_runs, parse_params, runs_from_sorted};
 
-use crate::algorithm::{LearnError, MergeablePartial};
-use crate::kernels::DesignMatrix;
 use crate::metrics::formula::TermTotal;
-use crate::model::{Model, ModelScorer, PredictionTask};
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
-use crate::statistics::sort_key::to_sort_key;
-use crate::statistics::{SinglePass, SinglePassAlgorithm, SortedRuns, merge_runs, parse_params, runs_from_sorted};
+use crate::model::Model;
 
 /// The name of this pass in the program registry.
 pub const NAME: &str = "scores";

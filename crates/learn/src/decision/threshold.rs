@@ -3,12 +3,13 @@
 //! Every threshold between two adjacent bins of the validation scores is evaluated, and the best one is chosen.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::partial::MergeablePartial as _;
 
 use super::scores::{ProbabilityBin, ScoreDistribution};
-use crate::algorithm::{LearnError, MergeablePartial as _};
 use crate::metrics::formula::{MetricFormula, TermTotal};
 use crate::metrics::{BinaryConfusion, MetricDefinition};
-use crate::task::PredictionTask;
 
 /// The criterion for choosing a decision threshold. If several thresholds are equally good, the highest wins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -5,14 +5,16 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::model_kind::ModelScorer;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_statistics::compensated::CompensatedSum;
+use sheaf_statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 
 use super::sample::RowSample;
-use crate::algorithm::{LearnError, MergeablePartial};
-use crate::model::{Model, ModelScorer};
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
-use crate::statistics::compensated::CompensatedSum;
-use crate::statistics::{SinglePass, SinglePassAlgorithm, parse_params};
+use crate::model::Model;
 
 /// The name of the pass that computes the curves on a worker, in the program registry.
 pub const NAME: &str = "partial_dependence";

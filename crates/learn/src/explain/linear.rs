@@ -2,8 +2,10 @@
 //!
 //! The contributions of all encoded columns of a feature are summed. Source: Lundberg and Lee (2017), corollary 1.
 
-use crate::model::{Model, feature_shifts_and_scales};
-use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_core::scaling::feature_shifts_and_scales;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
+
+use crate::model::Model;
 
 /// Returns the intercept and coefficients of each output, or an empty list if the model is not linear.
 fn linear_functions(model: &Model) -> Vec<(f64, &[f64])> {

@@ -4,12 +4,12 @@
 //! does not depend on how the rows are divided into shards.
 
 use serde::{Deserialize, Serialize};
-
-use crate::algorithm::{LearnError, MergeablePartial};
-use crate::philox::RandomStream;
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use crate::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
-use crate::statistics::{SinglePass, SinglePassAlgorithm, parse_params};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::philox::RandomStream;
+use sheaf_statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 
 /// The name of this pass in the program registry.
 pub const NAME: &str = "sample";

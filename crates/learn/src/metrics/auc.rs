@@ -7,14 +7,14 @@
 use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_statistics::compensated::CompensatedSum;
+use sheaf_statistics::sort_key::to_sort_key;
+use sheaf_statistics::{SortedRuns, merge_runs, runs_from_sorted};
 
 use super::class_counts::ClassCountsByKey;
 use super::lift::GainsScan;
 use super::sums::ScoredRows;
-use crate::algorithm::MergeablePartial;
-use crate::statistics::compensated::CompensatedSum;
-use crate::statistics::sort_key::to_sort_key;
-use crate::statistics::{SortedRuns, merge_runs, runs_from_sorted};
 
 /// The keys from `first` to `last`, both inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,7 @@
 //! raw bytes.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-
-use crate::algorithm::MergeablePartial;
+use sheaf_numeric::partial::MergeablePartial;
 
 /// Distinct score keys in ascending order, with the number of positive and negative rows for each.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -142,9 +141,10 @@ fn read_words<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u64>, D:
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+    use sheaf_learn_core::program::{decode, encode};
+    use sheaf_statistics::sort_key::to_sort_key;
+
     use super::*;
-    use crate::program::{decode, encode};
-    use crate::statistics::sort_key::to_sort_key;
 
     fn counted(rows: &[(f64, bool)]) -> ClassCountsByKey {
         let keys =

@@ -8,16 +8,20 @@
 //! Row weights apply both to the mean distance from a row to the other rows and to the mean of the silhouettes.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_learn_core::model_kind::ModelScorer;
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::simd::{LANES, SimdLevel};
+use sheaf_statistics::BySplit;
 
 use super::MetricsOutput;
 use super::perplexity::LikelihoodSums;
 use super::scoring::SplitSelection;
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::clusters::distances::{FeatureSpace, PointBlock, nearest_centers};
-use crate::kernels::{DesignMatrix, LANES, SimdLevel};
-use crate::model::{Model, ModelScorer};
-use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
-use crate::statistics::BySplit;
+use crate::model::Model;
 
 /// The distributed algorithm that evaluates a clustering model.
 pub(super) struct ClusterMetrics {

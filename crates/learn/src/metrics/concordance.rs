@@ -4,13 +4,15 @@
 //! uniform sample of about that size.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::philox::RandomStream;
+use sheaf_statistics::BySplit;
 
 use super::MetricsOutput;
 use super::scoring::EvaluationScorer;
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
-use crate::philox::RandomStream;
-use crate::shard::{DataSplit, EncodedShard};
-use crate::statistics::BySplit;
 
 const MAX_ROWS: u64 = 1 << 18;
 

@@ -6,11 +6,11 @@
 use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_statistics::{SortedRuns, merge_runs};
 
 use super::sums::ScoredRows;
-use crate::algorithm::MergeablePartial;
-use crate::model::PredictionTask;
-use crate::statistics::{SortedRuns, merge_runs};
 
 /// The resolution limit, 2⁻³⁰. All probabilities closer than this to 0 share a bin, and so do those this close to 1.
 const MIN_PROBABILITY: f64 = 9.313_225_746_154_785e-10;

@@ -9,14 +9,15 @@
 use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::program::reduce_scatter::ShuffleCapacity;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_statistics::compensated::CompensatedSum;
+use sheaf_statistics::{SortedRuns, merge_runs};
 
 use super::auc::{KeyRange, SpanEntries, ThresholdScan};
 use super::score_histogram::{ScoreBucket, count_buckets};
 use super::sums::ScoredRows;
-use crate::algorithm::{LearnError, MergeablePartial};
-use crate::program::reduce_scatter::ShuffleCapacity;
-use crate::statistics::compensated::CompensatedSum;
-use crate::statistics::{SortedRuns, merge_runs};
 
 /// A request to build a histogram of one key range, or to collect its distinct keys. The tasks of a step are ordered by
 /// ranking and key, and are numbered in that order.

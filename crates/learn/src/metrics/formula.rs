@@ -4,11 +4,11 @@
 //! aggregates ignore nulls. Row weights are not applied.
 
 use serde::{Deserialize, Serialize};
+use sheaf_numeric::math;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_statistics::compensated::CompensatedSum;
 
 use super::registry::MetricOutcome;
-use crate::algorithm::MergeablePartial;
-use crate::math;
-use crate::statistics::compensated::CompensatedSum;
 
 /// The expression tree of a custom metric. Aggregates refer to their terms by index.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -5,15 +5,17 @@
 //! dataset. As in LightGBM, a query without relevant rows scores 1.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
+use sheaf_learn_core::query_group::{self, MAX_RELEVANCE_LABEL, RankedQuery, is_relevance_label, query_ranges};
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_statistics::BySplit;
+use sheaf_statistics::compensated::CompensatedSum;
 
 use super::MetricsOutput;
 use super::registry::{MetricDefinition, define_query_metric};
 use super::scoring::SplitSelection;
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
-use crate::query_group::{self, MAX_RELEVANCE_LABEL, RankedQuery, is_relevance_label, query_ranges};
-use crate::shard::{DataSplit, EncodedShard};
-use crate::statistics::BySplit;
-use crate::statistics::compensated::CompensatedSum;
 
 /// The kind of a per-query metric.
 #[derive(Debug, Clone, Copy)]

@@ -4,7 +4,7 @@
 //! computed only if its metric is requested. The definitions follow "Regression metrics" in the scikit-learn user
 //! guide.
 
-use crate::math::{ln, log1p};
+use sheaf_numeric::math::{ln, log1p};
 
 pub(super) fn absolute_percentage_error(f: f64, y: f64) -> f64 {
     if y == 0.0 { f64::NAN } else { ((y - f) / y).abs() }

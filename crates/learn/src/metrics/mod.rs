@@ -39,6 +39,9 @@ mod sums;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_statistics::profile::ColumnProfile;
+use sheaf_trees::objective::TreeObjective;
 
 pub use binary_confusion::BinaryConfusion;
 pub use curves::EvaluationCurve;
@@ -48,10 +51,6 @@ pub use registry::{
     LOG_LOSS, MetricDefinition, UNIMPLEMENTED_METRICS, all_metrics, canonical_name, default_metric_names, find_negated_metric,
     metric_names, metrics_for_task, suggest_metrics,
 };
-
-use crate::statistics::profile::ColumnProfile;
-use crate::task::PredictionTask;
-use crate::trees::objective::TreeObjective;
 
 /// Converts a metric value to the mean loss of an objective. Returns `None` if the metric does not determine that loss.
 pub fn as_loss(metric: &str, value: f64, objective: TreeObjective) -> Option<f64> {
@@ -106,7 +105,7 @@ impl MetricsOutput {
     fn from_metric(metric: &str, rows: [u64; 3], values: [Option<f64>; 3], reason: &str) -> Self {
         let mut output = Self::default();
         for ((split, rows), value) in
-            crate::shard::DataSplit::ALL.into_iter().zip(rows).zip(values).filter(|((_, rows), _)| *rows > 0)
+            sheaf_learn_core::shard::DataSplit::ALL.into_iter().zip(rows).zip(values).filter(|((_, rows), _)| *rows > 0)
         {
             output.rows.insert(split.name().into(), rows);
             output.splits.insert(split.name().into(), [(metric.into(), value)].into());

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, Serializer};
+use sheaf_numeric::partial::MergeablePartial as _;
+use sheaf_statistics::compensated::CompensatedSum;
 
 use super::registry::MetricOutcome;
 use super::sums::{MetricSums, negative_log_likelihood};
-use crate::algorithm::MergeablePartial as _;
 use crate::model::most_probable_class;
-use crate::statistics::compensated::CompensatedSum;
 
 /// The maximum number of classes for which a result includes the confusion matrix. Larger matrices are too big to read.
 pub const MAX_CONFUSION_CLASSES: usize = 100;

@@ -1,15 +1,16 @@
 //! The perplexity of a topic model, from the variational bound on the log-likelihood of each document.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::feature_rows::add_scaled;
+use sheaf_learn_core::model_kind::ModelScorer;
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_numeric::math::exp;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_statistics::{BySplit, SinglePass};
 
 use super::MetricsOutput;
 use super::scoring::SplitSelection;
-use crate::algorithm::{LearnError, MergeablePartial};
-use crate::kernels::feature_rows::add_scaled;
-use crate::math::exp;
-use crate::model_kind::ModelScorer;
-use crate::shard::{DataSplit, EncodedShard};
-use crate::statistics::{BySplit, SinglePass};
 
 /// The pass that evaluates a topic model.
 pub(super) struct PerplexityPass(pub Box<dyn ModelScorer>, pub SplitSelection);

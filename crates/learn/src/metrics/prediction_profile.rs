@@ -6,18 +6,20 @@
 use std::any::Any;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
+use sheaf_learn_core::model_kind::ModelScorer;
+use sheaf_learn_core::program::reduce_scatter::{ErasedReduceScatter, ExchangeResources, ReduceScatter};
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm};
+use sheaf_learn_core::shard::EncodedShard;
+use sheaf_learn_core::spill::{SectionReader, StateSection};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_statistics::SinglePass;
 
 use super::MetricsOutput;
 use super::program::MetricsEvaluator;
 use super::reduce_scatter::{RankPlan, RankRouting};
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
-use crate::model_kind::ModelScorer;
-use crate::program::reduce_scatter::{ErasedReduceScatter, ExchangeResources, ReduceScatter};
-use crate::program::{DistributedProgram, ErasedAlgorithm};
-use crate::shard::EncodedShard;
-use crate::spill::{SectionReader, StateSection};
-use crate::statistics::SinglePass;
-use crate::statistics::predictions::{PredictionProfiler, SampledPredictions};
+use crate::prediction_statistics::{PredictionProfiler, SampledPredictions};
 
 /// Combines an evaluation algorithm with the profiling of predictions.
 struct WithPredictionProfile<A> {

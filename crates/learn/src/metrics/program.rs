@@ -6,6 +6,19 @@
 //! one-vs-rest, a *group* of a few classes at a time, which bounds the number of scores that workers cache.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
+use sheaf_learn_core::model_kind::ModelScorer;
+use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_learn_core::spill::{SectionReader, StateSection};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_statistics::compensated::CompensatedSum;
+use sheaf_statistics::profile::ProfileSampler;
+use sheaf_statistics::{BySplit, SinglePassAlgorithm, merge_runs, parse_params};
 
 use super::MetricsOutput;
 use super::auc::ThresholdScan;
@@ -25,19 +38,9 @@ use super::registry::{MetricComputation, MetricDefinition, MetricOutcome, TOO_LA
 use super::score_histogram::ScoreBucket;
 use super::scoring::{CLASSES_PER_GROUP, CachedScores, EvaluationScorer, ScoreColumnNames, invalid_param, parse_splits};
 use super::sums::{MetricSums, ScoredRows};
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
-use crate::kernels::SimdLevel;
+use crate::model::Model;
 use crate::model::decided::DEFAULT_THRESHOLD;
-use crate::model::{Model, PredictionTask};
-use crate::model_kind::ModelScorer;
-use crate::program::reduce_scatter::ErasedReduceScatter;
-use crate::program::{DistributedProgram, ProgramSpec};
-use crate::shard::{DataSplit, EncodedShard};
-use crate::spill::{SectionReader, StateSection};
-use crate::statistics::compensated::CompensatedSum;
-use crate::statistics::predictions::PredictionProfiler;
-use crate::statistics::profile::ProfileSampler;
-use crate::statistics::{BySplit, SinglePassAlgorithm, merge_runs, parse_params};
+use crate::prediction_statistics::PredictionProfiler;
 
 /// The default of `per_pass`, which keeps a partial result at the coordinator below 32 MiB. It
 /// determines the boundaries of the score ranges that are sorted separately, and therefore the rounding of weighted

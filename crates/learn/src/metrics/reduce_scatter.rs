@@ -8,13 +8,14 @@
 //! and results are therefore lists with one element per evaluation.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, ExchangeResources, OwnerTask, ReduceScatter};
 
 use super::exact_ranking::{
     PlannedTask, RankRequest, RankResults, RankTaskPartials, create_mismatch_error, reduce_task_partials,
 };
 use super::program::{EvaluationPartial, EvaluationState, MetricsEvaluator};
-use crate::algorithm::{AlgorithmProgress, LearnError};
-use crate::program::reduce_scatter::{ExchangePlan, ExchangeResources, OwnerTask, ReduceScatter};
 
 /// The encoded size of a distinct key with its counts.
 const BYTES_PER_KEY: u64 = 10;

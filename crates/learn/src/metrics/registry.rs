@@ -2,6 +2,10 @@
 //!
 //! Job file parsing, thresholds, help text and the reference in `docs/` are all derived from this table.
 
+use sheaf_errors::LearnError;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::task::PredictionTask::{Anomaly, Binary, Cluster, Multiclass, Regression};
+
 use super::auc::ThresholdScan;
 use super::binary_confusion::BinaryConfusion;
 use super::learning_to_rank::{self, QueryMetric};
@@ -10,8 +14,6 @@ use super::losses;
 use super::multiclass::ConfusionTotals;
 use super::recommendation::{TOP_K_METRICS, TopKFormula};
 use super::sums::MetricSums;
-use crate::algorithm::LearnError;
-use crate::task::PredictionTask::{self, Anomaly, Binary, Cluster, Multiclass, Regression};
 
 /// A metric value, or the reason why it is undefined.
 pub(crate) type MetricOutcome = Result<f64, &'static str>;
@@ -230,7 +232,7 @@ pub fn canonical_name(name: &str) -> &str {
 /// `ndcg@10`.
 fn normalize_metric_name(name: &str) -> String {
     let (name, cutoff) = name.split_once('@').map_or((name, None), |(name, cutoff)| (name, Some(cutoff)));
-    crate::suggest::normalize_name(name) + &cutoff.map(|cutoff| format!("@{cutoff}")).unwrap_or_default()
+    sheaf_errors::suggest::normalize_name(name) + &cutoff.map(|cutoff| format!("@{cutoff}")).unwrap_or_default()
 }
 
 /// Returns the metric whose negation other tools call `name`, such as `log_loss` for `neg_log_loss`.
@@ -273,8 +275,9 @@ impl MetricDefinition {
 
 #[cfg(test)]
 mod tests {
+    use sheaf_model_spec::task::TASKS;
+
     use super::*;
-    use crate::task::TASKS;
 
     #[test]
     fn metric_names_are_unique_per_task() {

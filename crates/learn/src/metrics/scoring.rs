@@ -4,13 +4,15 @@
 use std::ops::Range;
 
 use serde::Deserialize;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_learn_core::model_kind::ModelScorer;
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_statistics::numeric_values;
 
-use crate::algorithm::LearnError;
-use crate::kernels::DesignMatrix;
-use crate::model::{Model, ModelScorer, PredictionTask};
-use crate::program::ProgramSpec;
-use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
-use crate::statistics::numeric_values;
+use crate::model::Model;
 
 /// The number of classes that are ranked at a time. A worker caches the scores of these classes.
 pub(super) const CLASSES_PER_GROUP: usize = 16;

@@ -4,16 +4,16 @@
 //! target is merged with Chan's formula.
 
 use serde::{Deserialize, Serialize};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::math;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
+use sheaf_statistics::compensated::CompensatedSum;
+use sheaf_statistics::{SortedRuns, merge_runs};
 
 use super::binary_confusion::BinaryConfusion;
 use super::curves::CurveAccumulator;
 use super::registry::MetricOutcome;
-use crate::algorithm::MergeablePartial;
-use crate::kernels::simd::{SimdKernel, SimdLevel, SimdVector};
-use crate::math;
-use crate::model::PredictionTask;
-use crate::statistics::compensated::CompensatedSum;
-use crate::statistics::{SortedRuns, merge_runs};
 
 /// The number of probability bins for the calibration error.
 const CALIBRATION_BINS: usize = 10;

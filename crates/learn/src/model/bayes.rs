@@ -4,18 +4,18 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::feature_rows::add_scaled;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
+use sheaf_learn_core::model_table::ModelTable;
+use sheaf_learn_core::scaling::numeric_feature_mask;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::math::{ln, log1pexp};
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::objective::LinkFunction;
 
 use super::row_reader::FeatureRowReader;
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::kernels::feature_rows::add_scaled;
-use crate::math::{ln, log1pexp};
-use crate::model_kind::{ModelKind, ModelScorer, check_shape};
-use crate::model_table::ModelTable;
-use crate::scaling::numeric_feature_mask;
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
-use crate::trees::objective::LinkFunction;
 
 /// The distribution of the features within a class.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]

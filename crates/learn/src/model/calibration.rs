@@ -1,8 +1,7 @@
 //! The fitted probability calibration that a binary classifier applies to its predictions.
 
 use serde::{Deserialize, Serialize};
-
-use crate::math::{ln, sigmoid};
+use sheaf_numeric::math::{ln, sigmoid};
 
 /// A fitted mapping from raw to calibrated probabilities.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

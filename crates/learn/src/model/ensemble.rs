@@ -4,15 +4,15 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::feature_rows::add_scaled;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
+use sheaf_learn_core::model_table::ModelTable;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::kernels::feature_rows::add_scaled;
 use crate::model::Model;
-use crate::model_kind::{ModelKind, ModelScorer, check_shape};
-use crate::model_table::ModelTable;
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
 
 /// One model of an ensemble.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -4,17 +4,17 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::feature_rows::{FeatureTransform, add_scaled};
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
+use sheaf_learn_core::model_table::ModelTable;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::objective::LinkFunction;
 
 use super::row_reader::FeatureRowReader;
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::kernels::feature_rows::{FeatureTransform, add_scaled};
-use crate::model_kind::{ModelKind, ModelScorer, check_shape};
-use crate::model_table::ModelTable;
 use crate::optimizer::dot;
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
-use crate::trees::objective::LinkFunction;
 
 /// A factorization machine for regression or binary classification.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -5,15 +5,15 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
+use sheaf_learn_core::model_table::ModelTable;
+use sheaf_learn_core::scaling::{feature_shifts_and_scales, numeric_feature_mask};
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::row_reader::FeatureRowReader;
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::model_kind::{ModelKind, ModelScorer, check_shape};
-use crate::model_table::ModelTable;
-use crate::scaling::{feature_shifts_and_scales, numeric_feature_mask};
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
 
 /// The hyperplane that divides a cluster, and the first of its two consecutive child nodes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -4,13 +4,12 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::model_kind::{ModelKind, ModelScorer, check_shape};
-use crate::model_table::ModelTable;
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
+use sheaf_learn_core::model_table::ModelTable;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
 /// A monotonic function of one feature.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
-
-use super::{ModelKind, ModelScorer, PredictionTask, feature_shifts_and_scales};
-use crate::algorithm::LearnError;
-use crate::kernels::{DesignMatrix, LinearPredictor, SimdLevel, margins};
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::trees::objective::LinkFunction;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::{DesignMatrix, LinearPredictor, margins};
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer};
+use sheaf_learn_core::scaling::feature_shifts_and_scales;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::objective::LinkFunction;
 
 /// A linear model: margin = intercept + Σ coefficient_j · t_j.
 ///

@@ -5,19 +5,19 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::feature_rows::{FeatureTransform, add_scaled};
+use sheaf_learn_core::kernels::{DesignColumn, DesignMatrix};
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
+use sheaf_learn_core::model_table::ModelTable;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::linalg::{CholeskyFactorization, SymmetricMatrix};
+use sheaf_numeric::math::{exp, ln};
+use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
 use super::most_probable_class;
 use super::row_reader::FeatureRowReader;
-use crate::algorithm::LearnError;
-use crate::kernels::feature_rows::{FeatureTransform, add_scaled};
-use crate::kernels::simd::SimdKernel;
-use crate::kernels::{DesignColumn, DesignMatrix, SimdLevel, SimdVector};
-use crate::linalg::{CholeskyFactorization, SymmetricMatrix};
-use crate::math::{exp, ln};
-use crate::model_kind::{ModelKind, ModelScorer, check_shape};
-use crate::model_table::ModelTable;
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
 
 /// The number of rows that the kernels process together.
 pub(crate) const BLOCK_ROWS: usize = 32;

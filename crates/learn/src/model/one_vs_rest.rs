@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::objective::LinkFunction;
 
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
 use crate::model::{LinearModel, Model};
-use crate::model_kind::{ModelKind, ModelScorer, check_shape};
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
-use crate::trees::objective::LinkFunction;
 
 /// The margin of a class that had no training rows.
 const ABSENT_MARGIN: f64 = -1e6;

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use crate::kernels::DesignMatrix;
-use crate::kernels::feature_rows::FeatureTransform;
-use crate::scaling::feature_shifts_and_scales;
-use crate::shard::{EncodedSchema, EncodedShard};
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_learn_core::kernels::feature_rows::FeatureTransform;
+use sheaf_learn_core::scaling::feature_shifts_and_scales;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
 
 /// Reads rows on the scale of the schema.
 pub(crate) struct FeatureRowReader {

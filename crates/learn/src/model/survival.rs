@@ -8,16 +8,16 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
+use sheaf_learn_core::model_table::ModelTable;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::distributions::{normal_cdf, normal_quantile};
+use sheaf_numeric::math::{exp, ln, log1p};
+use sheaf_numeric::simd::SimdLevel;
 
-use crate::algorithm::LearnError;
-use crate::distributions::{normal_cdf, normal_quantile};
-use crate::kernels::SimdLevel;
-use crate::math::{exp, ln, log1p};
 use crate::model::LinearModel;
-use crate::model_kind::{ModelKind, ModelScorer, check_shape};
-use crate::model_table::ModelTable;
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
 
 /// The distribution of the time in an AFT model.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]

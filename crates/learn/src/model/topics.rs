@@ -4,19 +4,19 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::feature_rows::add_scaled;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
+use sheaf_learn_core::model_table::ModelTable;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::distributions::{digamma, ln_gamma};
+use sheaf_numeric::math::{exp, ln};
+use sheaf_numeric::simd::SimdLevel;
 
 use super::most_probable_class;
 use super::row_reader::FeatureRowReader;
-use crate::algorithm::LearnError;
-use crate::distributions::{digamma, ln_gamma};
-use crate::kernels::SimdLevel;
-use crate::kernels::feature_rows::add_scaled;
-use crate::math::{exp, ln};
-use crate::model_kind::{ModelKind, ModelScorer, check_shape};
-use crate::model_table::ModelTable;
 use crate::optimizer::dot;
-use crate::shard::{EncodedSchema, EncodedShard, FeatureKind};
-use crate::task::PredictionTask;
 
 /// Inference stops after this many updates, or when the mean change of the document's parameters is below the tolerance.
 const MAX_UPDATES: usize = 100;

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::blob::SharedBlobStore;
+use sheaf_learn_core::model_kind::{FeatureImportance, ModelKind, ModelScorer};
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_numeric::target_transform::TargetTransform;
 
-use super::{Model, ModelKind, ModelScorer, PredictionTask};
-use crate::algorithm::LearnError;
-use crate::blob::SharedBlobStore;
-use crate::kernels::SimdLevel;
-use crate::model_kind::FeatureImportance;
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::target_transform::TargetTransform;
+use super::Model;
 
 /// A regression model that was fitted to a transformed target.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

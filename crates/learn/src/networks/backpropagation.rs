@@ -1,11 +1,12 @@
 //! Forward pass and backpropagation: computes the outputs of a block of rows, and the summed gradients of the
 //! parameters.
 
+use sheaf_learn_core::kernels::gemm::{MatrixView, PackedMatrix, gemm};
+use sheaf_numeric::simd::SimdLevel;
+
 use super::inputs::NetworkInputs;
 use super::layers::{DropoutMask, activate, backpropagate_activation, fill_with_biases};
 use super::layout::NetworkLayout;
-use crate::kernels::SimdLevel;
-use crate::kernels::gemm::{MatrixView, PackedMatrix, gemm};
 
 /// The number of rows that are processed at a time.
 pub const BLOCK_ROWS: usize = 256;
@@ -176,9 +177,10 @@ impl PackedNetwork {
 
 #[cfg(test)]
 mod tests {
+    use sheaf_learn_core::shard::{EncodedFeature, EncodedSchema, FeatureKind};
+
     use super::*;
     use crate::networks::ActivationFunction;
-    use crate::shard::{EncodedFeature, EncodedSchema, FeatureKind};
 
     /// Compares the gradients with finite differences of the loss ½ Σ f², with dropout, embeddings and two hidden
     /// layers.

@@ -4,9 +4,9 @@
 //! training also permutes the blocks of all shards and groups them into mini-batches.
 
 use serde::{Deserialize, Serialize};
+use sheaf_numeric::philox::RandomStream;
 
 use super::backpropagation::BLOCK_ROWS;
-use crate::philox::RandomStream;
 
 /// The default batch size gives about this many batches per epoch, within the limits below.
 const TARGET_BATCHES_PER_EPOCH: u64 = 256;
@@ -104,10 +104,10 @@ mod tests {
     use std::cell::Cell;
 
     use serde_json::json;
+    use sheaf_learn_core::program::{ProgramSpec, run};
+    use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
     use super::*;
-    use crate::program::{ProgramSpec, run};
-    use crate::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
     thread_local! {
         /// The number of rows and blocks that this thread has shuffled.

@@ -13,6 +13,12 @@
 use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric, merge_into};
+use sheaf_learn_core::fit_result::{FitResult, TaggedModel};
+use sheaf_learn_core::kernels::DesignStatistics;
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
 
 use super::backpropagation::{BLOCK_ROWS, ForwardTrace, PackedNetwork};
 use super::batching::EpochBatches;
@@ -26,11 +32,6 @@ use super::outer_optimizer::{OuterOptimizer, ReplicaSum};
 use super::replicas::{ReplicaSchedule, ReplicaSlice};
 use super::settings::{MlpTrainingPlan, TrainingSettings};
 use super::shard_state::{MlpShardState, NetworkRows};
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, ProgressMetric, merge_into};
-use crate::fit_result::{FitResult, TaggedModel};
-use crate::kernels::DesignStatistics;
-use crate::shard::{DataSplit, EncodedShard};
-use crate::task::PredictionTask;
 
 /// The maximum number of parameters. The parameters and the optimizer state must fit in one message.
 const MAX_PARAMETERS: usize = 4_000_000;

@@ -4,10 +4,10 @@
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
 
 use super::sparse::SparseInputs;
-use crate::kernels::DesignMatrix;
-use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
 
 /// The standardization of the numeric features, relative to their stored values.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

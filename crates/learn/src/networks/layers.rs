@@ -1,9 +1,10 @@
 //! The elementwise operations of a neural network layer: biases, activation functions and their derivatives, and
 //! dropout.
 
+use sheaf_numeric::math;
+use sheaf_numeric::philox::RandomStream;
+
 use super::layout::ActivationFunction;
-use crate::math;
-use crate::philox::RandomStream;
 
 /// Initializes every output row with the biases.
 pub fn fill_with_biases(out: &mut Vec<f32>, rows: usize, biases: &[f32]) {

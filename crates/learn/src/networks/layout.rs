@@ -4,9 +4,8 @@
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
-
-use crate::philox::RandomStream;
-use crate::shard::{EncodedSchema, FeatureKind};
+use sheaf_learn_core::shard::{EncodedSchema, FeatureKind};
+use sheaf_numeric::philox::RandomStream;
 
 /// The activation function of the hidden layers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,7 +72,7 @@ pub struct NetworkLayout {
 /// Returns the embedding dimension of each categorical feature. Unless `configured` is set, it is half the number of
 /// categories, and at most 50.
 pub fn embedding_dimensions(schema: &EncodedSchema, configured: Option<u32>) -> Vec<u32> {
-    let dimension_of = |feature: &crate::shard::EncodedFeature| match &feature.kind {
+    let dimension_of = |feature: &sheaf_learn_core::shard::EncodedFeature| match &feature.kind {
         FeatureKind::Categorical { names } => {
             Some(configured.unwrap_or((names.len().div_ceil(2) as u32).clamp(1, MAX_DEFAULT_DIMENSIONS)))
         }
@@ -159,8 +158,9 @@ impl NetworkLayout {
 
 #[cfg(test)]
 mod tests {
+    use sheaf_learn_core::shard::EncodedFeature;
+
     use super::*;
-    use crate::shard::EncodedFeature;
 
     #[test]
     fn parameter_ranges_are_contiguous_and_initialized() {

@@ -1,7 +1,7 @@
 //! The loss functions of a network, and their gradients with respect to its outputs.
 
-use crate::math;
-use crate::task::PredictionTask;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::math;
 
 /// The training target of one row.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]

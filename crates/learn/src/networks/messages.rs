@@ -2,14 +2,15 @@
 //! perceptron (MLP).
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::DesignStatistics;
+use sheaf_learn_core::program::decode;
+use sheaf_learn_core::shard::DataSplit;
+use sheaf_numeric::partial::MergeablePartial;
 
 use super::optimizer::TrainableWeights;
 use super::outer_optimizer::{InnerScaling, ReplicaSum};
 use super::replicas::ReplicaSlice;
-use crate::algorithm::{LearnError, MergeablePartial};
-use crate::kernels::DesignStatistics;
-use crate::program::decode;
-use crate::shard::DataSplit;
 
 /// The input of one step.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -135,8 +136,9 @@ impl MergeablePartial for MlpPartial {
 
 #[cfg(test)]
 mod tests {
+    use sheaf_learn_core::program::encode;
+
     use super::*;
-    use crate::program::encode;
 
     #[test]
     fn active_shards_are_decoded_from_the_start_of_a_message() {

@@ -1,5 +1,5 @@
 //! Neural networks: dense layers over numeric features and category embeddings, computed in f32 with
-//! [`crate::kernels::gemm`].
+//! [`sheaf_learn_core::kernels::gemm`].
 //!
 //! Rows are processed in blocks, and every sum has a fixed order. Results are therefore bit-for-bit identical for any
 //! number of workers or threads and any SIMD instruction set.

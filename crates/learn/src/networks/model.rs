@@ -3,17 +3,17 @@
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::fit_result::ModelTag;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer};
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::objective::LinkFunction;
 
 use super::backpropagation::{BLOCK_ROWS, ForwardTrace, PackedNetwork};
 use super::inputs::{InputScales, NetworkInputs};
 use super::layout::{ActivationFunction, NetworkLayout};
-use crate::algorithm::LearnError;
-use crate::fit_result::ModelTag;
-use crate::kernels::SimdLevel;
-use crate::model_kind::{ModelKind, ModelScorer};
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
-use crate::trees::objective::LinkFunction;
 
 /// A trained network.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -1,9 +1,9 @@
 //! Stochastic gradient optimizers (SGD, Adam and AdamW) and learning rate schedules. Updates are elementwise, in f32.
 
 use serde::{Deserialize, Serialize};
+use sheaf_numeric::math;
 
 use super::layout::NetworkLayout;
-use crate::math;
 
 /// The update rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,9 +177,10 @@ fn integer_power(x: f64, mut n: u64) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use sheaf_learn_core::shard::EncodedSchema;
+
     use super::*;
     use crate::networks::ActivationFunction;
-    use crate::shard::EncodedSchema;
 
     #[test]
     fn updates_and_schedules_match_the_published_formulas() {

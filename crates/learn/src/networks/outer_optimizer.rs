@@ -8,10 +8,10 @@
 //! `learning_rate` and `batch_size`. `docs/decisions/0019-local-sgd-with-replicas.md` has the measurements.
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_core::program::reduce_scatter::slice_evenly;
+use sheaf_numeric::math;
 
 use super::optimizer::{ADAM_BETAS, NetworkOptimizer, OptimizerKind, TrainableWeights};
-use crate::math;
-use crate::program::reduce_scatter::slice_evenly;
 
 /// The mean of R Adam replicas moves up to √R times more slowly than one model with the whole batch, because each replica
 /// divides its step by the noise of its own, smaller batch. The gain that compensates for this is R to this power.

@@ -1,16 +1,17 @@
 //! The training settings that all neural networks share, and the statistics pass that turns them into a training plan.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::{self, DesignMatrix, DesignStatistics};
+use sheaf_learn_core::scaling::{self, ClassWeight, FeatureScaling, ScalingOptions, check_training_data, numeric_feature_mask};
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::batching::BatchSchedule;
 use super::inputs::InputScales;
 use super::messages::MlpPartial;
 use super::optimizer::NetworkOptimizer;
-use crate::algorithm::LearnError;
-use crate::kernels::{self, DesignMatrix, DesignStatistics, SimdLevel};
-use crate::scaling::{self, ClassWeight, FeatureScaling, ScalingOptions, check_training_data, numeric_feature_mask};
-use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
 
 /// The settings of a network that do not depend on its architecture.
 #[derive(Debug, Clone)]
@@ -66,8 +67,9 @@ impl TrainingSettings {
             return Err(LearnError::Data(message.into()));
         }
         // Returns a column only if it has one value per row.
-        let if_complete =
-            |values: &'_ Option<crate::shard::SharedSlice<f64>>| values.clone().filter(|values| values.len() == shard.rows);
+        let if_complete = |values: &'_ Option<sheaf_learn_core::shard::SharedSlice<f64>>| {
+            values.clone().filter(|values| values.len() == shard.rows)
+        };
         let target = if_complete(&shard.target);
         let target = target.ok_or_else(|| LearnError::Data("there is no target: name the column in `columns.target`".into()))?;
         let (weight, offset) = (if_complete(&shard.weight), if_complete(&shard.offset));

@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+
 use super::inputs::NetworkInputs;
 use super::loss::TrainingTarget;
 use super::settings::{MlpTrainingPlan, TrainingSettings};
-use crate::algorithm::LearnError;
-use crate::kernels::DesignMatrix;
-use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
 
 /// The preprocessed rows of one data split.
 #[derive(Debug, Default)]
@@ -46,8 +47,9 @@ impl NetworkRows {
         // Only check that the shard matches the schema.
         DesignMatrix::new(schema, shard, range.clone())?;
         // An optional column is used only if it has a value for every row.
-        let if_complete =
-            |values: &Option<crate::shard::SharedSlice<f64>>| values.clone().filter(|values| values.len() == shard.rows);
+        let if_complete = |values: &Option<sheaf_learn_core::shard::SharedSlice<f64>>| {
+            values.clone().filter(|values| values.len() == shard.rows)
+        };
         let target = if_complete(&shard.target)
             .ok_or_else(|| LearnError::Data("there is no target: name the column in `columns.target`".into()))?;
         let (weight, offset) = (if_complete(&shard.weight), if_complete(&shard.offset));

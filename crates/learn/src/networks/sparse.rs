@@ -7,8 +7,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use sheaf_learn_core::kernels::DesignMatrix;
+
 use super::inputs::InputScales;
-use crate::kernels::DesignMatrix;
 
 /// Standardized sparse rows.
 #[derive(Debug, Clone, PartialEq)]

@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::mem::take;
 
 use serde::{Deserialize, Serialize};
+use sheaf_numeric::linalg::{CholeskyFactorization, SymmetricMatrix};
 
 use super::line_search::{LineSearch, LineSearchOutcome};
 use super::{OptimizerStatus, StoppingCriteria, dot, l1_norm, norm, pseudo_gradient};
-use crate::linalg::{CholeskyFactorization, SymmetricMatrix};
 
 /// The history size: the number of stored pairs of steps and gradient changes.
 const HISTORY_SIZE: usize = 10;
@@ -350,8 +350,8 @@ mod tests {
             let (value, gradient) = f(state.ask());
             let status = state.tell(value, &gradient);
             // Check that every state survives a serialization round trip.
-            let bytes = crate::program::encode(&state);
-            state = crate::program::decode("state", &bytes).expect("round trip");
+            let bytes = sheaf_learn_core::program::encode(&state);
+            state = sheaf_learn_core::program::decode("state", &bytes).expect("round trip");
             if status != OptimizerStatus::Continue {
                 return (state, status, calls);
             }

@@ -4,10 +4,10 @@
 //! objective the first step is the solution. If it is ill-conditioned, iterative refinement on the data follows.
 
 use serde::{Deserialize, Serialize};
+use sheaf_numeric::linalg::SymmetricMatrix;
 
 use super::quadratic::{QuadraticModel, detect_dependent_columns};
 use super::{OptimizerStatus, StoppingCriteria, dot, l1_norm, norm, pseudo_gradient};
-use crate::linalg::SymmetricMatrix;
 
 /// The constant of the sufficient decrease condition.
 const ARMIJO: f64 = 1e-4;
@@ -274,7 +274,7 @@ mod tests {
             let (value, gradient, hessian) = f(state.ask());
             let hessian = state.needs_hessian().then_some(hessian);
             let status = state.tell(value, &gradient, hessian);
-            state = crate::program::decode("state", &crate::program::encode(&state)).expect("round trip");
+            state = sheaf_learn_core::program::decode("state", &sheaf_learn_core::program::encode(&state)).expect("round trip");
             if status != OptimizerStatus::Continue {
                 return (state, status);
             }

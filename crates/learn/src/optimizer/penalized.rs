@@ -1,9 +1,9 @@
 //! Elastic net regularization around Newton's method or L-BFGS, for learners that supply only their mean loss.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_numeric::linalg::{CholeskyFactorization, SymmetricMatrix};
 
-use crate::algorithm::LearnError;
-use crate::linalg::{CholeskyFactorization, SymmetricMatrix};
 use crate::optimizer::{LbfgsOptimizer, NewtonOptimizer, OptimizerStatus, StoppingCriteria, dot};
 
 #[derive(Serialize, Deserialize)]

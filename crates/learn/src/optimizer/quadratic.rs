@@ -3,8 +3,9 @@
 //! Coordinate descent finds the support, and a Cholesky solve on the support gives the values. Collinear columns slow
 //! down only the coordinate descent.
 
+use sheaf_numeric::linalg::{CholeskyFactorization, SymmetricMatrix};
+
 use super::{dot, l1_norm, norm, pseudo_gradient};
-use crate::linalg::{CholeskyFactorization, SymmetricMatrix};
 
 /// The relative pivot below which a column counts as linearly dependent.
 const RANK_TOLERANCE: f64 = 1e-11;

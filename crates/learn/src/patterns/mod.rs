@@ -6,8 +6,7 @@
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
-
-use crate::interner::StringInterner;
+use sheaf_learn_core::interner::StringInterner;
 
 pub mod model;
 

@@ -5,16 +5,16 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::fit_result::ModelTag;
+use sheaf_learn_core::interner::StringInterner;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
+use sheaf_learn_core::model_table::ModelTable;
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::{PatternList, PatternSyntax, index_items, remove_item};
-use crate::algorithm::LearnError;
-use crate::fit_result::ModelTag;
-use crate::interner::StringInterner;
-use crate::kernels::SimdLevel;
-use crate::model_kind::{ModelKind, ModelScorer, check_shape};
-use crate::model_table::ModelTable;
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
 
 /// Frequent itemsets or sequences, with their counts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

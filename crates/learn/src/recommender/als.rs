@@ -1,4 +1,4 @@
-//! Distributed alternating least squares (ALS), as a sequence of [block shuffles](crate::program::block_shuffle).
+//! Distributed alternating least squares (ALS), as a sequence of [block shuffles](sheaf_learn_core::program::block_shuffle).
 //!
 //! Two rounds group the ratings by user and by item. Each epoch then takes two rounds: the user blocks send their
 //! factors to the item blocks, which solve for their own, and vice versa. The last epoch writes the model's blobs.
@@ -7,23 +7,26 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::ProgressMetric;
+use sheaf_learn_core::blob::{BlobData, SharedBlobStore, decode_u32, encode_f32, pack_arrays, unpack_list};
+use sheaf_learn_core::fit_result::{FitResult, TaggedModel};
+use sheaf_learn_core::program::block_shuffle::{BlockAlgorithm, MessageSender, ShuffleRound};
+use sheaf_learn_core::shard::EncodedShard;
+use sheaf_model_spec::matrix_side::MatrixSide;
+use sheaf_model_spec::matrix_side::MatrixSide::{Items, Users};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::philox::RandomStream;
+use sheaf_numeric::reproducible::ExactSums;
+use sheaf_numeric::simd::SimdLevel;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::MatrixSide::{self, Items, Users};
 use super::factor_table::{FactorBlockRef, encode_factor_block, encode_seen_block};
 use super::keys::KeyTable;
 use super::model::FactorModel;
 use super::normal_equations::{AlsObjective, LeastSquaresTask, PaddedFactors};
 use super::rating_blocks::{RatingBlock, RatingMatrix, build_item_block, build_user_block};
 use super::rating_rows::{RatingCounts, count_ratings, partition_rows};
-use crate::algorithm::{LearnError, MergeablePartial, ProgressMetric};
-use crate::blob::{BlobData, SharedBlobStore, decode_u32, encode_f32, pack_arrays, unpack_list};
-use crate::fit_result::{FitResult, TaggedModel};
-use crate::kernels::SimdLevel;
-use crate::philox::RandomStream;
-use crate::program::block_shuffle::{BlockAlgorithm, MessageSender, ShuffleRound};
-use crate::reproducible::ExactSums;
-use crate::shard::EncodedShard;
 
 /// The maximum number of blocks per side.
 pub(crate) const MAX_BLOCKS: u64 = 4_096;

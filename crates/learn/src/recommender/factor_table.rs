@@ -5,14 +5,14 @@
 //! row was rated with in training, and is needed only to exclude them from recommendations.
 
 use serde::{Deserialize, Serialize};
-
-use super::keys::{KeyTable, are_valid_offsets, find_block, hash_key};
-use super::rating_blocks::RatingMatrix;
-use crate::blob::{
+use sheaf_errors::LearnError;
+use sheaf_learn_core::blob::{
     BlobData, BlobStore, Word, as_words, decode_f32, decode_u32, encode_u32, malformed_blob_error, pack_arrays, read_range,
     unpack_arrays,
 };
-use crate::error::LearnError;
+
+use super::keys::{KeyTable, are_valid_offsets, find_block, hash_key};
+use super::rating_blocks::RatingMatrix;
 
 const VALIDATED: &str = "the blob was validated when it was loaded";
 

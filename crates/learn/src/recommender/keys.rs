@@ -3,13 +3,14 @@
 //! A key is the string form of a column's value. Keys are ordered by their hash and then by their bytes, and a block is
 //! a range of hashes. The order therefore does not depend on the number of blocks, and colliding keys stay distinct.
 
+use sheaf_errors::LearnError;
+use sheaf_learn_core::blob::{
+    Word, as_words, decode_u32, encode_u32, malformed_blob_error, pack_arrays, read_range, unpack_arrays,
+};
+use sheaf_learn_core::interner::StringInterner;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedShard};
+use sheaf_model_spec::matrix_side::MatrixSide;
 use xxhash_rust::xxh3::xxh3_64;
-
-use super::MatrixSide;
-use crate::blob::{Word, as_words, decode_u32, encode_u32, malformed_blob_error, pack_arrays, read_range, unpack_arrays};
-use crate::error::LearnError;
-use crate::interner::StringInterner;
-use crate::shard::{EncodedColumn, EncodedShard};
 
 /// Returns the hash of a key. It is part of the model format.
 pub(crate) fn hash_key(key: &[u8]) -> u32 {

@@ -7,17 +7,17 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::blob::{BlobData, BlobStore, SharedBlobStore, missing_store_error};
+use sheaf_learn_core::fit_result::ModelTag;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer};
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::matrix_side::MatrixSide;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
-use super::MatrixSide;
 use super::factor_table::{FactorBlockRef, FactorTable};
 use super::keys::KeyColumn;
-use crate::blob::{BlobData, BlobStore, SharedBlobStore, missing_store_error};
-use crate::error::LearnError;
-use crate::fit_result::ModelTag;
-use crate::kernels::SimdLevel;
-use crate::model_kind::{ModelKind, ModelScorer};
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
 
 /// The maximum number of factors.
 pub const MAX_RANK: usize = 512;

@@ -6,12 +6,12 @@
 
 use std::ops::Range;
 
+use sheaf_learn_core::blob::decode_f32;
+use sheaf_learn_core::parallel::map_in_pool;
+use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector, prefetch_slice};
+
 use super::rating_blocks::{RatingEntry, RatingMatrix};
 use super::solver::{BATCH, SystemBatch, row_start};
-use crate::blob::decode_f32;
-use crate::kernels::simd::{SimdKernel, prefetch_slice};
-use crate::kernels::{LANES, SimdLevel, SimdVector};
-use crate::parallel::map_in_pool;
 
 /// The number of ratings whose factors are gathered before their outer products are added.
 const TILE_RATINGS: usize = 32;

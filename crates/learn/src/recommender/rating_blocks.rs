@@ -6,11 +6,12 @@
 
 use std::ops::Range;
 
+use sheaf_errors::LearnError;
+use sheaf_learn_core::blob::{Word, as_words, decode_u32, encode_f32, encode_u32, pack_arrays, read_range, unpack_arrays};
+use sheaf_learn_core::interner::StringInterner;
+
 use super::keys::{KeyTable, SortedKeys, find_block};
 use super::rating_rows::decode_rows;
-use crate::blob::{Word, as_words, decode_u32, encode_f32, encode_u32, pack_arrays, read_range, unpack_arrays};
-use crate::error::LearnError;
-use crate::interner::StringInterner;
 
 /// One entry of the rating matrix.
 #[derive(Clone, Copy, Default)]

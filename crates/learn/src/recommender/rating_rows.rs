@@ -3,12 +3,13 @@
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::blob::malformed_blob_error;
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_model_spec::matrix_side::MatrixSide;
+use sheaf_numeric::partial::MergeablePartial;
 
-use super::MatrixSide;
 use super::keys::{KeyColumn, find_block, hash_key};
-use crate::algorithm::{LearnError, MergeablePartial};
-use crate::blob::malformed_blob_error;
-use crate::shard::{DataSplit, EncodedShard};
 
 /// The largest magnitude of a rating or a weight. Their product and the factors then fit in an `f32`.
 const MAX_VALUE: f64 = 1e15;

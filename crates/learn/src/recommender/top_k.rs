@@ -5,14 +5,15 @@
 
 use std::cmp::Reverse;
 
-use super::MatrixSide;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::blob::{BlobData, Word, decode_f32, read_range};
+use sheaf_learn_core::kernels::gemm::{MatrixView, PackedMatrix, gemm};
+use sheaf_learn_core::parallel::map_in_pool;
+use sheaf_model_spec::matrix_side::MatrixSide;
+use sheaf_numeric::simd::SimdLevel;
+
 use super::factor_table::{FactorRow, FactorTable};
 use super::model::FactorModel;
-use crate::blob::{BlobData, Word, decode_f32, read_range};
-use crate::error::LearnError;
-use crate::kernels::SimdLevel;
-use crate::kernels::gemm::{MatrixView, PackedMatrix, gemm};
-use crate::parallel::map_in_pool;
 
 /// The maximum number of results per query.
 pub const MAX_TOP: usize = 1_000;

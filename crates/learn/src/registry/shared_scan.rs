@@ -4,12 +4,11 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-
-use crate::algorithm::LearnError;
-use crate::kernels::SimdLevel;
-use crate::program::shared_scan::{ScanMember, SharedScan};
-use crate::program::{DistributedProgram, ProgramSpec};
-use crate::shard::EncodedSchema;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::program::shared_scan::{ScanMember, SharedScan};
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_numeric::simd::SimdLevel;
 
 /// The name of the shared scan in the registry, which is kept for compatibility.
 pub const NAME: &str = "together";
@@ -43,7 +42,7 @@ struct MemberParams {
 /// # Errors
 /// Returns an error if a program is unknown, its parameters are invalid, or the column counts exceed the schema.
 pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let SharedScanParams { members: member_specs } = crate::statistics::parse_params(spec)?;
+    let SharedScanParams { members: member_specs } = sheaf_statistics::parse_params(spec)?;
     let (mut members, mut first_column) = (Vec::new(), 0);
     for member_params in member_specs {
         let columns = member_params.columns.map_or(0..spec.schema.features.len(), |columns| first_column..first_column + columns);

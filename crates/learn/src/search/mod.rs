@@ -10,10 +10,9 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+use sheaf_numeric::philox::RandomStream;
 
 pub use search_space::{SearchCandidate, SearchDimension, SearchDomain, SearchInterval, SearchSpace};
-
-use crate::philox::RandomStream;
 
 /// The number of random startup trials before TPE proposes any.
 const TPE_STARTUP_TRIALS: usize = 10;

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::math::{exp, ln};
+use sheaf_numeric::math::{exp, ln};
 
 /// The values that a hyperparameter can take.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -113,7 +113,7 @@ fn tpe_beats_random_search() {
     let branin = |point: &SearchCandidate| {
         let (x, y) = (x(point)?, point.settings["y"].as_f64()?);
         let valley = y - 5.1 / (4.0 * PI * PI) * x * x + 5.0 / PI * x - 6.0;
-        Some(-(valley * valley + 10.0 * (1.0 - 1.0 / (8.0 * PI)) * crate::math::cos(x) + 10.0))
+        Some(-(valley * valley + 10.0 * (1.0 - 1.0 / (8.0 * PI)) * sheaf_numeric::math::cos(x) + 10.0))
     };
     let regret = |method| {
         let of = |seed| -run(SearchConfig { seed, ..plan(method, &axes, 50) }, true, branin).0[0].scores[0].unwrap() - 0.397_887;

@@ -3,9 +3,10 @@
 //!
 //! See Bergstra et al. (2011). The kernels are multivariate, as in Falkner, Klein and Hutter (2018).
 
+use sheaf_numeric::distributions::{normal_cdf, normal_quantile};
+use sheaf_numeric::math::{exp, pow};
+
 use super::search_space::{SearchCandidate, SearchDomain, SearchSpace};
-use crate::distributions::{normal_cdf, normal_quantile};
-use crate::math::{exp, pow};
 
 /// The fraction of the trials that count as good.
 const GOOD_FRACTION: f64 = 0.15;

@@ -6,13 +6,13 @@
 use std::ops::Range;
 
 use serde_json::Value;
-use sheaf_learn::algorithm::AlgorithmProgress;
 use sheaf_learn::model::Model;
-use sheaf_learn::program::{DistributedProgram, ErasedShardState, ProgramSpec, sync_broadcast_variables};
-use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger, covering_blocks};
 use sheaf_learn::registry;
-use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind, SharedSlice};
-use sheaf_learn::trees::model::TreeModel;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::program::{DistributedProgram, ErasedShardState, ProgramSpec, sync_broadcast_variables};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind, SharedSlice};
+use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger, covering_blocks};
+use sheaf_trees::model::TreeModel;
 
 /// Knuth's MMIX linear congruential generator, as used in the reference scripts: x ← 6364136223846793005·x +
 /// 1442695040888963407 mod 2⁶⁴. Each output is the upper 32 bits.
@@ -32,7 +32,7 @@ impl MmixRng {
 /// Trains a learner on the shards. Returns the model, validated against the schema, and the full result.
 pub fn fit(name: &str, params: Value, schema: &EncodedSchema, shards: &[EncodedShard]) -> (Model, Value) {
     let spec = ProgramSpec { name: name.into(), params, schema: schema.clone() };
-    let result = sheaf_learn::program::run(registry::build(&spec).unwrap().as_ref(), shards).unwrap();
+    let result = sheaf_learn_core::program::run(registry::build(&spec).unwrap().as_ref(), shards).unwrap();
     let model: Model = serde_json::from_value(result["model"].clone()).unwrap();
     model.check(schema).unwrap();
     (model, result)
@@ -112,7 +112,7 @@ pub fn program(name: &str, params: Value, names: &[&str]) -> Box<dyn Distributed
 
 /// Runs a program on one worker in shard order.
 pub fn run(program: &dyn DistributedProgram, shards: &[EncodedShard]) -> Value {
-    sheaf_learn::program::run(program, shards).unwrap()
+    sheaf_learn_core::program::run(program, shards).unwrap()
 }
 
 /// Runs a program on simulated workers, each of which holds the shards between two of the `cuts`.

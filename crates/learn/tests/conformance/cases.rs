@@ -6,13 +6,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use sheaf_learn::blob::SharedBlobStore;
-use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::metrics::model_assessment::AssessmentSpec;
-use sheaf_learn::model::PredictionTask;
-use sheaf_learn::program::{DistributedProgram, ProgramSpec, run};
 use sheaf_learn::registry::{self, ALGORITHMS, ProgramKind, RegistryEntry, shared_scan};
-use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_core::blob::SharedBlobStore;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec, run};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::integer_program;
 use super::recommenders::{self, MemoryBlobStore};
@@ -170,10 +170,10 @@ impl ConformanceCase {
     pub fn build_at(&self, level: SimdLevel) -> Box<dyn DistributedProgram> {
         match self {
             ConformanceCase::Registered(spec) | ConformanceCase::Converted(spec, _) => {
-                registry::build_with_simd(&spec, level).unwrap()
+                registry::build_with_simd(spec, level).unwrap()
             }
             ConformanceCase::Recommender(spec, store) | ConformanceCase::Module(spec, store) => {
-                let program = registry::build_with_simd(&spec, level).unwrap();
+                let program = registry::build_with_simd(spec, level).unwrap();
                 program.attach_blob_store(&(Arc::clone(store) as SharedBlobStore));
                 program
             }

@@ -3,15 +3,16 @@
 //! Workers reduce ranges of shards, blocks arrive in any order, caches can be lost, and the coordinator can restart
 //! from a serialized checkpoint.
 
-use sheaf_learn::algorithm::{AlgorithmProgress, LearnError, MergeStrategy};
-use sheaf_learn::kernels::SimdLevel;
-use sheaf_learn::program::{
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, MergeStrategy};
+use sheaf_learn_core::program::{
     BroadcastVariables, DistributedProgram, ErasedPartial, ErasedShardState, ProgramState, ProgramStep, broadcast_variables_from,
     sync_broadcast_variables,
 };
-use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger};
-use sheaf_learn::shard::EncodedShard;
-use sheaf_learn::spill::SectionSource;
+use sheaf_learn_core::shard::EncodedShard;
+use sheaf_learn_core::spill::SectionSource;
+use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger};
+use sheaf_numeric::simd::SimdLevel;
 
 use super::cases::ConformanceCase;
 
@@ -98,7 +99,7 @@ impl<'a> Cluster<'a> {
             let at = self.rng.next(self.faults, blocks.len());
             let (block, partial) = blocks.remove(at);
             if sum {
-                total = sheaf_learn::reduction_tree::merge_optional(total, partial, |a, b| program.merge(a, b)).unwrap();
+                total = sheaf_numeric::reduction_tree::merge_optional(total, partial, |a, b| program.merge(a, b)).unwrap();
             } else {
                 merger.insert(block, partial, |a, b| program.merge(a, b)).unwrap();
             }

@@ -4,13 +4,14 @@
 //! exchange them and compare their bytes.
 
 use serde_json::Value;
-use sheaf_learn::algorithm::AlgorithmProgress;
-use sheaf_learn::kernels::{SimdLevel, self_test_at};
 use sheaf_learn::model::Model;
-use sheaf_learn::program::{DistributedProgram, sync_broadcast_variables};
-use sheaf_learn::reduction_tree::reduce;
 use sheaf_learn::registry::learner;
-use sheaf_learn::shard::{EncodedColumn, EncodedShard};
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::kernels::self_test_at;
+use sheaf_learn_core::program::{DistributedProgram, sync_broadcast_variables};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedShard};
+use sheaf_numeric::reduction_tree::reduce;
+use sheaf_numeric::simd::SimdLevel;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::cases::{ConformanceCase, each_case};

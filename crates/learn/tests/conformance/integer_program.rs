@@ -6,9 +6,11 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_learn::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeStrategy, MergeablePartial};
-use sheaf_learn::program::{DistributedProgram, ErasedAlgorithm};
-use sheaf_learn::shard::{DataSplit, EncodedShard};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, MergeStrategy};
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm};
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_numeric::partial::MergeablePartial;
 
 const ROUNDS: usize = 4;
 /// The number of steps per round. The first collects the sum of the keys in each cell, and the second their count.

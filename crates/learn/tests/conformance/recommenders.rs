@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use serde_json::json;
-use sheaf_learn::algorithm::LearnError;
-use sheaf_learn::blob::{BlobData, BlobStore};
-use sheaf_learn::program::ProgramSpec;
-use sheaf_learn::shard::{EncodedColumn, EncodedSchema, EncodedShard};
-use sheaf_learn::user_code::UserCodeRunner;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::blob::{BlobData, BlobStore};
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard};
+use sheaf_model_spec::user_code::UserCodeRunner;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// A blob store in memory, which asserts that a name always gets the same bytes.

@@ -4,16 +4,16 @@
 use std::iter::repeat_n;
 
 use serde_json::{Value, json};
-use sheaf_learn::algorithm::LearnError;
+use sheaf_errors::LearnError;
 use sheaf_learn::model::Model;
-use sheaf_learn::program::{ProgramSpec, run};
 use sheaf_learn::registry::{self, RegistryEntry};
-use sheaf_learn::shard::{EncodedColumn, EncodedShard};
+use sheaf_learn_core::program::{ProgramSpec, run};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedShard};
 
 use super::cases::{each_spec, each_variant, shards_of, training_rows};
 
 fn fit(spec: &ProgramSpec, shards: &[EncodedShard]) -> Result<Model, LearnError> {
-    let mut result = run(registry::build(&spec).unwrap().as_ref(), shards)?;
+    let mut result = run(registry::build(spec).unwrap().as_ref(), shards)?;
     let model: Model = serde_json::from_value(result["model"].take()).unwrap();
     model.check(&spec.schema).unwrap();
     Ok(model)

@@ -1,8 +1,8 @@
 //! The conformance cases of learners that need other inputs than the common dataset: counts, times, items or edges.
 
 use serde_json::{Value, json};
-use sheaf_learn::program::ProgramSpec;
-use sheaf_learn::shard::{EncodedColumn, EncodedSchema, EncodedShard};
+use sheaf_learn_core::program::ProgramSpec;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard};
 
 use super::cases::{ConformanceCase, schema};
 use super::recommenders::convert_to_ratings;

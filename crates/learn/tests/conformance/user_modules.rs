@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use sheaf_learn::blob::SharedBlobStore;
+use sheaf_errors::UserCodeError;
 use sheaf_learn::model::{FitResult, Model};
-use sheaf_learn::program::{ProgramSpec, run};
-use sheaf_learn::shard::EncodedSchema;
-use sheaf_learn::user_code::{UserCodeError, UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope};
+use sheaf_learn_core::blob::SharedBlobStore;
+use sheaf_learn_core::program::{ProgramSpec, run};
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_spec::user_code::{UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope};
 
 use super::cases::{ConformanceCase, schema};
 use super::recommenders::MemoryBlobStore;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use sheaf_records::retry::ExponentialBackoff;
+use sheaf_errors::ExponentialBackoff;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 

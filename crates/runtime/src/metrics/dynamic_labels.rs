@@ -3,21 +3,12 @@
 //! The values are names that operators have chosen. They never come from a request, which keeps the number of series
 //! bounded.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicU64;
-use std::sync::{Mutex, PoisonError};
-
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::{MetricType, TypedMetric};
 use prometheus_client::registry::Metric;
-use sheaf_records::observation::MonitoringObservation;
 
-use super::{DurationHistogram, GaugeMetric, MetricsRegistry};
-
-/// The maximum number of monitoring series exported for one observation of a model.
-const MAX_SERIES_PER_MODEL: usize = 2000;
+use super::{DurationHistogram, MetricsRegistry};
 
 /// A metric family with `N` labels. A series is created when its label values are first used.
 #[derive(Debug)]
@@ -74,73 +65,10 @@ impl MetricsRegistry {
     }
 }
 
-/// The model version whose metrics are exported, and the (column, metric name) pair of each series.
-type ExportedSeries = (String, BTreeSet<(String, String)>);
-
-/// The latest monitoring results of models in production, exported as gauges.
-#[derive(Debug)]
-pub struct ModelMonitorGauges {
-    values: DynamicLabelFamily<Gauge<f64, AtomicU64>, 3>,
-    violations: DynamicLabelFamily<GaugeMetric, 1>,
-    timestamp: DynamicLabelFamily<GaugeMetric, 1>,
-    /// The series that are currently exported, by model name.
-    exported: Mutex<BTreeMap<String, ExportedSeries>>,
-}
-
-impl ModelMonitorGauges {
-    /// Registers the gauges, without any series.
-    pub fn new(registry: &mut MetricsRegistry) -> Self {
-        Self {
-            values: registry.dynamic_family(
-                "monitor_value",
-                "The latest value of a monitoring metric",
-                ["model", "column", "metric"],
-            ),
-            violations: registry.dynamic_family(
-                "monitor_limits_broken",
-                "The number of thresholds that were violated at their last evaluation",
-                ["model"],
-            ),
-            timestamp: registry.dynamic_family("monitor_timestamp_seconds", "Time of the latest observation", ["model"]),
-            exported: Mutex::default(),
-        }
-    }
-
-    /// Removes all series.
-    pub fn clear(&self) {
-        self.exported.lock().unwrap_or_else(PoisonError::into_inner).clear();
-        self.values.clear();
-        self.violations.clear();
-        self.timestamp.clear();
-    }
-
-    /// Exports an observation. Earlier series that it lacks are retained, unless the model version changed or there are
-    /// too many.
-    pub fn export(&self, model: &str, observation: &MonitoringObservation) {
-        let mut exported_by_model = self.exported.lock().unwrap_or_else(PoisonError::into_inner);
-        let (version, exported) = exported_by_model.entry(model.to_owned()).or_default();
-        // Remove the earlier series if the model version changed or there are too many.
-        if std::mem::replace(version, observation.model.clone()) != observation.model || exported.len() > MAX_SERIES_PER_MODEL {
-            for (column, name) in std::mem::take(exported) {
-                self.values.remove([model, &column, &name]);
-            }
-        }
-        // `figures` holds the observation's metrics by column, and `standing` holds its active violations.
-        let metrics = observation.figures.iter().flat_map(|(column, metrics)| metrics.iter().map(move |metric| (column, metric)));
-        for (column, (name, value)) in metrics.take(MAX_SERIES_PER_MODEL) {
-            self.values.with_labels([model, column, name]).set(*value);
-            exported.insert((column.clone(), name.clone()));
-        }
-        self.violations.with_labels([model]).set(observation.standing.len() as i64);
-        self.timestamp
-            .with_labels([model])
-            .set(chrono::DateTime::parse_from_rfc3339(&observation.at).map_or(0, |time| time.timestamp()));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::super::GaugeMetric;
     use super::*;
 
     /// The expected lines follow the escaping rules of the OpenMetrics specification.

@@ -10,11 +10,11 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use parquet::errors::ParquetError;
 use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::reader::ShardReader;
+use sheaf_errors::ExecutionError;
 use sheaf_formats::delta::{PartitionBuffer, PartitionFile};
-use sheaf_records::documents::join;
-use sheaf_records::error::ExecutionError;
-use sheaf_records::output::StagedFile;
-use sheaf_records::retry;
+use sheaf_output::StagedFile;
+use sheaf_storage::documents::join;
+use sheaf_storage::retry;
 
 use super::{ChunkDestination, ChunkSummary, TemporaryFile, disk_error, split_shard};
 

@@ -8,7 +8,7 @@ use arrow::ipc::root_as_message;
 use arrow::ipc::writer::StreamWriter;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 use sheaf_score::columns::RequestRows;
 
 use super::{ARROW, check_request_size};

@@ -8,7 +8,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type};
 use axum::http::HeaderMap;
 use serde_json::Value;
-use sheaf_records::error::ExecutionError;
+use sheaf_errors::ExecutionError;
 
 use crate::body::{JSON_LENGTH_HEADER, check_request_size};
 use crate::http_error::{HttpError, bad_request};

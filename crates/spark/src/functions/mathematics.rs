@@ -4,7 +4,7 @@ use arrow::array::{Array, ArrayRef};
 use arrow::compute::interleave;
 use arrow::datatypes::{DataType, i256};
 use datafusion::common::Result;
-use sheaf_learn::math;
+use sheaf_numeric::math;
 
 use super::entry::Parameter::{Any, Double, Int, Long, Number};
 use super::entry::{BIGINT, BOOLEAN, DOUBLE, ScalarEntry, columnar, float, null_aware, strict};

@@ -3,7 +3,7 @@
 pub(crate) mod aggregation;
 pub(crate) mod arithmetic;
 pub(crate) mod plain_names;
-mod range_value;
+pub mod range_value;
 mod time;
 
 use datafusion::logical_expr::ScalarUDF;

@@ -4,7 +4,7 @@
 //! Nothing else is accepted, so a function of the default dialect is never called by accident.
 
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
-use sheaf_learn::suggest::closest_name;
+use sheaf_errors::suggest::closest_name;
 
 use super::expressions::{case, test_null};
 use super::predicates::compare;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use arrow::datatypes::{DataType, Field, Fields};
-use sheaf_learn::suggest::closest_name;
+use sheaf_errors::suggest::closest_name;
 
 use super::Translator;
 use super::value::{Form, Value};

@@ -10,7 +10,7 @@ use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, pla
 use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
 use sheaf_formats::convert::convert;
 use sheaf_formats::types;
-use sheaf_job::CsvOptions;
+use sheaf_table_spec::CsvOptions;
 
 use super::from_text::ConversionSpec;
 

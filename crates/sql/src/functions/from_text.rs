@@ -14,7 +14,7 @@ use datafusion::logical_expr::{
 use serde::{Deserialize, Serialize};
 use sheaf_formats::batches::cast_strict;
 use sheaf_formats::{text, types, vectors};
-use sheaf_job::CsvOptions;
+use sheaf_table_spec::CsvOptions;
 
 /// The `from_text` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]

@@ -13,8 +13,8 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl,
 use sheaf_formats::batches::cast_strict;
 use sheaf_formats::rowid::RowValues;
 use sheaf_formats::types;
-use sheaf_learn::hash::ValueHasher;
-use sheaf_learn::philox::RandomStream;
+use sheaf_numeric::hash::ValueHasher;
+use sheaf_numeric::philox::RandomStream;
 
 /// The function name, which also identifies its random stream.
 const PURPOSE: &str = "hash_random";

@@ -13,9 +13,8 @@ use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, ReversedUDAF, Signature, Volatility};
 use sheaf_formats::batches::cast_strict;
-use sheaf_learn::association;
-use sheaf_learn::distributions::normal_cdf;
-use sheaf_learn::statistics::target_association::HypothesisTestResult;
+use sheaf_numeric::association::{self, HypothesisTestResult};
+use sheaf_numeric::distributions::normal_cdf;
 
 /// The statistic that a test computes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -12,7 +12,7 @@ use arrow::datatypes::{DataType, Float64Type};
 use arrow::error::ArrowError;
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, TypeSignature, Volatility};
-use sheaf_learn::math;
+use sheaf_numeric::math;
 
 /// A kernel of one argument. It takes a whole array so that the scalar function can be inlined into the loop.
 type UnaryKernel = fn(&Float64Array) -> Float64Array;

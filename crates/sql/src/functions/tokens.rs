@@ -11,8 +11,8 @@ use arrow::datatypes::{DataType, Field, Int64Type};
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, TypeSignature, Volatility};
 use sheaf_formats::batches::cast_strict;
-use sheaf_job::features::tokenization::language_stop_words;
-use sheaf_learn::text::{AnalyzerConfig, MAX_NGRAM_WORDS, TextAnalyzer, to_nfc};
+use sheaf_text::analyzer::{AnalyzerConfig, MAX_NGRAM_WORDS, TextAnalyzer, to_nfc};
+use sheaf_text::languages::language_stop_words;
 
 /// All text functions.
 pub(super) const TOKEN_FUNCTIONS: [TokenFunc; 3] = [TokenFunc::Tokenize, TokenFunc::Ngrams, TokenFunc::RemoveStopWords];

@@ -20,11 +20,11 @@ use futures::future::BoxFuture;
 use sheaf_formats::delta::LogStatistics;
 use sheaf_formats::table::{OpenTable, TablePartitions, planning_schema};
 use sheaf_formats::types::{self, ColumnSpec};
-use sheaf_job::python::PythonCall;
-use sheaf_job::sql_models::SqlModels;
-use sheaf_job::{JobParam, TableSpec};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::python::PythonCall;
+use sheaf_table_spec::sql_models::SqlModels;
+use sheaf_table_spec::{JobParam, TableSpec};
 
 use crate::models::with_model_functions;
 use crate::open_table::open_pruned;

@@ -10,7 +10,8 @@ use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use arrow::row::{RowConverter, SortField};
 use serde_json::Value;
-use sheaf_learn::user_code::{FileBundle, PythonEnvironment, UserCodeError, UserCodeRequest, UserCodeRunner};
+use sheaf_errors::UserCodeError;
+use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment, UserCodeRequest, UserCodeRunner};
 
 use crate::blocking::run_blocking;
 

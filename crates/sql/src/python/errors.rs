@@ -6,7 +6,7 @@
 use std::fmt;
 
 use datafusion::common::DataFusionError;
-use sheaf_learn::user_code::UserCodeError;
+use sheaf_errors::UserCodeError;
 
 /// The text that precedes the JSON.
 const MARKER: &str = "PythonQueryError";

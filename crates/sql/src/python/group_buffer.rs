@@ -11,9 +11,9 @@ use arrow::datatypes::{DataType, UInt32Type};
 use arrow::row::{RowConverter, SortField};
 use arrow::util::display::array_value_to_string;
 use datafusion::common::{DataFusionError, Result};
+use sheaf_errors::UserCodeError;
 use sheaf_formats::batches::BATCH_ROWS;
 use sheaf_formats::rowid;
-use sheaf_learn::user_code::UserCodeError;
 
 use super::PythonTableSpec;
 use super::errors::to_query_error;

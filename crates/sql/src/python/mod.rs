@@ -16,8 +16,8 @@ use std::sync::Arc;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::prelude::SessionConfig;
 use sheaf_formats::types;
-use sheaf_job::python::PythonCall;
-use sheaf_learn::user_code::UserCodeRunner;
+use sheaf_model_spec::user_code::UserCodeRunner;
+use sheaf_table_spec::python::PythonCall;
 
 pub use arrow_call::{ArrowCall, call_arrow};
 pub use errors::PythonQueryError;

@@ -14,10 +14,11 @@ use datafusion::common::{DataFusionError, Result, plan_err};
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility, lit};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sheaf_errors::UserCodeError;
 use sheaf_formats::batches::cast_strict;
 use sheaf_formats::types;
-use sheaf_job::python::PythonCall;
-use sheaf_learn::user_code::{UserCodeError, UserCodeHost, UserCodeRunner, UserCodeScope};
+use sheaf_model_spec::user_code::{UserCodeHost, UserCodeRunner, UserCodeScope};
+use sheaf_table_spec::python::PythonCall;
 
 use super::errors::to_query_error;
 use super::{ArrowCall, call_arrow, output_schema};

@@ -17,8 +17,8 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Inp
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sheaf_job::python::PythonTable;
-use sheaf_learn::user_code::{UserCodeHost, UserCodeRunner, UserCodeScope};
+use sheaf_model_spec::user_code::{UserCodeHost, UserCodeRunner, UserCodeScope};
+use sheaf_table_spec::python::PythonTable;
 
 use super::errors::to_query_error;
 use super::group_buffer::{GroupBuffer, GroupedRows};

@@ -11,9 +11,9 @@ use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext
 use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
+use sheaf_errors::JobError;
 use sheaf_formats::batches::prepared_schema;
-use sheaf_job::JobError;
-use sheaf_job::python::PythonTable;
+use sheaf_table_spec::python::PythonTable;
 
 use super::{GroupKeyExec, PythonTableExec, PythonTableSpec, find_user_code, output_schema};
 

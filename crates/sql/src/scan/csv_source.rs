@@ -20,7 +20,7 @@ use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt};
 use sheaf_formats::batches::BATCH_ROWS;
 use sheaf_formats::pinned;
 use sheaf_formats::text::CsvBatchDecoder;
-use sheaf_job::CsvOptions;
+use sheaf_table_spec::CsvOptions;
 
 use super::row_source::file_scan_config;
 

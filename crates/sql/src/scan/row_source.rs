@@ -24,7 +24,7 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectStore;
 use sheaf_formats::formats::{self, FileBytes, RowFormat};
 use sheaf_formats::pinned;
-use sheaf_job::TableFormat;
+use sheaf_table_spec::TableFormat;
 
 /// A file source that decodes files with a [`RowFormat`].
 #[derive(Clone)]

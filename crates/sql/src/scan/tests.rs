@@ -13,8 +13,9 @@ use datafusion::physical_plan::displayable;
 use datafusion::prelude::SessionContext;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
-use sheaf_job::{JobError, TableFormat, TableSpec};
+use sheaf_errors::JobError;
 use sheaf_storage::stores::StoreOptions;
+use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::*;
 use crate::open_table;

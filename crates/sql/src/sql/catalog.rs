@@ -14,7 +14,7 @@ use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
-use sheaf_job::JobError;
+use sheaf_errors::JobError;
 
 use super::bundles::{self, ColumnBundles};
 use super::{PlannedStatement, SqlTable, SqlView, message};

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use datafusion::common::{DataFusionError, SchemaError, TableReference};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use sheaf_errors::suggest::closest_name;
+use sheaf_errors::{ErrorKind, JobError};
 use sheaf_formats::types::OPAQUE_KEY;
-use sheaf_job::{ErrorKind, JobError};
-use sheaf_learn::suggest::closest_name;
 
 use super::catalog::QueryScope;
 use crate::functions::catalog::describe_functions;

@@ -1,7 +1,7 @@
 //! Adapts the SQL of point-in-time features to the column types of their tables, and warns about time zones.
 //!
 //! The `point_in_time` section of a job file defines aggregates over the events that precede each row. It is compiled to a
-//! view, which is specialized here when the types are known. See [`sheaf_job::history`].
+//! view, which is specialized here when the types are known. See [`sheaf_table_spec::history`].
 
 use std::borrow::Cow;
 
@@ -9,11 +9,12 @@ use arrow::array::AsArray;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int64Type, TimeUnit};
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
+use sheaf_errors::JobError;
 use sheaf_formats::parquet_file::ParquetFile;
 use sheaf_formats::table::{OpenTable, TableFileStats};
 use sheaf_formats::types;
-use sheaf_job::history::HistorySpec;
-use sheaf_job::{JobError, TableSpec};
+use sheaf_table_spec::TableSpec;
+use sheaf_table_spec::history::HistorySpec;
 
 use super::catalog::QueryScope;
 

@@ -11,7 +11,7 @@ use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion, TreeNodeVisitor
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::sqlparser::ast::{self, VisitorMut, WindowSpec, WindowType};
-use sheaf_job::JobError;
+use sheaf_errors::JobError;
 
 use super::message;
 use crate::bundle_schema;

@@ -29,7 +29,7 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 mod unsupported;
-mod view_dependencies;
+pub mod view_dependencies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,6 +41,9 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::{SQLOptions, SessionContext};
 use datafusion::sql::parser::Statement;
 use futures::future::BoxFuture;
+use sheaf_errors::{ErrorKind, JobError};
+use sheaf_table_spec::JobParam;
+use sheaf_table_spec::python::PythonTable;
 
 use crate::deadline;
 use bundles::ColumnBundles;
@@ -49,8 +52,6 @@ use error_messages::planning_error;
 pub use error_messages::{JOB_PATH, message, normalize_error_message};
 pub use parse::plan_expression;
 pub use python_functions::with_python_functions;
-use sheaf_job::python::PythonTable;
-use sheaf_job::{ErrorKind, JobError, JobParam};
 use syntax::wide_table;
 pub use view_dependencies::view_dependencies;
 

@@ -8,8 +8,8 @@ use std::ops::ControlFlow;
 
 use chrono::{DateTime, NaiveDate, SecondsFormat};
 use datafusion::sql::sqlparser::ast::{CastKind, DataType, ExactNumberInfo, Expr, Statement, TimezoneInfo, Value};
-
-use sheaf_job::{JobError, JobParam};
+use sheaf_errors::JobError;
+use sheaf_table_spec::JobParam;
 
 use crate::walk::visit_expressions;
 

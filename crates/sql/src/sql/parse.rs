@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use super::{dialect_aliases, message, rules, unsupported};
 use datafusion::common::{DFSchema, DataFusionError};
 use datafusion::logical_expr::Expr;
 use datafusion::prelude::SessionContext;
@@ -14,15 +13,16 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     self, LimitClause, ObjectName, SetExpr, SetOperator, SetQuantifier, TableFactor, VisitorMut,
 };
-use sheaf_job::JobError;
+use sheaf_errors::JobError;
 
 use super::catalog::ViewRegistry;
 use super::syntax::{generators, grouping};
-use crate::nesting_limit::MAX_SQL_BYTES;
+use super::{dialect_aliases, message, rules, unsupported};
+use crate::functions;
+use crate::nesting_limit::{self, MAX_SQL_BYTES};
 use crate::relations::series;
 use crate::walk::walk;
 use crate::workarounds::{distinct_from_precedence, ignore_nulls_placement};
-use crate::{functions, nesting_limit};
 
 /// The maximum number of table references in a query, counting every use in its views and CTEs.
 pub(super) const MAX_TABLE_REFERENCES: u64 = 100;

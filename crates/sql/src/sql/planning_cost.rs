@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::ast::{Select, Statement, VisitorMut};
-use sheaf_job::JobError;
+use sheaf_errors::JobError;
 
 use super::limits::MAX_COLUMNS;
 use super::message;

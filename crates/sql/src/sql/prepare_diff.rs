@@ -2,9 +2,9 @@
 //! produces a job's rows from its input tables.
 
 use datafusion::sql::sqlparser::ast::{Expr, Query, Select, SelectItem, SetExpr, Statement};
-use sheaf_job::JobSql;
 use sheaf_spark::dialect::strip_spark_prefix;
 use sheaf_spark::syntax::outline::ColumnDefinitions;
+use sheaf_table_spec::JobSql;
 
 use super::{parse, select_all_sql};
 
@@ -104,7 +104,7 @@ impl PrepareQueryParts {
 mod tests {
     use std::collections::BTreeMap;
 
-    use sheaf_job::ColumnRoles;
+    use sheaf_table_spec::ColumnRoles;
 
     use super::*;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::ScalarUDF;
 use datafusion::prelude::SessionContext;
-use sheaf_job::JobError;
-use sheaf_job::python::PythonCall;
+use sheaf_errors::JobError;
+use sheaf_table_spec::python::PythonCall;
 
 use super::{dialect_aliases, message};
 use crate::python::{PythonFunc, PythonFuncSpec, find_user_code};

@@ -6,7 +6,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, RecursiveQuery};
 use datafusion::sql::sqlparser::ast::{Ident, Query, SelectItem, SetExpr};
-use sheaf_job::JobError;
+use sheaf_errors::JobError;
 
 use super::message;
 use crate::recursion::is_work_table;

@@ -9,13 +9,14 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, ExprSchemable};
 use datafusion::prelude::SessionContext;
 use datafusion::sql::sqlparser::ast::{ExprWithAlias, SelectItem, Statement};
-use sheaf_job::history::{self, HistorySpec};
-use sheaf_job::{ErrorKind, JobError, JobParam, SqlDialect};
+use sheaf_errors::{ErrorKind, JobError};
 use sheaf_spark::dialect::strip_spark_prefix;
 use sheaf_spark::error::SparkSqlError;
 use sheaf_spark::syntax::formula::quote_aggregate_arguments;
 use sheaf_spark::translate::{SparkCatalog, TranslatedQuery, translate, translate_expression};
 use sheaf_spark::types::timestamp_type;
+use sheaf_table_spec::history::{self, HistorySpec};
+use sheaf_table_spec::{JobParam, SqlDialect};
 
 use super::{
     JOB_PATH, PlanRequest, SqlTable, SqlView, bundles, message, params, parse, plan_request, planning_cost, rules, select_all_sql,
@@ -56,7 +57,7 @@ pub fn bind_expression(
 ) -> Result<BoundExpression, JobError> {
     let catalog = JobCatalog { state: session.state(), tables: Vec::new(), sorted_views: Vec::new(), job_params };
     let (translated, named_columns) =
-        translate_expression(sql, &catalog, sheaf_job::checks::PREPARED, schema.as_arrow()).map_err(|e| to_job_error(e, path))?;
+        translate_expression(sql, &catalog, sheaf_table_spec::PREPARED, schema.as_arrow()).map_err(|e| to_job_error(e, path))?;
     let mut statement = parse::parse(&format!("SELECT {translated}"), path)?;
     planning_cost::check_statement(&mut statement, path)?;
     let used_params = params::bind(&mut statement, job_params, /* now_ns */ 0, path)?;

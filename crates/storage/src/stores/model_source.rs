@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use sheaf_job::sql_models::SqlModel;
+use sheaf_table_spec::sql_models::SqlModel;
 
 use super::StoreRegistry;
 use crate::error::DataError;

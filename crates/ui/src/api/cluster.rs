@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use sheaf_proto::MAX_MESSAGE_BYTES;
-use sheaf_proto::v1;
 use sheaf_proto::v1::access_service_client::AccessServiceClient;
 use sheaf_proto::v1::member_service_client::MemberServiceClient;
 use sheaf_proto::v1::trigger_service_client::TriggerServiceClient;
-use sheaf_records::job_history::{JobSearch, abbreviate};
-use sheaf_records::trigger::TriggerStatus;
+use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
+use sheaf_registry::job_history::{JobSearch, abbreviate};
+use sheaf_requests::trigger::TriggerStatus;
 
 use super::budget::limit_list;
 use crate::backend::DataBackend;

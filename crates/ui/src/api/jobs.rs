@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use sheaf_proto::v1;
-use sheaf_records::job_history::{JobSearch, abbreviate};
-use sheaf_records::job_result::TrialResult;
+use sheaf_registry::job_history::{JobSearch, abbreviate};
+use sheaf_registry::job_result::TrialResult;
 
 use super::budget::limit_list;
 use super::runs::summarize_run;

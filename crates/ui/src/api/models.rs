@@ -2,8 +2,8 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sheaf_records::job_history::{MainMetric, abbreviate};
-use sheaf_records::registry::{AliasChange, AliasChangeReason, ModelRecord, check_alias_name, rollback_stack};
+use sheaf_registry::job_history::{MainMetric, abbreviate};
+use sheaf_registry::models::{AliasChange, AliasChangeReason, ModelRecord, check_alias_name, rollback_stack};
 
 use super::budget::limit_list;
 use super::runs::summarize_run;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use sheaf_records::job_history::abbreviate;
-use sheaf_records::observation::{LABELED_SUBJECT, MonitoringObservation};
+use sheaf_registry::job_history::abbreviate;
+use sheaf_registry::observation::{LABELED_SUBJECT, MonitoringObservation};
 
 use super::QueryParameters;
 use super::budget::limit_list;

@@ -8,7 +8,7 @@ use arrow::datatypes::Field;
 use arrow::error::ArrowError;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use serde_json::{Value, json};
-use sheaf_records::job_history::abbreviate;
+use sheaf_registry::job_history::abbreviate;
 
 use super::budget::limit_list;
 

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use sheaf_job::Job;
-use sheaf_records::canonical_json::hash_bytes;
-use sheaf_records::job_history::{LossPoint, abbreviate, is_higher_better, thin_curve};
-use sheaf_records::job_result::JobResult;
+use sheaf_numeric::canonical_json::hash_bytes;
+use sheaf_registry::job_history::{LossPoint, abbreviate, is_higher_better, thin_curve};
+use sheaf_registry::job_result::JobResult;
 
 use super::budget::limit_list;
 

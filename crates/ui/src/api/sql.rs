@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use arrow::compute::concat_batches;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sheaf_dataflow::query::wire::QueryResultDecoder;
-use sheaf_job::TableSpec;
+use sheaf_dataset::query::wire::QueryResultDecoder;
 use sheaf_job::sql_models::CreateModel;
-use sheaf_proto::MAX_MESSAGE_BYTES;
-use sheaf_proto::v1::{self, query_service_client::QueryServiceClient, run_query_response::Part};
-use sheaf_records::job_history::abbreviate;
+use sheaf_proto::v1::query_service_client::QueryServiceClient;
+use sheaf_proto::v1::run_query_response::Part;
+use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
+use sheaf_registry::job_history::abbreviate;
+use sheaf_table_spec::TableSpec;
 
 use super::budget::limit_list;
 use super::profile::describe_rows;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use sheaf_job::Job;
-use sheaf_proto::MAX_MESSAGE_BYTES;
-use sheaf_proto::v1::{self, job_service_client::JobServiceClient};
-use sheaf_records::job_history::{JobActivity, JobPage, JobSearch};
-use sheaf_records::job_result::JobResult;
+use sheaf_proto::v1::job_service_client::JobServiceClient;
+use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
+use sheaf_registry::job_history::{JobActivity, JobPage, JobSearch};
+use sheaf_registry::job_result::JobResult;
 use sheaf_runtime::connect::ClusterChannel;
 
 pub use self::registry::RegistryView;

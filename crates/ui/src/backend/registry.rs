@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
-use sheaf_proto::MAX_MESSAGE_BYTES;
-use sheaf_proto::v1::{self, model_service_client::ModelServiceClient};
-use sheaf_records::artifact::ModelArtifact;
-use sheaf_records::observation::{MonitoringObservation, ObservationLog};
-use sheaf_records::registry::{AliasChange, AliasChangeReason, ModelRecord};
+use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_proto::v1::model_service_client::ModelServiceClient;
+use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
+use sheaf_registry::models::{AliasChange, AliasChangeReason, ModelRecord};
+use sheaf_registry::observation::{MonitoringObservation, ObservationLog};
 use sheaf_runtime::connect::ClusterChannel;
 
 use super::DataBackend;

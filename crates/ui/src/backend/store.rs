@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::http::StatusCode;
 use futures::StreamExt as _;
 use serde::Deserialize;
-use sheaf_records::gc_roots::{JobGcRoots, ROOTS_FILE};
-use sheaf_records::job_history::{JobActivity, JobLabels, JobOverview, JobPage, JobSearch, activity_file, read_activity};
-use sheaf_records::job_request::JobRequest;
-use sheaf_records::job_result::JobResult;
-use sheaf_records::registry::ModelRegistry;
+use sheaf_registry::job_history::{JobActivity, JobLabels, JobOverview, JobPage, JobSearch, activity_file, read_activity};
+use sheaf_registry::job_result::JobResult;
+use sheaf_registry::models::ModelRegistry;
+use sheaf_requests::job_request::JobRequest;
+use sheaf_storage::gc_roots::{JobGcRoots, ROOTS_FILE};
 use tokio::sync::Mutex;
 use ulid::Ulid;
 
@@ -109,7 +109,8 @@ impl LocalStore {
         if roots.finished && !overview.has_ended() {
             apply_final_line(overview, &self.read_log(job).await?);
         }
-        if !overview.has_ended() && activity.updated_ms + STALE_AFTER_MS < (sheaf_records::now_ns() / 1_000_000) as u64 {
+        if !overview.has_ended() && activity.updated_ms + STALE_AFTER_MS < (sheaf_storage::timestamp::now_ns() / 1_000_000) as u64
+        {
             overview.state = "unknown".to_owned();
             overview.waiting = Some("no recent report: the job is still queued, or its process was killed".to_owned());
         }

@@ -1,1 +1,1 @@
-//! Unifies the features of the dependencies of `learn`, `cluster` and `job`. This crate has no code; see `../generate.py`.
+//! Unifies the features of the dependencies of the pure crates. This crate has no code; see `../generate.py`.

@@ -9,7 +9,8 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use sheaf_formats::convert::convert;
 use sheaf_formats::{batches, types};
-use sheaf_job::{CsvOptions, Job};
+use sheaf_job::Job;
+use sheaf_table_spec::CsvOptions;
 
 use super::read_error;
 use crate::features::FitError;

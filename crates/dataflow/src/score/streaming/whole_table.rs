@@ -4,8 +4,9 @@
 use arrow::array::{RecordBatch, UInt64Array};
 use arrow::datatypes::Schema;
 use datafusion::prelude::SessionContext;
+use sheaf_errors::JobError;
 use sheaf_formats::convert::default_parse_options;
-use sheaf_job::{Job, JobError};
+use sheaf_job::Job;
 use sheaf_sql::python::PythonQueryError;
 use sheaf_sql::sql::{self, QueryShape};
 

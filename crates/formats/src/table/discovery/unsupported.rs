@@ -1,6 +1,6 @@
 //! File formats that Sheaf recognizes by their extension but cannot read, each with a hint on how to convert it.
 
-use sheaf_job::JobError;
+use sheaf_errors::JobError;
 
 /// The extensions of a format, a description of such a file, and the fix.
 const UNSUPPORTED: [(&[&str], &str, &str); 5] = [

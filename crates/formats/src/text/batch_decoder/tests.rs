@@ -1,7 +1,7 @@
 //! Seeded differential tests of the CSV batch decoder against arrow-csv.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use sheaf_learn::philox::RandomStream;
+use sheaf_numeric::philox::RandomStream;
 
 use super::super::field_decoder::string_schema;
 use super::*;

@@ -90,7 +90,7 @@ fn is_short_number(bytes: &[u8], start: usize, end: usize, allows_fraction: bool
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_learn::philox::RandomStream;
+    use sheaf_numeric::philox::RandomStream;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 //!
 //! It combines the per-column evidence in [`TypeInference`] and applies only to lenient parsing.
 
-use sheaf_job::{CsvOptions, DateOrder};
+use sheaf_table_spec::{CsvOptions, DateOrder};
 
 use super::{CommaEvidence, DateEvidence, TypeInference};
 

@@ -8,8 +8,10 @@ mod image;
 mod text;
 
 use serde_json::Value;
-use sheaf_learn::parameter::{NAME, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use sheaf_learn::user_code::PythonEnvironment;
+use sheaf_errors::suggest::suggest_name;
+use sheaf_model_spec::parameter::{NAME, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::user_code::PythonEnvironment;
+use sheaf_table_spec::feature_type::FeatureType;
 
 use self::graph::{GraphOutline, TensorOutline};
 pub(super) use self::image::INTERPOLATIONS;
@@ -19,10 +21,9 @@ pub use self::text::TextSettings;
 use super::op::FeatureOp;
 use super::plan::FeaturePlanner;
 use super::python::{MAX_DIMENSIONS, PythonFunction, PythonOp, split_vector};
-use super::schema::{FeatureColumn, suggest_name};
+use super::schema::FeatureColumn;
 use super::step::StepAction;
 use super::steps::embed_text;
-use super::types::FeatureType;
 use crate::FeatureStep;
 
 /// The name of the graph in a bundle.

@@ -2,7 +2,8 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{BinningOp, FeatureOp};
 use crate::features::plan::FeaturePlanner;
@@ -10,7 +11,6 @@ use crate::features::schema::FeatureColumnKind;
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
 };
-use crate::features::types::FeatureType;
 
 const EDGES: ParameterRange =
     ParameterRange::Other("ascending numbers", r#"{"type": "array", "items": {"type": "number"}, "minItems": 1}"#);

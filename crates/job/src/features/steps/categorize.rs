@@ -2,7 +2,7 @@
 //! Spark's `VectorIndexer`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::one_hot::MAX_CATEGORIES;
 use crate::features::op::{AffineOp, FeatureOp, OneHotOp, UnknownCategoryPolicy};

@@ -1,9 +1,9 @@
 //! The `count_words` step: bag-of-words term counts over a fitted vocabulary, like scikit-learn's `CountVectorizer`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use sheaf_learn::statistics::term_vocabulary::TermSelection;
-use sheaf_learn::text::AnalyzerConfig;
+use sheaf_model_spec::parameter::{POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_statistics::term_vocabulary::TermSelection;
+use sheaf_text::analyzer::AnalyzerConfig;
 
 use crate::features::op::{FeatureOp, TermIndex};
 use crate::features::plan::FeaturePlanner;

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{DatePart, FeatureOp, SqlColumn};
 use crate::features::plan::FeaturePlanner;
 use crate::features::schema::FeatureColumn;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::time_zone::{ZONE, validate_zone};
-use crate::features::types::FeatureType;
 
 const PARTS: &[&str] = &["month", "week", "day_of_year", "day", "day_of_week", "hour", "minute"];
 

@@ -2,7 +2,8 @@
 //! The input column is removed from the feature set.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::fitted_step;
 use crate::features::op::{DatePart, FeatureOp};
@@ -10,7 +11,6 @@ use crate::features::plan::FeaturePlanner;
 use crate::features::schema::FeatureColumn;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::time_zone::{ZONE, validate_zone};
-use crate::features::types::FeatureType;
 
 const PARTS: &[&str] = &["year", "month", "day", "hour", "minute", "day_of_week", "day_of_year", "is_weekend", "week", "quarter"];
 

@@ -2,8 +2,9 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{POSITIVE_FRACTION, ParameterDefault, ParameterRange, define_parameter};
-use sheaf_learn::user_code::{FileBundle, PythonEnvironment};
+use sheaf_model_spec::parameter::{POSITIVE_FRACTION, ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::plan::FeaturePlanner;
 use crate::features::pretrained::{
@@ -14,7 +15,6 @@ use crate::features::schema::FeatureColumn;
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
 };
-use crate::features::types::FeatureType;
 
 const PER_CHANNEL: ParameterRange = ParameterRange::Other(
     "three numbers, for red, green and blue",

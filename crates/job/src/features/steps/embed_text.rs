@@ -1,8 +1,8 @@
 //! The `embed_text` step: sentence embeddings from a pretrained ONNX model, as sentence-transformers computes them.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterRange, define_parameter};
-use sheaf_learn::user_code::{FileBundle, PythonEnvironment};
+use sheaf_model_spec::parameter::{ParameterRange, define_parameter};
+use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment};
 
 use crate::features::plan::FeaturePlanner;
 use crate::features::pretrained::{

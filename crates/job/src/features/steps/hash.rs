@@ -5,7 +5,8 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sheaf_learn::parameter::{NAME, ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{NAME, ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{FeatureOp, HashOp};
 use crate::features::plan::FeaturePlanner;
@@ -13,7 +14,6 @@ use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
 };
-use crate::features::types::FeatureType;
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "hash",

@@ -3,7 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::{FeatureType, canonical_float};
 
 use crate::features::op::{FeatureOp, FillOp};
 use crate::features::plan::FeaturePlanner;
@@ -12,7 +13,6 @@ use crate::features::statistics::{DistinctValueCounts, FeatureFitError, FeatureS
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
 };
-use crate::features::types::{FeatureType, canonical_float};
 
 /// Maximum number of distinct values per column for the `most_frequent` strategy.
 const MAX_DISTINCT_VALUES: u64 = 1_000_000;

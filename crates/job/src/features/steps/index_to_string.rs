@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{FeatureOp, SqlColumn};
 use crate::features::plan::FeaturePlanner;
@@ -12,7 +13,6 @@ use crate::features::schema::FeatureColumnKind;
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
 };
-use crate::features::types::FeatureType;
 
 /// Maximum number of categories. Each is a branch of a SQL expression, whose size is limited.
 const MAX_CATEGORIES: usize = 1_000;

@@ -2,7 +2,7 @@
 //! `PolynomialFeatures(interaction_only=True)`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::polynomial;
 use crate::features::plan::FeaturePlanner;

@@ -2,7 +2,7 @@
 //! `MultiLabelBinarizer`. It is a binary bag of words whose tokens are the elements.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::count_words::plan_vocabulary;
 use crate::features::plan::FeaturePlanner;

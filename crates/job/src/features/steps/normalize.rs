@@ -1,13 +1,13 @@
 //! The `normalize` step: scales each row to unit norm, like `Normalizer` in scikit-learn and Spark.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{FeatureOp, NormalizeOp, VectorNorm};
 use crate::features::plan::FeaturePlanner;
 use crate::features::schema::FeatureColumnKind;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
-use crate::features::types::FeatureType;
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "normalize",

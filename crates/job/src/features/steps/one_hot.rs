@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use crate::features::op::{FeatureOp, OneHotOp, UnknownCategoryPolicy};
 use crate::features::plan::FeaturePlanner;

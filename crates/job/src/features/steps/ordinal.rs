@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::{FeatureType, canonical_float};
 
 use super::one_hot::MAX_CATEGORIES;
 use crate::features::op::{CategoryLookupOp, FeatureOp};
@@ -14,7 +15,6 @@ use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
 };
-use crate::features::types::{FeatureType, canonical_float};
 
 const CATEGORY_ORDER: ParameterRange = ParameterRange::Other(
     "a list of categories, or frequency",

@@ -1,15 +1,15 @@
 //! The `pca` step: principal component analysis, like scikit-learn's `PCA`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{NAME, ParameterDefault, ParameterRange, define_parameter};
-use sheaf_learn::statistics::covariance::MAX_COVARIANCE_COLUMNS;
+use sheaf_model_spec::parameter::{NAME, ParameterDefault, ParameterRange, define_parameter};
+use sheaf_statistics::covariance::MAX_COVARIANCE_COLUMNS;
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{FeatureOp, ProjectionOp};
 use crate::features::plan::FeaturePlanner;
 use crate::features::schema::FeatureColumn;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
-use crate::features::types::FeatureType;
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "pca",

@@ -2,13 +2,13 @@
 //! `PolynomialFeatures(include_bias=False)`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{FeatureOp, ProductOp};
 use crate::features::plan::FeaturePlanner;
 use crate::features::schema::FeatureColumn;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
-use crate::features::types::FeatureType;
 
 /// Maximum number of output columns per step.
 const MAX_PRODUCTS: usize = 20_000;

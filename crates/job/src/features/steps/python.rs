@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use sheaf_learn::user_code::PythonEnvironment;
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::user_code::PythonEnvironment;
+use sheaf_table_spec::feature_type::FeatureType;
 
 use super::sql::put_output_column;
 use crate::features::op::FeatureOp;
@@ -15,7 +16,6 @@ use crate::features::schema::FeatureColumn;
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
 };
-use crate::features::types::FeatureType;
 
 /// The `returns` parameter. It is stored as a list of pairs, because the order of the columns matters.
 pub const RETURNS: ParameterSpec = define_parameter(

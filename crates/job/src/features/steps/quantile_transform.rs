@@ -2,14 +2,14 @@
 //! `QuantileTransformer`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{FeatureOp, QuantileTransformOp};
 use crate::features::plan::FeaturePlanner;
 use crate::features::schema::FeatureColumnKind;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
-use crate::features::types::FeatureType;
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "quantile_transform",

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use serde::Deserialize;
+use sheaf_errors::JobError;
 
-use crate::JobError;
 use crate::features::op::FeatureOp;
 use crate::features::plan::FeaturePlanner;
 use crate::features::step::{StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments};

@@ -3,9 +3,10 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{
+use sheaf_model_spec::parameter::{
     NON_NEGATIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
 };
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::plan::FeaturePlanner;
 use crate::features::schema::FeatureColumn;
@@ -15,7 +16,6 @@ use crate::features::step::{
     plan_arguments,
 };
 use crate::features::supervised::TargetType;
-use crate::features::types::FeatureType;
 
 /// Maximum number of categories per column.
 const MAX_CATEGORIES: u64 = 10_000;

@@ -2,7 +2,7 @@
 //! dense columns.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use crate::features::op::FeatureOp;
 use crate::features::plan::FeaturePlanner;

@@ -2,13 +2,13 @@
 //! ones. It may read role columns, except for the target.
 
 use serde::Deserialize;
+use sheaf_errors::{ErrorKind, JobError};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{FeatureOp, SqlColumn};
 use crate::features::plan::FeaturePlanner;
 use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::step::{StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments};
-use crate::features::types::FeatureType;
-use crate::{ErrorKind, JobError};
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "sql",

@@ -1,7 +1,7 @@
 //! The `standardize` step: scales to mean 0 and standard deviation 1, like scikit-learn's `StandardScaler`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use crate::features::plan::FeaturePlanner;
 use crate::features::scaling;

@@ -5,8 +5,10 @@
 
 use serde::Deserialize;
 use serde_json::json;
-use sheaf_learn::parameter::{NAME, NON_NEGATIVE, ParameterDefault, ParameterRange, define_parameter};
-use sheaf_learn::statistics::category_targets::{ColumnTargets, MomentsByFold, WeightedMoments};
+use sheaf_model_spec::parameter::{NAME, NON_NEGATIVE, ParameterDefault, ParameterRange, define_parameter};
+use sheaf_numeric::moments::WeightedMoments;
+use sheaf_statistics::category_targets::{ColumnTargets, MomentsByFold};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use super::one_hot::MAX_CATEGORIES;
 use crate::SplitSpec;
@@ -16,7 +18,6 @@ use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::supervised::TargetType;
-use crate::features::types::FeatureType;
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "target_encode",

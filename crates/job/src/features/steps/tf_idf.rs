@@ -1,8 +1,8 @@
 //! The `tf_idf` step: term frequency times inverse document frequency, like scikit-learn's `TfidfVectorizer`.
 
 use serde::Deserialize;
-use sheaf_learn::math;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_numeric::math;
 
 use super::count_words::{MAX_SHARE, MAX_TERMS, MIN_TEXTS, plan_vocabulary};
 use crate::features::plan::FeaturePlanner;

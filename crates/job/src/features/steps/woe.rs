@@ -2,9 +2,9 @@
 //! all positives / its fraction of all negatives).
 
 use serde::Deserialize;
-use sheaf_learn::math;
-use sheaf_learn::parameter::{NAME, NON_NEGATIVE, ParameterDefault, ParameterRange, define_parameter};
-use sheaf_learn::statistics::category_targets::WeightedMoments;
+use sheaf_model_spec::parameter::{NAME, NON_NEGATIVE, ParameterDefault, ParameterRange, define_parameter};
+use sheaf_numeric::math;
+use sheaf_numeric::moments::WeightedMoments;
 
 use super::target_encode;
 use crate::features::plan::FeaturePlanner;

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{FRACTION, POSITIVE_FRACTION, ParameterDefault, ParameterRange, define_parameter};
-use sheaf_learn::statistics::word_vectors::{MAX_VECTOR_COMPONENTS, MAX_VOCABULARY_WORDS, Word2VecParams};
+use sheaf_model_spec::parameter::{FRACTION, POSITIVE_FRACTION, ParameterDefault, ParameterRange, define_parameter};
+use sheaf_statistics::word_vectors::{MAX_VECTOR_COMPONENTS, MAX_VOCABULARY_WORDS, Word2VecParams};
+use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{EmbeddingOp, FeatureOp};
 use crate::features::plan::FeaturePlanner;
@@ -13,7 +14,6 @@ use crate::features::schema::FeatureColumn;
 use crate::features::statistics::{FeatureFitError, FeatureStatistic, StepStatistics};
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::tokenization::{LOWERCASE, OneOrMany, PATTERN, STOP_WORDS, build_analyzer_config, select_text_columns};
-use crate::features::types::FeatureType;
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "word2vec",

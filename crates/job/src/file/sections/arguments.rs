@@ -1,7 +1,7 @@
 //! Table-driven parsing of the arguments of feature steps and checks. Also generates their JSON Schema.
 
 use serde_json::{Value, json};
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec, schema_properties};
+use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, schema_properties};
 
 use crate::features::python::RETURNS;
 use crate::features::step::ParsedArguments;

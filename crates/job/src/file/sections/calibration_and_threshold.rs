@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use sheaf_learn::decision::calibration::CalibrationMethod;
 use sheaf_learn::decision::threshold::ThresholdCriterion;
 use sheaf_learn::metrics;
-use sheaf_learn::task::PredictionTask;
+use sheaf_model_spec::task::PredictionTask;
 
 use super::evaluate::read_metric_name;
 use crate::file::reader::{JobFileReader, MapGrammar};

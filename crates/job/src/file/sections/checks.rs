@@ -6,7 +6,7 @@
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
-use sheaf_learn::parameter::ParameterDefault;
+use sheaf_model_spec::parameter::ParameterDefault;
 
 use super::arguments::{ArgumentOwner, arguments_schema, read_arguments};
 use crate::checks::{CheckDefinition, KINDS, find_check, no_look_ahead};

@@ -2,9 +2,8 @@
 //! result of the job's `prepare` query).
 
 use serde_json::{Value, json};
-use sheaf_learn::target_transform::TargetTransform;
-
-use crate::ColumnRoles;
+use sheaf_numeric::target_transform::TargetTransform;
+use sheaf_table_spec::ColumnRoles;
 
 use super::columns_schema;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar};

@@ -1,8 +1,8 @@
 //! Parser for `tables.NAME.csv`: the dialect of a delimited text file.
 
 use serde_json::{Value, json};
+use sheaf_table_spec::{CsvOptions, DateOrder};
 
-use crate::csv::{CsvOptions, DateOrder};
 use crate::file::key_aliases::DECIMAL_POINT_COLUMNS;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar};
 use crate::file::yaml::{YamlNode, YamlValue, shorten};

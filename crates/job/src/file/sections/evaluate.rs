@@ -8,11 +8,10 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use sheaf_learn::metrics::{self, MetricDefinition};
 use sheaf_learn::registry::RegistryEntry;
-use sheaf_learn::task::PredictionTask;
+use sheaf_model_spec::task::PredictionTask;
 
 use super::{calibration_and_threshold, metric_thresholds, model_analysis};
 use crate::EvaluateSpec;
-
 use crate::file::key_aliases::EVALUATED_SPLITS;
 use crate::file::reader::{JobFileReader, MapGrammar, join};
 use crate::file::suggest::did_you_mean;

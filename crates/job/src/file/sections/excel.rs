@@ -1,10 +1,10 @@
 //! Parser for `tables.NAME.excel`: the sheet of a workbook, and the position of the table in it.
 
 use serde_json::{Value, json};
+use sheaf_table_spec::{ExcelOptions, TableFormat, TableSpec};
 
 use crate::file::reader::{JobFileReader, MapGrammar};
 use crate::file::yaml::YamlNode;
-use crate::{ExcelOptions, TableFormat, TableSpec};
 
 /// The number of rows in a sheet.
 const MAX_SKIP: u32 = 1 << 20;

@@ -1,17 +1,18 @@
 //! Parser for the `point_in_time` section: point-in-time features computed from event tables.
 //!
 //! The section becomes a view named `history` that follows all tables, so planning, training and scoring treat it like
-//! any other view. `history` is also the deprecated name of the section. See [`crate::history`].
+//! any other view. `history` is also the deprecated name of the section. See [`sheaf_table_spec::history`].
 
 use serde_json::{Value, json};
+use sheaf_table_spec::TableSpec;
+use sheaf_table_spec::history::{EventFeature, EventSource, HistorySpec, LookbackWindow, NAME, TimedTable};
+use sheaf_table_spec::time_zone::TimeZoneSpec;
 
-use crate::TableSpec;
-use crate::features::time_zone::{TimeZoneSpec, suggest_zone};
+use crate::features::time_zone::suggest_zone;
 use crate::file::SourceSpan;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
-use crate::history::{EventFeature, EventSource, HistorySpec, LookbackWindow, NAME, TimedTable};
 
 /// The key that names the table to compute features for.
 const ROWS: &str = "rows";

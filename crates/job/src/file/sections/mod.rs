@@ -23,15 +23,15 @@ pub mod train;
 pub mod tune;
 
 use serde_json::{Value, json};
-use sheaf_learn::parameter::ParameterRange;
 use sheaf_learn::registry;
-
-use crate::{FOLDS, Job, SplitSpec, SqlDialect, TimeSplit};
+use sheaf_model_spec::parameter::ParameterRange;
+use sheaf_table_spec::SqlDialect;
 
 use super::key_aliases::POINT_IN_TIME;
 use super::params;
 use super::reader::{JobFileReader, MapFields, MapGrammar};
 use super::yaml::YamlNode;
+use crate::{FOLDS, Job, SplitSpec, TimeSplit};
 
 /// The hint for a key that names a command-line flag.
 const CLI_FLAG_HINT: &str = "this is a command-line flag, not a job file key: see `sheaf run --help`";

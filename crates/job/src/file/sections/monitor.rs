@@ -1,8 +1,8 @@
 //! Parser for the `monitor` section: thresholds on drift, predictions, fairness and quality of a model in production.
 
 use serde_json::{Value, json};
-use sheaf_learn::drift::{self, DRIFT_METRICS};
 use sheaf_learn::metrics::fairness::{self, FAIRNESS_METRICS};
+use sheaf_statistics::drift::{self, DRIFT_METRICS};
 
 use super::{columns_schema, evaluate, metric_thresholds};
 use crate::file::reader::{JobFileReader, MapGrammar};

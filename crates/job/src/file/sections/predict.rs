@@ -4,18 +4,18 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use sheaf_learn::recommender::MatrixSide;
 use sheaf_learn::recommender::top_k::MAX_TOP;
-
-use crate::{
-    ContributionOutput, Job, MAX_CONTRIBUTIONS, PredictSection, PredictionDetails, RecommenderOperation, RecommenderQuery,
-    TableFormat, WriteMode, WriteSpec,
-};
+use sheaf_model_spec::matrix_side::MatrixSide;
+use sheaf_table_spec::{TableFormat, WriteMode};
 
 use super::tables;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlNode, YamlScalar, shorten};
+use crate::{
+    ContributionOutput, Job, MAX_CONTRIBUTIONS, PredictSection, PredictionDetails, RecommenderOperation, RecommenderQuery,
+    WriteSpec,
+};
 
 const PREDICT: MapGrammar = MapGrammar {
     description: "`predict`",

@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use sheaf_learn::user_code::{ComputeDevice, PythonEnvironment};
+use sheaf_model_spec::user_code::{ComputeDevice, PythonEnvironment};
+use sheaf_table_spec::TableSpec;
+use sheaf_table_spec::duration::JobDuration;
+use sheaf_table_spec::python::{DEFAULT_MAX_GROUP_ROWS, PythonCall, PythonTable};
 
 use super::tables::{read_type_name, validate_sql_name};
-use crate::duration::JobDuration;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, is_url, join};
 use crate::file::yaml::{YamlNode, YamlScalar, shorten};
-use crate::python::{DEFAULT_MAX_GROUP_ROWS, PythonCall, PythonSection, PythonTable, is_object_reference};
+use crate::python::{PythonSection, is_object_reference};
 use crate::python_pinning::PRETRAINED_KEY;
-use crate::{Job, PINNED_KEYS, TableSpec, TrainSpec};
+use crate::{Job, PINNED_KEYS, TrainSpec};
 
 /// The types that a function can return.
 const RETURN_TYPES: &[&str] = &["int64", "int32", "float64", "float32", "utf8", "bool", "date", "timestamp", "binary", "vector"];

@@ -2,9 +2,9 @@
 //! list of choices or a range.
 
 use serde_json::{Value, json};
-use sheaf_learn::parameter::{ParameterRange, ParameterSpec};
 use sheaf_learn::registry::{self, ParameterLookup};
 use sheaf_learn::search::{SearchDimension, SearchDomain, SearchInterval};
+use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec};
 
 use super::{arguments, steps, train};
 use crate::features::step::StepSyntax;

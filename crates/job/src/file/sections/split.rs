@@ -4,14 +4,14 @@
 //! key is absent.
 
 use serde_json::{Value, json};
-
-use crate::duration::JobDuration;
-use crate::{ColumnRoles, Job, PeriodStart, SplitSpec, Stratification, TableSpec, TimeSplit};
+use sheaf_table_spec::duration::JobDuration;
+use sheaf_table_spec::{ColumnRoles, TableSpec};
 
 use crate::file::params;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlNode, YamlScalar, YamlValue, shorten};
+use crate::{Job, PeriodStart, SplitSpec, Stratification, TimeSplit};
 
 /// The valid values of `split.by`.
 const SPLIT_KINDS: &[&str] = &["random", "stratified", "group", "time", "column", "tables"];

@@ -1,10 +1,9 @@
 //! Parser for the `tables` section. A table is a path, a map with a path and options, a SQL view, or a Python table.
 
 use serde_json::{Value, json};
+use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::{csv, excel, python};
-use crate::{TableFormat, TableSpec};
-
 use crate::file::SourceSpan;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::suggest::did_you_mean;

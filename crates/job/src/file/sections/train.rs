@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use sheaf_learn::algorithm::LearnError;
-use sheaf_learn::parameter::{ParameterSpec, schema_properties};
+use sheaf_errors::LearnError;
 use sheaf_learn::registry::{self, LearnerLookup, ParameterLookup, RegistryEntry};
-
-use crate::{ColumnRoles, LearnerSteps, TrainSpec};
+use sheaf_model_spec::parameter::{ParameterSpec, schema_properties};
+use sheaf_table_spec::ColumnRoles;
 
 use super::columns;
 use crate::file::SourceSpan;
 use crate::file::reader::{JobFileReader, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
+use crate::{LearnerSteps, TrainSpec};
 
 /// Returns the names of all trainable algorithms.
 fn algorithms() -> Vec<&'static str> {

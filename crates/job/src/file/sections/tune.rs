@@ -4,19 +4,19 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use sheaf_errors::JobError;
 use sheaf_learn::algorithms::auto;
 use sheaf_learn::metrics::{self, MetricDefinition};
 use sheaf_learn::registry::{self, LearnerLookup};
 use sheaf_learn::search::{SearchDomain, SearchMethod};
-use sheaf_learn::task::PredictionTask;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_table_spec::duration::JobDuration;
 
 use super::{evaluate, search_space};
-use crate::duration::JobDuration;
-use crate::file::overrides;
-use crate::file::params;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar};
 use crate::file::yaml::{YamlNode, YamlValue};
-use crate::{Job, JobError, MAX_TRIALS, SplitSpec, TrainSpec, TuneSpec};
+use crate::file::{overrides, params};
+use crate::{Job, MAX_TRIALS, SplitSpec, TrainSpec, TuneSpec};
 
 const METHODS: [(&str, SearchMethod); 4] = [
     ("grid", SearchMethod::Grid),

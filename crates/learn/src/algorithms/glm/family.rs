@@ -3,12 +3,11 @@
 //! Source: McCullagh and Nelder (1989), "Generalized Linear Models", chapter 2.
 
 use serde::{Deserialize, Serialize};
-
-use crate::distributions::{normal_cdf, normal_quantile};
-use crate::kernels::simd::SimdKernel;
-use crate::kernels::{CHUNK, RowTargets, SimdLevel, SimdVector};
-use crate::math::{exp, expm1, ln, log1p};
-use crate::trees::objective::LinkFunction;
+use sheaf_learn_core::kernels::{CHUNK, RowTargets};
+use sheaf_numeric::distributions::{normal_cdf, normal_quantile};
+use sheaf_numeric::math::{exp, expm1, ln, log1p};
+use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
+use sheaf_trees::objective::LinkFunction;
 
 /// The distribution of the target.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]

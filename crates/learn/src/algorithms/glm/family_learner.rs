@@ -3,21 +3,25 @@
 //! The loss is half of the mean deviance. Standardization, penalties and optimizers are those of [`GlmLearner`].
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric};
+use sheaf_learn_core::kernels::weighted_gram::weighted_gram;
+use sheaf_learn_core::kernels::{self, AffineTransform, DesignMatrix, DesignStatistics, GlmLoss, LinearPredictor, RowTargets};
+use sheaf_learn_core::program::elementwise::ElementwisePartial;
+use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
+use sheaf_learn_core::scaling::{FeatureScaling, numeric_feature_mask};
+use sheaf_learn_core::shard::{DataSplit, EncodedShard, FeatureKind};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::math::{exp, ln};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::family::{GlmFamily, GlmLikelihood, GlmLink, RowTerms, sum_pairwise};
 use super::negative_binomial::{MAX_THETA, sum_theta_derivatives, update_theta};
 use super::{FittedLinear, GlmLearner, GlmOptimizer, GlmState, initialized_state, read_rows};
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, ProgressMetric};
 use crate::algorithms::linear_messages::{GlmPartial, GlmStepInput};
-use crate::kernels::weighted_gram::weighted_gram;
-use crate::kernels::{self, AffineTransform, DesignMatrix, DesignStatistics, GlmLoss, LinearPredictor, RowTargets, SimdLevel};
-use crate::math::{exp, ln};
-use crate::model::{Model, PredictionTask};
+use crate::model::Model;
 use crate::optimizer::{NewtonOptimizer, OptimizerStatus};
-use crate::program::elementwise::ElementwisePartial;
-use crate::program::reduce_scatter::ErasedReduceScatter;
-use crate::scaling::{FeatureScaling, numeric_feature_mask};
-use crate::shard::{DataSplit, EncodedShard, FeatureKind};
 
 /// The maximum number of estimates of the negative binomial's θ.
 const MAX_THETA_STEPS: u32 = 100;

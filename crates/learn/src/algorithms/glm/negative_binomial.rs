@@ -3,7 +3,7 @@
 //! The steps alternate with fits of the coefficients, as in `glm.nb` of R's MASS package. The two are nearly
 //! independent, so few alternations are needed.
 
-use crate::math::{exp, ln, log1p};
+use sheaf_numeric::math::{exp, ln, log1p};
 
 /// The largest estimate. The distribution is then practically Poisson.
 pub(super) const MAX_THETA: f64 = 1e6;

@@ -13,21 +13,23 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
+use sheaf_learn_core::kernels::{AffineTransform, GlmLoss, logistic_f32, statistics};
+use sheaf_learn_core::program::shared_scan::{ScanMember, SharedScan};
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::scaling::{ClassWeight, FeatureScaling, numeric_feature_mask};
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::linalg::SymmetricMatrix;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::{FittedLinear, GlmLearner, GlmOptimizer, GlmSolver, GlmState, initialized_state};
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError};
 use crate::algorithms::linear_messages::{GlmPartial, GlmStepInput};
 use crate::algorithms::{linear_regression, logistic_regression};
-use crate::kernels::{AffineTransform, GlmLoss, SimdLevel, logistic_f32, statistics};
-use crate::linalg::SymmetricMatrix;
 use crate::optimizer::quadratic::detect_dependent_columns;
 use crate::optimizer::{NewtonOptimizer, OptimizerStatus, dot, norm};
-use crate::program::shared_scan::{ScanMember, SharedScan};
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry_entry::RegistryEntry;
-use crate::scaling::{ClassWeight, FeatureScaling, numeric_feature_mask};
-use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
 
 /// The program's name in the registry.
 pub const NAME: &str = "penalties";
@@ -92,7 +94,7 @@ struct PathParams {
 /// # Errors
 /// Returns an error if the parameters are invalid or differ in more than the penalties.
 pub fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let PathParams { algorithm, each: model_params } = crate::statistics::parse_params(spec)?;
+    let PathParams { algorithm, each: model_params } = sheaf_statistics::parse_params(spec)?;
     let common_params = model_params.first().and_then(|params| shared_parameters(&algorithm, params));
     let differ_only_in_penalties =
         common_params.is_some() && model_params.iter().all(|params| shared_parameters(&algorithm, params) == common_params);
@@ -296,7 +298,7 @@ impl RegularizationPath {
             &requests,
         );
         // The kernel works on scaled features. A gradient-only partial holds sums over the unscaled ones.
-        let to_partial = |crate::kernels::SecondOrder { loss, gradient, hessian }| {
+        let to_partial = |sheaf_learn_core::kernels::SecondOrder { loss, gradient, hessian }| {
             if !hessian.is_empty() {
                 return GlmPartial::SecondOrder { loss, gradient, hessian };
             }

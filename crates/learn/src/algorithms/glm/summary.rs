@@ -4,24 +4,27 @@
 //! offset, further passes over the target alone fit the null model. A job runs this once, for its final model.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
+use sheaf_learn_core::kernels::weighted_gram::weighted_gram;
+use sheaf_learn_core::kernels::{self, AffineTransform, GlmLoss, LinearPredictor, RowTargets};
+use sheaf_learn_core::program::elementwise::ElementwisePartial;
+use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::scaling::{FeatureScaling, numeric_feature_mask};
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_model_spec::parameter_reader::ParameterReader;
+use sheaf_numeric::distributions::ln_gamma;
+use sheaf_numeric::math::{ln, log1p};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::family::{GlmFamily, GlmLikelihood, GlmLink, RowTerms, relative_entropy, sum_pairwise};
 use super::family_learner::sum_second_order;
 use super::summary_table::{RegressionSummary, tabulate};
 use super::{GlmLearner, estimate_sum_bytes, read_rows};
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::algorithms::linear_messages::LinearFunction;
 use crate::algorithms::linear_regression::is_too_wide;
-use crate::distributions::ln_gamma;
-use crate::kernels::weighted_gram::weighted_gram;
-use crate::kernels::{self, AffineTransform, GlmLoss, LinearPredictor, RowTargets, SimdLevel};
-use crate::math::{ln, log1p};
-use crate::parameter_reader::ParameterReader;
-use crate::program::elementwise::ElementwisePartial;
-use crate::program::reduce_scatter::ErasedReduceScatter;
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use crate::scaling::{FeatureScaling, numeric_feature_mask};
-use crate::shard::{DataSplit, EncodedSchema, EncodedShard, FeatureKind};
 
 /// The program's name in the registry.
 pub const NAME: &str = "regression_summary";
@@ -261,7 +264,7 @@ impl ElementwisePartial for SummaryPasses {
 
 /// Builds the program from a [`SummaryRequest`].
 pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let request: SummaryRequest = crate::statistics::parse_params(spec)?;
+    let request: SummaryRequest = sheaf_statistics::parse_params(spec)?;
     if request.point.len() != spec.schema.width() + 1 {
         return Err(LearnError::param(NAME, "the fit does not match the features"));
     }

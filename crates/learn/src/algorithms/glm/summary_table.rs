@@ -4,16 +4,16 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_core::scaling::numeric_feature_mask;
+use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_numeric::distributions::{ln_gamma, normal_cdf, t_two_sided_p_value};
+use sheaf_numeric::linalg::{CholeskyFactorization, SymmetricMatrix};
+use sheaf_numeric::math::ln;
 
 use super::family::{GlmFamily, GlmLink};
 use super::format_name_list;
 use super::summary::{SummaryRequest, SummarySums};
-use crate::distributions::{ln_gamma, normal_cdf, t_two_sided_p_value};
-use crate::linalg::{CholeskyFactorization, SymmetricMatrix};
-use crate::math::ln;
 use crate::optimizer::dot;
-use crate::scaling::numeric_feature_mask;
-use crate::shard::EncodedSchema;
 
 const INTERCEPT_NAME: &str = "(intercept)";
 /// One minus the level of the confidence intervals.

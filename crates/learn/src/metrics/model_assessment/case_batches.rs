@@ -7,17 +7,19 @@
 use std::any::Any;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
+use sheaf_learn_core::model_kind::ModelScorer;
+use sheaf_learn_core::program::reduce_scatter::{ErasedReduceScatter, ShuffleCapacity};
+use sheaf_learn_core::shard::EncodedShard;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_statistics::{SortedRuns, merge_runs};
 
 use super::cases::{AssessmentCase, CaseBuilder, MAX_SLICES, SharedCaseCache};
 use super::{AssessmentResult, CaseMetrics, SliceValues};
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::metrics::formula::TermTotal;
 use crate::metrics::program::MetricsEvaluator;
 use crate::metrics::{DEFAULT_PER_PASS, MetricsOutput};
-use crate::model_kind::ModelScorer;
-use crate::program::reduce_scatter::{ErasedReduceScatter, ShuffleCapacity};
-use crate::shard::EncodedShard;
-use crate::statistics::{SortedRuns, merge_runs};
 
 /// The maximum number of cases in a batch, regardless of their size.
 const MAX_CASES_PER_BATCH: usize = 256;

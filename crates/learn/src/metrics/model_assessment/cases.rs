@@ -6,16 +6,19 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_learn_core::model_kind::ModelScorer;
+use sheaf_learn_core::query_group::query_ranges;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::philox::RandomStream;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::{AssessmentSpec, NAME, SliceValues};
-use crate::algorithm::LearnError;
 use crate::explain::sample::RowSample;
-use crate::kernels::{DesignMatrix, SimdLevel};
 use crate::metrics::formula::TermTotal;
-use crate::model::{Model, ModelScorer, PredictionTask};
-use crate::philox::RandomStream;
-use crate::query_group::query_ranges;
-use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard};
+use crate::model::Model;
 
 /// The maximum number of slices of one column or combination of columns.
 pub const MAX_SLICES: usize = 2_000;

@@ -12,9 +12,12 @@ mod reduce_scatter;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-
-pub use cases::MAX_SLICES;
-pub(super) use cases::sample_poisson;
+use sheaf_errors::LearnError;
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
+use sheaf_statistics::SinglePassAlgorithm;
 
 use self::case_batches::CaseBatchEvaluator;
 use self::cases::CaseBuilder;
@@ -25,13 +28,10 @@ use super::perplexity::PerplexityPass;
 use super::program::{DEFAULT_PER_PASS, MetricsEvaluator, query_evaluator};
 use super::registry::MetricDefinition;
 use super::scoring::EvaluationScorer;
-use crate::algorithm::LearnError;
 use crate::explain::sample::RowSample;
-use crate::kernels::SimdLevel;
-use crate::model::{Model, PredictionTask};
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use crate::shard::{DataSplit, EncodedSchema};
-use crate::statistics::SinglePassAlgorithm;
+use crate::model::Model;
+pub use cases::MAX_SLICES;
+pub(super) use cases::sample_poisson;
 
 /// The name of this program in the program registry.
 pub const NAME: &str = "assess";
@@ -148,7 +148,7 @@ impl AssessmentResult {
 /// # Errors
 /// Returns an error if the parameters are inconsistent with each other or with the schema.
 pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let assessment: AssessmentSpec = crate::statistics::parse_params(spec)?;
+    let assessment: AssessmentSpec = sheaf_statistics::parse_params(spec)?;
     let features = spec.schema.features.iter().take(assessment.feature_count).cloned().collect();
     let schema = EncodedSchema { features, classes: spec.schema.classes.clone() };
     assessment.models.iter().try_for_each(|model| model.check(&schema))?;

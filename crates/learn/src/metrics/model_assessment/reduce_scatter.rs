@@ -4,12 +4,14 @@
 //! coordinator receives only the reduced results. This implementation combines the sorting steps of all cases (models,
 //! slices, replicates and shuffles) in the current batch, so that they run in the same steps.
 
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+use sheaf_learn_core::program::reduce_scatter::{ExchangeResources, ReduceScatter};
+
 use super::case_batches::{CaseBatchEvaluator, CaseBatchPartial};
-use crate::algorithm::{AlgorithmProgress, LearnError};
 use crate::metrics::exact_ranking::{RankRequest, RankResults, create_mismatch_error};
 use crate::metrics::program::MetricsEvaluator;
 use crate::metrics::reduce_scatter::{RankPlan, RankRouting, group_results, plan_owners, reduce_evaluations};
-use crate::program::reduce_scatter::{ExchangeResources, ReduceScatter};
 
 impl ReduceScatter for CaseBatchEvaluator<MetricsEvaluator> {
     type Routing = RankRouting;

@@ -1,6 +1,6 @@
 //! Distributed evaluation of top-k recommendations.
 //!
-//! One [block shuffle](crate::program::block_shuffle) groups the held-out rows by user. Each block computes the
+//! One [block shuffle](sheaf_learn_core::program::block_shuffle) groups the held-out rows by user. Each block computes the
 //! recommendations of its users once, and adds their metrics to every *case* that is requested: a data split, a slice or
 //! a bootstrap replicate. The bootstrap resamples users.
 
@@ -9,25 +9,27 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::blob::SharedBlobStore;
+use sheaf_learn_core::model_kind::ModelKind;
+use sheaf_learn_core::program::block_shuffle::{BlockAlgorithm, BlockShuffle, MessageSender, ShuffleRound};
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, encode};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard};
+use sheaf_model_spec::matrix_side::MatrixSide::{Items, Users};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::philox::RandomStream;
+use sheaf_numeric::reproducible::ExactSums;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::TopKFormula;
-use crate::algorithm::{LearnError, MergeablePartial};
-use crate::blob::SharedBlobStore;
 use crate::metrics::model_assessment::{AssessmentResult, AssessmentSpec, CaseMetrics, MAX_SLICES, SliceValues, sample_poisson};
 use crate::metrics::registry::MetricComputation;
 use crate::metrics::scoring::SplitSelection;
 use crate::metrics::{MetricDefinition, MetricsOutput};
-use crate::model::{Model, ModelKind};
-use crate::philox::RandomStream;
-use crate::program::block_shuffle::{BlockAlgorithm, BlockShuffle, MessageSender, ShuffleRound};
-use crate::program::{DistributedProgram, ErasedAlgorithm, encode};
-use crate::recommender::MatrixSide::{Items, Users};
+use crate::model::Model;
 use crate::recommender::keys::{KeyColumn, find_block, hash_key};
 use crate::recommender::model::FactorModel;
 use crate::recommender::top_k::{RankedIds, TopKSearch};
-use crate::reproducible::ExactSums;
-use crate::shard::{DataSplit, EncodedColumn, EncodedShard};
 
 const ROWS_PER_BLOCK: u64 = 1 << 15;
 const MAX_BLOCKS: u64 = 1_024;

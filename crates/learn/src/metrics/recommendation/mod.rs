@@ -5,9 +5,10 @@
 
 pub(super) mod evaluator;
 
+use sheaf_model_spec::task::PredictionTask::Recommendation;
+use sheaf_numeric::math::ln;
+
 use super::registry::{MetricComputation, MetricDefinition};
-use crate::math::ln;
-use crate::task::PredictionTask::Recommendation;
 
 /// Computes a user's metric from the 1-based ranks of the relevant items in the top k, the number of all relevant items,
 /// and k.

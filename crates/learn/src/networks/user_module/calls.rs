@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use sheaf_errors::{LearnError, UserCodeError};
+use sheaf_learn_core::blob::{encode_f32, encode_u32};
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard, FeatureKind, NULL};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment, RawColumn, UserCodeReply, UserCodeRequest, UserCodeRunner};
 
-use crate::algorithm::LearnError;
-use crate::blob::{encode_f32, encode_u32};
 use crate::networks::inputs::{InputScales, NetworkInputs};
 use crate::networks::loss::TrainingTarget;
-use crate::shard::{EncodedSchema, EncodedShard, FeatureKind, NULL};
-use crate::task::PredictionTask;
-use crate::user_code::{FileBundle, PythonEnvironment, RawColumn, UserCodeError, UserCodeReply, UserCodeRequest, UserCodeRunner};
 
 /// The number of blocks in one call that evaluates or scores rows. It keeps a call well within its time limit.
 pub const BLOCKS_PER_CALL: usize = 16;

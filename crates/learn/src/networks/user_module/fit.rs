@@ -3,21 +3,25 @@
 
 use std::sync::{Arc, OnceLock};
 
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric};
+use sheaf_learn_core::blob::{SharedBlobStore, missing_store_error};
+use sheaf_learn_core::fit_result::{FitResult, TaggedModel};
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_learn_core::program::decode;
+use sheaf_learn_core::program::reduce_scatter::{
+    ErasedReduceScatter, ExchangePlan, ExchangeResources, ReduceScatter, repeat_task,
+};
+use sheaf_learn_core::shard::{EncodedFeature, EncodedShard, FeatureKind};
+
 use super::calls::{ModuleCaller, ModuleDefinition, read_schema_scales};
 use super::messages::{ModuleLayout, ModulePartial, ModulePlan, ModuleRequest, ModuleStepInput};
 use super::model::ModuleModel;
 use super::partials::ShardStep;
 use super::progress::ModuleProgress;
-use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, ProgressMetric};
-use crate::blob::{SharedBlobStore, missing_store_error};
-use crate::fit_result::{FitResult, TaggedModel};
-use crate::kernels::DesignMatrix;
 use crate::networks::messages::MlpPartial;
 use crate::networks::settings::{MlpTrainingPlan, TrainingSettings};
 use crate::networks::shard_state::MlpShardState;
-use crate::program::decode;
-use crate::program::reduce_scatter::{ErasedReduceScatter, ExchangePlan, ExchangeResources, ReduceScatter, repeat_task};
-use crate::shard::{EncodedFeature, EncodedShard, FeatureKind};
 
 /// The learner that trains the user's own module.
 pub struct ModuleLearner {

@@ -1,9 +1,8 @@
 //! Vectors of little-endian `f32` values, which pass between subprocesses and the network without being converted.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::blob::{as_words, decode_f32};
-use crate::program::reduce_scatter::slice_evenly;
+use sheaf_learn_core::blob::{as_words, decode_f32};
+use sheaf_learn_core::program::reduce_scatter::slice_evenly;
 
 /// The bytes of a vector. In a sum, an empty vector stands for a missing term.
 #[derive(Debug, Default)]

@@ -1,16 +1,16 @@
 //! The step inputs, broadcast variables and partial results of module training.
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_core::shard::DataSplit;
+use sheaf_numeric::partial::MergeablePartial;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::float_bytes::FloatBytes;
 use super::tensors::{ModuleSums, ModuleTensors};
-use crate::algorithm::MergeablePartial;
 use crate::networks::messages::MlpPartial;
 use crate::networks::outer_optimizer::InnerScaling;
 use crate::networks::replicas::ReplicaSlice;
 use crate::networks::settings::MlpTrainingPlan;
-use crate::shard::DataSplit;
 
 /// The broadcast variable, which the statistics pass determines.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -4,19 +4,19 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::blob::{BlobData, SharedBlobStore, decode_f32, missing_store_error};
+use sheaf_learn_core::fit_result::ModelTag;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::user_code::UserCodeReply;
+use sheaf_numeric::simd::SimdLevel;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::calls::{BLOCKS_PER_CALL, CallArguments, ModuleCaller, ModuleDefinition, malformed_reply_error, read_schema_scales};
-use crate::algorithm::LearnError;
-use crate::blob::{BlobData, SharedBlobStore, decode_f32, missing_store_error};
-use crate::fit_result::ModelTag;
-use crate::kernels::SimdLevel;
-use crate::model_kind::{ModelKind, ModelScorer, check_shape};
 use crate::networks::inputs::{InputScales, NetworkInputs};
 use crate::networks::model::select_link;
-use crate::shard::{EncodedSchema, EncodedShard};
-use crate::task::PredictionTask;
-use crate::user_code::UserCodeReply;
 
 /// Scoring passes a multiple of this many rows. Matrix kernels work on tiles of 6, 8 or 16 rows, and round the rows of
 /// an incomplete tile differently.

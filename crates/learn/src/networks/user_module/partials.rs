@@ -2,20 +2,23 @@
 
 use std::ops::Range;
 
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::merge_into;
+use sheaf_learn_core::blob::BlobStore;
+use sheaf_learn_core::program::reduce_scatter::slice_evenly;
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_model_spec::user_code::UserCodeReply;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::philox::RandomStream;
+
 use super::calls::{BLOCKS_PER_CALL, CallArguments, ModuleCaller, malformed_reply_error};
 use super::float_bytes::FloatBytes;
 use super::messages::{ModuleLayout, ModulePartial, ModuleRequest, ModuleStepInput, SharedWeights, StepRows};
 use super::tensors::{ModuleSums, ModuleTensors};
-use crate::algorithm::{LearnError, MergeablePartial, merge_into};
-use crate::blob::BlobStore;
 use crate::networks::messages::add_loss;
 use crate::networks::optimizer::NetworkOptimizer;
 use crate::networks::replicas::ReplicaSlice;
 use crate::networks::shard_state::MlpShardState;
-use crate::philox::RandomStream;
-use crate::program::reduce_scatter::slice_evenly;
-use crate::shard::{DataSplit, EncodedShard};
-use crate::user_code::UserCodeReply;
 
 /// One step on one shard, after the statistics pass.
 pub struct ShardStep<'a> {

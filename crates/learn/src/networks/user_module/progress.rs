@@ -1,12 +1,13 @@
 //! The coordinator's side of module training: the state machine that orders the steps and applies their results.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, ProgressMetric};
 
 use super::calls::malformed_reply_error;
 use super::float_bytes::FloatBytes;
 use super::messages::{ModuleLayout, ModulePartial, ModulePlan, ModuleRequest, ModuleStepInput, SharedWeights, StepRows};
 use super::tensors::{ModuleSums, ModuleTensors};
-use crate::algorithm::{AlgorithmProgress, LearnError, ProgressMetric};
 use crate::networks::batching::default_batch_size;
 use crate::networks::messages::add_loss;
 use crate::networks::optimizer::TrainableWeights;

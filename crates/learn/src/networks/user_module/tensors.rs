@@ -1,10 +1,10 @@
 //! The tensors of a module with their optimizer state, and the sums over blocks that update them.
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_core::blob::decode_f32;
+use sheaf_numeric::partial::MergeablePartial;
 
 use super::float_bytes::FloatBytes;
-use crate::algorithm::MergeablePartial;
-use crate::blob::decode_f32;
 use crate::networks::messages::add_loss;
 use crate::networks::optimizer::{NetworkOptimizer, TrainableWeights};
 use crate::networks::outer_optimizer::ReplicaSum;

@@ -6,9 +6,9 @@ mod mock_coordinator;
 use std::error::Error as _;
 use std::time::{Duration, Instant};
 
+use sheaf_errors::ExitReason;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
 use sheaf_proto::v1::{DrainWorkerRequest, SubmitJobRequest, WatchJobRequest};
-use sheaf_records::exit::ExitReason;
 use tokio::net::TcpSocket;
 
 use self::mock_coordinator::{HEALTH_CHECK, MockCoordinator, MockRole};

@@ -9,7 +9,7 @@ use arrow::array::ArrayRef;
 use datafusion::common::cast::as_large_binary_array;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::Accumulator;
-use sheaf_learn::kernels::SimdLevel;
+use sheaf_numeric::simd::SimdLevel;
 
 use super::corrupt_state_error;
 use super::input::AggregateInput;

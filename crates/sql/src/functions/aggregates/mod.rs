@@ -1,7 +1,7 @@
 //! Reproducible aggregate functions (`sum`, `avg`, `var`, `corr`, `regr_*` and others).
 //!
 //! They keep DataFusion's names and signatures but accumulate floats with the exact sums of
-//! [`sheaf_learn::reproducible`]. The result is the same for any row order, partitioning or merge order, and a window
+//! [`sheaf_numeric::reproducible`]. The result is the same for any row order, partitioning or merge order, and a window
 //! frame gives the same result as aggregating its rows directly.
 //!
 //! Integer sums use DataFusion's decimal accumulator to detect overflow ([`all_integers`]). Decimals, durations, intervals
@@ -32,7 +32,7 @@ use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, Documentation, Expr, GroupsAccumulator, Operator, ReversedUDAF, Signature,
     StatisticsArgs,
 };
-use sheaf_learn::reproducible::CorruptStateError;
+use sheaf_numeric::reproducible::CorruptStateError;
 
 use accumulator::ExactAccumulatorFactory;
 use distinct::DistinctAccumulatorFactory;

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use sheaf_learn::reproducible::{CovarianceState, ExactAggregate, ProjectedState, RegressionState, SumState, VarianceState};
+use sheaf_numeric::reproducible::{CovarianceState, ExactAggregate, ProjectedState, RegressionState, SumState, VarianceState};
 
 /// The statistic that an aggregate computes. Two-column statistics take their arguments in the order `(y, x)`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -14,7 +14,7 @@ use datafusion::logical_expr::EmitTo;
 use datafusion::physical_plan::collect;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use datafusion_proto::bytes::{physical_plan_from_bytes, physical_plan_to_bytes};
-use sheaf_learn::reproducible::{CovarianceState, ExactAggregate, RegressionState, SumState, VarianceState};
+use sheaf_numeric::reproducible::{CovarianceState, ExactAggregate, RegressionState, SumState, VarianceState};
 
 use super::groups::GroupsAccumulatorFactory;
 use super::statistic::AggregateStatistic;

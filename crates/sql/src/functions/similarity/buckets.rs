@@ -9,7 +9,7 @@ use arrow::array::{Array, ArrayRef, AsArray, Int64Builder, ListBuilder};
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{Result, exec_err};
 use sheaf_formats::batches::cast_strict;
-use sheaf_learn::hash::ValueHasher;
+use sheaf_numeric::hash::ValueHasher;
 
 /// Maximum number of hash tables, which bounds the size of the result.
 const MAX_TABLES: i64 = 256;

@@ -9,8 +9,8 @@ use arrow::datatypes::DataType;
 use datafusion::common::{DataFusionError, Result};
 use sheaf_formats::batches::cast_strict;
 use sheaf_formats::rowid::RowValues;
-use sheaf_learn::hash::ValueHasher;
-use sheaf_learn::philox::RandomStream;
+use sheaf_numeric::hash::ValueHasher;
+use sheaf_numeric::philox::RandomStream;
 
 use super::buckets::build_buckets;
 use super::element_type;

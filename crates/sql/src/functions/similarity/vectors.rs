@@ -10,9 +10,9 @@ use arrow::array::{Array, ArrayRef, AsArray, Float64Array, ListArray};
 use arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::{Result, exec_err};
 use sheaf_formats::batches::cast_strict;
-use sheaf_learn::distributions::normal_quantile;
-use sheaf_learn::hash::canonical_f64;
-use sheaf_learn::philox::RandomStream;
+use sheaf_numeric::distributions::normal_quantile;
+use sheaf_numeric::hash::canonical_f64;
+use sheaf_numeric::philox::RandomStream;
 
 use super::buckets::build_buckets;
 

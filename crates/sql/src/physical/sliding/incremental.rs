@@ -16,7 +16,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, WindowExpr};
 use sheaf_formats::batches::canonical_values;
-use sheaf_learn::reproducible::ExactAccumulator;
+use sheaf_numeric::reproducible::ExactAccumulator;
 
 use super::frames::FrameBounds;
 use crate::functions::min_max_total_order::nested::comparison_field;

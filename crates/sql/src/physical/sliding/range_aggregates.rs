@@ -12,7 +12,7 @@ use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::Result;
-use sheaf_learn::reproducible::ExactPrefixSums;
+use sheaf_numeric::reproducible::ExactPrefixSums;
 
 use super::frames::FrameBounds;
 use super::incremental::{WindowAggregate, WindowCall, integer_sort_keys};

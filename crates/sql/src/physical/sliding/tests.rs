@@ -15,8 +15,8 @@ use datafusion::execution::memory_pool::{MemoryPool, MemoryReservation};
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::physical_plan::{ExecutionPlan, collect, collect_partitioned, displayable};
 use datafusion::prelude::{SessionConfig, SessionContext};
-use sheaf_job::history::{EventFeature, EventSource, HistorySpec, LookbackWindow, TimedTable};
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_table_spec::history::{EventFeature, EventSource, HistorySpec, LookbackWindow, TimedTable};
 
 use super::super::substitute_operators;
 use super::sort_free::CONSUMER;

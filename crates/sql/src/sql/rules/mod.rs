@@ -26,11 +26,11 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
 use datafusion::optimizer::AnalyzerRule;
+use sheaf_errors::JobError;
 
 use super::message;
 use crate::rejection::{RejectedSqlError, reject};
 use required_columns::{RequiredColumns, RequiredColumnsByNode};
-use sheaf_job::JobError;
 
 /// The analyzer rule that applies the determinism rewrites.
 #[derive(Debug)]

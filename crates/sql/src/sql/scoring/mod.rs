@@ -21,8 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
+use sheaf_errors::JobError;
 use sheaf_formats::source::StoredView;
-use sheaf_job::{JobError, JobSql, LabelUse, ScoringInput, TableFormat, TableSpec};
+use sheaf_table_spec::{JobSql, LabelUse, ScoringInput, TableFormat, TableSpec};
 
 use self::joins::{JoinCounter, JoinSide};
 use self::lineage::ColumnLineage;

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{Expr, Statement, Value, ValueWithSpan, VisitorMut};
-use sheaf_job::history::HistorySpec;
+use sheaf_table_spec::history::HistorySpec;
 
 use crate::sql::parse;
 use crate::walk::walk;

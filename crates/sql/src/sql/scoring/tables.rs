@@ -9,8 +9,8 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, Schema};
 use sheaf_formats::convert::is_omitted_field;
 use sheaf_formats::types;
-use sheaf_job::features::FeatureType;
-use sheaf_job::{TableFormat, TrainingTable};
+use sheaf_table_spec::feature_type::FeatureType;
+use sheaf_table_spec::{TableFormat, TrainingTable};
 
 use super::quote;
 use super::usage::QueryUsage;

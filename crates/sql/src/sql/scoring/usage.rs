@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use sheaf_job::{ColumnRoles, LabelUse, ScoringInput};
+use sheaf_table_spec::{ColumnRoles, LabelUse, ScoringInput};
 
 use super::joins::JoinSide;
 use super::lineage::{ColumnLineage, JoinUse, OriginSet, PredicateUse, ValueSources};

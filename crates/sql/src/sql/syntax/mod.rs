@@ -32,8 +32,6 @@ mod wildcard;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use columns::ColumnResolver;
-use copies::{CopyBudget, to_control_flow};
 use datafusion::common::JoinConstraint;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::LogicalPlan;
@@ -41,14 +39,16 @@ use datafusion::sql::sqlparser::ast::{
     self, Distinct, Expr, OrderBy, Query, Select, SelectFlavor, SelectItem, SelectItemQualifiedWildcardKind, SetExpr,
     TableFactor, TableWithJoins, VisitorMut, WildcardAdditionalOptions,
 };
-use merged_columns::MergedColumns;
-use sheaf_job::JobError;
-use using::FromClauseColumns;
+use sheaf_errors::JobError;
 
 use super::catalog::QueryScope;
 use super::message;
 use crate::relations::{join_groups, multiset};
 use crate::walk::walk;
+use columns::ColumnResolver;
+use copies::{CopyBudget, to_control_flow};
+use merged_columns::MergedColumns;
+use using::FromClauseColumns;
 
 /// The message and hint for syntax that cannot be rewritten.
 type SyntaxRejection = (String, String);

@@ -1,0 +1,51 @@
+//! Seeding: creates the state directory of a new group of one from an exported state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use openraft::{BasicNode, CommittedLeaderId, LogId, StoredMembership, Vote};
+
+use crate::state_machine::{RaftMembership, StoredSnapshot};
+use crate::store::{PURGED, RaftDatabase, StoreError, VOTE};
+use crate::{ConsensusError, GroupOptions, Result, StateExport};
+
+/// Writes `state` into an empty directory as the snapshot of a group whose only member is `node_id`.
+///
+/// Returns the group's new cluster id, which keeps the members of the exported group from talking to it.
+pub async fn seed_directory(dir: &Path, node_id: u64, state: StateExport) -> Result<String> {
+    GroupOptions { node_id, ..GroupOptions::default() }.validate()?;
+    check_empty(dir)?;
+    let cluster_id = ulid::Ulid::new().to_string();
+    write_state(dir, node_id, cluster_id.clone(), state).await.map_err(|error| error.into_consensus_error(dir))?;
+    Ok(cluster_id)
+}
+
+fn check_empty(dir: &Path) -> Result<()> {
+    let storage_error = |error: std::io::Error| ConsensusError::Storage { dir: dir.to_owned(), source: Box::new(error) };
+    let entries = match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(storage_error)?,
+    };
+    for entry in entries {
+        // The root directory of a new file system is not quite empty.
+        if entry.map_err(storage_error)?.file_name() != "lost+found" {
+            return Err(ConsensusError::NotEmpty { dir: dir.to_owned() });
+        }
+    }
+    Ok(())
+}
+
+async fn write_state(dir: &Path, node_id: u64, cluster_id: String, state: StateExport) -> std::result::Result<(), StoreError> {
+    let log_id = LogId::new(CommittedLeaderId::new(state.term, node_id), state.last_index);
+    let membership = RaftMembership::new(vec![BTreeSet::from([node_id])], BTreeMap::from([(node_id, BasicNode::default())]));
+    let snapshot = StoredSnapshot::new(Some(log_id), StoredMembership::new(Some(log_id), membership), state.data);
+    let database = Arc::new(RaftDatabase::open(dir, node_id)?);
+    // The snapshot comes last. If it is missing, the directory is rejected as corrupt instead of starting empty.
+    let vote = Vote::new(state.term, node_id);
+    database.write(move |changes| changes.put(PURGED, &log_id).and_then(|()| changes.put(VOTE, &vote))).await?;
+    database.save_member_record(Some(cluster_id), /* may_be_stale */ false).await?;
+    database.save_snapshot(&snapshot).await?;
+    database.close()
+}

@@ -1,0 +1,17 @@
+//! Datasets: the rows of a job's `prepare` query, divided into canonical shards.
+//!
+//! A shard is a fixed range of these *prepared rows*, with the same boundaries on every cluster. This crate describes a
+//! dataset, writes and loads its rows, and defines the interface to a query engine. It knows nothing about features or
+//! learners.
+
+pub mod descriptor;
+pub mod inspect;
+pub mod loader;
+pub mod paged_file_list;
+pub mod plan;
+pub mod query;
+pub mod ranking_groups;
+pub mod read_options;
+pub mod sink;
+
+pub use descriptor::Dataset;

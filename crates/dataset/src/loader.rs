@@ -1,0 +1,433 @@
+//! Row group loading: fetches a load unit (one Parquet row group), decodes it, applies the job's row-wise `prepare`
+//! query and computes row ids. The shard reader builds shards from the resulting batches.
+//!
+//! Decoding and evaluation run on a blocking thread, which sends batches to the reader through a bounded channel.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use sheaf_errors::suggest::suggest_name;
+use sheaf_formats::batches::BATCH_ROWS;
+use sheaf_formats::parquet_file::{ParquetFile, RowGroupReader, SegmentedFile};
+use sheaf_formats::source::{DatasetSource, LoadUnit};
+use sheaf_formats::{rowid, table, types};
+use sheaf_numeric::hash::FileRowIds;
+use sheaf_sql::rowwise::RowwiseQuery;
+use sheaf_sql::session::create_session;
+use sheaf_sql::sql::{self, SqlTable};
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::{StoreRegistry, is_remote};
+use tokio::sync::{OnceCell, mpsc};
+
+use crate::Dataset;
+use crate::paged_file_list::StageDataset;
+
+/// The number of batches that are buffered between the decoder and the reader.
+pub const BUFFERED_BATCHES: usize = 2;
+
+/// A batch of prepared rows with their row ids. `ids` is empty if row ids were not requested.
+#[derive(Debug, Clone)]
+pub struct PreparedBatch {
+    /// The rows.
+    pub batch: RecordBatch,
+    /// The id of each row.
+    pub ids: Vec<u128>,
+}
+
+impl PreparedBatch {
+    /// Returns the rows `start..start + length`.
+    pub fn slice(self, start: usize, length: usize) -> Self {
+        if start == 0 && length == self.rows() {
+            return self;
+        }
+        let ids = if self.ids.is_empty() { Vec::new() } else { self.ids[start..start + length].to_vec() };
+        Self { batch: self.batch.slice(start, length), ids }
+    }
+
+    /// Returns the number of rows.
+    pub fn rows(&self) -> usize {
+        self.batch.num_rows()
+    }
+}
+
+/// The source of row ids.
+#[derive(Debug, Clone)]
+enum RowIdSource {
+    /// A hash of these key columns of the query's result.
+    Keyed(Vec<usize>),
+    /// A hash of the table name, the file path and the row number.
+    Physical,
+    /// The ids are stored in this column of the query's result.
+    Stored(usize),
+    /// Row ids are not needed.
+    Disabled,
+}
+
+/// The row-wise `prepare` query of a dataset, compiled for a subset of its columns.
+#[derive(Debug)]
+pub struct CompiledPrepare {
+    query: RowwiseQuery,
+    /// The types of the table columns that the query reads.
+    source_types: Vec<DataType>,
+    ids: RowIdSource,
+    /// The indexes of the output columns in the query's result.
+    output_indices: Vec<usize>,
+    /// The schema of the output.
+    pub schema: SchemaRef,
+}
+
+impl CompiledPrepare {
+    /// Compiles the query for the named columns, or for all if `columns` is `None`. The output has the column order of
+    /// the dataset. `ids` selects whether row ids are computed.
+    pub async fn compile(
+        dataset: &Dataset,
+        stores: &StoreRegistry,
+        columns: Option<&[String]>,
+        ids: bool,
+    ) -> Result<Self, DataError> {
+        let output_columns = resolve_columns(dataset, columns)?;
+        let key: &[String] = if ids { &dataset.key } else { &[] };
+        let mut names = output_columns.clone();
+        names.extend(key.iter().filter(|k| !output_columns.contains(k)).cloned());
+        let is_materialized = dataset.source == DatasetSource::Materialized;
+        let query = match is_materialized {
+            true => materialized_query(dataset, &names, ids)?,
+            false => compile_query(dataset, stores, &names).await?,
+        };
+        let positions = types::index_by_name(&query.schema);
+        let position = |name: &String| find_position(&positions, name);
+        let ids = match (ids, is_materialized) {
+            (false, _) => RowIdSource::Disabled,
+            (true, true) => RowIdSource::Stored(query.schema.fields().len() - 1),
+            (true, false) if key.is_empty() => RowIdSource::Physical,
+            (true, false) => RowIdSource::Keyed(key.iter().map(position).collect::<Result<_, _>>()?),
+        };
+        let output_indices = output_columns.iter().map(position).collect::<Result<Vec<_>, _>>()?;
+        let schema = Arc::new(query.schema.project(&output_indices).map_err(|e| DataError::internal("prepared columns", e))?);
+        let table_types = source_types(dataset);
+        let input_types = query.source_columns.iter().map(|i| table_types[*i].clone()).collect();
+        Ok(Self { query, source_types: input_types, ids, output_indices, schema })
+    }
+
+    /// Returns whether the query can drop rows.
+    pub(crate) fn has_filter(&self) -> bool {
+        self.query.has_filter()
+    }
+
+    /// Evaluates the query on one batch of the table. `first_row` is the position of the batch's first row in its file.
+    pub(crate) fn evaluate_batch(
+        &self,
+        columns: Vec<ArrayRef>,
+        rows: usize,
+        file: &FileOrigin,
+        first_row: u64,
+    ) -> Result<PreparedBatch, DataError> {
+        let evaluated = self.query.evaluate(columns, rows).map_err(|e| {
+            let end_row = first_row + rows as u64;
+            DataError::input(&file.location, format!("`prepare` failed in rows {first_row} to {end_row}: {}", sql::message(&e)))
+        })?;
+        let ids = self.row_ids(&evaluated.batch, &evaluated.source_rows, file, first_row)?;
+        let columns = self.output_indices.iter().map(|i| Arc::clone(evaluated.batch.column(*i))).collect();
+        let rows = evaluated.batch.num_rows();
+        let batch = sheaf_formats::batches::new_batch(&self.schema, columns, rows)
+            .map_err(|e| DataError::internal("prepared rows", e))?;
+        Ok(PreparedBatch { batch, ids })
+    }
+
+    /// Returns the indexes of the table columns that the query reads.
+    pub fn source_columns(&self) -> &[usize] {
+        &self.query.source_columns
+    }
+
+    /// Returns the row ids of an evaluated batch. `selected_rows` holds the input position of each row that passed the
+    /// filter.
+    fn row_ids(
+        &self,
+        batch: &RecordBatch,
+        selected_rows: &UInt32Array,
+        file: &FileOrigin,
+        first_row: u64,
+    ) -> Result<Vec<u128>, DataError> {
+        match &self.ids {
+            RowIdSource::Disabled => Ok(Vec::new()),
+            RowIdSource::Keyed(columns) => rowid::from_key(batch, columns),
+            RowIdSource::Stored(column) => rowid::from_array(batch.column(*column)),
+            RowIdSource::Physical => {
+                let mut rows = FileRowIds::new(&file.table, &file.path);
+                Ok(selected_rows.values().iter().map(|row| rows.row_id(first_row + u64::from(*row))).collect())
+            }
+        }
+    }
+}
+
+/// Identifies a file in row ids and error messages.
+#[derive(Debug, Clone)]
+pub(crate) struct FileOrigin {
+    pub(crate) table: String,
+    pub(crate) path: String,
+    pub(crate) location: String,
+}
+
+impl FileOrigin {
+    pub(crate) fn for_file(dataset: &Dataset, file: u32) -> Self {
+        let pinned = &dataset.files[file as usize];
+        Self { table: dataset.table.clone(), path: pinned.path.clone(), location: pinned.location.clone() }
+    }
+}
+
+/// Returns the requested column names in the order of the dataset, or an error for an unknown name.
+fn resolve_columns(dataset: &Dataset, columns: Option<&[String]>) -> Result<Vec<String>, DataError> {
+    let all_names = dataset.columns.iter().map(|c| c.name.clone());
+    let Some(columns) = columns else { return Ok(all_names.collect()) };
+    let known_names: HashSet<&String> = dataset.columns.iter().map(|c| &c.name).collect();
+    if let Some(unknown) = columns.iter().find(|name| !known_names.contains(name)) {
+        let available = dataset.columns.iter().map(|c| c.name.as_str());
+        let hint = suggest_name(unknown, available, "the prepared rows have");
+        return Err(DataError::input("rows", format!("column `{unknown}` not found; {hint}")));
+    }
+    let columns: HashSet<&String> = columns.iter().collect();
+    Ok(all_names.filter(|name| columns.contains(name)).collect())
+}
+
+fn find_position(positions: &HashMap<&str, usize>, name: &str) -> Result<usize, DataError> {
+    positions.get(name).copied().ok_or_else(|| DataError::internal("prepared columns", format!("column `{name}` not found")))
+}
+
+/// Returns the types of the columns in the dataset's files.
+fn source_types(dataset: &Dataset) -> Vec<DataType> {
+    let schema = table::planning_schema(&dataset.table_columns);
+    let mut types: Vec<_> = schema.fields().iter().map(|f| f.data_type().clone()).collect();
+    if dataset.source == DatasetSource::Materialized {
+        // A materialized file has the 128-bit row id as its last column.
+        types.push(DataType::FixedSizeBinary(16));
+    }
+    types
+}
+
+/// Returns the identity query for a materialized dataset, whose files hold the prepared columns followed by the row id.
+fn materialized_query(dataset: &Dataset, names: &[String], ids: bool) -> Result<RowwiseQuery, DataError> {
+    let schema = dataset.schema();
+    let positions = types::index_by_name(&schema);
+    let mut source = names.iter().map(|name| find_position(&positions, name)).collect::<Result<Vec<_>, _>>()?;
+    let mut fields: Vec<_> = source.iter().map(|i| schema.field(*i).clone()).collect();
+    if ids {
+        source.push(schema.fields().len());
+        fields.push(Field::new(rowid::ROW_ID, DataType::FixedSizeBinary(16), false));
+    }
+    Ok(RowwiseQuery::identity(source, Arc::new(Schema::new(fields))))
+}
+
+/// Plans the dataset's `prepare` query, or a `SELECT *` if it has none, and compiles it for the columns in `names`.
+async fn compile_query(dataset: &Dataset, stores: &StoreRegistry, names: &[String]) -> Result<RowwiseQuery, DataError> {
+    let now_ns = dataset.now_ns.unwrap_or_default();
+    let session = create_session(stores, now_ns);
+    let sql_table =
+        SqlTable { name: dataset.table.clone(), schema: table::planning_schema(&dataset.table_columns), provider: None };
+    let (path, text) = match &dataset.sql {
+        Some(text) => ("prepare".to_owned(), text.clone()),
+        None => {
+            let last_table = dataset.views.last().map_or(&dataset.table, |view| &view.name);
+            (format!("tables.{last_table}"), sql::select_all_sql(last_table))
+        }
+    };
+    let views = sql::to_sql_views(&dataset.views);
+    let query = sql::plan(&session, &[sql_table], &views, &text, &dataset.params, now_ns, &path).await?.without_ordering(&path);
+    query.row_wise_table(&path)?;
+    RowwiseQuery::compile(&session, &query.plan, Some(names), &path)
+}
+
+/// Fetches the load units of a dataset. The footer of each file is read at most once.
+#[derive(Debug)]
+pub struct UnitLoader {
+    /// The dataset. Its file list is empty if it is loaded lazily in pages, so files are looked up in `files` instead.
+    pub dataset: Arc<Dataset>,
+    files: StageDataset,
+    stores: StoreRegistry,
+    /// The opened files by index.
+    open_files: Mutex<BTreeMap<u32, Arc<SegmentedFile>>>,
+    /// The query without output columns, which reads only the inputs of the filter. It is compiled when rows are first
+    /// counted.
+    count_query: OnceCell<Arc<CompiledPrepare>>,
+}
+
+impl UnitLoader {
+    /// Creates a loader for the files of a dataset.
+    pub fn new(dataset: impl Into<StageDataset>, stores: StoreRegistry) -> Self {
+        let files: StageDataset = dataset.into();
+        Self {
+            dataset: Arc::clone(files.without_paged_files()),
+            files,
+            stores,
+            open_files: Mutex::default(),
+            count_query: OnceCell::new(),
+        }
+    }
+
+    /// Fetches the bytes for a range of rows of a unit. `requested_rows` counts only the rows that pass the filter.
+    pub async fn fetch(
+        &self,
+        query: &Arc<CompiledPrepare>,
+        unit: LoadUnit,
+        requested_rows: Range<u64>,
+    ) -> Result<DecodeJob, DataError> {
+        let batch_rows = BATCH_ROWS as u64;
+        // With a filter, the whole unit must be decoded to find the wanted rows. Otherwise the range is widened to
+        // whole batches.
+        let rows = match query.has_filter() {
+            true => 0..unit.source_rows,
+            false => {
+                requested_rows.start / batch_rows * batch_rows
+                    ..requested_rows.end.next_multiple_of(batch_rows).min(unit.source_rows)
+            }
+        };
+        let skip = if query.has_filter() { requested_rows.start } else { requested_rows.start - rows.start };
+        let (file, group) = self.open_unit(&unit).await?;
+        let group = file.fetch(group, rows.clone(), query.source_columns()).await?;
+        Ok(DecodeJob {
+            query: Arc::clone(query),
+            group,
+            origin: self.load_origin(unit.file).await?,
+            first_row: unit.first_row + rows.start,
+            skip,
+            take: Some(requested_rows.end - requested_rows.start),
+        })
+    }
+
+    /// Starts to read all rows of a unit that pass the filter.
+    pub(crate) async fn load_all(&self, query: &Arc<CompiledPrepare>, unit: LoadUnit) -> Result<DecodedBatches, DataError> {
+        let (file, group) = self.open_unit(&unit).await?;
+        let group = file.fetch(group, 0..unit.source_rows, query.source_columns()).await?;
+        let origin = self.load_origin(unit.file).await?;
+        Ok(DecodedBatches::spawn(DecodeJob {
+            query: Arc::clone(query),
+            group,
+            origin,
+            first_row: unit.first_row,
+            skip: 0,
+            take: None,
+        }))
+    }
+
+    /// Counts the rows of a unit that pass the filter.
+    pub async fn count(&self, unit: LoadUnit) -> Result<u64, DataError> {
+        // Counting needs neither output columns nor row ids.
+        let compile = || async {
+            CompiledPrepare::compile(&self.dataset, &self.stores, Some(&[]), /* ids */ false).await.map(Arc::new)
+        };
+        let query = self.count_query.get_or_try_init(compile).await?;
+        if !query.has_filter() {
+            return Ok(unit.source_rows);
+        }
+        let mut batches = self.load_all(query, unit).await?;
+        let mut rows = 0;
+        while let Some(batch) = batches.next().await? {
+            rows += batch.rows() as u64;
+        }
+        Ok(rows)
+    }
+
+    /// Returns the compressed and the uncompressed size of the columns that a query reads from a unit.
+    pub async fn column_sizes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Result<(u64, u64), DataError> {
+        let (file, group) = self.open_unit(unit).await?;
+        Ok(file.column_sizes(group, query.source_columns()))
+    }
+
+    /// Returns an upper bound on the memory that fetching a unit takes, without any I/O. Returns `None` for a local
+    /// file, and for a file whose page of the file list has not been fetched.
+    pub fn estimate_remote_bytes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Option<u64> {
+        let pinned = self.files.find_loaded_file(unit.file).filter(|file| is_remote(&file.location))?;
+        let known = self.open_files().get(&unit.file).and_then(|file| file.find_row_group(unit.group as usize));
+        Some(known.map_or(pinned.size, |(file, group)| file.estimate_fetch_bytes(group, query.source_columns())))
+    }
+
+    /// Returns a view of a unit's file and the index of the unit's row group in it. The file is opened on first use.
+    async fn open_unit(&self, unit: &LoadUnit) -> Result<(ParquetFile, usize), DataError> {
+        let pinned = self.files.load_file(unit.file).await?;
+        let file = match self.open_files().entry(unit.file) {
+            Entry::Occupied(entry) => Arc::clone(entry.get()),
+            Entry::Vacant(entry) => {
+                Arc::clone(entry.insert(Arc::new(SegmentedFile::open(&self.stores, pinned, self.dataset.table_columns.len())?)))
+            }
+        };
+        file.load_row_group(unit.group as usize).await
+    }
+
+    async fn load_origin(&self, index: u32) -> Result<FileOrigin, DataError> {
+        let pinned = self.files.load_file(index).await?;
+        Ok(FileOrigin { table: self.dataset.table.clone(), path: pinned.path.clone(), location: pinned.location.clone() })
+    }
+
+    fn open_files(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<SegmentedFile>>> {
+        self.open_files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A fetched row group and the rows that are wanted from it.
+pub struct DecodeJob {
+    query: Arc<CompiledPrepare>,
+    group: RowGroupReader,
+    origin: FileOrigin,
+    /// The position in the file of the first fetched row.
+    first_row: u64,
+    /// The number of rows to skip after filtering.
+    skip: u64,
+    /// The number of rows to return after the skipped ones, or `None` for all.
+    take: Option<u64>,
+}
+
+/// The batches of a load unit, in the order in which they are decoded. Dropping it stops the decoder.
+#[derive(Debug)]
+pub struct DecodedBatches {
+    receiver: mpsc::Receiver<Result<PreparedBatch, DataError>>,
+}
+
+impl DecodedBatches {
+    /// Starts to decode on a blocking thread.
+    pub fn spawn(job: DecodeJob) -> Self {
+        let (sender, receiver) = mpsc::channel(BUFFERED_BATCHES);
+        tokio::task::spawn_blocking(move || {
+            let location = job.origin.location.clone();
+            // The file is untrusted input, so a panic in the decoder is reported as a corrupt file.
+            let corrupt_file = |_| Err(DataError::input(location, "not a readable Parquet file: decoding failed"));
+            if let Err(e) = catch_unwind(AssertUnwindSafe(|| decode(job, &sender))).unwrap_or_else(corrupt_file) {
+                // Sending fails only if the receiver was dropped, and then the error is not needed.
+                let _ = sender.blocking_send(Err(e));
+            }
+        });
+        Self { receiver }
+    }
+
+    /// Returns the next non-empty batch, or `None` at the end of the unit.
+    pub async fn next(&mut self) -> Result<Option<PreparedBatch>, DataError> {
+        self.receiver.recv().await.transpose()
+    }
+}
+
+/// Decodes a row group batch by batch and sends the requested rows. Stops early if the receiver is dropped.
+fn decode(mut job: DecodeJob, sender: &mpsc::Sender<Result<PreparedBatch, DataError>>) -> Result<(), DataError> {
+    let mut row = job.first_row;
+    while job.take != Some(0) {
+        let Some((rows, columns)) = job.group.next(&job.query.source_types)? else { break };
+        let batch = job.query.evaluate_batch(columns, rows, &job.origin, row)?;
+        row += rows as u64;
+        let skipped = job.skip.min(batch.rows() as u64);
+        let available = batch.rows() as u64 - skipped;
+        let rows_to_send = job.take.map_or(available, |take| take.min(available));
+        job.skip -= skipped;
+        job.take = job.take.map(|take| take - rows_to_send);
+        if rows_to_send > 0 && sender.blocking_send(Ok(batch.slice(skipped as usize, rows_to_send as usize))).is_err() {
+            return Ok(());
+        }
+    }
+    match job.take {
+        None | Some(0) => Ok(()),
+        Some(missing) => {
+            Err(DataError::internal(&job.origin.location, format!("the row group has {missing} fewer rows than were counted")))
+        }
+    }
+}

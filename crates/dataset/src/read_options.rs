@@ -1,0 +1,201 @@
+//! Read options that are stored with a model: how each table was parsed during training.
+//!
+//! Files that later replace these tables, for example at prediction time, are parsed the same way, even if the parsing
+//! rules for new tables have changed since.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use sheaf_formats::source::DatasetSource;
+use sheaf_formats::types::ColumnSpec;
+use sheaf_table_spec::read_rules::ReadRules;
+use sheaf_table_spec::{CsvOptions, DateOrder, TableFormat, TableSpec};
+
+use crate::Dataset;
+
+/// The format, parsing rules and column types with which a table was read.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct TableReadOptions {
+    /// The table's name in SQL.
+    pub name: String,
+    /// The version of the parsing rules.
+    #[serde(rename = "reading")]
+    pub rules: ReadRules,
+    /// The file format.
+    pub format: TableFormat,
+    /// The CSV options, or `None` for other formats.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub csv: Option<ResolvedCsvOptions>,
+    /// The columns of the files in order, with their declared or inferred types.
+    pub columns: Vec<ColumnSpec>,
+}
+
+/// The CSV options of a table, with defaults and detected values filled in.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ResolvedCsvOptions {
+    /// The field delimiter.
+    pub delimiter: char,
+    /// The quote character. Inside a quoted field, two of them represent one.
+    pub quote: char,
+    /// The escape character, if there is one.
+    pub escape: Option<char>,
+    /// The character that starts a comment line.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comment: Option<char>,
+    /// Whether the first line is a header.
+    pub header: bool,
+    /// The strings that are read as null, whether quoted or not.
+    pub null: Vec<String>,
+    /// Whether, in non-string columns, whitespace around a value is trimmed and common missing-value markers such as
+    /// `NA` are null. Column names are always trimmed.
+    pub trim: bool,
+    /// The character encoding, as given in the job. A leading byte order mark is skipped.
+    pub encoding: String,
+    /// The decimal separator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decimal: Option<char>,
+    /// The thousands separator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub thousands: Option<char>,
+    /// The columns that use a decimal point although the rest of the table uses a decimal comma.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "points")]
+    pub decimal_point_columns: Vec<String>,
+    /// The order of day and month in dates that do not begin with the year.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dates: Option<DateOrder>,
+}
+
+impl ResolvedCsvOptions {
+    /// Fills in the default of every option that is not set.
+    fn resolve(options: &CsvOptions) -> Self {
+        Self {
+            delimiter: options.delimiter.unwrap_or(','),
+            quote: options.quote.unwrap_or('"'),
+            escape: options.escape,
+            comment: options.comment,
+            header: options.header,
+            // The empty string is always null.
+            null: [String::new()].into_iter().chain(options.null.clone()).collect(),
+            trim: options.lenient,
+            encoding: options.encoding.clone().unwrap_or_else(|| "utf-8".to_owned()),
+            decimal: options.decimal,
+            thousands: options.thousands,
+            decimal_point_columns: options.points.clone(),
+            dates: options.dates,
+        }
+    }
+
+    /// Returns only the options for parsing values: number format, date order and null markers.
+    pub fn value_options(&self) -> CsvOptions {
+        let Self { decimal, thousands, decimal_point_columns: points, dates, null, trim: lenient, .. } = self.clone();
+        CsvOptions { decimal, thousands, points, dates, null, lenient, ..CsvOptions::default() }
+    }
+
+    /// Returns the options for reading another file of the same table, combined with those that the job gives.
+    ///
+    /// The dialect (delimiter, quotes) is detected again if the rules allow it. The number format and the date order
+    /// stay those of training.
+    fn options_for_new_file(&self, job_options: &CsvOptions, rules: ReadRules) -> CsvOptions {
+        if !rules.detects_options() {
+            let null = self.null.iter().filter(|text| !text.is_empty()).cloned().collect();
+            return CsvOptions { delimiter: Some(self.delimiter), header: self.header, null, ..CsvOptions::default() };
+        }
+        let points = self.decimal_point_columns.clone();
+        CsvOptions { decimal: self.decimal, thousands: self.thousands, points, dates: self.dates, ..job_options.clone() }
+    }
+}
+
+/// Returns the read options of each table that a job's planned dataset reads. Unused tables are left out.
+pub fn table_read_options(specs: &[TableSpec], dataset: &Dataset) -> Vec<TableReadOptions> {
+    let describe = |name: &str, format: TableFormat, csv: Option<&CsvOptions>, columns: &[ColumnSpec]| TableReadOptions {
+        name: name.to_owned(),
+        rules: match specs.iter().find(|table| table.name == name) {
+            // The table was parsed strictly, so record the first version of the rules even if the job would use a newer
+            // one.
+            Some(_) if csv.is_some_and(|csv| !csv.lenient) => ReadRules::FIRST,
+            table => table.map_or(ReadRules::NEWEST, |table| table.rules),
+        },
+        format,
+        csv: csv.map(ResolvedCsvOptions::resolve),
+        columns: columns.iter().map(|column| ColumnSpec::new(column.name.clone(), column.kind.clone())).collect(),
+    };
+    match &dataset.source {
+        DatasetSource::Query(tables) => {
+            tables.iter().map(|table| describe(&table.name, table.storage_format(), table.csv.as_ref(), &table.columns)).collect()
+        }
+        source => vec![describe(
+            &dataset.table,
+            source.format().unwrap_or(TableFormat::Parquet),
+            source.csv_options(),
+            &dataset.table_columns,
+        )],
+    }
+}
+
+/// The warning for a query that can only be planned with the CSV parsing rules of version 0.1.
+pub const LEGACY_CSV_RULES_WARNING: &str = "the query is only valid with the CSV type inference of version 0.1, in which a single `NA` makes a numeric column \
+     text, so its tables are read that way; run `sheaf data schema` to see the current column types, and remove the \
+     workarounds for the old types from the query";
+
+/// Returns the tables with the CSV parsing rules of version 0.1, so that queries written for those rules keep working.
+/// Returns `None` if no table could be affected.
+pub fn with_legacy_csv_rules(tables: &[TableSpec]) -> Option<Vec<TableSpec>> {
+    let format = |table: &TableSpec| table.format.or_else(|| TableFormat::from_file_name(&table.path));
+    let may_be_csv = |table: &TableSpec| table.sql.is_none() && format(table).is_none_or(|format| format == TableFormat::Csv);
+    let downgrade = |table: &TableSpec| match may_be_csv(table) {
+        true => TableSpec { rules: ReadRules::FIRST, ..table.clone() },
+        false => table.clone(),
+    };
+    tables.iter().any(|table| may_be_csv(table) && table.rules.detects_options()).then(|| tables.iter().map(downgrade).collect())
+}
+
+/// Applies the read options of training to a model's tables, so that new files are parsed the same way.
+pub fn apply_training_read_options(tables: &mut [TableSpec], training_options: &[TableReadOptions]) {
+    for table in tables {
+        if let Some(options) = training_options.iter().find(|options| options.name == table.name) {
+            apply_read_options(table, options);
+        }
+    }
+}
+
+fn apply_read_options(table: &mut TableSpec, options: &TableReadOptions) {
+    table.rules = options.rules;
+    table.types = options.columns.iter().map(|c| (c.name.clone(), c.kind.clone())).collect::<BTreeMap<_, _>>();
+    if let Some(csv) = &options.csv {
+        table.csv = csv.options_for_new_file(&table.csv, options.rules);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn missing_rules_default_to_the_first_version() {
+        let old: TableSpec = serde_json::from_str(r#"{"name": "t", "path": "/t.csv"}"#).unwrap();
+        assert_eq!((old.rules, old.types.len()), (ReadRules::FIRST, 0));
+        // The serialized table stays readable by releases that have no `rules` field.
+        let text = serde_json::to_string(&TableSpec { rules: ReadRules::FIRST, ..TableSpec::from_path("t", "/t.csv") }).unwrap();
+        assert!(!text.contains("rules") && !text.contains("types"), "{text}");
+    }
+
+    #[test]
+    fn resolved_csv_options_round_trip() {
+        let plain = CsvOptions { delimiter: Some(','), ..CsvOptions::default() };
+        let cases = [
+            plain.clone(),
+            CsvOptions { delimiter: Some(';'), header: false, null: vec!["NA".into()], ..CsvOptions::default() },
+            CsvOptions { delimiter: Some('\t'), ..CsvOptions::default() },
+        ];
+        for options in cases {
+            assert_eq!(ResolvedCsvOptions::resolve(&options).options_for_new_file(&plain, ReadRules::FIRST), options);
+        }
+        let detected = CsvOptions { delimiter: Some(';'), decimal: Some(','), lenient: true, ..CsvOptions::default() };
+        let job_options = CsvOptions { null: vec!["x".into()], ..CsvOptions::default() };
+        let new_file_options = ResolvedCsvOptions::resolve(&detected).options_for_new_file(&job_options, ReadRules::NEWEST);
+        assert_eq!(new_file_options, CsvOptions { decimal: Some(','), ..job_options });
+    }
+}

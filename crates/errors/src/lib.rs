@@ -1,0 +1,20 @@
+//! Errors that cross crates and processes, and the exit codes that they lead to.
+//!
+//! The crate also has the backoff between retries, and the suggestions that error messages make for misspelled names.
+
+mod backoff;
+mod execution;
+mod exit;
+mod job;
+mod learn;
+mod message;
+pub mod suggest;
+mod user_code;
+
+pub use backoff::ExponentialBackoff;
+pub use execution::{ExecutionError, ExecutionErrorKind};
+pub use exit::ExitReason;
+pub use job::{ErrorKind, JobError};
+pub use learn::LearnError;
+pub use message::{format_error_chain, truncate_message};
+pub use user_code::UserCodeError;

@@ -1,0 +1,27 @@
+//! The numeric version, which identifies the releases that give the same models.
+
+/// The version of the numerical behavior.
+///
+/// It is incremented, with a changelog entry, whenever the same job may no longer produce a bit-for-bit identical
+/// result.
+pub const NUMERIC_VERSION: u32 = 10;
+
+/// Describes what changed in each numeric version, starting with version 1.
+pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
+    "initial version",
+    "losses and Hessians of linear models differ in their last bits",
+    "the trees of a forest are grown concurrently",
+    "category smoothing depends on the variance that chance does not explain, and bins have at least three rows",
+    "trees handle small datasets better and place thresholds midway between values; forests sample splits differently and \
+     grow deeper; logistic regression switches to Newton's method if L-BFGS does not converge; groups are never divided \
+     between data splits; wrong results of some joins, windows and subqueries were fixed",
+    "k-means chooses its initial centers among means of rows; extra trees sample categorical splits uniformly; pruned \
+     partitions no longer affect column types",
+    "hyperparameter searches on large datasets compare penalties to seven digits and prune tree trials that cannot win; \
+     wrong results of some queries were fixed",
+    "penalty searches on large datasets start on a subset of the rows",
+    "text is normalized to NFC; `target_encode` and `woe` keep groups in one fold; folds of few groups are balanced; `power` \
+     keeps its precision far from zero; `history`, some queries and some imported models gave wrong results before; \
+     networks with `local_steps` train a fixed number of replicas with an outer optimizer",
+    "the loss of k-means differs in its last bits, and small tree nodes ignore bins whose rows all have weight zero",
+];

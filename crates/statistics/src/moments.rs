@@ -1,0 +1,307 @@
+//! Column moments: the `moments` pass computes the row, missing and infinite counts, mean, variance, minimum and
+//! maximum of each numeric column in each data split.
+//!
+//! Within a shard, it makes two passes over the finite values in 16 fixed SIMD lanes. Shards are merged along the
+//! reduction tree with Chan's formula.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::{ColumnFloat, lane_sum};
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard};
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector};
+
+use super::{BySplit, PerColumn, SinglePass, SinglePassAlgorithm, column_names, parse_params, per_split};
+
+/// Mergeable summary statistics of numbers. `mean`, `m2`, `min` and `max` cover only the finite values.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct NumericMoments {
+    /// The number of finite values.
+    pub finite: u64,
+    /// The number of NaN values.
+    pub missing: u64,
+    /// The number of infinite values of either sign.
+    pub infinite: u64,
+    /// Mean; 0 without finite values.
+    pub mean: f64,
+    /// Sum of squared deviations from the mean.
+    pub m2: f64,
+    /// Smallest finite value; +∞ without one.
+    pub min: f64,
+    /// Largest finite value; −∞ without one.
+    pub max: f64,
+}
+
+impl NumericMoments {
+    /// Computes the moments of one shard's values.
+    pub fn from_values(values: &[f64]) -> Self {
+        SimdLevel::detect().run(MomentsKernel(values))
+    }
+
+    /// Computes the moments of a range of rows of a column. Returns `None` if the column is not numeric.
+    fn from_column(simd: SimdLevel, column: &EncodedColumn, rows: Range<usize>) -> Option<Self> {
+        match column {
+            EncodedColumn::F32(values) => Some(simd.run(MomentsKernel(&values[rows]))),
+            EncodedColumn::F64(values) => Some(simd.run(MomentsKernel(&values[rows]))),
+            EncodedColumn::Code(_)
+            | EncodedColumn::Sparse { .. }
+            | EncodedColumn::Packed { .. }
+            | EncodedColumn::Bytes { .. } => None,
+        }
+    }
+
+    fn empty() -> Self {
+        Self { finite: 0, missing: 0, infinite: 0, mean: 0.0, m2: 0.0, min: f64::INFINITY, max: f64::NEG_INFINITY }
+    }
+
+    /// Returns the number of values, including missing and infinite ones.
+    pub fn rows(&self) -> u64 {
+        self.finite + self.missing + self.infinite
+    }
+}
+
+struct MomentsKernel<'a, T>(&'a [T]);
+
+impl<T: ColumnFloat + 'static> SimdKernel for MomentsKernel<'_, T> {
+    type Output = NumericMoments;
+
+    #[inline(always)]
+    fn run<V: SimdVector>(self) -> NumericMoments {
+        let mut out = counts_and_extremes(self.0);
+        if out.finite > 0 {
+            (out.mean, out.m2) = mean_and_m2(self.0, &out);
+        }
+        out
+    }
+}
+
+/// Computes the counts, the minimum and the maximum. If 0.0 and −0.0 tie, the first one wins.
+#[inline(always)]
+fn counts_and_extremes<T: ColumnFloat>(values: &[T]) -> NumericMoments {
+    let (mut lane_min, mut lane_max) = ([f64::INFINITY; LANES], [f64::NEG_INFINITY; LANES]);
+    let (mut finite, mut missing) = ([0_u64; LANES], [0_u64; LANES]);
+    let (blocks, tail) = values.as_chunks::<LANES>();
+    let mut update_lane = |lane: usize, value: f64| {
+        let is_finite = value.is_finite();
+        lane_min[lane] = if is_finite && value < lane_min[lane] { value } else { lane_min[lane] };
+        lane_max[lane] = if is_finite && value > lane_max[lane] { value } else { lane_max[lane] };
+        finite[lane] += u64::from(is_finite);
+        missing[lane] += u64::from(value.is_nan());
+    };
+    for block in blocks {
+        for (lane, value) in block.iter().enumerate() {
+            update_lane(lane, value.as_f64());
+        }
+    }
+    for (lane, value) in tail.iter().enumerate() {
+        update_lane(lane, value.as_f64());
+    }
+    let (mut out, mut min, mut max) = (NumericMoments::empty(), f64::INFINITY, f64::NEG_INFINITY);
+    for lane in 0..LANES {
+        out.finite += finite[lane];
+        out.missing += missing[lane];
+        min = if lane_min[lane] < min { lane_min[lane] } else { min };
+        max = if lane_max[lane] > max { lane_max[lane] } else { max };
+    }
+    out.infinite = values.len() as u64 - out.finite - out.missing;
+    (out.min, out.max) = (first_equal_value(values, min), first_equal_value(values, max));
+    out
+}
+
+/// Returns the first value that equals `value`. This matters only for zero, whose sign may differ.
+#[inline(always)]
+fn first_equal_value<T: ColumnFloat>(values: &[T], value: f64) -> f64 {
+    if value != 0.0 {
+        return value;
+    }
+    for v in values {
+        if v.as_f64() == 0.0 {
+            return v.as_f64();
+        }
+    }
+    value
+}
+
+/// Computes the mean and the sum of squared deviations with the corrected two-pass algorithm. A constant column gets
+/// exactly its value as the mean and zero variance.
+#[inline(always)]
+fn mean_and_m2<T: ColumnFloat>(values: &[T], extremes: &NumericMoments) -> (f64, f64) {
+    if extremes.min == extremes.max {
+        return (extremes.min, 0.0);
+    }
+    let n = extremes.finite as f64;
+    let [sum, _] = sum_in_lanes(values, |v| [v, 0.0]);
+    let initial_mean = sum / n;
+    let [residual_sum, squares] = sum_in_lanes(values, |v| [v - initial_mean, (v - initial_mean) * (v - initial_mean)]);
+    let m2 = squares - residual_sum * residual_sum / n;
+    // Rounding can make the result negative. A NaN caused by overflow is preserved.
+    (initial_mean + residual_sum / n, if m2 < 0.0 { 0.0 } else { m2 })
+}
+
+/// Sums `f` over the finite values. Lane i takes rows i, i + 16 and so on, and the lanes are added pairwise.
+#[inline(always)]
+fn sum_in_lanes<T: ColumnFloat>(values: &[T], f: impl Fn(f64) -> [f64; 2]) -> [f64; 2] {
+    let (mut first, mut second) = ([0.0; LANES], [0.0; LANES]);
+    let (blocks, tail) = values.as_chunks::<LANES>();
+    let term = |v: f64| if v.is_finite() { f(v) } else { [0.0; 2] };
+    for block in blocks {
+        // Compute the terms before summing them, because the compiler does not vectorize a single combined loop.
+        let (mut a, mut b) = ([0.0; LANES], [0.0; LANES]);
+        for lane in 0..LANES {
+            [a[lane], b[lane]] = term(block[lane].as_f64());
+        }
+        for lane in 0..LANES {
+            first[lane] += a[lane];
+            second[lane] += b[lane];
+        }
+    }
+    for (lane, value) in tail.iter().enumerate() {
+        let [a, b] = term(value.as_f64());
+        first[lane] += a;
+        second[lane] += b;
+    }
+    [lane_sum(&first), lane_sum(&second)]
+}
+
+impl MergeablePartial for NumericMoments {
+    /// Source: Chan, Golub, LeVeque (1979), "Updating formulae and a pairwise algorithm for computing sample variances".
+    fn merge(&mut self, right: Self) {
+        if self.finite > 0 && right.finite > 0 {
+            let (a, b) = (self.finite as f64, right.finite as f64);
+            let delta = right.mean - self.mean;
+            self.mean += delta * (b / (a + b));
+            self.m2 += right.m2 + delta * delta * (a * (b / (a + b)));
+        } else if right.finite > 0 {
+            (self.mean, self.m2) = (right.mean, right.m2);
+        }
+        self.min = if right.min < self.min { right.min } else { self.min };
+        self.max = if right.max > self.max { right.max } else { self.max };
+        self.finite += right.finite;
+        self.missing += right.missing;
+        self.infinite += right.infinite;
+    }
+}
+
+/// The result of `moments`. Data splits without rows and non-numeric columns are absent.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct MomentsOutput {
+    /// The moments of each data split, with columns in schema order.
+    #[serde(rename = "segments")]
+    pub splits: BTreeMap<String, Vec<ColumnMoments>>,
+}
+
+/// The moments of one column in one data split. A statistic is `None` if there are no finite values, or if it overflows
+/// an `f64` (for values around 1e300).
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ColumnMoments {
+    /// Column name.
+    pub name: String,
+    /// The number of rows in the split.
+    pub rows: u64,
+    /// Rows with null or NaN.
+    pub missing: u64,
+    /// Rows with an infinity.
+    pub infinite: u64,
+    /// Mean of the finite values.
+    pub mean: Option<f64>,
+    /// The population variance of the finite values.
+    pub variance: Option<f64>,
+    /// Sum of squared deviations from the mean.
+    pub m2: Option<f64>,
+    /// Smallest finite value.
+    pub min: Option<f64>,
+    /// Largest finite value.
+    pub max: Option<f64>,
+}
+
+impl ColumnMoments {
+    /// Converts accumulated moments to their reported form.
+    pub fn new(name: &str, moments: &NumericMoments) -> Self {
+        let if_defined = |value: f64| (moments.finite > 0 && value.is_finite()).then_some(value);
+        Self {
+            name: name.to_owned(),
+            rows: moments.rows(),
+            missing: moments.missing,
+            infinite: moments.infinite,
+            mean: if_defined(moments.mean),
+            variance: if_defined(moments.m2 / moments.finite as f64),
+            m2: if_defined(moments.m2),
+            min: if_defined(moments.min),
+            max: if_defined(moments.max),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Params {}
+
+pub(super) struct MomentsPass {
+    names: Vec<String>,
+    simd: SimdLevel,
+}
+
+impl MomentsPass {
+    pub(super) fn new(spec: &ProgramSpec, simd: SimdLevel) -> Self {
+        Self { names: column_names(spec), simd }
+    }
+}
+
+impl SinglePass for MomentsPass {
+    type Partial = BySplit<PerColumn<NumericMoments>>;
+    type Output = MomentsOutput;
+
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<Self::Partial> {
+        let column_moments = |rows: &Range<usize>, column| NumericMoments::from_column(self.simd, column, rows.clone());
+        per_split(shard, |rows| shard.columns.iter().map(|column| column_moments(&rows, column)).collect())
+    }
+
+    fn finalize(&self, total: Option<Self::Partial>) -> Result<MomentsOutput, LearnError> {
+        let mut splits = BTreeMap::new();
+        for (split, columns) in DataSplit::ALL.into_iter().zip(total.into_iter().flatten()) {
+            let Some(columns) = columns else { continue };
+            let named_moments = self.names.iter().zip(&columns);
+            let columns = named_moments.filter_map(|(n, m)| m.as_ref().map(|m| ColumnMoments::new(n, m))).collect();
+            splits.insert(split.name().to_owned(), columns);
+        }
+        Ok(MomentsOutput { splits })
+    }
+}
+
+/// Builds the `moments` pass, which accepts no parameters.
+pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let Params {} = parse_params(spec)?;
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(MomentsPass::new(spec, simd)))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_constant_has_no_variance() {
+        let mut moments = NumericMoments::from_values(&[0.1; 1000]);
+        moments.merge(NumericMoments::from_values(&[0.1; 37]));
+        assert_eq!((moments.mean, moments.m2, moments.finite), (0.1, 0.0, 1037));
+    }
+
+    #[test]
+    fn variance_is_accurate_with_a_large_offset() {
+        let values: Vec<f64> = (0..1000).map(|i| 1e9 + f64::from(i % 2)).collect();
+        let mut moments = NumericMoments::from_values(&values[..333]);
+        moments.merge(NumericMoments::from_values(&values[333..]));
+        // The means of the two parts are accurate to 1e-7, so their squared difference is accurate to about 1e-10.
+        assert!((moments.m2 / 1000.0 - 0.25).abs() < 1e-9);
+    }
+
+    #[test]
+    fn missing_and_infinite_values_are_counted_separately() {
+        let moments = NumericMoments::from_values(&[f64::NAN, f64::INFINITY, 2.0, f64::NEG_INFINITY, 4.0]);
+        assert_eq!((moments.finite, moments.missing, moments.infinite), (2, 1, 2));
+        assert_eq!((moments.mean, moments.m2, moments.min, moments.max), (3.0, 2.0, 2.0, 4.0));
+    }
+}

@@ -1,0 +1,164 @@
+//! Content-addressed storage of immutable documents in the store's `objects/` directory.
+//!
+//! Transient store errors are retried. A corrupt document is rejected when it is read, and repaired when the same
+//! content is written again.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use sheaf_errors::ExecutionError;
+use sheaf_numeric::canonical_json::hash_bytes;
+
+use crate::json_store::JsonStore;
+pub use crate::json_store::join;
+use crate::stores::StoreRegistry;
+use crate::{gc_roots, retry};
+
+/// Maximum number of documents in the in-memory cache.
+const MAX_CACHED_DOCUMENTS: usize = 512;
+/// Documents that are larger than this are not cached.
+const MAX_CACHED_DOCUMENT_BYTES: usize = 256 << 10;
+
+/// A content-addressed document store that caches small documents. Clones share the cache.
+#[derive(Clone)]
+pub struct DocumentStore {
+    stores: StoreRegistry,
+    base: String,
+    cache: Arc<Mutex<BTreeMap<String, Bytes>>>,
+}
+
+/// Returns the bytes in `range`, clamped to the length of `bytes`.
+pub fn slice_clamped(bytes: &Bytes, range: Range<u64>) -> Bytes {
+    let clamp = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
+    bytes.slice(clamp(range.start)..clamp(range.end))
+}
+
+impl DocumentStore {
+    /// Opens the documents under `base`, which is a directory or a URL prefix.
+    pub fn new(stores: StoreRegistry, base: impl Into<String>) -> Self {
+        Self { stores, base: base.into(), cache: Arc::default() }
+    }
+
+    /// Stores a value as JSON and returns its hash.
+    pub async fn put<T: Serialize>(&self, value: &T) -> Result<String, ExecutionError> {
+        let bytes = Bytes::from(
+            serde_json::to_vec(value).map_err(|e| ExecutionError::internal(format!("failed to serialize a document: {e}")))?,
+        );
+        let hash = hash_bytes(&bytes);
+        self.put_bytes(&hash, bytes).await?;
+        Ok(hash)
+    }
+
+    /// Stores bytes under a hash that the caller computed. The document is complete in the store when this returns.
+    pub async fn put_bytes(&self, hash: &str, bytes: Bytes) -> Result<(), ExecutionError> {
+        let location = self.location(hash)?;
+        if !retry::with_store_retries(|| self.stores.put_if_absent(&location, bytes.clone())).await? {
+            // The document already exists. Rewrite it, so that its modification time tells the garbage collector that
+            // it is in use. A collector that is already running may have checked earlier, so wait for it and restore
+            // the document if it was removed.
+            retry::with_store_retries(|| self.stores.put_atomic(&location, bytes.clone())).await?;
+            gc_roots::wait_for_collectors(&JsonStore { stores: self.stores.clone(), base: self.base.clone() }).await?;
+            if retry::with_store_retries(|| self.stores.size(&location)).await?.is_none() {
+                retry::with_store_retries(|| self.stores.put_atomic(&location, bytes.clone())).await?;
+            }
+        }
+        self.insert_into_cache(hash, bytes);
+        Ok(())
+    }
+
+    /// Reads a document and verifies its hash.
+    pub async fn get_bytes(&self, hash: &str) -> Result<Bytes, ExecutionError> {
+        if let Some(bytes) = self.cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner).get(hash) {
+            return Ok(bytes.clone());
+        }
+        let location = self.location(hash)?;
+        let bytes = retry::with_store_retries(|| self.stores.get(&location)).await;
+        let bytes = bytes.map_err(|e| ExecutionError::from(e).context(format!("read document {hash}")))?;
+        if hash_bytes(&bytes) != hash {
+            return Err(ExecutionError::internal(format!("document {hash} is corrupt: its content does not match its hash")));
+        }
+        self.insert_into_cache(hash, bytes.clone());
+        Ok(bytes)
+    }
+
+    /// Returns a byte range of a document and the document's total size. A range cannot be verified against the hash.
+    pub async fn get_range(&self, hash: &str, range: Range<u64>) -> Result<(Bytes, u64), ExecutionError> {
+        if let Some(bytes) = self.cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner).get(hash) {
+            return Ok((slice_clamped(bytes, range), bytes.len() as u64));
+        }
+        let location = self.location(hash)?;
+        let result = retry::with_store_retries(|| self.stores.get_range(&location, range.clone())).await;
+        result.map_err(|e| ExecutionError::from(e).context(format!("read document {hash}")))
+    }
+
+    /// Returns whether a document is in the in-memory cache.
+    pub fn is_cached(&self, hash: &str) -> bool {
+        self.cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner).contains_key(hash)
+    }
+
+    /// Returns whether a document exists, without reading it.
+    pub async fn contains(&self, hash: &str) -> Result<bool, ExecutionError> {
+        let location = self.location(hash)?;
+        Ok(retry::with_store_retries(|| self.stores.size(&location)).await?.is_some())
+    }
+
+    /// Reads a document and deserializes it from JSON.
+    pub async fn get<T: DeserializeOwned>(&self, hash: &str) -> Result<T, ExecutionError> {
+        let bytes = self.get_bytes(hash).await?;
+        serde_json::from_slice(&bytes).map_err(|e| ExecutionError::internal(format!("read document {hash}: {e}")))
+    }
+
+    /// Returns the object stores that hold the documents.
+    pub fn stores(&self) -> &StoreRegistry {
+        &self.stores
+    }
+
+    /// Returns the store location of a document. Fails unless `hash` is a hex-encoded SHA-256.
+    pub fn location(&self, hash: &str) -> Result<String, ExecutionError> {
+        match hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit()) {
+            true => Ok(join(&self.base, &format!("objects/{hash}.json"))),
+            false => Err(ExecutionError::internal(format!("`{hash}` is not a content hash"))),
+        }
+    }
+
+    /// Caches a small document. A full cache is simply emptied.
+    fn insert_into_cache(&self, hash: &str, bytes: Bytes) {
+        if bytes.len() > MAX_CACHED_DOCUMENT_BYTES {
+            return;
+        }
+        let mut cache = self.cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        if cache.len() >= MAX_CACHED_DOCUMENTS {
+            cache.clear();
+        }
+        cache.insert(hash.to_owned(), bytes);
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+    use crate::stores::StoreOptions;
+
+    fn documents(directory: &std::path::Path) -> DocumentStore {
+        let stores =
+            StoreRegistry::new(StoreOptions { local_roots: vec![directory.to_owned()], ..StoreOptions::default() }).unwrap();
+        DocumentStore::new(stores, directory.to_str().unwrap())
+    }
+
+    #[tokio::test]
+    async fn corrupt_document_is_rejected_and_repaired_by_rewriting() {
+        let directory = tempfile::tempdir().unwrap();
+        let hash = documents(directory.path()).put(&"text").await.unwrap();
+        let file = directory.path().join(format!("objects/{hash}.json"));
+        std::fs::write(&file, "\"texu\"").unwrap();
+        let error = documents(directory.path()).get::<String>(&hash).await.unwrap_err();
+        assert!(error.message.contains("is corrupt"), "{error}");
+        assert_eq!(documents(directory.path()).put(&"text").await.unwrap(), hash);
+        assert_eq!(documents(directory.path()).get::<String>(&hash).await.unwrap(), "text");
+    }
+}

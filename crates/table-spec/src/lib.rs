@@ -1,0 +1,33 @@
+//! Definitions of a job's tables and SQL: file formats and their options, column roles, parameters, dialects, point-in-time
+//! features and model calls.
+//!
+//! File readers and the SQL planner depend on these definitions, and not on the rest of a job. The crate is pure: it does
+//! not access data, files or clocks.
+
+mod column_roles;
+pub mod csv;
+pub mod duration;
+mod excel;
+pub mod feature_type;
+mod format;
+pub mod history;
+mod job_param;
+mod job_sql;
+pub mod python;
+pub mod read_rules;
+mod scoring;
+mod sql_dialect;
+pub mod sql_models;
+pub mod sql_tokens;
+mod table;
+pub mod time_zone;
+
+pub use column_roles::ColumnRoles;
+pub use csv::{CsvOptions, DateOrder};
+pub use excel::ExcelOptions;
+pub use format::TableFormat;
+pub use job_param::JobParam;
+pub use job_sql::{JobSql, PREPARED};
+pub use scoring::{LabelUse, ScoringInput, TrainingTable};
+pub use sql_dialect::SqlDialect;
+pub use table::{TableSpec, WriteMode};

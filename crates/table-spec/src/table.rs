@@ -1,0 +1,130 @@
+//! The specification of an input table, and the write mode of an output.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::python::PythonTable;
+use crate::read_rules::ReadRules;
+use crate::{CsvOptions, ExcelOptions, TableFormat};
+
+/// A named input table: either files or a SQL view over previously declared tables.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TableSpec {
+    /// Name in SQL.
+    pub name: String,
+    /// File, directory or glob pattern, as an absolute path or URL. The client resolves paths that are relative to the
+    /// job file. Empty for a view.
+    #[serde(default)]
+    pub path: String,
+    /// SQL definition of a view. It cannot be combined with the file options. It may contain `$name` placeholders,
+    /// which are bound during planning.
+    #[serde(default)]
+    pub sql: Option<String>,
+    /// The Python function that is applied to the rows of `sql`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub python: Option<Box<PythonTable>>,
+    /// File format. Inferred from the file extension if `None`.
+    #[serde(default)]
+    pub format: Option<TableFormat>,
+    /// Options for CSV.
+    #[serde(default)]
+    pub csv: CsvOptions,
+    /// Options for Excel workbooks.
+    #[serde(default, skip_serializing_if = "ExcelOptions::is_default")]
+    pub excel: ExcelOptions,
+    /// The column that holds the time at which each row became known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<String>,
+    /// Declared column types (Arrow-like lower-case names: int64, float64, utf8, bool, date, timestamp) by column.
+    #[serde(default)]
+    pub schema: BTreeMap<String, String>,
+    /// Columns that the `point_in_time` section generates. Set only on that section's view. The serialized key `made`
+    /// is kept for compatibility.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "made")]
+    pub generated_columns: Vec<String>,
+    /// If set, this table shadows the earlier table of the same name for all tables declared after it. A job file
+    /// cannot set it.
+    #[serde(skip)]
+    pub replaces_existing: bool,
+    /// The column names that the job ignores, drops or excludes. The planner sets them; a job file cannot.
+    #[serde(skip)]
+    pub removed_columns: Vec<String>,
+    /// Version of the rules for reading the files. A job file cannot set it.
+    #[serde(default = "ReadRules::first", skip_serializing_if = "ReadRules::is_first")]
+    pub rules: ReadRules,
+    /// Column types that were inferred when the model was trained. A CSV column is read as this type if its values
+    /// allow it. A job file cannot set them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub types: BTreeMap<String, String>,
+}
+
+impl TableSpec {
+    /// Creates a table that reads the files at `path`.
+    pub fn from_path(name: impl Into<String>, path: impl Into<String>) -> Self {
+        Self { name: name.into(), path: path.into(), ..Self::default() }
+    }
+
+    /// Creates a SQL view.
+    pub fn view(name: impl Into<String>, sql: impl Into<String>) -> Self {
+        Self { name: name.into(), sql: Some(sql.into()), ..Self::default() }
+    }
+
+    /// Returns this table as overridden by `other`.
+    ///
+    /// If `other` gives only a path, the format and options of this table are retained. Otherwise `other` replaces it.
+    /// When both tables read files, the read rules and inferred types are always retained.
+    #[must_use]
+    pub fn replaced_by(&self, other: &TableSpec) -> TableSpec {
+        let only_path_given = *other == TableSpec { rules: other.rules, ..TableSpec::from_path(&other.name, &other.path) };
+        match (&self.sql, &other.sql) {
+            (None, None) if only_path_given => TableSpec { path: other.path.clone(), ..self.clone() },
+            (None, None) => TableSpec { rules: self.rules, types: self.types.clone(), ..other.clone() },
+            _ => other.clone(),
+        }
+    }
+}
+
+/// Specifies what happens to existing rows in an output directory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WriteMode {
+    /// No mode was given. Existing rows are replaced if the same job wrote all of them. Otherwise the job is rejected.
+    #[default]
+    ReplaceOwn,
+    /// Like the default, except that the rows of a Delta table are replaced regardless of who wrote them. They remain
+    /// in the table's history.
+    Overwrite,
+    /// Existing rows are retained, and the new rows are added as new files.
+    Append,
+}
+
+impl WriteMode {
+    /// The modes that a job file can name.
+    pub const ALL: [(&'static str, WriteMode); 2] = [("overwrite", WriteMode::Overwrite), ("append", WriteMode::Append)];
+
+    /// Returns whether this is the default, which is omitted from the serialized job.
+    pub fn is_default(&self) -> bool {
+        *self == Self::ReplaceOwn
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_only_override_retains_format_options() {
+        let csv = CsvOptions { delimiter: Some(';'), ..CsvOptions::default() };
+        let table = TableSpec { csv: csv.clone(), format: Some(TableFormat::Csv), ..TableSpec::from_path("rows", "/old") };
+        let replaced = table.replaced_by(&TableSpec::from_path("rows", "/new"));
+        assert_eq!((replaced.path.as_str(), &replaced.csv), ("/new", &csv));
+        let full_override = TableSpec { format: Some(TableFormat::Parquet), ..TableSpec::from_path("rows", "/new") };
+        assert_eq!(table.replaced_by(&full_override), full_override);
+        let view = TableSpec::view("rows", "SELECT 1");
+        assert_eq!(table.replaced_by(&view), view);
+        assert_eq!(view.replaced_by(&TableSpec::from_path("rows", "/new")), TableSpec::from_path("rows", "/new"));
+    }
+}

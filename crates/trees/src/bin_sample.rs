@@ -1,0 +1,215 @@
+//! Bernoulli sample of the training rows from which bins are computed, like LightGBM's `bin_construct_sample_cnt`.
+//!
+//! Whether a row is sampled depends only on the seed, shard and row. Values are stored as order-preserving keys, and
+//! samples are merged by concatenation.
+
+use serde::ser::SerializeSeq;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use sheaf_learn_core::kernels::random::generate_bits;
+use sheaf_numeric::philox::RandomStream;
+
+use super::bins::clamp_to_f32_range;
+
+/// The target number of sampled rows.
+pub const SAMPLE_ROWS: u64 = 1 << 18;
+/// The number of columns sampled per step, which keeps a partial result below 64 MiB.
+pub const COLUMNS_PER_STEP: usize = 32;
+
+/// Returns the threshold below which a row's 64-bit random key puts it in the sample, or `None` to sample all rows.
+pub fn threshold(rows: u64) -> Option<u64> {
+    if rows <= SAMPLE_ROWS {
+        return None;
+    }
+    // The sampling probability, scaled to the range of `u64`.
+    Some(((u128::from(SAMPLE_ROWS) << 64) / u128::from(rows)) as u64)
+}
+
+/// Returns the sampled rows among the first `rows` of a shard.
+pub fn sample_rows(seed: u64, shard: u32, rows: usize, threshold: Option<u64>) -> Vec<u32> {
+    let Some(threshold) = threshold else { return (0..rows as u32).collect() };
+    let stream = RandomStream::new(seed, "bins", 0, u64::from(shard));
+    (0..).zip(generate_bits(stream, rows as u32)).filter(|(_, bits)| *bits < threshold).map(|(row, _)| row).collect()
+}
+
+/// The key of 0.
+const ZERO_KEY: u64 = 1 << 63;
+
+/// Maps a number to an order-preserving key. +0 and −0 get the same key. A number with few significant bits has a key
+/// with many trailing zeros.
+pub fn key_of(x: f64) -> u64 {
+    // `ZERO_KEY` is also the sign bit of an `f64`.
+    let magnitude = x.to_bits() & !ZERO_KEY;
+    if x < 0.0 { ZERO_KEY - magnitude } else { ZERO_KEY + magnitude }
+}
+
+/// Returns the value of a key; the inverse of [`key_of`].
+pub fn value_of(key: u64) -> f64 {
+    if key < ZERO_KEY { -f64::from_bits(ZERO_KEY - key) } else { f64::from_bits(key - ZERO_KEY) }
+}
+
+/// The sampled values of one column.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ColumnSample {
+    /// The keys of the values that are neither missing nor zero, in any order.
+    pub keys: Vec<u64>,
+    /// The number of zeros, which are most values of a sparse column.
+    pub zeros: u64,
+    /// The number of missing values.
+    pub missing: u64,
+}
+
+impl ColumnSample {
+    /// Adds a value.
+    #[inline(always)]
+    pub fn add(&mut self, x: f64) {
+        if x == 0.0 {
+            self.zeros += 1;
+        } else if x.is_nan() {
+            self.missing += 1;
+        } else {
+            self.keys.push(key_of(clamp_to_f32_range(x)));
+        }
+    }
+
+    /// Adds another sample.
+    pub fn merge(&mut self, other: Self) {
+        if self.keys.is_empty() {
+            self.keys = other.keys;
+        } else {
+            self.keys.extend(other.keys);
+        }
+        self.zeros += other.zeros;
+        self.missing += other.missing;
+    }
+
+    /// Returns all keys in ascending order.
+    pub fn sorted(mut self) -> Vec<u64> {
+        // The keys arrive in sorted runs, which the stable sort merges efficiently.
+        self.keys.sort();
+        self.keys
+    }
+}
+
+/// Sorts keys that all have at least `trailing_zeros` trailing zero bits. Those of `f32` values are radix sorted.
+fn sort_keys(mut keys: Vec<u64>, trailing_zeros: u32) -> Vec<u64> {
+    const DIGIT_BITS: u32 = 12;
+    const SHIFTS: [u32; 3] = [64 - 3 * DIGIT_BITS, 64 - 2 * DIGIT_BITS, 64 - DIGIT_BITS];
+    // Keys with very few significant bits have many duplicates, which the comparison sort handles well.
+    if keys.len() < 1 << DIGIT_BITS || !(SHIFTS[0]..SHIFTS[1]).contains(&trailing_zeros) {
+        keys.sort_unstable();
+        return keys;
+    }
+    let digit = |key: u64, shift: u32| (key >> shift) as usize & ((1 << DIGIT_BITS) - 1);
+    let (mut counts, mut sorted) = ([[0u32; 1 << DIGIT_BITS]; 3], vec![0; keys.len()]);
+    for &key in &keys {
+        counts.iter_mut().zip(SHIFTS).for_each(|(counts, shift)| counts[digit(key, shift)] += 1);
+    }
+    for (positions, shift) in counts.iter_mut().zip(SHIFTS) {
+        positions.iter_mut().fold(0, |start, count| start + std::mem::replace(count, start));
+        for &key in &keys {
+            let position = &mut positions[digit(key, shift)];
+            sorted[*position as usize] = key;
+            *position += 1;
+        }
+        std::mem::swap(&mut keys, &mut sorted);
+    }
+    keys
+}
+
+/// Sorted keys, delta-encoded and without their common trailing zeros, so that postcard's varints are short.
+struct DeltaEncodedKeys<'a> {
+    keys: &'a [u64],
+    /// The number of trailing zero bits that all keys share.
+    zeros: u32,
+}
+
+impl Serialize for DeltaEncodedKeys<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut seq = serializer.serialize_seq(Some(self.keys.len()))?;
+        let mut previous_key = 0;
+        for &key in self.keys {
+            seq.serialize_element(&((key - previous_key) >> self.zeros))?;
+            previous_key = key;
+        }
+        seq.end()
+    }
+}
+
+impl Serialize for ColumnSample {
+    /// Serializes the keys in sorted order, so that equal samples have equal bytes.
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // Starting from `ZERO_KEY` limits the shift to 63 bits, even if there are no keys.
+        let shift = self.keys.iter().fold(ZERO_KEY, |combined_bits, key| combined_bits | key).trailing_zeros();
+        let sorted = sort_keys(self.keys.clone(), shift);
+        (shift, DeltaEncodedKeys { keys: &sorted, zeros: shift }, self.zeros, self.missing).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for ColumnSample {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (shift, mut keys, zeros, missing) = <(u32, Vec<u64>, u64, u64)>::deserialize(deserializer)?;
+        let mut previous_key = 0u64;
+        for key in &mut keys {
+            previous_key = previous_key.wrapping_add(key.checked_shl(shift).unwrap_or(0));
+            *key = previous_key;
+        }
+        Ok(Self { keys, zeros, missing })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn sample_encoding_is_independent_of_order() {
+        let sample_of = |values: &[f64]| {
+            let mut out = ColumnSample::default();
+            values.iter().for_each(|&x| out.add(x));
+            out
+        };
+        let mut a = sample_of(&[3.0, f64::NAN, -1.0]);
+        a.merge(sample_of(&[2.0, -1.0]));
+        let mut b = sample_of(&[2.0, -1.0, -1.0]);
+        b.merge(sample_of(&[f64::NAN, 3.0]));
+        let bytes = sheaf_learn_core::program::encode(&a);
+        assert_eq!(bytes, sheaf_learn_core::program::encode(&b));
+        let decoded: ColumnSample = sheaf_learn_core::program::decode("keys", &bytes).unwrap();
+        assert_eq!(decoded.missing, 1);
+        assert_eq!(decoded.sorted(), b.sorted());
+    }
+
+    #[test]
+    fn keys_preserve_order_and_f32_values_encode_compactly() {
+        let values = [f64::from(f32::MIN), -3.5, -0.1, -1e-300, 0.0, 5e-324, 0.1, 1.0, 1.0f64.next_up(), f64::from(f32::MAX)];
+        assert!(values.windows(2).all(|pair| key_of(pair[0]) < key_of(pair[1])));
+        assert!(values.iter().all(|&x| value_of(key_of(x)) == x) && key_of(-0.0) == key_of(0.0));
+        let encoded_size = |step: f64| {
+            let mut sample = ColumnSample::default();
+            (0..1_000).for_each(|i| sample.add(f64::from(i) * step - 30.0));
+            let bytes = sheaf_learn_core::program::encode(&sample);
+            assert_eq!(sheaf_learn_core::program::decode::<ColumnSample>("keys", &bytes).unwrap().sorted(), sample.sorted());
+            bytes.len()
+        };
+        assert!(encoded_size(0.25) < 4_000 && encoded_size(0.1) > 6_000, "{} {}", encoded_size(0.25), encoded_size(0.1));
+    }
+
+    #[test]
+    fn radix_sort_equals_comparison_sort() {
+        let values =
+            generate_bits(RandomStream::new(1, "values", 0, 0), 9_000).into_iter().map(|bits| f32::from_bits(bits as u32));
+        let mut keys: Vec<u64> = values.filter(|x| x.is_finite()).map(|x| key_of(x.into())).collect();
+        let sorted = sort_keys(keys.clone(), 29);
+        keys.sort_unstable();
+        assert_eq!(sorted, keys);
+    }
+
+    #[test]
+    fn sample_size_is_near_target() {
+        assert_eq!(sample_rows(1, 0, 5, threshold(100)), [0, 1, 2, 3, 4]);
+        let threshold = threshold(SAMPLE_ROWS * 4);
+        let count: usize = (0..16).map(|shard| sample_rows(7, shard, 10_000, threshold).len()).sum();
+        assert!((39_000..41_000).contains(&count), "{count}");
+    }
+}

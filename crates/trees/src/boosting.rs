@@ -1,0 +1,517 @@
+//! Distributed gradient boosting and random forests, as a [`DistributedAlgorithm`].
+//!
+//! Training is a sequence of steps. In each, the coordinator sends a [`BoostingStepInput`], the workers compute a
+//! [`TreePartial`] for their shards (fixed ranges of rows), and the coordinator updates the [`BoostingState`] from the
+//! merged result.
+//!
+//! Training starts with a statistics pass and a sample for the bins. Each tree then takes one step to compute the
+//! gradients and their range, one histogram step per level, and one step for the exact leaf sums.
+
+use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, MergeStrategy, ProgressMetric, merge_into};
+use sheaf_learn_core::fit_result::TaggedModel;
+use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
+use sheaf_learn_core::scaling::ClassWeight;
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_learn_core::spill::{SectionReader, StateSection};
+use sheaf_numeric::simd::SimdLevel;
+
+use super::CELLS_PER_FEATURE;
+use super::batch::TreeBatch;
+use super::bin_sample::threshold;
+use super::binned_tree::{BinnedSplit, BinnedTree};
+use super::bins::{BinMappers, FeatureBins};
+use super::dataset_statistics::TreeDatasetStatistics;
+use super::histogram::Histogram;
+use super::histogram_plan::plan_layouts;
+use super::model::TreeModel;
+use super::objective::TreeObjective;
+use super::params::{SplitRegularization, TreeSettings};
+use super::partial::{LeafSum, TreePartial};
+use super::quantile_leaves::{QuantilePass, QuantileSearch, ResidualHistogram};
+use super::quantile_steps::LeafRenewal;
+use super::shard_state::{TreeShardState, TreeStepContext};
+use super::split::GradientScale;
+
+/// The configuration of a boosting or forest fit.
+#[derive(Debug, Clone)]
+pub struct TreeBoosting {
+    /// The tree hyperparameters.
+    pub settings: TreeSettings,
+    /// The objective function.
+    pub objective: TreeObjective,
+    /// The class weights.
+    pub class_weight: ClassWeight,
+    /// The SIMD instruction set.
+    pub simd_level: SimdLevel,
+    /// The schema of the encoded shards.
+    pub schema: EncodedSchema,
+}
+
+/// A broadcast variable: data that never changes once computed, and that each worker fetches once.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum BoostingBroadcast {
+    /// The bins and base scores.
+    Init(BoostingInit),
+    /// A finished tree.
+    Tree(BinnedTree),
+}
+
+/// The initialization that all trees share: bins, base scores and class weights.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct BoostingInit {
+    /// The bins of all features.
+    pub bins: BinMappers,
+    /// The base score (initial prediction) of each output.
+    pub base: Vec<f64>,
+    /// The factor by which each class's sample weights are multiplied.
+    pub class_weight: Option<Vec<f64>>,
+    /// The scale applied to sample weights before they are rounded to integers and summed.
+    #[serde(rename = "weight_unit")]
+    pub weight_scale: f64,
+}
+
+impl BoostingInit {
+    /// Returns a function that gives each row's sample weight times its class weight, or `None` if all weights are 1.
+    pub fn row_weights<'a>(&'a self, shard: &'a EncodedShard) -> Option<impl Fn(usize) -> f64 + 'a> {
+        let (weights, factors) = (shard.weight.as_ref(), self.class_weight.as_ref());
+        let class = |row: usize| shard.target.as_ref().map_or(0, |target| target[row] as usize);
+        let factor = move |row: usize| factors.and_then(|factors| factors.get(class(row))).copied().unwrap_or(1.0);
+        let weight = move |row: usize| weights.map_or(1.0, |weights| weights[row]) * factor(row);
+        (weights.is_some() || factors.is_some()).then_some(weight)
+    }
+}
+
+/// The weighted mean losses after a boosting round.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct RoundLosses {
+    /// The training loss.
+    pub train: f64,
+    /// The validation loss, if there are validation rows.
+    pub validation: Option<f64>,
+}
+
+/// The coordinator's training state. The `serde` names are kept for compatibility with stored checkpoints.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct BoostingState {
+    /// The dataset statistics, once the first pass is complete.
+    #[serde(rename = "survey")]
+    pub(super) statistics: Option<TreeDatasetStatistics>,
+    /// The search for the target quantile that becomes the base score, while it is in progress.
+    #[serde(rename = "search")]
+    pub(super) quantile_search: Option<QuantileSearch>,
+    /// The target quantile to use as the base score.
+    pub(super) quantile: Option<f64>,
+    /// The bins of the numeric features that have been sampled so far.
+    #[serde(rename = "numbers")]
+    pub(super) numeric_bins: Vec<FeatureBins>,
+    /// The bins and base scores, once initialization is complete.
+    #[serde(rename = "begin")]
+    pub(super) init: Option<BoostingInit>,
+    /// The finished trees, one per output and round.
+    pub(super) trees: Vec<BinnedTree>,
+    /// The losses after 0, 1, 2, ... rounds.
+    pub(super) losses: Vec<RoundLosses>,
+    /// The gradient quantization scale of each output.
+    pub(super) scales: Vec<GradientScale>,
+    /// The batch of trees that is being grown.
+    #[serde(rename = "growing")]
+    pub(super) active_batch: Option<TreeBatch>,
+    /// The trees of `active_batch` while their leaf quantiles are computed, for quantile objectives.
+    #[serde(rename = "renewing")]
+    pub(super) leaf_renewal: Option<LeafRenewal>,
+    /// Whether `min_data_per_group` prevented the last round from splitting.
+    #[serde(rename = "is_held_back")]
+    pub(super) is_blocked_by_group_size: bool,
+}
+
+/// The step input, sent to every shard.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum BoostingStepInput {
+    /// Compute the dataset statistics.
+    Statistics,
+    /// Sample the values of some columns for binning.
+    Sample {
+        /// The column indices.
+        columns: Vec<u32>,
+        /// A row is sampled if its random key is below this. `None` samples all rows.
+        threshold: Option<u64>,
+    },
+    /// Compute the gradients and losses of the current ensemble.
+    Gradients {
+        /// The number of trees in the ensemble.
+        trees: u32,
+    },
+    /// Build histograms for the trees that are being grown.
+    Histograms {
+        /// The half-open range of features.
+        range: [u32; 2],
+        /// The trees, each with the nodes whose histograms are requested.
+        #[serde(rename = "parts")]
+        partial_trees: Vec<PartialTree>,
+    },
+    /// Compute the exact leaf sums of fully grown trees.
+    Leaves(Vec<PartialTree>),
+    /// Count the targets for one pass of the quantile search for the base score.
+    Targets(QuantilePass),
+    /// Count each leaf's residuals for one pass of the quantile search, tree by tree.
+    Residuals(Vec<PartialTree>, QuantilePass),
+}
+
+/// A tree that is being grown, and the nodes that a step requests from it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct PartialTree {
+    /// The tree index.
+    pub tree: u32,
+    /// The gradient quantization scale.
+    pub scale: GradientScale,
+    /// The splits applied so far. Their gains are not sent.
+    #[serde(with = "super::compact::splits")]
+    pub splits: Vec<BinnedSplit>,
+    /// The requested nodes.
+    pub nodes: Vec<u32>,
+    /// The requested nodes, in ascending order, whose rows are wanted even if their histograms would be smaller.
+    pub subtree_roots: Vec<u32>,
+}
+
+/// The result of a fit.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FittedTrees {
+    /// The model.
+    pub model: TaggedModel<TreeModel>,
+    /// The number of boosting rounds in the model. Each has one tree, or one per class.
+    pub iterations: u32,
+    /// `true` unless training was pruned by `prune_above`. The number of trees is a parameter, so there is no
+    /// convergence test.
+    pub converged: bool,
+    /// Weighted mean loss of the training rows.
+    pub loss: f64,
+    /// Warnings to show to the user.
+    pub warnings: Vec<String>,
+    /// The training loss after 0, 1, 2, ... rounds. A forest only has the first and the last value.
+    pub train_loss: Vec<f64>,
+    /// The validation loss after the same rounds. Empty if there are no validation rows.
+    pub validation_loss: Vec<f64>,
+}
+
+impl DistributedAlgorithm for TreeBoosting {
+    type State = BoostingState;
+    type StepInput = BoostingStepInput;
+    type BroadcastVariable = BoostingBroadcast;
+    type ShardState = TreeShardState;
+    type Partial = TreePartial;
+    type Output = FittedTrees;
+
+    fn start(&self) -> Result<BoostingState, LearnError> {
+        Ok(BoostingState::default())
+    }
+
+    fn merge_strategy(&self) -> MergeStrategy {
+        MergeStrategy::Sum
+    }
+
+    fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
+        Some(self)
+    }
+
+    fn step_input(&self, state: &BoostingState) -> BoostingStepInput {
+        let Some(stats) = &state.statistics else { return BoostingStepInput::Statistics };
+        if let Some(search) = &state.quantile_search {
+            return BoostingStepInput::Targets(search.next_pass().clone());
+        }
+        if state.init.is_none() {
+            return BoostingStepInput::Sample { columns: self.next_columns(state), threshold: threshold(stats.rows) };
+        }
+        let columns = state.init.as_ref().map_or(0, |init| init.bins.features.len());
+        match &state.active_batch {
+            None => BoostingStepInput::Gradients { trees: state.trees.len() as u32 },
+            Some(batch) => match (batch.step_input(&self.settings, columns), &state.leaf_renewal) {
+                // Quantile objectives take their leaf values from the residuals instead of the gradient sums.
+                (BoostingStepInput::Leaves(partial_trees), Some(renewal)) => {
+                    BoostingStepInput::Residuals(partial_trees, renewal.next_pass().clone())
+                }
+                (input, _) => input,
+            },
+        }
+    }
+
+    fn broadcast_variable(&self, state: &BoostingState, index: usize) -> Option<BoostingBroadcast> {
+        // Variable 0 is the initialization, and variable `i + 1` is tree `i`.
+        match index.checked_sub(1) {
+            None => state.init.clone().map(BoostingBroadcast::Init),
+            Some(tree) => state.trees.get(tree).cloned().map(BoostingBroadcast::Tree),
+        }
+    }
+
+    fn advance_shard_state(
+        &self,
+        input: &BoostingStepInput,
+        broadcasts: &[BoostingBroadcast],
+        shard: &EncodedShard,
+        shard_state: &mut TreeShardState,
+    ) {
+        // Skip a shard that has neither training nor validation rows.
+        if shard.range(DataSplit::Validation).end == 0 {
+            return;
+        }
+        let context = self.context(broadcasts);
+        let result = match input {
+            BoostingStepInput::Statistics | BoostingStepInput::Sample { .. } | BoostingStepInput::Targets(_) => Ok(()),
+            BoostingStepInput::Gradients { trees } => shard_state.advance_to_gradients(context, shard, *trees as usize),
+            BoostingStepInput::Histograms { partial_trees, .. }
+            | BoostingStepInput::Leaves(partial_trees)
+            | BoostingStepInput::Residuals(partial_trees, _) => shard_state.advance_to_splits(context, shard, partial_trees),
+        };
+        shard_state.error = result.err().map(|e| e.to_string());
+    }
+
+    fn reads_columns(&self, input: &BoostingStepInput, shard_state: &TreeShardState) -> bool {
+        matches!(input, BoostingStepInput::Statistics | BoostingStepInput::Sample { .. }) || !shard_state.is_binned()
+    }
+
+    fn shard_state_bytes(&self, shard_state: &TreeShardState) -> usize {
+        shard_state.bytes()
+    }
+
+    fn save_shard_state<'l>(&self, shard_state: &'l TreeShardState) -> Option<Vec<StateSection<'l>>> {
+        shard_state.save()
+    }
+
+    fn load_shard_state(&self, sections: &mut SectionReader<'_>) -> Result<TreeShardState, LearnError> {
+        TreeShardState::load(sections)
+    }
+
+    fn estimate_total_bytes(&self, input: &BoostingStepInput) -> usize {
+        match input {
+            BoostingStepInput::Histograms { range: [first, end], partial_trees } => {
+                let nodes: usize = partial_trees.iter().map(|partial_tree| partial_tree.nodes.len()).sum();
+                let features = (end - first) as usize;
+                // If workers search the splits, a step can request more nodes than would fit into the limit as full
+                // histograms, because most of them are small and are sent as rows.
+                let nodes = nodes.min((self.settings.limits.max_cells / (features * CELLS_PER_FEATURE).max(1)).max(2));
+                nodes * self.settings.classes_per_tree * Histogram::max_bytes(features)
+            }
+            _ => 0,
+        }
+    }
+
+    fn partial(
+        &self,
+        input: &BoostingStepInput,
+        broadcasts: &[BoostingBroadcast],
+        shard: &EncodedShard,
+        shard_state: &TreeShardState,
+    ) -> Option<TreePartial> {
+        let mut total = None;
+        self.accumulate(input, broadcasts, shard, shard_state, &mut total);
+        total
+    }
+
+    fn accumulate(
+        &self,
+        input: &BoostingStepInput,
+        broadcasts: &[BoostingBroadcast],
+        shard: &EncodedShard,
+        shard_state: &TreeShardState,
+        total: &mut Option<TreePartial>,
+    ) {
+        // Skip a shard that has neither training nor validation rows.
+        if shard.range(DataSplit::Validation).end == 0 {
+            return;
+        }
+        match self.add_shard(input, broadcasts, shard, shard_state, total) {
+            Ok(None) => {}
+            Ok(Some(partial)) => merge_into(total, partial),
+            Err(e) => merge_into(total, TreePartial::Error(e.to_string())),
+        }
+    }
+
+    fn update(&self, state: &mut BoostingState, total: Option<TreePartial>) -> Result<AlgorithmProgress, LearnError> {
+        // The guards accept only the kind of partial result that the current phase of training expects.
+        match total {
+            None => Err(LearnError::Data("there are no training rows".into())),
+            Some(TreePartial::Error(message)) => Err(LearnError::Data(message)),
+            Some(TreePartial::Statistics(stats)) if state.statistics.is_none() => self.apply_statistics(state, stats),
+            Some(TreePartial::Sample(samples)) if state.statistics.is_some() && state.init.is_none() => {
+                self.apply_sample(state, samples)
+            }
+            Some(TreePartial::Gradients(gradient_stats)) if state.init.is_some() && state.active_batch.is_none() => {
+                self.apply_gradient_statistics(state, &gradient_stats)
+            }
+            Some(TreePartial::Histograms(histograms)) if state.active_batch.is_some() => self.apply_histograms(state, histograms),
+            Some(TreePartial::Leaves(sums)) if state.active_batch.is_some() && state.leaf_renewal.is_none() => {
+                self.apply_leaf_sums(state, &sums)
+            }
+            Some(TreePartial::ResidualCounts(counts)) if state.leaf_renewal.is_some() => {
+                self.apply_residual_counts(state, &counts)
+            }
+            Some(TreePartial::ResidualCounts(counts)) if state.quantile_search.is_some() => {
+                self.apply_target_counts(state, &counts)
+            }
+            Some(_) => Err(LearnError::Data("partial result does not match the current step".into())),
+        }
+    }
+
+    fn report(&self, state: &BoostingState) -> Vec<ProgressMetric> {
+        let Some(last) = state.losses.last() else { return Vec::new() };
+        let mut metrics = vec![ProgressMetric { name: "trees".into(), value: (state.losses.len() - 1) as f64 }];
+        metrics.push(ProgressMetric { name: "loss".into(), value: last.train });
+        metrics.extend(last.validation.map(|value| ProgressMetric { name: "validation_loss".into(), value }));
+        metrics
+    }
+
+    fn finish(&self, state: BoostingState) -> Result<FittedTrees, LearnError> {
+        let Some(init) = &state.init else { return Err(LearnError::Data("training has not started".into())) };
+        let outputs = self.objective.outputs();
+        let rounds = match self.settings.early_stopping {
+            Some(_) => best_iteration(&state.losses),
+            None => state.losses.len().saturating_sub(1),
+        };
+        let Some(losses) = state.losses.get(rounds) else { return Err(LearnError::Data("training has not finished".into())) };
+        // A forest averages its trees, whereas boosting adds them.
+        let factor = if self.settings.forest { 1.0 / rounds.max(1) as f64 } else { 1.0 };
+        let model = TreeModel::new(self.objective, init, &state.trees[..rounds * outputs], factor)?;
+        let model = self.apply_dart_weights(model).with_warm_start(self.settings.warm_start.as_deref());
+        let iterations = (model.trees.len() / outputs) as u32;
+        let warnings = self.warnings(&state, rounds);
+        let (model, loss) = (TaggedModel(model), losses.train);
+        // A forest reports only its first and last loss.
+        let is_measured = |i: &usize| !self.settings.forest || [0, rounds].contains(i);
+        let losses = || (0..state.losses.len()).filter(is_measured).map(|i| state.losses[i]);
+        let train_loss = losses().map(|round_losses| round_losses.train).collect();
+        let validation_loss = losses().filter_map(|round_losses| round_losses.validation).collect();
+        Ok(FittedTrees { model, iterations, converged: !self.is_pruned(&state), loss, warnings, train_loss, validation_loss })
+    }
+}
+
+/// Returns the number of rounds with the lowest validation loss, preferring fewer rounds on a tie.
+pub(super) fn best_iteration(losses: &[RoundLosses]) -> usize {
+    let validation_loss = |round_losses: &RoundLosses| round_losses.validation.unwrap_or(f64::INFINITY);
+    let mut best = 0;
+    for (i, loss) in losses.iter().enumerate() {
+        if validation_loss(loss) < validation_loss(&losses[best]) {
+            best = i;
+        }
+    }
+    best
+}
+
+impl TreeBoosting {
+    /// Bundles the configuration and the broadcast variables for the per-shard code.
+    pub(super) fn context<'a>(&'a self, broadcasts: &'a [BoostingBroadcast]) -> TreeStepContext<'a> {
+        TreeStepContext {
+            settings: &self.settings,
+            objective: self.objective,
+            schema: &self.schema,
+            simd_level: self.simd_level,
+            broadcasts,
+        }
+    }
+
+    /// Computes one shard's contribution. Returns `None` if it was added to `total` in place, and otherwise a partial
+    /// result for the caller to merge.
+    fn add_shard(
+        &self,
+        input: &BoostingStepInput,
+        broadcasts: &[BoostingBroadcast],
+        shard: &EncodedShard,
+        shard_state: &TreeShardState,
+        total: &mut Option<TreePartial>,
+    ) -> Result<Option<TreePartial>, LearnError> {
+        if let Some(message) = &shard_state.error {
+            return Err(LearnError::Data(message.clone()));
+        }
+        match input {
+            BoostingStepInput::Statistics => {
+                Ok(Some(TreePartial::Statistics(TreeDatasetStatistics::from_shard(&self.schema, self.objective, shard)?)))
+            }
+            BoostingStepInput::Sample { columns, threshold } => Ok(Some(self.sample(shard, columns, *threshold)?)),
+            BoostingStepInput::Gradients { .. } => Ok(shard_state.gradient_statistics().map(TreePartial::Gradients)),
+            BoostingStepInput::Histograms { range, partial_trees } => {
+                let range = range[0] as usize..range[1] as usize;
+                let (bins, classes) = (&self.context(broadcasts).init()?.bins, self.settings.classes_per_tree);
+                let layouts = partial_trees
+                    .iter()
+                    .flat_map(|tree| plan_layouts(&self.settings, bins, &range, (tree.tree, &tree.nodes), &tree.subtree_roots));
+                let empty = layouts.flat_map(|layout| std::iter::repeat_n(Histogram::new(range.start, layout), classes));
+                if let TreePartial::Histograms(histograms) = total.get_or_insert_with(|| TreePartial::Histograms(empty.collect()))
+                {
+                    match classes {
+                        1 => shard_state.add_histograms(partial_trees, histograms),
+                        _ => shard_state.add_class_histograms(classes, shard, partial_trees, histograms),
+                    }
+                }
+                Ok(None)
+            }
+            BoostingStepInput::Leaves(partial_trees) => {
+                let leaves = partial_trees.iter().map(|partial_tree| partial_tree.nodes.len()).sum::<usize>()
+                    * self.settings.classes_per_tree;
+                if let TreePartial::Leaves(sums) =
+                    total.get_or_insert_with(|| TreePartial::Leaves(vec![LeafSum::default(); leaves]))
+                {
+                    let context = self.context(broadcasts);
+                    match self.settings.classes_per_tree {
+                        1 => shard_state.add_leaves(self.objective, context.init()?, shard, partial_trees, sums),
+                        classes => shard_state.add_class_weights(classes, context.init()?, shard, partial_trees, sums),
+                    }
+                }
+                Ok(None)
+            }
+            BoostingStepInput::Targets(pass) => Ok(Some(Self::count_targets(shard, pass)?)),
+            BoostingStepInput::Residuals(partial_trees, pass) => {
+                let empty = || TreePartial::ResidualCounts(vec![ResidualHistogram::default(); pass.leaves()]);
+                if let TreePartial::ResidualCounts(counts) = total.get_or_insert_with(empty) {
+                    shard_state.count_residuals(self.objective.outputs(), shard, partial_trees, pass, counts);
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    /// Applies the final DART weights to the leaf values.
+    fn apply_dart_weights(&self, mut model: TreeModel) -> TreeModel {
+        let outputs = model.outputs();
+        let rounds = model.trees.len() / outputs;
+        let weights = self.settings.dropout.as_ref().map(|schedule| schedule.weights(rounds)).unwrap_or_default();
+        for (trees, weight) in model.trees.chunks_mut(outputs).zip(weights) {
+            trees.iter_mut().flat_map(|tree| &mut tree.value).for_each(|value| *value *= weight);
+        }
+        model
+    }
+
+    /// Returns warnings that explain why training ended early or the model is constant. `rounds` is the number of
+    /// rounds that were trained and retained.
+    fn warnings(&self, state: &BoostingState, rounds: usize) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let rows = state.statistics.as_ref().map_or(0, |stats| stats.rows);
+        let SplitRegularization { min_samples_leaf, min_data_per_group, .. } = self.settings.regularization.for_row_count(rows);
+        let (reason, remedy) = if state.is_blocked_by_group_size {
+            let reason = format!("no categorical split has at least {min_data_per_group} rows on each side");
+            (reason, "; decrease `min_data_per_group`")
+        } else if rows < 2 * u64::from(min_samples_leaf) {
+            (
+                format!("{rows} rows are too few for two leaves of at least {min_samples_leaf} rows"),
+                "; decrease `min_samples_leaf`",
+            )
+        } else {
+            ("no split has a positive gain".to_owned(), "")
+        };
+        if self.is_pruned(state) {
+            warnings.push(format!(
+                "training was pruned after {rounds} trees: the validation loss is not expected to fall below `prune_above`"
+            ));
+        } else if self.settings.warm_start.is_some() && rounds == 0 {
+            warnings.push("no new tree improved the model, so it is the same as the `warm_start` model".into());
+        } else if rounds == 0 && state.losses.len() > 1 && self.settings.early_stopping.is_some() {
+            let text = "no tree reduced the validation loss, so the model predicts the same value for every row; use more \
+                 training rows or decrease `learning_rate`";
+            warnings.push(text.into());
+        } else if rounds == 0 || state.trees[..rounds * self.objective.outputs()].iter().all(|t| t.splits.is_empty()) {
+            warnings.push(format!("{reason}, so the model predicts the same value for every row{remedy}"));
+        } else if rounds < self.settings.trees as usize && self.settings.early_stopping.is_none() {
+            warnings.push(format!("training stopped after {rounds} trees because {reason}{remedy}"));
+        }
+        warnings
+    }
+}

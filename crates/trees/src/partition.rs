@@ -1,0 +1,233 @@
+//! Row partitioning: tracks which rows of a shard belong to each tree node, like LightGBM's `DataPartition`.
+//!
+//! Rows are 16-bit indices. Each node's rows are contiguous, and splitting preserves their order.
+
+use std::ops::Range;
+
+use sheaf_numeric::simd::{SimdLevel, prefetch_slice};
+
+use super::CELLS_PER_FEATURE;
+use super::binned_tree::{BinRange, SplitRule};
+
+/// A split together with the bin column that it reads.
+#[derive(Debug, Clone, Copy)]
+pub struct PartitionSplit<'a> {
+    /// The node to split.
+    pub node: usize,
+    /// The bin of each row in the split's column.
+    pub column: &'a [u8],
+    /// The bins that go left.
+    pub rule: SplitRule,
+    /// The column's missing-value bin.
+    pub missing_bin: u8,
+}
+
+/// The rows of one shard, grouped by the nodes of one tree.
+#[derive(Debug, Clone, Default)]
+pub struct RowPartition {
+    rows: Vec<u16>,
+    /// The range of `rows` that belongs to each node.
+    spans: Vec<Range<u32>>,
+}
+
+impl RowPartition {
+    /// Creates a partition with all `rows` in the root.
+    pub fn new(rows: Vec<u16>) -> Self {
+        let root = 0..rows.len() as u32;
+        Self { rows, spans: vec![root] }
+    }
+
+    /// Restores a partition from [`RowPartition::all_rows`] and [`RowPartition::spans`].
+    pub(super) fn from_parts(rows: Vec<u16>, spans: Vec<Range<u32>>) -> Self {
+        Self { rows, spans }
+    }
+
+    /// Returns the range of every node within [`RowPartition::all_rows`].
+    pub(super) fn spans(&self) -> &[Range<u32>] {
+        &self.spans
+    }
+
+    /// Returns the rows of a node.
+    pub fn node(&self, node: usize) -> &[u16] {
+        let span = &self.spans[node];
+        &self.rows[span.start as usize..span.end as usize]
+    }
+
+    /// Returns all rows, grouped by node.
+    pub fn all_rows(&self) -> &[u16] {
+        &self.rows
+    }
+
+    /// Number of rows.
+    pub fn rows(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Number of nodes.
+    pub fn nodes(&self) -> usize {
+        self.spans.len()
+    }
+
+    /// Applies splits, each of which appends two nodes. A split may apply to a child of an earlier one. Splits on the
+    /// same column run consecutively, while it is in cache.
+    ///
+    /// # Panics
+    /// Panics if a node does not exist or a row is out of bounds for a column.
+    pub fn apply_splits(&mut self, simd_level: SimdLevel, mut splits: &[PartitionSplit<'_>]) {
+        while let Some(first) = splits.first() {
+            // Take the leading splits whose nodes already exist. They are independent and can be reordered.
+            let node_count = self.spans.len();
+            let count = splits.iter().take_while(|split| split.node < node_count).count();
+            assert!(count > 0, "cannot split node {}: the tree has only {node_count} nodes", first.node);
+            let mut split_indices: Vec<usize> = (0..count).collect();
+            split_indices.sort_unstable_by_key(|&i| splits[i].column.as_ptr());
+            let max_rows = splits[..count].iter().map(|split| self.spans[split.node].len()).max().unwrap_or(0);
+            let (mut bins, mut scratch) = (vec![0; max_rows], vec![0; max_rows]);
+            self.spans.resize(node_count + 2 * count, 0..0);
+            let by_column = split_indices.chunk_by(|&a, &b| splits[a].column.as_ptr() == splits[b].column.as_ptr());
+            for (i, same_column) in by_column.flat_map(|group| group.iter().map(move |i| (*i, group))) {
+                // Small nodes read a column in an order that the hardware cannot predict.
+                if i == same_column[0] && same_column.len() > 1 {
+                    let rows: usize = same_column.iter().map(|&other| self.spans[splits[other].node].len()).sum();
+                    if rows * BINS_PER_CACHE_LINE > splits[i].column.len() {
+                        prefetch_slice(splits[i].column);
+                    }
+                }
+                let Range { start, end } = self.spans[splits[i].node];
+                let (rows, bins) = (&mut self.rows[start as usize..end as usize], &mut bins[..(end - start) as usize]);
+                let right_bins = splits[i].gather(rows, bins);
+                let middle = start + stable_partition(simd_level, rows, &mut scratch, bins, right_bins) as u32;
+                (self.spans[node_count + 2 * i], self.spans[node_count + 2 * i + 1]) = (start..middle, middle..end);
+            }
+            splits = &splits[count..];
+        }
+    }
+
+    /// Returns the heap size in bytes.
+    pub fn bytes(&self) -> usize {
+        self.rows.len() * 2 + self.spans.len() * 8
+    }
+}
+
+impl PartitionSplit<'_> {
+    /// Gathers one byte per row into `bins`, and returns the range of byte values that go right. The loads are
+    /// independent, so their latencies overlap.
+    fn gather(&self, rows: &[u16], bins: &mut [u8]) -> BinRange {
+        let ((groups, remaining_rows), (out, out_rest)) = (rows.as_chunks::<SIMD_ROWS>(), bins.as_chunks_mut::<SIMD_ROWS>());
+        let column = self.column;
+        for (rows, out) in groups.iter().zip(out) {
+            for (row, out) in rows.iter().zip(out) {
+                *out = column[usize::from(*row)];
+            }
+        }
+        remaining_rows.iter().zip(out_rest).for_each(|(row, out)| *out = column[usize::from(*row)]);
+        // A categorical split has no range of bins, so replace each bin with 1 (left) or 0 (right).
+        self.rule.right_bins(self.missing_bin).unwrap_or_else(|| {
+            let goes_left = |bin: u8| u8::from(self.rule.goes_left(bin, self.missing_bin));
+            if bins.len() > 2 * CELLS_PER_FEATURE {
+                let table: [u8; CELLS_PER_FEATURE] = std::array::from_fn(|bin| goes_left(bin as u8));
+                bins.iter_mut().for_each(|bin| *bin = table[usize::from(*bin)]);
+            } else {
+                bins.iter_mut().for_each(|bin| *bin = goes_left(*bin));
+            }
+            BinRange::new(0, 1)
+        })
+    }
+}
+
+const BINS_PER_CACHE_LINE: usize = 64;
+/// The number of rows per SIMD register.
+const SIMD_ROWS: usize = 8;
+
+/// Moves the rows that go left to the front, preserving order on both sides, and returns their count.
+fn stable_partition(simd_level: SimdLevel, rows: &mut [u16], scratch: &mut [u16], bins: &[u8], right_bins: BinRange) -> usize {
+    let (processed, mut right_count) = match simd_level {
+        // SAFETY: the guard checks that AVX2 is available.
+        #[cfg(target_arch = "x86_64")]
+        simd_level if simd_level.has_avx2() => unsafe { partition_avx2(rows, scratch, bins, right_bins) },
+        _ => (0, 0),
+    };
+    for i in processed..rows.len() {
+        // Write the row to both sides and advance only one, which avoids a branch.
+        (rows[i - right_count], scratch[right_count]) = (rows[i], rows[i]);
+        right_count += usize::from(right_bins.contains(bins[i]));
+    }
+    let left_count = rows.len() - right_count;
+    rows[left_count..].copy_from_slice(&scratch[..right_count]);
+    left_count
+}
+
+/// Partitions full groups of rows with AVX2, leaving those that go right in `scratch`. Returns the number of rows
+/// processed and the number that go right.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx2,popcnt")]
+fn partition_avx2(rows: &mut [u16], scratch: &mut [u16], bins: &[u8], right_bins: BinRange) -> (usize, usize) {
+    use std::arch::x86_64::*;
+
+    /// For each row mask, the byte shuffle that moves the selected rows to the front.
+    static COMPACTION_SHUFFLES: [u128; 256] = {
+        let (mut out, mut mask) = ([0; 256], 1usize);
+        while mask < 256 {
+            // Prepend the two byte indices of the lowest selected row to the shuffle of the remaining rows.
+            out[mask] = out[mask & (mask - 1)] << 16 | (0x0100 + 0x0202 * mask.trailing_zeros() as u128);
+            mask += 1;
+        }
+        out
+    };
+    assert!(rows.len() == bins.len() && rows.len() <= scratch.len(), "expected one bin and one spare element per row");
+    let (shift, end) = (_mm_set1_epi8(right_bins.shift), _mm_set1_epi8(right_bins.end));
+    let (mut processed, mut right_count) = (0, 0);
+    for bins in bins.as_chunks::<SIMD_ROWS>().0 {
+        // Bit `i` is set if row `i` goes right. This is `BinRange::contains` for eight rows.
+        let mask =
+            _mm_movemask_epi8(_mm_cmpgt_epi8(end, _mm_add_epi8(_mm_cvtsi64_si128(i64::from_le_bytes(*bins)), shift))) as u8;
+        // SAFETY: `right_count <= processed`, and the assertion guarantees that both slices have `processed +
+        // SIMD_ROWS` elements.
+        unsafe {
+            let group = _mm_loadu_si128(rows.as_ptr().add(processed).cast());
+            let compact =
+                |mask: u8| _mm_shuffle_epi8(group, _mm_loadu_si128((&raw const COMPACTION_SHUFFLES[usize::from(mask)]).cast()));
+            _mm_storeu_si128(rows.as_mut_ptr().add(processed - right_count).cast(), compact(!mask));
+            _mm_storeu_si128(scratch.as_mut_ptr().add(right_count).cast(), compact(mask));
+        }
+        processed += SIMD_ROWS;
+        right_count += mask.count_ones() as usize;
+    }
+    (processed, right_count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partitioning_is_stable() {
+        let columns: Vec<Vec<u8>> =
+            (0..3u32).map(|j| (0..1_000u32).map(|i| ((i * 7 + j * 91 * (i % 13)) % 256) as u8).collect()).collect();
+        let threshold_rule = |bin, missing_left| SplitRule::Threshold { bin, missing_left };
+        // These split nodes that earlier splits create, on unordered features. The last one sends all rows left.
+        let splits = [
+            (0, 2, threshold_rule(127, true)),
+            (2, 1, SplitRule::Categorical([0x1234_5678_9abc_def0; 4])),
+            (1, 0, threshold_rule(254, false)),
+            (4, 1, threshold_rule(0, false)),
+            (8, 0, threshold_rule(254, true)),
+        ];
+        let splits = splits.map(|(node, j, rule)| PartitionSplit { node, column: &columns[j], rule, missing_bin: 255 });
+        let mut expected_rows: Vec<Vec<u16>> = vec![(0..1_000u16).filter(|i| i % 5 != 0).collect()];
+        for split in splits {
+            let (left, right) =
+                expected_rows[split.node].iter().partition(|row| split.rule.goes_left(split.column[usize::from(**row)], 255));
+            expected_rows.extend([left, right]);
+        }
+        for simd_level in SimdLevel::available() {
+            let (mut partition, mut one_by_one) =
+                (RowPartition::new(expected_rows[0].clone()), RowPartition::new(expected_rows[0].clone()));
+            partition.apply_splits(simd_level, &splits);
+            splits.iter().for_each(|split| one_by_one.apply_splits(simd_level, &[*split]));
+            assert_eq!((partition.nodes(), partition.all_rows()), (expected_rows.len(), one_by_one.all_rows()));
+            assert!([3, 5, 6, 7, 9, 10].iter().all(|&node| partition.node(node) == expected_rows[node]));
+            assert!(partition.node(10).is_empty());
+        }
+    }
+}

@@ -1,0 +1,326 @@
+//! Reduce-scatter for tree training: the workers merge large partial results among themselves.
+//!
+//! Each partial result is divided into partitions, and each partition is merged by one worker, its *owner*. Owners
+//! compute bin edges from the sample, search splits in histograms, and add up the sums of leaves, so that the
+//! coordinator receives only edges, split candidates and one sum per leaf.
+//!
+//! A [`NodeQuery`] asks for the best splits of a root or of two siblings. Its [`NodePlacement`] says whether the
+//! histograms are sliced by feature among all owners, or sent to a single owner.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
+use sheaf_learn_core::parallel::map_in_pool;
+use sheaf_learn_core::program::reduce_scatter::{
+    ExchangePlan, ExchangeResources, OwnerTask, ReduceScatter, repeat_task, slice_evenly,
+};
+
+use super::batch::TreeBatch;
+use super::bins::FeatureBins;
+use super::boosting::{BoostingBroadcast, BoostingState, TreeBoosting};
+use super::cell_layout::MAX_SMALL_NODE_ROWS;
+use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, OpenNode, ParentNode, SplitContext};
+use super::histogram::Histogram;
+use super::owner_routing::{NodePlacement, slice_features};
+use super::partial::{LeafSum, TreePartial, is_worth_threads};
+use super::split::GradientScale;
+
+/// The approximate encoded size of the sums of one leaf.
+const LEAF_BYTES: u64 = 16;
+
+/// Tells a worker how to partition a tree partial result among the owners.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TreeRouting {
+    /// The number of partitions, each with one owner.
+    partitions: u32,
+    /// The placement of each node of a histogram step. Other partials are cut into equal parts.
+    nodes: Vec<NodePlacement>,
+}
+
+/// The task of an owner.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum TreeRequest {
+    /// Computes the bins of its columns of the sample.
+    Bins,
+    /// Finds the best splits.
+    Splits(SplitRequest),
+    /// Returns the sums of its leaves.
+    Leaves,
+}
+
+/// The nodes in which one owner searches splits.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SplitRequest {
+    /// The number of training rows.
+    rows: u64,
+    /// The features of the step.
+    range: Range<usize>,
+    /// The owner's slice of those features.
+    slice: Range<usize>,
+    /// The gradient quantization scale of each tree that has a query.
+    scales: BTreeMap<u32, GradientScale>,
+    /// The node queries, in the order of their histograms.
+    queries: Vec<RoutedNodeQuery>,
+    /// The (tree, node) pairs whose cached sums are still needed.
+    retained_nodes: Vec<(u32, u32)>,
+}
+
+/// A [`NodeQuery`] without its tree's scale, and the placement of its histograms.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct RoutedNodeQuery {
+    tree: u32,
+    parent: Option<ParentNode>,
+    open_nodes: Vec<OpenNode>,
+    placement: NodePlacement,
+    /// The number of its nodes that come with histograms.
+    nodes: usize,
+}
+
+/// The result of one owner.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum TreeResult {
+    /// The bins of its columns.
+    Bins(Vec<FeatureBins>),
+    /// The split results for its node queries.
+    Splits(Vec<OwnerSplitResults>),
+    /// The sums of its leaves.
+    Leaves(Vec<LeafSum>),
+    /// The error message for a shard that cannot be read.
+    Error(String),
+}
+
+/// One owner's split results for one node query.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OwnerSplitResults {
+    /// The tree index.
+    pub(super) tree: u32,
+    /// The assignment of the query's histograms to owners.
+    pub(super) placement: NodePlacement,
+    /// The results for the nodes of the query. Below the root, the owner of the first slice reports every node, and the other
+    /// owners report only the nodes for which they found a split.
+    pub(super) node_results: Vec<NodeSplitResult>,
+}
+
+/// The histograms that a partition caches between steps, keyed by the start and end of their feature range.
+pub type SplitCache = BTreeMap<(usize, usize), FeatureRangeOwner>;
+
+impl ReduceScatter for TreeBoosting {
+    type Routing = TreeRouting;
+    type Request = TreeRequest;
+    type OwnerCache = SplitCache;
+    type Reduced = TreeResult;
+
+    fn plan(
+        &self,
+        state: &mut BoostingState,
+        available_workers: ExchangeResources,
+    ) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
+        // The quantile search for the base score is always merged by the coordinator.
+        let rows = state.statistics.as_ref().filter(|_| state.quantile_search.is_none())?.rows;
+        // Decide from the dataset size, which bounds the histograms of a level. Unlike the histogram size it is the
+        // same in every step, so a tree does not move between the coordinator and the workers and lose its cached
+        // histograms.
+        let is_large = available_workers.is_worthwhile(rows.saturating_mul(self.schema.features.len() as u64 + 4));
+        let plan_even_partitions = |items: usize, request: TreeRequest| {
+            let partitions = items.clamp(1, available_workers.workers as usize);
+            let routing = TreeRouting { partitions: partitions as u32, nodes: Vec::new() };
+            ExchangePlan { routing, tasks: repeat_task(partitions, || request.clone()) }
+        };
+        let Some(init) = &state.init else {
+            return is_large.then(|| plan_even_partitions(self.next_columns(state).len(), TreeRequest::Bins));
+        };
+        // So are the gradient step between two batches and the quantile search for leaf values.
+        let (features, batch) = (init.bins.features.len(), state.active_batch.as_mut().filter(|_| state.leaf_renewal.is_none())?);
+        if batch.is_grown() {
+            let leaves = batch.count_leaves() * self.settings.classes_per_tree;
+            let bytes = leaves as u64 * LEAF_BYTES * u64::from(available_workers.workers);
+            return available_workers.is_worthwhile(bytes).then(|| plan_even_partitions(leaves, TreeRequest::Leaves));
+        }
+        // Estimate from the expected sample size whether the roots are small, with a margin of a factor of 4.
+        let has_small_roots = rows as f64 * self.settings.subsample <= 4.0 * MAX_SMALL_NODE_ROWS as f64;
+        batch.assign_owners(&self.settings, features, is_large.then_some(available_workers), has_small_roots);
+        self.plan_splits(batch, features, rows)
+    }
+
+    fn split(&self, routing: &TreeRouting, partial: TreePartial) -> Vec<Option<TreePartial>> {
+        let count = routing.partitions as usize;
+        match partial {
+            TreePartial::Sample(columns) => cut_evenly(columns, count).map(|items| Some(TreePartial::Sample(items))).collect(),
+            TreePartial::Leaves(sums) => cut_evenly(sums, count).map(|items| Some(TreePartial::Leaves(items))).collect(),
+            TreePartial::Histograms(histograms) => {
+                let mut partition_histograms = vec![Vec::new(); count];
+                let placements =
+                    routing.nodes.iter().flat_map(|placement| std::iter::repeat_n(*placement, self.settings.classes_per_tree));
+                let is_large = is_worth_threads(&histograms);
+                // Returns the first partition that receives a slice, and the slices for consecutive partitions.
+                let slice_histogram = |(mut histogram, placement): (Histogram, NodePlacement)| {
+                    if let NodePlacement::SingleOwner(partition) = placement {
+                        return (partition as usize, vec![histogram]);
+                    }
+                    histogram.normalize();
+                    (0, slice_features(histogram.features(), routing.partitions).map(|slice| histogram.slice(slice)).collect())
+                };
+                for (first_partition, slices) in
+                    map_in_pool(histograms.into_iter().zip(placements).collect(), is_large, slice_histogram)
+                {
+                    partition_histograms[first_partition..].iter_mut().zip(slices).for_each(|(piece, slice)| piece.push(slice));
+                }
+                partition_histograms
+                    .into_iter()
+                    .map(|items| (!items.is_empty()).then_some(TreePartial::Histograms(items)))
+                    .collect()
+            }
+            // Any other partial result, such as an error, goes to every partition.
+            other => vec![Some(other); count],
+        }
+    }
+
+    fn reduce(
+        &self,
+        request: TreeRequest,
+        broadcasts: &[BoostingBroadcast],
+        total: Option<TreePartial>,
+        cache: &mut SplitCache,
+    ) -> Result<TreeResult, LearnError> {
+        match (request, total) {
+            (_, Some(TreePartial::Error(message))) => Ok(TreeResult::Error(message)),
+            (TreeRequest::Bins, Some(TreePartial::Sample(samples))) => Ok(TreeResult::Bins(self.compute_bins(samples))),
+            (TreeRequest::Leaves, Some(TreePartial::Leaves(sums))) => Ok(TreeResult::Leaves(sums)),
+            (TreeRequest::Splits(request), Some(TreePartial::Histograms(histograms))) => {
+                self.search_splits(request, broadcasts, histograms, cache)
+            }
+            (TreeRequest::Splits(request), None) => self.search_splits(request, broadcasts, Vec::new(), cache),
+            _ => Err(LearnError::Data("a reduce-scatter owner received partial results from a different step".into())),
+        }
+    }
+
+    fn cache_bytes(&self, cache: &SplitCache) -> usize {
+        cache.values().map(FeatureRangeOwner::count_bytes).sum()
+    }
+
+    fn gather(&self, state: &mut BoostingState, results: Vec<Option<TreeResult>>) -> Result<AlgorithmProgress, LearnError> {
+        let (mut bins, mut splits, mut leaves) = (Vec::new(), Vec::new(), Vec::new());
+        for result in results.into_iter().flatten() {
+            match result {
+                TreeResult::Bins(part) => bins.extend(part),
+                TreeResult::Splits(part) => splits.extend(part),
+                TreeResult::Leaves(part) => leaves.extend(part),
+                TreeResult::Error(message) => return Err(LearnError::Data(message)),
+            }
+        }
+        match &state.active_batch {
+            None => self.apply_bins(state, bins),
+            Some(batch) if batch.is_grown() => self.update(state, Some(TreePartial::Leaves(leaves))),
+            Some(_) => self.grow(state, |batch, context| batch.apply_remote_results(&self.settings.limits, context, splits)),
+        }
+    }
+}
+
+impl TreeBoosting {
+    /// Distributes the node queries of the next step to their owners. Returns `None` if the coordinator is the only
+    /// owner.
+    fn plan_splits(&self, batch: &TreeBatch, features: usize, rows: u64) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
+        let (owners, range) = (batch.remote_owners()?, batch.current_range(&self.settings.limits, features));
+        let slices: Vec<Range<usize>> = slice_features(range.len(), owners.partitions()).collect();
+        let list_owners = |placement: NodePlacement| match placement {
+            NodePlacement::ByFeature => 0..slices.len(),
+            NodePlacement::SingleOwner(partition) => partition as usize..partition as usize + 1,
+        };
+        // An owner's slice is relative to the range, and is empty if there are more owners than slices.
+        let create_request = |partition: usize| {
+            let slice = slices
+                .get(partition)
+                .map_or(0..0, |relative_slice| range.start + relative_slice.start..range.start + relative_slice.end);
+            let (scales, queries, retained_nodes) = Default::default();
+            SplitRequest { rows, range: range.clone(), slice, scales, queries, retained_nodes }
+        };
+        let mut requests: Vec<SplitRequest> = (0..owners.partitions() as usize).map(create_request).collect();
+        let mut routing = TreeRouting { partitions: owners.partitions(), nodes: Vec::new() };
+        for query in batch.list_queries(&self.settings.limits, features) {
+            let route = owners.route(&query, &range);
+            routing.nodes.extend(std::iter::repeat_n(route.placement, route.nodes));
+            let NodeQuery { tree, scale, parent, nodes: open_nodes } = query;
+            let routed = RoutedNodeQuery { tree, parent, open_nodes, placement: route.placement, nodes: route.nodes };
+            for request in &mut requests[list_owners(route.placement)] {
+                request.scales.insert(tree, scale);
+                request.queries.push(routed.clone());
+            }
+        }
+        // Tell each owner which of its cached histograms are still needed.
+        for (tree, node, placement) in owners.list_cached(&range) {
+            for request in &mut requests[list_owners(placement)] {
+                request.retained_nodes.push((tree, node));
+            }
+        }
+        let create_task = |request: SplitRequest| {
+            let needs_partials = request.queries.iter().any(|routed| routed.nodes > 0);
+            (!request.queries.is_empty()).then_some(OwnerTask { request: TreeRequest::Splits(request), needs_partials })
+        };
+        Some(ExchangePlan { routing, tasks: requests.into_iter().map(create_task).collect() })
+    }
+
+    /// Evaluates an owner's node queries, using its merged histograms and its cache.
+    fn search_splits(
+        &self,
+        request: SplitRequest,
+        broadcasts: &[BoostingBroadcast],
+        histograms: Vec<Histogram>,
+        cache: &mut SplitCache,
+    ) -> Result<TreeResult, LearnError> {
+        let SplitRequest { rows, range, slice, scales, queries, retained_nodes } = request;
+        let retained_nodes = BTreeSet::from_iter(retained_nodes);
+        let regularization = &self.settings.regularization.for_row_count(rows);
+        let context = SplitContext {
+            settings: &self.settings,
+            regularization,
+            bins: &self.context(broadcasts).init()?.bins,
+            simd_level: self.simd_level,
+        };
+        let owners_in_range = cache.iter_mut().filter(|((first, _), _)| range.contains(first));
+        owners_in_range.for_each(|(_, owner)| owner.retain(&retained_nodes));
+        let mut histograms = histograms.into_iter();
+        // Group the queries by feature range: the owner's slice, or all features for nodes that are not sliced. Record
+        // the tree and placement of each for its result.
+        let mut groups = BTreeMap::<(usize, usize), (Vec<_>, Vec<_>)>::new();
+        for RoutedNodeQuery { tree, parent, open_nodes, placement, nodes } in queries {
+            let scale = *scales.get(&tree).ok_or_else(|| LearnError::Data("a split request lacks the scale of a tree".into()))?;
+            let query = NodeQuery { tree, scale, parent, nodes: open_nodes };
+            let features = if placement == NodePlacement::ByFeature { &slice } else { &range };
+            let owner = cache.entry((features.start, features.end)).or_insert_with(|| FeatureRangeOwner::new(features.clone()));
+            if owner.required_histograms(&query).len() > nodes {
+                return Err(LearnError::Data("the histogram of a parent node is missing from the owner's cache".into()));
+            }
+            let node_histograms: Vec<Histogram> = histograms.by_ref().take(nodes * self.settings.classes_per_tree).collect();
+            if node_histograms.len() != nodes * self.settings.classes_per_tree
+                || node_histograms.iter().any(|histogram| histogram.features() != features.len())
+            {
+                return Err(LearnError::Data("a reduce-scatter owner received histograms that do not match its request".into()));
+            }
+            let (result_keys, queries) = groups.entry((features.start, features.end)).or_default();
+            result_keys.push((query.tree, placement));
+            queries.push((query, node_histograms));
+        }
+        let mut results = Vec::new();
+        for (features, owner) in cache.iter_mut() {
+            let Some((result_keys, queries)) = groups.remove(features) else { continue };
+            for ((tree, placement), mut node_results) in result_keys.into_iter().zip(owner.evaluate_all(context, queries)) {
+                // All owners know the same row counts and totals, so one of them is enough to report those. In a forest, most
+                // owners have none of a node's sampled features, and so nothing else to report.
+                node_results.retain(|result| features.0 == range.start || result.node == 0 || result.best.is_some());
+                if !node_results.is_empty() {
+                    results.push(OwnerSplitResults { tree, placement, node_results });
+                }
+            }
+        }
+        Ok(TreeResult::Splits(results))
+    }
+}
+
+/// Cuts a list into `count` contiguous parts of nearly equal length.
+fn cut_evenly<T>(items: Vec<T>, count: usize) -> impl Iterator<Item = Vec<T>> {
+    let (length, mut items) = (items.len(), items.into_iter());
+    (0..count).map(move |index| items.by_ref().take(slice_evenly(length, count, index).len()).collect())
+}

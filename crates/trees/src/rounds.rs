@@ -1,0 +1,185 @@
+//! The boosting loop on the coordinator: gradient scales, tree batches and stopping criteria.
+//!
+//! A round adds one tree per output. After each round, this module records the losses, decides whether to stop early,
+//! and chooses the next batch of trees to grow.
+//!
+//! A forest runs the same loop without recomputing the gradients between rounds.
+
+use sheaf_errors::LearnError;
+use sheaf_learn_core::algorithm::AlgorithmProgress;
+
+use super::batch::TreeBatch;
+use super::binned_tree::BinnedTree;
+use super::boosting::{BoostingState, RoundLosses, TreeBoosting, best_iteration};
+use super::feature_partitions::SplitContext;
+use super::histogram::Histogram;
+use super::partial::{GradientStatistics, LeafSum};
+use super::split::GradientScale;
+
+impl TreeBoosting {
+    /// Records the losses and gradient scales after the rounds so far, then starts the next round or stops.
+    pub(super) fn apply_gradient_statistics(
+        &self,
+        state: &mut BoostingState,
+        gradient_stats: &GradientStatistics,
+    ) -> Result<AlgorithmProgress, LearnError> {
+        let outputs = self.objective.outputs();
+        if gradient_stats.max_abs.len() != outputs || gradient_stats.dispersion_sums.len() != outputs {
+            return Err(LearnError::Data("the number of gradient outputs does not match the objective".into()));
+        }
+        let rounds = state.trees.len() / outputs;
+        let losses = self.losses(state, gradient_stats)?;
+        if self.settings.forest {
+            // A forest is only evaluated before the first tree and after the last, so pad the rounds in between.
+            let last = state.losses.last().copied();
+            state.losses.extend(last.map(|last_losses| std::iter::repeat_n(last_losses, rounds - 1)).into_iter().flatten());
+        }
+        if state.losses.len() == rounds {
+            state.losses.push(losses);
+        }
+        state.scales = self.scales(state, gradient_stats);
+        let has_nothing_to_fit = state.scales.iter().all(|scale| scale.gradient == 0.0 || scale.hessian == 0.0);
+        if has_nothing_to_fit || rounds >= self.settings.trees as usize || self.should_stop_early(state) || self.is_pruned(state)
+        {
+            return Ok(AlgorithmProgress::Done);
+        }
+        state.active_batch = Some(self.next_batch(state));
+        Ok(AlgorithmProgress::Continue)
+    }
+
+    /// Returns the weighted mean training and validation losses, or an error if they overflow.
+    fn losses(&self, state: &BoostingState, gradient_stats: &GradientStatistics) -> Result<RoundLosses, LearnError> {
+        let (Some(stats), Some(init)) = (&state.statistics, &state.init) else {
+            return Err(LearnError::Data("received gradients before the dataset statistics".into()));
+        };
+        let train =
+            gradient_stats.train_loss.value() / stats.scaled_class_weights(init.class_weight.as_deref()).iter().sum::<f64>();
+        let weight = stats.validation_weight.value();
+        let validation = (weight > 0.0).then(|| gradient_stats.validation_loss.value() / weight);
+        if gradient_stats.overflow || !train.is_finite() || validation.is_some_and(|v| !v.is_finite()) {
+            return Err(LearnError::Data(
+                "the loss overflows: scale the target, decrease `learning_rate` or increase `min_child_weight`".into(),
+            ));
+        }
+        Ok(RoundLosses { train, validation })
+    }
+
+    /// Returns the quantization scale of each output. It is zero for a class without training rows, so that its trees
+    /// are single leaves with value 0.
+    fn scales(&self, state: &BoostingState, gradient_stats: &GradientStatistics) -> Vec<GradientScale> {
+        let weights = state.statistics.as_ref().map(|stats| stats.class_weights()).unwrap_or_default();
+        let scale = |(output, max): (usize, &[f32; 2])| {
+            let is_absent_class = gradient_stats.max_abs.len() > 1 && weights.get(output).is_none_or(|&w| w == 0.0);
+            let [gradient, hessian] = if is_absent_class { [0.0; 2] } else { max.map(f64::from) };
+            GradientScale { gradient, hessian, dispersion: gradient_stats.dispersion(output) }
+        };
+        gradient_stats.max_abs.iter().enumerate().map(scale).collect()
+    }
+
+    /// Returns the next batch of trees, from one boosting round or from several rounds of a forest.
+    fn next_batch(&self, state: &BoostingState) -> TreeBatch {
+        let (settings, outputs) = (&self.settings, state.scales.len());
+        let first_tree = state.trees.len();
+        let rows = state.statistics.as_ref().map_or(0, |stats| stats.rows);
+        // An upper bound on the leaves of one tree determines how many trees fit into a batch.
+        let max_leaves_at_depth = settings.max_depth.filter(|&depth| depth < 63).map_or(u64::MAX, |depth| 1 << depth);
+        let leaves = u64::from(settings.max_leaves).min(max_leaves_at_depth).min(rows);
+        let rounds = if settings.forest { settings.trees as usize } else { first_tree / outputs + 1 };
+        if settings.classes_per_tree > 1 {
+            // Grow one multiclass tree per round, using the tree index of the first class. Its histograms only sum
+            // weights.
+            let weight = state.scales.iter().fold(0.0, |max, scale| if scale.hessian > max { scale.hessian } else { max });
+            let scale = GradientScale { gradient: weight, hessian: weight, dispersion: 0.0 };
+            let first_tree = first_tree / outputs;
+            let end = (first_tree + settings.limits.trees_per_batch(leaves)).min(rounds);
+            return TreeBatch::new((first_tree..end).map(|round| ((round * outputs) as u32, scale)));
+        }
+        let end = (first_tree + settings.limits.trees_per_batch(leaves)).min(rounds * outputs);
+        TreeBatch::new((first_tree..end).map(|tree| (tree as u32, state.scales[tree % outputs])))
+    }
+
+    /// Returns whether `prune_above` prunes the fit.
+    pub(super) fn is_pruned(&self, state: &BoostingState) -> bool {
+        self.settings.prune_above.is_some_and(|threshold| {
+            let losses: Vec<f64> = state.losses.iter().filter_map(|losses| losses.validation).collect();
+            super::trial_pruning::should_prune(&losses, self.settings.trees as usize, threshold)
+        })
+    }
+
+    /// Returns whether the validation loss has not improved for `early_stopping` rounds.
+    fn should_stop_early(&self, state: &BoostingState) -> bool {
+        let rounds_since_best = state.losses.len() - 1 - best_iteration(&state.losses);
+        self.settings.early_stopping.is_some_and(|rounds| rounds_since_best >= rounds as usize)
+    }
+
+    /// Applies the merged histograms of a step, and searches their splits on the coordinator.
+    pub(super) fn apply_histograms(
+        &self,
+        state: &mut BoostingState,
+        histograms: Vec<Histogram>,
+    ) -> Result<AlgorithmProgress, LearnError> {
+        self.grow(state, |batch, context| batch.apply_histograms(&self.settings.limits, context, histograms))
+    }
+
+    /// Applies the result of a histogram step to the growing trees, and decides whether training continues.
+    pub(super) fn grow(
+        &self,
+        state: &mut BoostingState,
+        apply: impl FnOnce(&mut TreeBatch, SplitContext<'_>) -> Result<(), LearnError>,
+    ) -> Result<AlgorithmProgress, LearnError> {
+        let (Some(init), Some(batch)) = (&state.init, &mut state.active_batch) else {
+            return Err(LearnError::Data("received histograms, but no tree is being grown".into()));
+        };
+        let regularization = &self.settings.regularization.for_row_count(state.statistics.as_ref().map_or(0, |stats| stats.rows));
+        let context = SplitContext { settings: &self.settings, regularization, bins: &init.bins, simd_level: self.simd_level };
+        apply(batch, context)?;
+        // A round without splits adds nothing. Without sampling or dropout, every later round would be the same, so
+        // stop.
+        let has_dropout = self.settings.dropout.is_some();
+        let sampling_rates = [self.settings.subsample, self.settings.colsample_bytree, self.settings.colsample_bynode];
+        let is_full_round = batch.len() == state.scales.len();
+        if !self.settings.forest
+            && !has_dropout
+            && is_full_round
+            && batch.is_grown()
+            && batch.has_no_splits()
+            && sampling_rates == [1.0; 3]
+        {
+            state.is_blocked_by_group_size = batch.is_blocked_by_group_size();
+            state.active_batch = None;
+            return Ok(AlgorithmProgress::Done);
+        }
+        Ok(AlgorithmProgress::Continue)
+    }
+
+    /// Finishes the grown trees from their leaf sums. For a quantile objective, the batch stays active until its leaf
+    /// quantiles are known.
+    pub(super) fn apply_leaf_sums(&self, state: &mut BoostingState, sums: &[LeafSum]) -> Result<AlgorithmProgress, LearnError> {
+        let (Some(init), Some(batch)) = (&state.init, state.active_batch.take()) else {
+            return Err(LearnError::Data("received leaf sums, but no tree is being grown".into()));
+        };
+        let trees = batch.finish(&self.settings, &init.base, init.weight_scale, sums)?;
+        match self.start_leaf_renewal(state, trees) {
+            None => {
+                state.active_batch = Some(batch);
+                Ok(AlgorithmProgress::Continue)
+            }
+            Some(trees) => self.append_trees(state, trees),
+        }
+    }
+
+    /// Appends finished trees, and starts the next batch if the round or forest is incomplete.
+    pub(super) fn append_trees(
+        &self,
+        state: &mut BoostingState,
+        trees: Vec<BinnedTree>,
+    ) -> Result<AlgorithmProgress, LearnError> {
+        state.trees.extend(trees);
+        let is_round_incomplete = !state.trees.len().is_multiple_of(state.scales.len());
+        let is_forest_incomplete = self.settings.forest && state.trees.len() < self.settings.trees as usize * state.scales.len();
+        if is_round_incomplete || is_forest_incomplete {
+            state.active_batch = Some(self.next_batch(state));
+        }
+        Ok(AlgorithmProgress::Continue)
+    }
+}

@@ -1,0 +1,309 @@
+//! Per-shard training state on a worker: the binned rows, their scores, and the trees that are being grown.
+//!
+//! This state is only a cache. It can always be rebuilt from the shard and the broadcast variables (the bins, base
+//! scores and finished trees, which each worker fetches once).
+
+use sheaf_errors::LearnError;
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_learn_core::spill::{SectionReader, StateSection};
+use sheaf_numeric::simd::{SimdLevel, prefetch_slice};
+
+use super::binned_tree::BinnedTree;
+use super::boosting::{BoostingBroadcast, BoostingInit, PartialTree};
+use super::dropout::DroppedTrees;
+use super::gradients::ROUNDING_BIAS;
+use super::histogram::Histogram;
+use super::layout::BinnedShard;
+use super::objective::TreeObjective;
+use super::params::TreeSettings;
+use super::partial::{GradientStatistics, LeafSum};
+use super::quantile_leaves::{QuantilePass, ResidualHistogram};
+use super::scored_shard::ScoredShard;
+use super::sparse::histogram::SparseHistogram;
+
+/// The inputs that are the same for all shards in a step.
+#[derive(Debug, Clone, Copy)]
+pub struct TreeStepContext<'a> {
+    /// The tree hyperparameters.
+    pub settings: &'a TreeSettings,
+    /// The objective function.
+    pub objective: TreeObjective,
+    /// The schema of the encoded shards.
+    pub schema: &'a EncodedSchema,
+    /// The SIMD instruction set.
+    pub simd_level: SimdLevel,
+    /// The broadcast variables: the initialization, followed by the finished trees.
+    pub broadcasts: &'a [BoostingBroadcast],
+}
+
+impl<'a> TreeStepContext<'a> {
+    /// Returns the bins and base scores.
+    ///
+    /// # Errors
+    /// Returns an error if they have not been broadcast.
+    pub fn init(&self) -> Result<&'a BoostingInit, LearnError> {
+        match self.broadcasts.first() {
+            Some(BoostingBroadcast::Init(init)) => Ok(init),
+            _ => Err(LearnError::Data("the feature bins are missing from the step's broadcast variables".into())),
+        }
+    }
+
+    /// Returns a finished tree.
+    ///
+    /// # Errors
+    /// Returns an error if it has not been broadcast.
+    pub fn tree(&self, index: usize) -> Result<&'a BinnedTree, LearnError> {
+        match self.broadcasts.get(index + 1) {
+            Some(BoostingBroadcast::Tree(tree)) => Ok(tree),
+            _ => Err(LearnError::Data(format!("tree {index} is missing from the step's broadcast variables"))),
+        }
+    }
+
+    /// Returns the trees that DART drops in a round, or `None` if it drops none.
+    pub(super) fn dropped(&self, round: usize) -> Option<&DroppedTrees> {
+        self.settings.dropout.as_ref()?.dropped(round).filter(|dropped| !dropped.trees.is_empty())
+    }
+
+    /// Returns the number of finished trees.
+    pub fn finished_trees(&self) -> usize {
+        self.broadcasts.len().saturating_sub(1)
+    }
+}
+
+/// A worker's training state for one shard.
+#[derive(Debug, Default)]
+pub struct TreeShardState {
+    /// The binned rows and their scores, or `None` until the shard is first used.
+    scored: Option<ScoredShard>,
+    /// The error that occurred while preparing the shard for this step, if any.
+    pub error: Option<String>,
+}
+
+impl TreeShardState {
+    /// Returns whether the shard has been binned, after which its feature columns are no longer needed.
+    pub fn is_binned(&self) -> bool {
+        self.scored.is_some()
+    }
+
+    /// Returns the heap size in bytes.
+    pub fn bytes(&self) -> usize {
+        self.scored.as_ref().map_or(0, ScoredShard::bytes)
+    }
+
+    /// Returns the sections to spill, or `None` before the shard is binned. `error` is not saved: every step sets it.
+    pub(super) fn save(&self) -> Option<Vec<StateSection<'_>>> {
+        self.scored.as_ref().map(ScoredShard::save)
+    }
+
+    /// Restores the state from the sections of [`TreeShardState::save`].
+    pub(super) fn load(sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
+        Ok(Self { scored: Some(ScoredShard::load(sections)?), error: None })
+    }
+
+    /// Computes the gradients of the ensemble of the first `trees` trees.
+    ///
+    /// # Errors
+    /// Returns an error if the shard does not match the schema or a broadcast variable is missing.
+    pub fn advance_to_gradients(
+        &mut self,
+        context: TreeStepContext<'_>,
+        shard: &EncodedShard,
+        trees: usize,
+    ) -> Result<(), LearnError> {
+        self.ensure_binned(context, shard)?.advance_to_gradients(context, shard, trees)
+    }
+
+    /// Partitions the rows of each growing tree according to its splits so far.
+    ///
+    /// # Errors
+    /// See [`TreeShardState::advance_to_gradients`].
+    pub fn advance_to_splits(
+        &mut self,
+        context: TreeStepContext<'_>,
+        shard: &EncodedShard,
+        partial_trees: &[PartialTree],
+    ) -> Result<(), LearnError> {
+        self.ensure_binned(context, shard)?.advance_to_splits(context, shard, partial_trees)
+    }
+
+    /// Returns the gradient statistics and losses. Call [`TreeShardState::advance_to_gradients`] first.
+    pub fn gradient_statistics(&self) -> Option<GradientStatistics> {
+        Some(self.scored.as_ref()?.gradient_stats.as_ref()?.1.clone())
+    }
+
+    /// Adds the shard's rows to the histograms of the requested nodes.
+    ///
+    /// Call [`TreeShardState::advance_to_splits`] first.
+    pub fn add_histograms(&self, partial_trees: &[PartialTree], out: &mut [Histogram]) {
+        let Some(scored_shard) = &self.scored else { return };
+        let mut out = out.iter_mut();
+        for partial_tree in partial_trees {
+            let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
+            for (&node, out) in partial_tree.nodes.iter().zip(out.by_ref()) {
+                out.add(&scored_shard.binned, &active_tree.gradient_pairs, active_tree.partition.node(node as usize));
+            }
+        }
+    }
+
+    /// Like [`Self::add_histograms`], but for multiclass trees, with one histogram per node and class.
+    pub fn add_class_histograms(
+        &self,
+        classes: usize,
+        shard: &EncodedShard,
+        partial_trees: &[PartialTree],
+        out: &mut [Histogram],
+    ) {
+        let (Some(scored_shard), Some(target)) = (&self.scored, &shard.target) else { return };
+        let mut out = out.chunks_mut(classes);
+        let mut rows: Vec<Vec<u16>> = vec![Vec::new(); classes];
+        for partial_tree in partial_trees {
+            let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
+            for (&node, out) in partial_tree.nodes.iter().zip(out.by_ref()) {
+                rows.iter_mut().for_each(Vec::clear);
+                active_tree
+                    .partition
+                    .node(node as usize)
+                    .iter()
+                    .for_each(|&row| rows[target[usize::from(row)] as usize].push(row));
+                for (rows, out) in rows.iter().zip(out).filter(|(rows, _)| !rows.is_empty()) {
+                    out.add(&scored_shard.binned, &active_tree.gradient_pairs, rows);
+                }
+            }
+        }
+    }
+
+    /// Returns the sparse histograms of the requested nodes, or `None` before [`TreeShardState::advance_to_splits`].
+    pub(super) fn build_sparse_histograms(
+        &self,
+        classes: usize,
+        shard: &EncodedShard,
+        partial_trees: &[PartialTree],
+    ) -> Option<Vec<SparseHistogram>> {
+        let scored_shard = self.scored.as_ref()?;
+        let (sparse, target) = (scored_shard.binned.sparse()?, shard.target.as_ref()?);
+        let class_of = |row: usize| if classes > 1 { target[row] as u32 } else { 0 };
+        let mut histograms = Vec::new();
+        for partial_tree in partial_trees {
+            let active_tree = scored_shard.active_trees.get(partial_tree.tree as usize)?;
+            let build = |node: &u32| {
+                sparse.build_histogram(active_tree.partition.node(*node as usize), &active_tree.gradient_pairs, classes, class_of)
+            };
+            histograms.extend(partial_tree.nodes.iter().map(build));
+        }
+        Some(histograms)
+    }
+
+    /// Adds the row count and weight of each class in the requested leaves. Call [`TreeShardState::advance_to_splits`]
+    /// first.
+    pub fn add_class_weights(
+        &self,
+        classes: usize,
+        init: &BoostingInit,
+        shard: &EncodedShard,
+        partial_trees: &[PartialTree],
+        out: &mut [LeafSum],
+    ) {
+        let (Some(scored_shard), Some(target)) = (&self.scored, &shard.target) else { return };
+        let weight = init.row_weights(shard);
+        let mut out = out.chunks_mut(classes);
+        for partial_tree in partial_trees {
+            let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
+            for (&leaf, out) in partial_tree.nodes.iter().zip(out.by_ref()) {
+                for row in active_tree.partition.node(leaf as usize).iter().map(|&row| usize::from(row)) {
+                    let out = &mut out[target[row] as usize];
+                    out.rows += 1;
+                    out.weight += round_to_i64(weight.as_ref().map_or(1.0, |weight| weight(row)) * init.weight_scale);
+                }
+            }
+        }
+    }
+
+    /// Adds the exact sums of the requested leaves. Call [`TreeShardState::advance_to_splits`] first.
+    pub fn add_leaves(
+        &self,
+        objective: TreeObjective,
+        init: &BoostingInit,
+        shard: &EncodedShard,
+        partial_trees: &[PartialTree],
+        out: &mut [LeafSum],
+    ) {
+        let Some(scored_shard) = &self.scored else { return };
+        let outputs = objective.outputs();
+        // For squared error, recompute the gradient from the target in `f64`. Using the stored `f32` gradient would
+        // make the leaf mean less precise.
+        let target = shard.target.as_ref().filter(|_| matches!(objective, TreeObjective::SquaredError(_)));
+        let sample_weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
+        let rows = scored_shard.gradients.len() / outputs;
+        let mut out = out.iter_mut();
+        for partial_tree in partial_trees {
+            let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
+            let gradients = &scored_shard.gradients[partial_tree.tree as usize % outputs * rows..][..rows];
+            prefetch_slice(gradients);
+            let [gradient_factor, hessian_factor] = LeafSum::factors(partial_tree.scale);
+            for (&leaf, out) in partial_tree.nodes.iter().zip(out.by_ref()) {
+                let rows = active_tree.partition.node(leaf as usize);
+                let (mut gradient_sum, mut hessian_sum) = (0i64, 0i64);
+                for &row in rows {
+                    let (row, stored_pair) = (usize::from(row), gradients[usize::from(row)]);
+                    let row_gradient = target.map_or(f64::from(stored_pair[0]), |target| {
+                        (scored_shard.score_after_dropout(0, row) - target[row]) * sample_weight(row)
+                    });
+                    gradient_sum = gradient_sum.wrapping_add(round_to_i64(row_gradient * gradient_factor));
+                    hessian_sum = hessian_sum.wrapping_add(round_to_i64(f64::from(stored_pair[1]) * hessian_factor));
+                }
+                out.weight += match init.row_weights(shard) {
+                    Some(weight) => rows.iter().map(|&row| round_to_i64(weight(usize::from(row)) * init.weight_scale)).sum(),
+                    None => rows.len() as i64 * init.weight_scale as i64,
+                };
+                out.rows += rows.len() as u64;
+                out.gradient += i128::from(gradient_sum);
+                out.hessian += i128::from(hessian_sum);
+            }
+        }
+    }
+
+    /// Counts the residuals of the requested leaves for one pass of the quantile search. Call
+    /// [`TreeShardState::advance_to_splits`] first.
+    pub fn count_residuals(
+        &self,
+        outputs: usize,
+        shard: &EncodedShard,
+        partial_trees: &[PartialTree],
+        pass: &QuantilePass,
+        out: &mut [ResidualHistogram],
+    ) {
+        let (Some(scored_shard), Some(target)) = (&self.scored, &shard.target) else { return };
+        let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
+        let mut out = out.iter_mut().enumerate();
+        for partial_tree in partial_trees {
+            let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
+            let output = partial_tree.tree as usize % outputs;
+            for (&leaf, (leaf_index, out)) in partial_tree.nodes.iter().zip(out.by_ref()) {
+                let rows = active_tree.partition.node(leaf as usize).iter().map(|&row| usize::from(row));
+                pass.add_residuals(
+                    leaf_index,
+                    rows.map(|row| (target[row] - scored_shard.score_after_dropout(output, row), weight(row))),
+                    out,
+                );
+            }
+        }
+    }
+
+    /// Bins the shard on first use, and returns its state.
+    fn ensure_binned(&mut self, context: TreeStepContext<'_>, shard: &EncodedShard) -> Result<&mut ScoredShard, LearnError> {
+        if self.scored.is_none() {
+            let init = context.init()?;
+            let rows = shard.range(DataSplit::Validation).end;
+            let binned = BinnedShard::new(context.simd_level, context.schema, &init.bins, shard, rows)?;
+            self.scored = Some(ScoredShard::new(binned, context, shard)?);
+        }
+        Ok(self.scored.as_mut().expect("initialized above"))
+    }
+}
+
+/// Rounds a number with a magnitude below 2⁵¹ to the nearest integer.
+#[inline(always)]
+fn round_to_i64(x: f64) -> i64 {
+    // After adding the bias, the low bits of the significand hold the rounded integer.
+    ((x + ROUNDING_BIAS).to_bits() as i64).wrapping_sub(ROUNDING_BIAS.to_bits() as i64)
+}
