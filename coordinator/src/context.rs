@@ -15,9 +15,9 @@ use sheaf_query::DistributedQueryRunner;
 use sheaf_registry::models::{ModelId, ModelRegistry};
 use sheaf_requests::job_request::{ExistingModelJob, JobRequest};
 use sheaf_runtime::leader::not_leader_status;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::documents::DocumentStore;
 use sheaf_storage::gc_roots::{JobGcRoots, ROOTS_FILE};
-use sheaf_storage::stores::StoreRegistry;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -48,8 +48,8 @@ pub struct CoordinatorContext {
     pub documents: DocumentStore,
     /// The model registry.
     pub registry: ModelRegistry,
-    /// Object stores that jobs may read. Every change first checks the lease.
-    pub stores: StoreRegistry,
+    /// The stores, and the services of queries.
+    pub execution: ExecutionContext,
     /// The distributed query engine.
     pub queries: DistributedQueryRunner,
     /// The running and recently finished queries.

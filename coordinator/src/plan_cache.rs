@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use sheaf_dataflow::plan::{plan, replan};
 use sheaf_dataset::plan::DatasetPlan;
 use sheaf_job::Job;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 
 /// The maximum number of cached plans. A job whose plan was evicted is planned again when it starts.
 const MAX_CACHED_PLANS: usize = 4;
@@ -44,11 +44,11 @@ impl JobPlanCache {
     /// Returns the plan of a job that is starting: the cached plan, which is removed from the cache, or else a new one.
     ///
     /// `now_ns` is the job's fixed current time. A cached plan is used only if it was made for the same time.
-    pub async fn take_or_plan(&self, job: &Job, stores: &StoreRegistry, now_ns: i64) -> Result<DatasetPlan, DataError> {
+    pub async fn take_or_plan(&self, job: &Job, execution: &ExecutionContext, now_ns: i64) -> Result<DatasetPlan, DataError> {
         match self.take(job, now_ns) {
             Some(cached) if cached.accepted_at.elapsed() <= LISTING_MAX_AGE => Ok(cached.plan),
-            Some(cached) => replan(job, stores, cached.plan).await,
-            None => plan(job, stores, now_ns).await,
+            Some(cached) => replan(job, execution, cached.plan).await,
+            None => plan(job, execution, now_ns).await,
         }
     }
 

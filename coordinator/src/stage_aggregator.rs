@@ -21,6 +21,7 @@ use sheaf_learn::registry;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, ProgressMetric};
 use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, ExchangeResources, OwnerTask};
 use sheaf_learn_core::program::{DistributedProgram, ProgramState, broadcast_variables_from};
+use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_storage::stores::StoreRegistry;
 use tracing::warn;
 
@@ -58,7 +59,7 @@ pub fn start_aggregator(
         StageSpecification::Algorithm { algorithm, blobs, .. } => {
             let program = registry::build(algorithm)?;
             if let Some(blobs) = blobs {
-                program.attach_blob_store(&blobs.open(stores, tokio::runtime::Handle::current()));
+                program.attach_blob_store(&blobs.open(stores, UserCodeRunner::default(), tokio::runtime::Handle::current()));
             }
             Some(program.into())
         }

@@ -32,18 +32,17 @@ use sheaf_registry::models::{ModelId, ModelRegistry};
 use sheaf_requests::job_request::{ExistingModelJob, JobRequest, PredictRequest};
 use sheaf_score::drift_monitor::DriftMonitor;
 use sheaf_score::sql_models::pin_job_models;
-use sheaf_sql::session::create_session;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::documents::DocumentStore;
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 
 use crate::context::{CoordinatorContext, JobSizeEstimate};
 
 /// The stores that validation may read.
 #[derive(Clone, Copy)]
 pub struct ValidationSources<'a> {
-    /// Object stores that jobs may read.
-    pub stores: &'a StoreRegistry,
+    /// The stores, and the services of queries.
+    pub execution: &'a ExecutionContext,
     /// The model registry.
     pub registry: &'a ModelRegistry,
     /// The content-addressed documents in the store.
@@ -131,7 +130,7 @@ pub async fn validate(
     match request {
         JobRequest::Run { job } => {
             let sources =
-                ValidationSources { stores: &context.stores, registry: &context.registry, documents: &context.documents };
+                ValidationSources { execution: &context.execution, registry: &context.registry, documents: &context.documents };
             let plan = plan_with_pinned_models(&sources, job, pinned, now_ns).await?;
             if let Some(dataset_plan) = plan.dataset_plan {
                 let job: &Job = plan.existing_model.as_ref().map_or(job, |existing| &existing.job);
@@ -171,7 +170,7 @@ async fn plan_with_pinned_models(
     pinned: PinnedModels,
     now_ns: i64,
 ) -> Result<ValidatedJobPlan, ExecutionError> {
-    let expanded = Box::pin(search::expand_before_profiling(sources.stores, job, now_ns)).await?;
+    let expanded = Box::pin(search::expand_before_profiling(sources.execution, job, now_ns)).await?;
     let (submitted_job, job) = (job, expanded.as_ref().unwrap_or(job));
     let mut plan = match (&job.model, job.warm_start()) {
         (Some(reference), _) => {
@@ -191,10 +190,10 @@ async fn plan_with_pinned_models(
 
 /// Plans and validates a job that uses neither an existing model nor a warm start.
 async fn plan_training(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) -> Result<ValidatedJobPlan, ExecutionError> {
-    let stores = sources.stores;
+    let execution = sources.execution;
     let mut errors = static_errors(job);
-    errors.extend(output_sections::check_output_directories(stores, job).await);
-    let dataset_plan = match plan(job, stores, now_ns).await {
+    errors.extend(output_sections::check_output_directories(&execution.stores, job).await);
+    let dataset_plan = match plan(job, execution, now_ns).await {
         Ok(dataset_plan) => dataset_plan,
         Err(DataError::Job(error)) => {
             errors.insert(0, error);
@@ -202,7 +201,7 @@ async fn plan_training(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) 
         }
         Err(other) => return Err(other.into()),
     };
-    errors.extend(validate_data_checks(stores, job, &dataset_plan, now_ns).await?);
+    errors.extend(validate_data_checks(execution, job, &dataset_plan, now_ns).await?);
     let fitter = match PipelineFitter::new(job, &dataset_plan.schema) {
         Ok(fitter) if errors.is_empty() => fitter,
         Ok(_) => return Err(ExecutionError::job(errors)),
@@ -220,7 +219,7 @@ async fn plan_training(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) 
     monitor::check_drift_columns(job, &columns)?;
     let scoring_plan = match &job.predict {
         Some(section) => {
-            Some(output_sections::plan_scoring_after_training(stores, job, section, &dataset_plan, &columns, now_ns).await?)
+            Some(output_sections::plan_scoring_after_training(execution, job, section, &dataset_plan, &columns, now_ns).await?)
         }
         None => None,
     };
@@ -230,7 +229,7 @@ async fn plan_training(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) 
 
 /// Returns the errors in the job's `checks` section (its data quality checks), including checks on other tables.
 async fn validate_data_checks(
-    stores: &StoreRegistry,
+    execution: &ExecutionContext,
     job: &Job,
     dataset_plan: &DatasetPlan,
     now_ns: i64,
@@ -244,7 +243,7 @@ async fn validate_data_checks(
         let schema = match &group.source {
             checks::CheckSource::Prepared => dataset_plan.schema.clone(),
             source => match source.to_job(job, &path, check_context) {
-                Ok(check_job) => match plan(&check_job, stores, now_ns).await {
+                Ok(check_job) => match plan(&check_job, execution, now_ns).await {
                     Ok(dataset_plan) => dataset_plan.schema,
                     // The error's path refers to a generated job, so replace it with the path of the check.
                     Err(DataError::Job(error)) => {
@@ -498,15 +497,15 @@ async fn validate_prediction(
     now_ns: i64,
 ) -> Result<ValidatedRequest, ExecutionError> {
     let artifact = load_artifact(context, request).await?;
-    let dataset_plan = plan(&request.job, &context.stores, now_ns).await?;
-    let session = create_session(&context.stores, now_ns);
+    let dataset_plan = plan(&request.job, &context.execution, now_ns).await?;
+    let session = context.execution.create_session(now_ns);
     let drift_monitor = DriftMonitor::for_request(&context.registry, request, &artifact).await?;
     let output_rows = sheaf_score::scored_output(artifact, request, drift_monitor.as_ref(), &dataset_plan.schema);
     let output_schema = output_rows.compile(dataset_plan.schema.clone(), &session).map_err(ExecutionError::from)?.schema();
     // Check that the output can be written before anything runs.
     let target = request.output_target(String::new());
-    target.check(&context.stores).await?;
-    target.check_columns(&context.stores, output_schema, /* is_complete */ true).await?;
+    target.check(&context.execution.stores).await?;
+    target.check_columns(&context.execution.stores, output_schema, /* is_complete */ true).await?;
     let dataset = &dataset_plan.dataset;
     let (units, shards) = (u64::from(dataset.unit_count()), u64::from(dataset_plan.shard_count()));
     // Scoring caches no encoded data, so its memory estimate is zero.

@@ -23,7 +23,6 @@ use sheaf_learn_core::program::{BroadcastVariables, DistributedProgram, ErasedPa
 use sheaf_learn_core::shard::EncodedShard;
 use sheaf_numeric::canonical_json;
 use sheaf_runtime::memory::MemoryGrant;
-use sheaf_sql::session::create_session;
 use tokio::sync::{OnceCell, OwnedRwLockReadGuard, RwLock};
 
 use crate::accumulate::{AccumulatorMemory, ReservedPartial, accumulate_ranges};
@@ -130,7 +129,7 @@ impl IterativeStage {
         let mut fingerprint = dataset.without_paged_files().fingerprint();
         // A job with Python code shares no cached parts. Their values may depend on its namespace or on the installed
         // packages, and a call that hangs would keep other jobs waiting for their encoding locks.
-        let python_job = resources.stores.user_code().scope.job.as_deref();
+        let python_job = resources.execution.user_code.scope.job.as_deref();
         fingerprint.push_str(python_job.unwrap_or_default());
         let unit_boundaries = match python_job {
             Some(_) => (0..dataset.without_paged_files().shard_count()).collect(),
@@ -173,8 +172,9 @@ impl IterativeStage {
         let compile = || async {
             let parts: Vec<ShardPart> = missing.iter().map(|position| self.parts[*position]).collect();
             let encoding = self.encoding.select_parts(&parts);
-            let reader = ShardReader::open_for_encoding(self.dataset.clone(), resources.stores.clone(), &encoding).await?;
-            let session = create_session(&resources.stores, self.dataset.without_paged_files().now_ns.unwrap_or_default());
+            let reader =
+                ShardReader::open_for_encoding(self.dataset.clone(), resources.execution.stores.clone(), &encoding).await?;
+            let session = resources.execution.create_session(self.dataset.without_paged_files().now_ns.unwrap_or_default());
             let encoding = encoding.compile(reader.schema(), &session)?;
             Ok::<_, ExecutionError>(PartEncoder {
                 reader,

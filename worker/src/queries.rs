@@ -63,7 +63,7 @@ struct RegistrationState {
 impl WorkerQueryService {
     /// Starts the server for other workers. No tasks run until [`WorkerQueryService::run_executor`] is called.
     pub async fn start(options: &WorkerOptions, resources: &WorkerResources, spill_dir: &Path) -> anyhow::Result<Self> {
-        let (credentials, cache, stores) = (&options.join.credentials, &resources.cache, &resources.stores);
+        let (credentials, cache) = (&options.join.credentials, &resources.cache);
         let listen = match options.listen {
             Some(listen) => listen,
             None => default_listen(&options.join)?,
@@ -90,7 +90,7 @@ impl WorkerQueryService {
             port: address.port(),
             task_slots,
             directory: spill_dir.join("queries"),
-            stores: stores.clone(),
+            execution: resources.execution.clone(),
             runtime: tokio::runtime::Handle::current(),
         };
         let connector = ClusterPeers::for_worker(credentials.clone());

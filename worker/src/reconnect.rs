@@ -11,11 +11,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use sheaf_errors::{ExitReason, ExponentialBackoff};
+use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_numeric::simd::SimdLevel;
 use sheaf_runtime::admin::{AdminServer, check_address};
 use sheaf_runtime::memory::MemoryBudget;
 use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_score::sql_models::StoredModelLoader;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::scratch::ScratchDir;
 use sheaf_storage::stores::StoreRegistry;
 use tracing::{debug, info, warn};
@@ -80,8 +82,9 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<WorkerExit> {
     let stores = StoreRegistry::new(options.stores.clone())?;
     let python = WorkerPython::new(&options, stores.clone(), io_runtime.handle().clone());
     let models = StoredModelLoader::new(stores.clone(), io_runtime.handle().clone()).into_source("");
+    let user_code = UserCodeRunner { host: Some(python.clone()), ..UserCodeRunner::default() };
     let resources = WorkerResources {
-        stores: stores.with_user_code_host(python.clone()).with_model_source(models),
+        execution: ExecutionContext { user_code, models, ..ExecutionContext::new(stores) },
         python,
         cache: ShardCache::new(budget.clone(), spill_dir.path()),
         pool: Arc::new(pool),

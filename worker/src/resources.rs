@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use sheaf_errors::ExecutionError;
-use sheaf_model_spec::user_code::UserCodeScope;
+use sheaf_model_spec::user_code::{UserCodeRunner, UserCodeScope};
 use sheaf_numeric::simd::SimdLevel;
 use sheaf_proto::PIECE_BYTES;
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_sql::execution_context::ExecutionContext;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::ShardCache;
@@ -18,8 +18,8 @@ use crate::user_code::{StageCalls, WorkerPython};
 /// The resources that all stages of a worker share.
 #[derive(Clone)]
 pub struct WorkerResources {
-    /// Object stores that may be read.
-    pub stores: StoreRegistry,
+    /// The stores, and the services of queries.
+    pub execution: ExecutionContext,
     /// The cache of encoded shards.
     pub cache: ShardCache,
     /// Threads that compute partials.
@@ -52,7 +52,8 @@ impl WorkerResources {
             serde_json::from_str(scope).map_err(|e| ExecutionError::internal(format!("parse the scope of the stage: {e}")))?;
         let pool = self.python.open_pool(scope.job.as_deref().unwrap_or_default(), self.threads)?;
         let host = Arc::new(StageCalls { host: self.python.clone(), closed });
-        Ok(Self { stores: self.stores.with_user_code_host(host).with_user_code_scope(scope), pool, ..self.clone() })
+        let user_code = UserCodeRunner { host: Some(host), scope: Arc::new(scope) };
+        Ok(Self { execution: ExecutionContext { user_code, ..self.execution.clone() }, pool, ..self.clone() })
     }
 
     /// Returns the size of the pieces in which large values are transferred. Paranoid mode uses small pieces to

@@ -29,7 +29,6 @@ use sheaf_learn_core::program::DistributedProgram;
 use sheaf_model_spec::user_code::{PythonEnvironment, UserCodeRequest, UserCodeRunner};
 use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger};
 use sheaf_score::chunk::{ChunkDestination, ChunkSummary, ROW_GROUP_BYTES, monitor_chunk, write_chunk};
-use sheaf_sql::session::create_session;
 use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -76,21 +75,23 @@ impl StageRunner {
     pub(crate) async fn open(
         spec: StageSpecification,
         pages: StagePages,
-        resources: WorkerResources,
+        mut resources: WorkerResources,
     ) -> Result<Self, ExecutionError> {
-        let resources = WorkerResources { stores: resources.stores.with_new_byte_counter(), ..resources };
+        resources.execution.stores = resources.execution.stores.with_new_byte_counter();
         resources.cache.trim_allocator();
-        let open_blobs = |blobs: BlobLocations| blobs.open(&resources.stores, resources.io_runtime.clone());
+        let open_blobs = |blobs: BlobLocations| {
+            blobs.open(&resources.execution.stores, resources.execution.user_code.clone(), resources.io_runtime.clone())
+        };
         let (leaf_count, kind) = match spec {
             StageSpecification::Count { dataset } => {
                 let dataset = pages.attach(dataset)?;
                 (
                     dataset.without_paged_files().unit_count(),
-                    StageKind::CountRows(ShardReader::open(dataset, resources.stores.clone(), None).await?),
+                    StageKind::CountRows(ShardReader::open(dataset, resources.execution.stores.clone(), None).await?),
                 )
             }
             StageSpecification::CheckTimestamps { dataset, columns, chunk_bounds: chunks } => {
-                let reader = ShardReader::open(pages.attach(dataset)?, resources.stores.clone(), Some(columns)).await?;
+                let reader = ShardReader::open(pages.attach(dataset)?, resources.execution.stores.clone(), Some(columns)).await?;
                 // `chunks` holds boundaries, so there is one task fewer than it has entries.
                 (chunks.len().saturating_sub(1) as u32, StageKind::CheckTimestampPrecision { reader, chunks })
             }
@@ -99,11 +100,12 @@ impl StageRunner {
             }
             StageSpecification::Algorithm { dataset, encoding: view, algorithm: program, blobs } => {
                 let mut program = sheaf_learn::registry::build_with_simd(&program, resources.instruction_set)?;
-                let calls = Arc::new(AlgorithmCalls::new(resources.stores.user_code().clone()));
+                let calls = Arc::new(AlgorithmCalls::new(resources.execution.user_code.clone()));
                 if let Some(blobs) = blobs {
                     let store = open_blobs(blobs.clone());
                     view.models().for_each(|model| model.kind().attach_blob_store(&store));
-                    let store = blobs.open(&resources.stores.with_user_code_host(calls.clone()), resources.io_runtime.clone());
+                    let user_code = UserCodeRunner { host: Some(calls.clone()), ..resources.execution.user_code.clone() };
+                    let store = blobs.open(&resources.execution.stores, user_code, resources.io_runtime.clone());
                     program = attach_blob_store(program, store, &resources).await?;
                 }
                 let dataset = pages.attach(dataset)?;
@@ -118,9 +120,9 @@ impl StageRunner {
                 }
                 let (leaf_count, now_ns) = (chunks.len().saturating_sub(1) as u32, dataset.now_ns.unwrap_or_default());
                 // The worker applies its own store restrictions, whatever the coordinator requests.
-                let to = to.map(|to| ChunkDestination::open(&resources.stores, &to)).transpose()?;
-                let reader = ShardReader::open(pages.attach(dataset)?, resources.stores.clone(), rows.inputs()).await?;
-                let rows = rows.compile(reader.schema(), &create_session(&resources.stores, now_ns))?;
+                let to = to.map(|to| ChunkDestination::open(&resources.execution.stores, &to)).transpose()?;
+                let reader = ShardReader::open(pages.attach(dataset)?, resources.execution.stores.clone(), rows.inputs()).await?;
+                let rows = rows.compile(reader.schema(), &resources.execution.create_session(now_ns))?;
                 (leaf_count, StageKind::Write { reader, rows, chunks, to })
             }
             StageSpecification::DescribeEnvironment { environment } => (1, StageKind::DescribeEnvironment(environment)),
@@ -146,7 +148,7 @@ impl StageRunner {
             _ => self.run_tasks(ranges, &mut result).await?,
         }
         let bytes: usize = result.blocks.iter().filter_map(|(_, value)| value.as_ref()).map(Vec::len).sum();
-        result.bytes_read = self.resources.stores.take_bytes_read();
+        result.bytes_read = self.resources.execution.stores.take_bytes_read();
         result.grant = Some(self.resources.cache.budget().force_reserve(bytes as u64));
         Ok(result)
     }
@@ -300,7 +302,7 @@ impl StageRunner {
         match &self.kind {
             StageKind::Iterative(_) => Err(ExecutionError::internal("an iterative stage has no one-off tasks")),
             StageKind::DescribeEnvironment(environment) => {
-                Ok((describe_environment(self.resources.stores.user_code(), environment)?, (0, None)))
+                Ok((describe_environment(&self.resources.execution.user_code, environment)?, (0, None)))
             }
             StageKind::CountRows(reader) => {
                 let rows = reader.count_unit_rows(task).await?;
@@ -313,7 +315,8 @@ impl StageRunner {
                 Ok((microseconds::is_lossless(reader, shards).await?.to_string(), (0, None)))
             }
             StageKind::Materialize { dataset, area } => {
-                let materialized = materialize(&dataset.load_with_all_files().await?, &self.resources.stores, area).await?;
+                let materialized =
+                    materialize(&dataset.load_with_all_files().await?, &self.resources.execution.stores, area).await?;
                 let rows = materialized.rows();
                 Ok((serde_json::to_string(&materialized).map_err(ExecutionError::internal)?, (rows, None)))
             }

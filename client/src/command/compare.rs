@@ -31,9 +31,8 @@ use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedS
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_registry::models::{ModelRecord, ModelRegistry};
 use sheaf_requests::job_request::pin_now;
-use sheaf_sql::session::create_session;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::{ColumnRoles, LabelUse};
 
 use super::inspection::{InspectionContext, InspectionReport, InspectionRequest};
@@ -147,10 +146,10 @@ pub async fn compare(args: CompareArgs) -> Result<ExitReason, CommandError> {
             let stores = setup::open_stores(setup::store_options(target.local_store(), &roots)?)?;
             let options = target.authorize_models(&records, &args.python).await?.to_options(0);
             let python = LocalPython::new(options, &stores, create_scope(target.local_store(), request.python_timeout_seconds()));
-            let stores = python.attach(&sheaf_score::sql_models::attach_models(&stores, target.local_store()));
+            let execution = python.create_context(stores, target.local_store());
             let store_and_scratch = Some((target.local_store(), scratch.path()));
             request
-                .run(&InspectionContext { stores, store_and_scratch, query_memory_bytes: None, style: OutputStyle::stdout() })
+                .run(&InspectionContext { execution, store_and_scratch, query_memory_bytes: None, style: OutputStyle::stdout() })
                 .await
         }
     };
@@ -160,12 +159,18 @@ pub async fn compare(args: CompareArgs) -> Result<ExitReason, CommandError> {
 impl ComparisonRequest {
     /// Prepares the rows, scores them with each model, and compares the results.
     pub async fn run(self, context: &InspectionContext<'_>) -> Result<InspectionReport, CommandError> {
-        let (args, jobs, stores) = (self.options, self.jobs, &context.stores);
+        let (args, jobs, execution) = (self.options, self.jobs, &context.execution);
         let (store, scratch) = context.store_and_scratch.ok_or_else(|| ExecutionError::internal("a comparison needs a store"))?;
-        let (registry, mut models) = (ModelRegistry::new(stores.clone(), store), Vec::new());
+        let (registry, mut models) = (ModelRegistry::new(execution.stores.clone(), store), Vec::new());
         for ((pinned_reference, table_index), reference) in self.models.into_iter().zip(&args.models) {
             let record = registry.resolve(&pinned_reference).await?;
-            let artifact = ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?;
+            let artifact = ModelArtifact::load_with_user_code(
+                &registry.documents(),
+                execution.user_code.clone(),
+                &record.artifact,
+                &record.sha256,
+            )
+            .await?;
             models.push(ComparedModel { reference: reference.clone(), record, artifact, table_index });
         }
         let task = models[0].artifact.model.task();
@@ -181,13 +186,13 @@ impl ComparisonRequest {
         for (i, mut job) in jobs.into_iter().enumerate() {
             let table_models: Vec<&ComparedModel> = models.iter().filter(|model| model.table_index == i).collect();
             configure_scoring_input(&args, &mut job, &table_models);
-            tables.push(prepare_rows(job, stores, &scratch.join(i.to_string())).await?);
+            tables.push(prepare_rows(job, execution, &scratch.join(i.to_string())).await?);
         }
         let primary = models.iter().find(|model| model.record.imported.is_none()).unwrap_or(&models[0]);
         let primary_target = primary.artifact.pipeline.target.clone();
         let mut model_scores = Vec::new();
         for model in &models {
-            let scores = score_model(&args, model, &tables[model.table_index], primary_target.as_ref(), stores).await;
+            let scores = score_model(&args, model, &tables[model.table_index], primary_target.as_ref(), execution).await;
             model_scores.push(scores.map_err(|e| CommandError { message: format!("{}: {}", model.reference, e.message), ..e })?);
         }
         let result = comparison_json(&args, &models, &model_scores)?;
@@ -244,7 +249,11 @@ fn configure_scoring_input(args: &ComparisonOptions, job: &mut Job, models: &[&C
 
 /// Prepares the rows that training would have used. If there are none, or their label columns are absent, it prepares the rows
 /// that `sheaf predict` would score.
-async fn prepare_rows(mut job: Job, stores: &StoreRegistry, scratch: &std::path::Path) -> Result<PreparedRows, CommandError> {
+async fn prepare_rows(
+    mut job: Job,
+    execution: &ExecutionContext,
+    scratch: &std::path::Path,
+) -> Result<PreparedRows, CommandError> {
     let now_ns = setup::now_ns();
     pin_now(&mut job, now_ns);
     let create_directory = |name: &str| {
@@ -253,9 +262,9 @@ async fn prepare_rows(mut job: Job, stores: &StoreRegistry, scratch: &std::path:
             .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create {}: {e}", directory.display())))?;
         Ok::<_, CommandError>(directory)
     };
-    let labeled_plan = plan(&job, stores, now_ns).await;
+    let labeled_plan = plan(&job, execution, now_ns).await;
     match labeled_plan {
-        Ok(planned) => match prepare_dataset(&planned, stores, &create_directory("labelled")?).await {
+        Ok(planned) => match prepare_dataset(&planned, execution, &create_directory("labelled")?).await {
             Ok(dataset) => return Ok(PreparedRows { job, dataset, now_ns: planned.now_ns, has_labels: true }),
             Err(failure) if failure.message.contains(NO_ROWS) => {}
             Err(failure) => return Err(failure),
@@ -267,8 +276,8 @@ async fn prepare_rows(mut job: Job, stores: &StoreRegistry, scratch: &std::path:
     if let Some(input) = &mut job.scoring {
         input.labels = LabelUse::Optional;
     }
-    let planned = plan(&job, stores, now_ns).await?;
-    let dataset = prepare_dataset(&planned, stores, &create_directory("unlabelled")?).await?;
+    let planned = plan(&job, execution, now_ns).await?;
+    let dataset = prepare_dataset(&planned, execution, &create_directory("unlabelled")?).await?;
     Ok(PreparedRows { job, dataset, now_ns: planned.now_ns, has_labels: false })
 }
 
@@ -301,7 +310,7 @@ async fn score_model(
     compared: &ComparedModel,
     rows: &PreparedRows,
     primary_target: Option<&TargetSpec>,
-    stores: &StoreRegistry,
+    execution: &ExecutionContext,
 ) -> Result<ModelScores, CommandError> {
     let schema = rows.dataset.schema();
     let has_column = |name: &str| schema.column_with_name(name).is_some();
@@ -335,8 +344,8 @@ async fn score_model(
     inputs.extend(id_names.iter().cloned());
     inputs.sort();
     inputs.dedup();
-    let reader = ShardReader::open(Arc::new(rows.dataset.clone()), stores.clone(), Some(inputs)).await?;
-    let compiled = encoding.compile(reader.schema(), &create_session(stores, rows.now_ns)).map_err(ExecutionError::from)?;
+    let reader = ShardReader::open(Arc::new(rows.dataset.clone()), execution.stores.clone(), Some(inputs)).await?;
+    let compiled = encoding.compile(reader.schema(), &execution.create_session(rows.now_ns)).map_err(ExecutionError::from)?;
     let model = &compared.artifact.model;
     let (scorer, outputs) = (model.create_scorer(&pipeline.schema), model.output_count(&pipeline.schema));
     scorer.load_blobs(None).map_err(ExecutionError::from)?;

@@ -11,6 +11,7 @@ use sheaf_dataset::inspect::{self, ColumnInfo};
 use sheaf_dataset::query::local::{LocalOptions, LocalQueryRunner};
 use sheaf_dataset::query::{QueryProgress, QueryRequest, QueryRunner};
 use sheaf_errors::ExitReason;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 use sheaf_table_spec::{CsvOptions, ExcelOptions, TableFormat, TableSpec};
 use tokio::sync::watch;
@@ -152,7 +153,8 @@ impl InspectedTable {
     /// Runs a query in this process, with the table registered as `t`.
     async fn run_query(&self, sql: String) -> Result<Vec<RecordBatch>, CommandError> {
         let partitions = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
-        let runner = LocalQueryRunner::new(self.stores.clone(), LocalOptions { partitions, memory_bytes: None });
+        let runner =
+            LocalQueryRunner::new(ExecutionContext::new(self.stores.clone()), LocalOptions { partitions, memory_bytes: None });
         let (progress, _receiver) = watch::channel(QueryProgress::default());
         let request = QueryRequest {
             sql,

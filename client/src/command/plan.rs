@@ -9,6 +9,7 @@ use sheaf_registry::models::ModelRegistry;
 use sheaf_report::format;
 use sheaf_report::table::ColumnAlign;
 use sheaf_requests::job_request::pin_now;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::documents::DocumentStore;
 
 use super::python::pin_job;
@@ -58,7 +59,8 @@ async fn plan_locally(store: &str, loaded: &setup::LoadedJobFile, roots: &[PathB
     // Planning needs the settings of pretrained models. It runs no code, so the snapshot is not stored.
     pin_job(loaded, &mut job).await?;
     let (registry, documents) = (ModelRegistry::new(stores.clone(), store), DocumentStore::new(stores.clone(), store));
-    let sources = ValidationSources { stores: &stores, registry: &registry, documents: &documents };
+    let execution = ExecutionContext::new(stores);
+    let sources = ValidationSources { execution: &execution, registry: &registry, documents: &documents };
     plan_job(&sources, &job, now_ns).await.map_err(|error| planning_failure(loaded, error))
 }
 

@@ -25,10 +25,9 @@ use sheaf_registry::observation::MonitoringObservation;
 use sheaf_requests::job_request::{JobRequest, PredictRequest, pin_now};
 use sheaf_score::chunk::{ChunkDestination, write_chunk};
 use sheaf_score::drift_monitor::{self, DriftMonitor};
-use sheaf_score::sql_models::attach_models;
-use sheaf_sql::session::create_session;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_statistics::drift::DriftCounts;
-use sheaf_storage::stores::{StoreRegistry, is_remote};
+use sheaf_storage::stores::is_remote;
 use sheaf_table_spec::LabelUse;
 
 use super::python::{LocalPython, check_imported_code, create_scope};
@@ -46,14 +45,13 @@ use crate::watch::interrupted;
 /// Scores rows with a model and writes the predictions.
 pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
     let is_piped = streaming::is_piped(&args)?;
-    let mut target = CommandTarget::open_for_job(&args.command_target, &args.local, args.workers).await?;
+    let target = CommandTarget::open_for_job(&args.command_target, &args.local, args.workers).await?;
     let record = target.resolve(&args.model).await?;
     let (python_args, python) = set_up_python(&args, &target, &record, is_piped).await?;
-    target.local_registry = python.attach_registry(&target.local_registry);
     let details = validate_extra_outputs(&args, &record)?;
     let data_flags = ScoringDataFlags { table: &args.table, input: args.input.as_deref(), set: &args.set };
     let (mut job, mut roots) = data_flags.scoring_job(&record)?;
-    let artifact = target.load_artifact(&record).await?;
+    let artifact = target.load_artifact_with_user_code(&record, python.runner()).await?;
     set_scoring_input(&mut job, &record.tables, &pipeline_features(&artifact.pipeline), LabelUse::Optional);
     job.scoring.iter_mut().for_each(|input| input.passthrough_columns.clone_from(&args.keep));
     details.query.iter().for_each(|query| query.adapt_scoring_job(&mut job));
@@ -76,7 +74,7 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
         monitored_model: args.monitor.map_or(is_monitored_by_default, OnOff::is_on).then(|| record.pinned_reference()),
     };
     if is_piped {
-        return predict_streaming(&args, &request, &target, &record, artifact).await;
+        return predict_streaming(&args, &request, &target, &record, artifact, &python).await;
     }
     let progress = if args.local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
     if let Some(cluster) = &target.cluster {
@@ -95,10 +93,10 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
     }
     let scratch = setup::create_scratch_dir("sheaf-predict-")?;
     options.local_roots.push(scratch.path().to_owned());
-    let (stores, is_interrupted) =
-        (python.attach(&attach_models(&setup::open_stores(options)?, store)), python.stop_on_interrupt());
+    let execution = python.create_context(setup::open_stores(options)?, store);
+    let is_interrupted = python.stop_on_interrupt();
     let (result, violations) = tokio::select! {
-        result = predict_in_process(&request, artifact, &target.local_registry, &stores, scratch.path(), &progress) => {
+        result = predict_in_process(&request, artifact, &target.local_registry, &execution, scratch.path(), &progress) => {
             if result.is_err() && is_interrupted.load(Ordering::SeqCst) {
                 return report_outcome(&args, &target, RunOutcome::Interrupted);
             }
@@ -166,9 +164,10 @@ async fn predict_streaming(
     target: &CommandTarget,
     record: &ModelRecord,
     artifact: ModelArtifact,
+    python: &LocalPython,
 ) -> Result<ExitReason, CommandError> {
-    let (stores, csv_options) =
-        (attach_models(&target.local_registry.json_store().stores, target.local_store()), training_parse_options(&record.tables));
+    let execution = python.create_context(target.local_registry.json_store().stores.clone(), target.local_store());
+    let csv_options = training_parse_options(&record.tables);
     target.fetch_documents(record, &record.blobs).await?;
     let mut monitor = None;
     if request.monitored_model.is_some() {
@@ -188,7 +187,7 @@ async fn predict_streaming(
     let runtime = tokio::runtime::Handle::current();
     // Reads and writes on the pipes block, so they run off the async threads.
     let task = tokio::task::spawn_blocking(move || {
-        streaming::score_stdin(&scorer, job.as_ref(), &csv_options, &stores, threads, &runtime)
+        streaming::score_stdin(&scorer, job.as_ref(), &csv_options, &execution, threads, &runtime)
     });
     let drift_counts = task.await.map_err(|e| CommandError::new(ExitReason::Failed, format!("scoring failed: {e}")))??;
     let Some(observation) = create_observation(monitor, drift_counts) else { return Ok(ExitReason::Success) };
@@ -240,7 +239,7 @@ async fn predict_in_process(
     request: &PredictRequest,
     artifact: ModelArtifact,
     registry: &ModelRegistry,
-    stores: &StoreRegistry,
+    execution: &ExecutionContext,
     scratch: &Path,
     progress: &ProgressReporter,
 ) -> Result<(JobResult, Option<String>), CommandError> {
@@ -249,34 +248,35 @@ async fn predict_in_process(
     let now_ns = setup::now_ns();
     let mut job = request.job.clone();
     pin_now(&mut job, now_ns);
-    let job_plan = plan(&job, stores, now_ns).await?;
+    let job_plan = plan(&job, execution, now_ns).await?;
     // The token identifies this process's attempt to write the output.
     let token = format!("{}-{now_ns}", std::process::id());
     let target = request.output_target(token);
-    target.check(stores).await?;
+    target.check(&execution.stores).await?;
     let output_spec = sheaf_score::scored_output(artifact, request, monitor.as_ref(), &job_plan.schema);
     // Check the schema of an existing Delta table before any rows are prepared.
-    if target.is_delta_table(stores).await? {
+    if target.is_delta_table(&execution.stores).await? {
         let columns = output_spec
-            .compile(Arc::clone(&job_plan.schema), &create_session(stores, job_plan.now_ns))
+            .compile(Arc::clone(&job_plan.schema), &execution.create_session(job_plan.now_ns))
             .map_err(ExecutionError::from)?
             .schema();
-        target.check_columns(stores, columns, /* is_complete */ true).await?;
+        target.check_columns(&execution.stores, columns, /* is_complete */ true).await?;
     }
-    let dataset = prepare_dataset(&job_plan, stores, scratch).await?;
-    let reader = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), output_spec.inputs()).await?;
+    let dataset = prepare_dataset(&job_plan, execution, scratch).await?;
+    let reader = ShardReader::open(Arc::new(dataset.clone()), execution.stores.clone(), output_spec.inputs()).await?;
     let mut compiled =
-        output_spec.compile(reader.schema(), &create_session(stores, job_plan.now_ns)).map_err(ExecutionError::from)?;
+        output_spec.compile(reader.schema(), &execution.create_session(job_plan.now_ns)).map_err(ExecutionError::from)?;
     let timestamp_columns = microseconds::columns_to_check(&reader.schema(), &compiled.schema());
     // Write timestamps in microseconds if all their values fit that precision.
     if !timestamp_columns.is_empty() {
-        let timestamp_columns = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), Some(timestamp_columns)).await?;
+        let timestamp_columns =
+            ShardReader::open(Arc::new(dataset.clone()), execution.stores.clone(), Some(timestamp_columns)).await?;
         if microseconds::is_lossless(&timestamp_columns, 0..dataset.shard_count()).await? {
             compiled = CompiledRows::InMicroseconds(Box::new(compiled));
         }
     }
     let phase = progress.phase("score", Some(dataset.rows()), "rows");
-    let mut output = target.open(stores).await?;
+    let mut output = target.open(&execution.stores).await?;
     let layout = output.plan_layout(compiled.schema()).await;
     let chunk_boundaries = file_boundaries(dataset.boundaries(), dataset.shard_count());
     // Merge the drift statistics along the same reduction tree as a cluster does, so that the results are identical.
@@ -287,7 +287,7 @@ async fn predict_in_process(
             Some(layout) => compiled.into_delta(layout)?,
             None => compiled,
         };
-        let destination = ChunkDestination::open(stores, &output.staging_directory())?;
+        let destination = ChunkDestination::open(&execution.stores, &output.staging_directory())?;
         let mut files = Vec::new();
         for (index, bounds) in chunk_boundaries.windows(2).enumerate() {
             let (staged_files, (row_count, drift_counts)) =

@@ -106,10 +106,10 @@ impl PreviewRequest {
 
     /// Computes the preview.
     pub async fn run(self, context: &InspectionContext<'_>) -> Result<InspectionReport, InspectionError> {
-        let (stores, runner, mut report) = (&context.stores, context.create_query_runner(), InspectionReport::default());
+        let (execution, runner, mut report) = (&context.execution, context.create_query_runner(), InspectionReport::default());
         match (self.subject, self.row_count) {
             (PreviewSubject::Table { table, .. }, Some(count)) => {
-                let head = inspect::preview_table(stores, &table, count as usize).await?;
+                let head = inspect::preview_table(&execution.stores, &table, count as usize).await?;
                 if !head.unreadable.is_empty() {
                     let names: Vec<_> = head.unreadable.iter().map(|c| format!("{} ({})", c.name, c.data_type)).collect();
                     report.notes.push(format!("omitted columns with unsupported types: {}", escape_value(&names.join(", "))));
@@ -117,7 +117,7 @@ impl PreviewRequest {
                 report.rows = Some(head.rows);
             }
             (PreviewSubject::Table { table, display_path }, None) => {
-                let info = inspect::inspect_table(stores, &table).await?;
+                let info = inspect::inspect_table(&execution.stores, &table).await?;
                 report.text = escape_message(&render_table_info(&display_path, &info, &context.style)).into_owned();
                 report.json = json!(info);
                 report.json["path"] = display_path.into();
@@ -128,11 +128,11 @@ impl PreviewRequest {
                 report.rows = Some(runner.prepared_rows(job.sql(), self.now_ns, Some(u64::from(count))).await?);
             }
             (PreviewSubject::Prepared(job), None) => {
-                let columns = preview::prepared_columns(stores, &job, self.now_ns).await?;
+                let columns = preview::prepared_columns(execution, &job, self.now_ns).await?;
                 (report.json, report.text) = (json!({"columns": columns}), render_stage_columns(&columns, &context.style));
             }
             (PreviewSubject::Features { job, fit_rows }, count) => {
-                let preview = FeaturePreview::fit(&runner, stores, &job, self.now_ns, fit_rows).await?;
+                let preview = FeaturePreview::fit(&runner, execution, &job, self.now_ns, fit_rows).await?;
                 match count {
                     Some(count) => report.rows = Some(preview.head(count as usize)?),
                     None => {

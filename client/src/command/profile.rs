@@ -70,7 +70,7 @@ impl ProfileRequest {
         let (runner, now_ns) = (context.create_query_runner(), setup::now_ns());
         pin_now(&mut job, now_ns);
         let compute_profile = async |job: &Job, profile_options: DataProfileOptions| {
-            let profiler = DataProfiler { runner: &runner, stores: &context.stores, job, now_ns };
+            let profiler = DataProfiler { runner: &runner, execution: &context.execution, job, now_ns };
             profiler.compute_profile(&profile_options).await.map_err(ExecutionError::from)
         };
         let options = DataProfileOptions { target: target.clone(), duplicates: false, bins, weight, time };

@@ -15,7 +15,8 @@ use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_job::Job;
 use sheaf_registry::models::ModelRecord;
 use sheaf_requests::job_request::prepare_only;
-use sheaf_storage::stores::{StoreRegistry, is_remote};
+use sheaf_sql::execution_context::ExecutionContext;
+use sheaf_storage::stores::is_remote;
 use sheaf_table_spec::{JobParam, TableSpec};
 
 use super::setup;
@@ -129,20 +130,20 @@ fn require_rows(dataset: Dataset) -> Result<Dataset, CommandError> {
 }
 
 /// Builds the prepared dataset of a plan in this process. Rows are materialized in `scratch` if necessary.
-pub async fn prepare_dataset(plan: &DatasetPlan, stores: &StoreRegistry, scratch: &Path) -> Result<Dataset, CommandError> {
+pub async fn prepare_dataset(plan: &DatasetPlan, execution: &ExecutionContext, scratch: &Path) -> Result<Dataset, CommandError> {
     let dataset = plan.dataset.clone();
     let materialize_rows = async |dataset: Dataset| -> Result<Dataset, CommandError> {
-        require_rows(materialize(&dataset, stores, &scratch.to_string_lossy()).await?)
+        require_rows(materialize(&dataset, &execution.stores, &scratch.to_string_lossy()).await?)
     };
     // The plan states which pass over the data is needed before the dataset's shard boundaries are known.
     match plan.required_pass {
         RequiredPass::NotNeeded => Ok(dataset),
         RequiredPass::Materialize => materialize_rows(dataset).await,
-        RequiredPass::Query => require_rows(plan.materialize_locally(stores, &scratch.to_string_lossy()).await?),
+        RequiredPass::Query => require_rows(plan.materialize_locally(execution, &scratch.to_string_lossy()).await?),
         // Count the rows of each load unit (Parquet row group). The counts decide whether the source files can be read
         // directly.
         RequiredPass::Count => {
-            let reader = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), None).await?;
+            let reader = ShardReader::open(Arc::new(dataset.clone()), execution.stores.clone(), None).await?;
             let mut counts = Vec::new();
             for unit in 0..dataset.unit_count() {
                 counts.push(reader.count_unit_rows(unit).await?);

@@ -1,7 +1,7 @@
 //! Model serving: `sheaf serve` runs the HTTP prediction server in the foreground until it receives a shutdown signal.
 
 use sheaf_errors::ExitReason;
-use sheaf_model_spec::user_code::UserCodeScope;
+use sheaf_model_spec::user_code::{UserCodeRunner, UserCodeScope};
 use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_serve::{ModelServer, ServeOptions};
 
@@ -25,13 +25,14 @@ pub fn serve(args: ServeArgs) -> Result<ExitReason, CommandError> {
         monitor: args.monitor.map(OnOff::is_on),
         monitor_interval: args.monitor_every,
         alerts: args.alerts.webhook()?,
+        user_code: UserCodeRunner::default(),
     };
     block_on_with_threads(options.threads, async {
         let (registry, scheme) = (setup::open_registry(&args.store)?, if options.tls.is_some() { "https" } else { "http" });
         let store = registry.json_store();
         let scope = UserCodeScope { namespace: find_namespace(&store.base).to_owned(), ..create_scope(&store.base, None) };
         let python = LocalPython::new(args.python.to_options(options.threads), &store.stores, scope);
-        let registry = python.attach_registry(&registry);
+        let options = ServeOptions { user_code: python.runner(), ..options };
         for model in &options.models {
             // Resolve each model first, so that a missing one gives the "not found" exit code.
             registry.resolve(model).await?;

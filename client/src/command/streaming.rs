@@ -15,9 +15,8 @@ use sheaf_dataflow::features::FitError;
 use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, WholeTable};
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_job::Job;
-use sheaf_sql::session::create_session;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_statistics::drift::DriftCounts;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::CsvOptions;
 
 use super::result_writer::{ResultSummary, ResultWriter};
@@ -60,7 +59,7 @@ pub fn score_stdin(
     scorer: &ScorerSpec,
     job: Option<&Job>,
     csv_options: &CsvOptions,
-    stores: &StoreRegistry,
+    execution: &ExecutionContext,
     threads: usize,
     runtime: &tokio::runtime::Handle,
 ) -> Result<Option<DriftCounts>, CommandError> {
@@ -73,7 +72,7 @@ pub fn score_stdin(
     let mut batches =
         StreamReader::try_new(BufReader::with_capacity(1 << 20, input.lock()), None).map_err(|e| invalid_stream(&e))?;
     let (now_ns, schema) = (setup::now_ns(), batches.schema());
-    let session = create_session(stores, now_ns);
+    let session = execution.create_session(now_ns);
     let streaming_scorer = match job {
         None => StreamingScorer::for_prepared_rows(scorer, &schema, csv_options, &session),
         Some(job) => runtime.block_on(StreamingScorer::for_table(scorer, job, &schema, &session, now_ns)),

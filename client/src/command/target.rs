@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_job::Job;
 use sheaf_model_interop::portable;
+use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_registry::models::{AliasChange, AliasChangeReason, ModelRecord, ModelRegistry};
 use sheaf_registry::observation::{MonitoringObservation, ObservationLog};
 use sheaf_requests::job_request::JobRequest;
@@ -116,8 +117,17 @@ impl CommandTarget {
 
     /// Loads and verifies the artifact of a model.
     pub async fn load_artifact(&self, record: &ModelRecord) -> Result<ModelArtifact, CommandError> {
+        self.load_artifact_with_user_code(record, UserCodeRunner::default()).await
+    }
+
+    /// Like [`Self::load_artifact`], for a model whose Python code `user_code` runs.
+    pub async fn load_artifact_with_user_code(
+        &self,
+        record: &ModelRecord,
+        user_code: UserCodeRunner,
+    ) -> Result<ModelArtifact, CommandError> {
         let documents = self.fetch_documents(record, [&record.artifact]).await?.documents();
-        Ok(ModelArtifact::load(&documents, &record.artifact, &record.sha256).await?)
+        Ok(ModelArtifact::load_with_user_code(&documents, user_code, &record.artifact, &record.sha256).await?)
     }
 
     /// Publishes a model whose documents are in the local registry.

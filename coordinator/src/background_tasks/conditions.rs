@@ -110,7 +110,7 @@ impl ConditionEvaluator<'_> {
                     Some(first.ok_or_else(|| invalid_trigger(format!("the schedule `{cron}` has no future occurrence")))?);
             }
             TriggerCondition::FilesChanged { directory, .. } => {
-                let stores = self.enter_namespace().await?.stores;
+                let stores = self.enter_namespace().await?.execution.stores;
                 // Reject glob patterns and regular files.
                 if directory.contains(['*', '?']) || stores.size(directory).await?.is_some_and(|bytes| bytes > 0) {
                     return Err(invalid_trigger(format!(
@@ -169,7 +169,7 @@ impl ConditionEvaluator<'_> {
     /// Lists a directory, skipping empty, hidden and unfinished files. Also returns a name for the listing, derived
     /// from its hash.
     async fn list_files(&self, directory: &str) -> Result<(String, FileListing), ExecutionError> {
-        let stores = self.enter_namespace().await?.stores;
+        let stores = self.enter_namespace().await?.execution.stores;
         let files = retry::with_store_retries(|| stores.list_entries(directory)).await?.into_iter();
         let files = files.filter(|file| file.bytes > 0 && !file.name.split('/').any(is_hidden));
         let listing: FileListing = files.map(|file| (file.name, file.bytes, file.modified_ms)).collect();

@@ -220,8 +220,9 @@ impl TriggerManager {
     /// Rejects a job that writes to the directory that its trigger watches, because it would retrigger itself.
     fn check_output_locations(context: &CoordinatorContext, trigger: &JobTrigger, job: &Job) -> Result<(), ExecutionError> {
         let TriggerCondition::FilesChanged { directory: watched_directory, .. } = &trigger.condition else { return Ok(()) };
-        let canonical_prefix =
-            |location: &str| context.stores.canonical(location).map(|location| format!("{}/", location.trim_end_matches('/')));
+        let canonical_prefix = |location: &str| {
+            context.execution.stores.canonical(location).map(|location| format!("{}/", location.trim_end_matches('/')))
+        };
         let output_locations =
             job.predict.iter().map(|section| &section.to).chain(&job.write.prepared).chain(&job.write.features);
         for location in output_locations.chain([&context.store_root]) {
@@ -287,7 +288,7 @@ impl TriggerManager {
         let delete = async {
             for id in key_value::scan_prefix::<String>(&self.context, REMOVED_PREFIX).await?.into_keys() {
                 let directory = self.context.registry.json_store().location(&trigger_directory(&id));
-                self.context.stores.delete_directory(&directory).await?;
+                self.context.execution.stores.delete_directory(&directory).await?;
                 key_value::commit(&self.context, vec![(format!("{REMOVED_PREFIX}{id}"), None)]).await?;
             }
             Ok::<_, ExecutionError>(())

@@ -45,7 +45,7 @@ pub async fn run(
                     &group.job_path(),
                     CheckContext { prepared_schema: &planned.schema, cutoff_dates: &dates },
                 )?;
-                let planned = plan(&check_job, &driver.context.stores, driver.now_ns).await?;
+                let planned = plan(&check_job, &driver.context.execution, driver.now_ns).await?;
                 let dataset = phases::prepare_allowing_empty(driver, &check_job, &planned).await?;
                 driver.dataset_role = DatasetRole::Job;
                 (group, planned.schema, dataset)

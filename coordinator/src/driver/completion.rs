@@ -65,7 +65,7 @@ async fn delete_temporary_files(context: &CoordinatorContext, job: &JobId) {
     // The `exchange` directory holds the shuffle data of the job's queries.
     for subdirectory in ["checkpoints", "prepared", "exchange"] {
         let directory = join(&context.store_root, &format!("jobs/{job}/{subdirectory}"));
-        let result = retry::with_store_retries(|| context.stores.delete_directory(&directory)).await;
+        let result = retry::with_store_retries(|| context.execution.stores.delete_directory(&directory)).await;
         let result = result.map(drop).map_err(ExecutionError::from);
         context.warn_unless_term_ended(job, "could not delete the job's intermediate data", result).await;
     }
@@ -107,7 +107,7 @@ pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended_jobs: BTreeS
 /// Deletes the temporary files that ended jobs have left in the store of one context.
 async fn clean_up_store(context: &CoordinatorContext, ended_jobs: &BTreeSet<JobId>) {
     let jobs = join(&context.store_root, "jobs");
-    let objects = match context.stores.list(&jobs).await {
+    let objects = match context.execution.stores.list(&jobs).await {
         Ok(objects) => objects,
         Err(error) => {
             return warn!(jobs, error = %ExecutionError::from(error), "could not list the store to clean up after ended jobs");

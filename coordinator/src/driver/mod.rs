@@ -475,7 +475,7 @@ impl JobDriver {
         let (reply, stage_result) = oneshot::channel();
         let aggregator = start_aggregator(
             stage.clone(),
-            (&spec, &self.context.stores),
+            (&spec, &self.context.execution.stores),
             plan.shards,
             resume,
             schedule,

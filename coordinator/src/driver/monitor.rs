@@ -70,7 +70,7 @@ async fn evaluate_labeled_rows(
     min_rows: u64,
     report: &mut JobReportBuilder,
 ) -> Result<Option<String>, ExecutionError> {
-    let planned = plan(job, &driver.context.stores, driver.now_ns).await?;
+    let planned = plan(job, &driver.context.execution, driver.now_ns).await?;
     driver.dataset_role = DatasetRole::Labels;
     let dataset = phases::prepare_allowing_empty(driver, job, &planned).await?;
     driver.dataset_role = DatasetRole::Job;

@@ -31,13 +31,13 @@ use crate::query_registry::{QueryEndState, QueryOwner};
 /// Returns the job's plan, and fails if the input tables have changed since the job was accepted.
 pub async fn plan_and_verify(driver: &mut JobDriver, job: &Job) -> Result<DatasetPlan, ExecutionError> {
     let journaled: Option<String> = driver.enter_phase("plan", "").await?;
-    let mut planned = Box::pin(driver.context.plans.take_or_plan(job, &driver.context.stores, driver.now_ns)).await?;
+    let mut planned = Box::pin(driver.context.plans.take_or_plan(job, &driver.context.execution, driver.now_ns)).await?;
     let mut fingerprint = planned.dataset.fingerprint();
     // The job may have been accepted by a release that did not convert nested columns for scoring.
     if fingerprint != driver.data_fingerprint
         && let Some(earlier_job) = without_nested_training_types(job)
     {
-        match sheaf_dataflow::plan::plan(&earlier_job, &driver.context.stores, driver.now_ns).await {
+        match sheaf_dataflow::plan::plan(&earlier_job, &driver.context.execution, driver.now_ns).await {
             Ok(earlier_plan) => {
                 fingerprint = earlier_plan.dataset.fingerprint();
                 planned = earlier_plan;
@@ -72,7 +72,7 @@ pub async fn prepare_allowing_empty(driver: &mut JobDriver, job: &Job, planned: 
     if let Some(dataset) = driver.enter_phase::<Dataset>("prepare", "").await? {
         // The store may have been restored from a backup since the rows were written.
         let directory = driver.prepared_directory();
-        return Ok(dataset.relocate(&driver.context.stores, &driver.context.store_root, &directory).await?);
+        return Ok(dataset.relocate(&driver.context.execution.stores, &driver.context.store_root, &directory).await?);
     }
     let source = planned.dataset.clone();
     let dataset = match planned.required_pass {

@@ -1,6 +1,7 @@
 //! Jobs that run Python code: their scope, their placement on capable workers, and the provenance of their models.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -40,8 +41,9 @@ pub async fn enable(driver: &mut JobDriver, job: &Job, device: ComputeDevice) ->
     };
     driver.user_code_scope = Some(serde_json::to_string(&scope).map_err(ExecutionError::internal)?);
     let context = &mut driver.context;
-    context.stores = context.stores.with_user_code_scope(scope);
-    context.queries = context.queries.with_stores(context.stores.clone()).with_requirement(Some(requirement.clone()));
+    context.execution.user_code.scope = Arc::new(scope);
+    context.queries =
+        context.queries.with_execution_context(context.execution.clone()).with_requirement(Some(requirement.clone()));
     // The plan from validation was made before the job had a scope.
     context.plans = JobPlanCache::default();
     context.events.send(LoopInput::Event(SchedulerEvent::RequirementSet { job: driver.job.clone(), requirement }));

@@ -15,7 +15,6 @@ use sheaf_dataflow::stage_spec::{StageSpecification, decode_outputs};
 use sheaf_dataset::Dataset;
 use sheaf_errors::ExecutionError;
 use sheaf_output as output;
-use sheaf_sql::session::create_session;
 use sheaf_statistics::drift::DriftCounts;
 use sheaf_table_spec::{TableFormat, WriteMode};
 
@@ -82,7 +81,7 @@ pub async fn write(
     if let Some(written) = driver.enter_phase(destination_spec.phase, destination_spec.detail).await? {
         return Ok(written);
     }
-    let stores = driver.context.stores.clone();
+    let stores = driver.context.execution.stores.clone();
     let destination = output::OutputTarget {
         location: destination_spec.to.to_owned(),
         mode: destination_spec.mode,
@@ -117,7 +116,7 @@ async fn write_and_commit(
     destination: &output::OutputTarget,
 ) -> Result<WrittenOutput, ExecutionError> {
     let (rows, schema) = choose_timestamp_unit(driver, dataset, rows).await?;
-    let (stores, attempt) = (&driver.context.stores, driver.context.epoch);
+    let (stores, attempt) = (&driver.context.execution.stores, driver.context.epoch);
     let mut output = match driver.context.is_durable {
         true => destination.open_attempt(stores, attempt).await?,
         // No other leader can resume this job, so its files need not survive an interruption.
@@ -199,10 +198,11 @@ async fn choose_timestamp_unit(
     dataset: &Dataset,
     rows: OutputRows,
 ) -> Result<(OutputRows, SchemaRef), ExecutionError> {
-    let stores = &driver.context.stores;
+    let stores = &driver.context.execution.stores;
     let input_schema = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), rows.inputs()).await?.schema();
-    let output_schema =
-        rows.compile(SchemaRef::clone(&input_schema), &create_session(stores, dataset.now_ns.unwrap_or_default()))?.schema();
+    let output_schema = rows
+        .compile(SchemaRef::clone(&input_schema), &driver.context.execution.create_session(dataset.now_ns.unwrap_or_default()))?
+        .schema();
     let (columns, chunks) = (
         microseconds::columns_to_check(&input_schema, &output_schema),
         file_boundaries(dataset.boundaries(), dataset.shard_count()),

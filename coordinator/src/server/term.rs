@@ -23,7 +23,8 @@ use sheaf_proto::v1::worker_service_server::WorkerServiceServer;
 use sheaf_query::DistributedQueryRunner;
 use sheaf_registry::models::ModelRegistry;
 use sheaf_runtime::connect::ClusterPeers;
-use sheaf_score::sql_models::attach_models;
+use sheaf_score::sql_models::open_model_source;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::documents::DocumentStore;
 use sheaf_storage::stores::StoreRegistry;
 use tokio::runtime::{Handle, Runtime};
@@ -248,15 +249,19 @@ async fn start_leading(
     log.propose(ClusterLogEntry::LeaderStarted { now: now() }).await.context("write to the Raft log")?;
     let epoch = log.read(|jobs| jobs.0.term.0).await?;
     let schema_pool = Arc::new(SchemaPool::new(metrics.schemas()));
-    let stores = fence_stores(stores, log.leadership()).with_schema_workers(schema_pool.clone());
-    let stores = attach_models(&stores, &options.store);
+    let stores = fence_stores(stores, log.leadership());
+    let execution = ExecutionContext {
+        schema_workers: Some(schema_pool.clone()),
+        models: open_model_source(&stores, &options.store),
+        ..ExecutionContext::new(stores.clone())
+    };
     let connector = ClusterPeers::for_coordinator(options.credentials.clone());
     // The query engine uses this to connect to workers and read their shuffle data.
     let connect_to_peer = Arc::new(move |address: String| {
         let connector = connector.clone();
         async move { connector.open_channel(&address).await.map(sheaf_query::shuffle_peer) }
     });
-    let queries = DistributedQueryRunner::start(stores.clone(), connect_to_peer).await?;
+    let queries = DistributedQueryRunner::start(execution.clone(), connect_to_peer).await?;
     // Tests set this variable to check sort-merge joins on small tables.
     let queries = if std::env::var_os("SHEAF_TEST_NO_HASH_JOINS").is_some() { queries.without_hash_joins() } else { queries };
     let (events, inbox) = channel();
@@ -265,8 +270,8 @@ async fn start_leading(
         epoch,
         log,
         documents: DocumentStore::new(stores.clone(), &options.store),
-        registry: ModelRegistry::new(stores.clone(), &options.store),
-        stores,
+        registry: ModelRegistry::new(stores, &options.store),
+        execution,
         queries,
         query_registry: QueryRegistry::new(metrics.queries()),
         plans: Default::default(),

@@ -56,7 +56,8 @@ impl DataService for DataServiceImpl {
         let namespace = tenancy::resolve_namespace(&namespace);
         serve_in_namespace(&self.context, &caller, namespace, Editor, |context| async move {
             parse_json::<serde::de::IgnoredAny>(&request, "request")?;
-            let (allowed_locations, access_hint) = (context.stores.list_allowed_locations(), context.stores.remedy().to_owned());
+            let (allowed_locations, access_hint) =
+                (context.execution.stores.list_allowed_locations(), context.execution.stores.remedy().to_owned());
             let python_namespace =
                 tenancy::may_run_python(&context).await.map_err(internal_status)?.then(|| namespace.to_owned());
             let task =
@@ -71,11 +72,14 @@ impl DataService for DataServiceImpl {
         let (caller, request) = (Caller::from_request(&request)?, request.get_ref());
         serve_in_namespace(&self.context, &caller, &request.namespace, Editor, |context| async move {
             // A symlink that leads out of an allowed directory is the cluster's too, so that reading it is denied.
-            let all_stores = &context.unscoped().stores;
+            let all_stores = &context.unscoped().execution.stores;
             let is_cluster_path = all_stores.resolve_local_path(&request.path).is_ok()
                 || all_stores.list_allowed_locations().iter().any(|root| Path::new(&request.path).starts_with(root));
-            let is_missing =
-                context.stores.resolve_local_path(&request.path).is_ok_and(|path| matches!(path.try_exists(), Ok(false)));
+            let is_missing = context
+                .execution
+                .stores
+                .resolve_local_path(&request.path)
+                .is_ok_and(|path| matches!(path.try_exists(), Ok(false)));
             Ok(v1::ResolvePathResponse { is_cluster_path, is_missing })
         })
         .await
@@ -168,7 +172,7 @@ impl DataService for DataServiceImpl {
             transfer::check_relative_path(&request.file).map_err(request_status)?;
             let location =
                 join(&transfer::locate_download(&context.store_root, &request.id).map_err(request_status)?, &request.file);
-            let result = with_store_retries(|| context.stores.get_range(&location, piece_range(request.offset))).await;
+            let result = with_store_retries(|| context.execution.stores.get_range(&location, piece_range(request.offset))).await;
             let (piece, total_bytes) = result.map_err(|error| request_status(error.into()))?;
             Ok(v1::ReadDownloadResponse { piece, total_bytes })
         })
@@ -193,7 +197,7 @@ async fn plan_request(context: &CoordinatorContext, request: JobRequest) -> Resu
     let now_ns = sheaf_storage::timestamp::now_ns();
     let request = request.with_now(now_ns);
     tenancy::check_job_outputs(context, &request)?;
-    let sources = ValidationSources { stores: &context.stores, registry: &context.registry, documents: &context.documents };
+    let sources = ValidationSources { execution: &context.execution, registry: &context.registry, documents: &context.documents };
     user_code::check_job_code(context, request.job()).await?;
     let plan = plan_job(&sources, request.job(), now_ns).await?;
     user_code::authorize_request(context, &request, plan.existing_model.as_ref(), plan.warm_start_model.as_ref()).await?;

@@ -25,7 +25,8 @@ pub fn namespace_directory(name: &str) -> String {
 /// coordinator may not access one of them, or if one overlaps the store.
 pub fn check_locations(context: &CoordinatorContext, locations: &mut Vec<String>) -> Result<(), Status> {
     let context = context.unscoped();
-    *locations = canonicalize_locations(&context.stores, &context.store_root, locations).map_err(Status::invalid_argument)?;
+    *locations =
+        canonicalize_locations(&context.execution.stores, &context.store_root, locations).map_err(Status::invalid_argument)?;
     Ok(())
 }
 
@@ -54,7 +55,7 @@ fn canonicalize_locations(stores: &StoreRegistry, store_root: &str, locations: &
 /// context must be able to write there, so its object stores do not prevent this.
 pub fn check_job_outputs(context: &CoordinatorContext, request: &JobRequest) -> Result<(), ExecutionError> {
     match context.namespace() {
-        Some(_) => reject_outputs_in_store(&context.stores, &context.store_root, request),
+        Some(_) => reject_outputs_in_store(&context.execution.stores, &context.store_root, request),
         None => Ok(()),
     }
 }

@@ -12,8 +12,9 @@ use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::JobRecord;
 use sheaf_errors::ExecutionError;
 use sheaf_registry::models::ModelRegistry;
+use sheaf_sql::execution_context::ExecutionContext;
+use sheaf_sql::model_source::ModelSource;
 use sheaf_storage::documents::join;
-use sheaf_storage::stores::model_source::ModelSource;
 use tonic::{Response, Status};
 
 use super::locations::{namespace_directory, overlaps, resolve_namespace};
@@ -30,7 +31,7 @@ pub async fn enter_namespace(context: &CoordinatorContext, namespace: &str) -> R
     let context = context.unscoped();
     let Some(settings) = access::find_namespace(context, namespace).await? else { return Ok(context.clone()) };
     // The settings were checked when they were stored, but the store may have been moved since.
-    let (shared_store, mut locations) = (context.stores.canonical(&context.store_root)?, settings.allowed_locations);
+    let (shared_store, mut locations) = (context.execution.stores.canonical(&context.store_root)?, settings.allowed_locations);
     locations.retain(|location| !overlaps(location, &shared_store));
     create_scope(context, namespace, Some(locations))
 }
@@ -118,19 +119,19 @@ fn create_scope(
     let (stores, plans) = match data_locations {
         Some(mut locations) => {
             locations.push(location);
-            (context.stores.narrow_to(&locations, describe_access(namespace, &locations)), plans)
+            (context.execution.stores.narrow_to(&locations, describe_access(namespace, &locations)), plans)
         }
         None => (registry.json_store().stores.clone(), JobPlanCache::default()),
     };
-    let stores =
-        stores.with_model_source(ModelSource { store: registry.json_store().base.clone(), ..stores.model_source().clone() });
+    let models = ModelSource { store: registry.json_store().base.clone(), ..context.execution.models.clone() };
+    let execution = ExecutionContext { stores, models, ..context.execution.clone() };
     Ok(CoordinatorContext {
         store_root: registry.json_store().base.clone(),
-        queries: context.queries.with_stores(stores.clone()),
+        queries: context.queries.with_execution_context(execution.clone()),
         scopes: NamespaceScopes { current: Some((namespace.to_owned(), Arc::new(context.clone()))), ..context.scopes.clone() },
         documents,
         registry,
-        stores,
+        execution,
         plans,
         ..context.clone()
     })
@@ -148,8 +149,9 @@ fn open_store(
         Some(store) => store,
         None => {
             let root = join(&context.store_root, &namespace_directory(namespace));
-            let location = context.stores.canonical(&root)?;
-            let registry = ModelRegistry::new(context.stores.narrow_to(std::slice::from_ref(&location), String::new()), root);
+            let location = context.execution.stores.canonical(&root)?;
+            let registry =
+                ModelRegistry::new(context.execution.stores.narrow_to(std::slice::from_ref(&location), String::new()), root);
             let (documents, plans) = (registry.documents(), JobPlanCache::default());
             NamespaceStore { location, documents, registry, plans, planned_locations: Vec::new() }
         }

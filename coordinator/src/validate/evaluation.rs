@@ -9,7 +9,6 @@ use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::Job;
 use sheaf_learn::metrics::MetricDefinition;
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_sql::session::create_session;
 
 use super::{ValidationSources, baseline, threshold_path, unknown_metric};
 
@@ -67,7 +66,7 @@ pub async fn check(
             continue;
         };
         let compiled = EncodingSpec::scoring(&artifact.pipeline)
-            .compile(dataset_plan.schema.clone(), &create_session(sources.stores, dataset_plan.now_ns));
+            .compile(dataset_plan.schema.clone(), &sources.execution.create_session(dataset_plan.now_ns));
         let task_mismatch = (artifact.model.task() != task).then(|| format!("its task is {}", artifact.model.task().name()));
         if let Some(reason) = task_mismatch.or_else(|| compiled.err().map(|error| ExecutionError::from(error).message)) {
             let (path, alternative) = match evaluate.promotion.as_ref().is_some_and(|rule| rule.alias == *name) {

@@ -15,7 +15,6 @@ use sheaf_model_spec::task::PredictionTask;
 use sheaf_registry::models::{ModelRecord, RegistryError};
 use sheaf_requests::job_request::{ExistingModelJob, predict_request_for_section};
 use sheaf_score::drift_monitor::DriftMonitor;
-use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 
 use super::{
@@ -39,8 +38,8 @@ pub async fn plan_with_existing_model(
     let merged_job = &existing.job;
     let mut errors = static_errors(job, &artifact);
     errors.extend(check_evaluable(&existing, &artifact));
-    errors.extend(output_sections::check_output_directories(sources.stores, merged_job).await);
-    let dataset_plan = match plan(merged_job, sources.stores, now_ns).await {
+    errors.extend(output_sections::check_output_directories(&sources.execution.stores, merged_job).await);
+    let dataset_plan = match plan(merged_job, sources.execution, now_ns).await {
         Ok(dataset_plan) => dataset_plan,
         Err(DataError::Job(error)) => {
             errors.insert(0, attribute_to_model(job, reference, error));
@@ -48,7 +47,7 @@ pub async fn plan_with_existing_model(
         }
         Err(other) => return Err(other.into()),
     };
-    errors.extend(validate_data_checks(sources.stores, merged_job, &dataset_plan, now_ns).await?);
+    errors.extend(validate_data_checks(sources.execution, merged_job, &dataset_plan, now_ns).await?);
     errors.extend(check_input_columns(sources, &existing, &artifact, &dataset_plan, now_ns).err());
     if !errors.is_empty() {
         return Err(ExecutionError::job(errors));
@@ -170,7 +169,7 @@ fn check_input_columns(
     if !existing.evaluates_model() && existing.job.write.features.is_none() {
         return Ok(());
     }
-    let session = create_session(sources.stores, now_ns);
+    let session = sources.execution.create_session(now_ns);
     let encoding_spec = evaluation_encoding(&existing.job, artifact, existing.evaluates_model());
     let compiled = encoding_spec.compile(dataset_plan.schema.clone(), &session);
     compiled.map(drop).map_err(|error| JobError::at("model", ExecutionError::from(error).message))
@@ -184,9 +183,9 @@ async fn plan_scoring(
     now_ns: i64,
 ) -> Result<Option<DatasetPlan>, ExecutionError> {
     let Some(section) = &existing.job.predict else { return Ok(None) };
-    let dataset_plan = output_sections::plan_rows_to_score(sources.stores, &existing.job, section, now_ns).await?;
+    let dataset_plan = output_sections::plan_rows_to_score(sources.execution, &existing.job, section, now_ns).await?;
     let request = predict_request_for_section(&existing.job, section, existing.model.clone())?;
-    let session = create_session(sources.stores, now_ns);
+    let session = sources.execution.create_session(now_ns);
     let drift_monitor = DriftMonitor::for_request(sources.registry, &request, &artifact).await?;
     match sheaf_score::scored_output(artifact, &request, drift_monitor.as_ref(), &dataset_plan.schema)
         .compile(dataset_plan.schema.clone(), &session)

@@ -14,7 +14,6 @@ use sheaf_model_spec::task::PredictionTask;
 use sheaf_registry::models::ModelRegistry;
 use sheaf_requests::job_request::ExistingModelJob;
 use sheaf_score::drift_monitor::{DriftMonitor, is_monitored_type};
-use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 
 use super::evaluation::{self, check_slice_column};
@@ -97,13 +96,13 @@ pub(super) async fn check_monitoring_job(
     artifact: &ModelArtifact,
     dataset_plan: &DatasetPlan,
 ) -> Result<(), ExecutionError> {
-    let (task, session) = (artifact.model.task(), create_session(sources.stores, dataset_plan.now_ns));
+    let (task, session) = (artifact.model.task(), sources.execution.create_session(dataset_plan.now_ns));
     check(&existing.job, task, dataset_plan)?;
     let (_, output_rows) = open_monitor(sources.registry, existing, artifact, dataset_plan).await?;
     output_rows.compile(dataset_plan.schema.clone(), &session)?;
     // If labels are available, quality is evaluated on the labeled rows, so that evaluation must be valid too.
     let Some(job) = labeled_job(existing, artifact, dataset_plan)? else { return Ok(()) };
-    let dataset_plan = plan(&job, sources.stores, dataset_plan.now_ns).await.map_err(|error| match error {
+    let dataset_plan = plan(&job, sources.execution, dataset_plan.now_ns).await.map_err(|error| match error {
         DataError::Job(error) if !error.path.starts_with("tables.") => {
             let required = job.columns.key.iter().chain(&job.columns.target).cloned().collect::<Vec<_>>().join(", ");
             JobError::at("monitor.labels", error.message)

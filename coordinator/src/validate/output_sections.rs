@@ -14,6 +14,7 @@ use sheaf_job::{Job, PredictSection};
 use sheaf_output::OutputTarget;
 use sheaf_registry::models::ModelId;
 use sheaf_requests::job_request::{locate_predict_error, output_owner, predict_request_for_section};
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::predicate;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
@@ -46,7 +47,7 @@ pub async fn check_output_directories(stores: &StoreRegistry, job: &Job) -> Vec<
 ///
 /// Fails if they lack a column that the model reads.
 pub async fn plan_scoring_after_training(
-    stores: &StoreRegistry,
+    execution: &ExecutionContext,
     job: &Job,
     section: &PredictSection,
     training_plan: &DatasetPlan,
@@ -54,7 +55,7 @@ pub async fn plan_scoring_after_training(
     now_ns: i64,
 ) -> Result<DatasetPlan, ExecutionError> {
     let job = &scoring_job(job, training_plan);
-    let scoring_plan = plan_rows_to_score(stores, job, section, now_ns).await?;
+    let scoring_plan = plan_rows_to_score(execution, job, section, now_ns).await?;
     let features = columns.iter().filter(|c| c.used && is_feature(c));
     let input_columns: Vec<&str> = features.map(|c| c.name.as_str()).collect();
     let (input_columns, key) = match section.details.query {
@@ -110,7 +111,7 @@ pub fn is_feature(column: &ColumnUse) -> bool {
 
 /// Plans the dataset of the rows that the `predict` section scores.
 pub async fn plan_rows_to_score(
-    stores: &StoreRegistry,
+    execution: &ExecutionContext,
     job: &Job,
     section: &PredictSection,
     now_ns: i64,
@@ -120,7 +121,7 @@ pub async fn plan_rows_to_score(
     }
     // The rows do not depend on the model, so a placeholder is sufficient.
     let request = predict_request_for_section(job, section, ModelId::default())?;
-    plan(&request.job, stores, now_ns).await.map_err(|error| match error {
+    plan(&request.job, execution, now_ns).await.map_err(|error| match error {
         DataError::Job(error) => locate_predict_error(section, error).into(),
         other => ExecutionError::from(other).context("predict"),
     })

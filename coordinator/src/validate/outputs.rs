@@ -12,7 +12,6 @@ use sheaf_job::{Job, PredictSection, PredictionDetails};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_output::OutputTarget;
 use sheaf_requests::job_request::{ExistingModelJob, output_owner, predict_request_for_section};
-use sheaf_sql::session::create_session;
 
 use super::{ValidatedJobPlan, ValidationSources, task_of};
 
@@ -44,7 +43,7 @@ pub async fn check(
     }
     if let (Some(section), Some(input_schema)) = (&job.predict, &plan.scored_schema) {
         let target = OutputTarget { mode: section.mode, format: section.format, ..output_target(&section.to, "predict") };
-        if target.is_delta_table(sources.stores).await? {
+        if target.is_delta_table(&sources.execution.stores).await? {
             let columns = match &plan.existing_model {
                 Some(existing) => (columns_of_existing_model(sources, existing, section, input_schema, now_ns).await?, true),
                 None => columns_before_training(job, section, input_schema),
@@ -54,7 +53,7 @@ pub async fn check(
     }
     let mut errors = Vec::new();
     for (path, target, (columns, is_complete)) in outputs {
-        match target.check_columns(sources.stores, columns, is_complete).await {
+        match target.check_columns(&sources.execution.stores, columns, is_complete).await {
             Ok(()) => {}
             Err(failure) if failure.errors.is_empty() => return Err(failure),
             Err(failure) => errors.extend(failure.errors.into_iter().map(|error| JobError { path: path.to_owned(), ..error })),
@@ -73,7 +72,7 @@ async fn columns_of_existing_model(
 ) -> Result<SchemaRef, ExecutionError> {
     let artifact = ModelArtifact::load(sources.documents, &existing.model.artifact, &existing.model.sha256).await?;
     let request = predict_request_for_section(&existing.job, section, existing.model.clone())?;
-    let session = create_session(sources.stores, now_ns);
+    let session = sources.execution.create_session(now_ns);
     Ok(sheaf_score::scored_output(artifact, &request, None, input_schema).compile(Arc::clone(input_schema), &session)?.schema())
 }
 

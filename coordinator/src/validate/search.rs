@@ -8,20 +8,20 @@ use sheaf_dataset::plan::DatasetPlan;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::{Job, MAX_TRIALS, PredictionDetails};
 use sheaf_learn::search::SearchCandidate;
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_sql::execution_context::ExecutionContext;
 
 use super::{check_features, static_errors};
 
 /// Returns a provisional expansion of `algorithm: auto`, from the column types alone.
 pub(super) async fn expand_before_profiling(
-    stores: &StoreRegistry,
+    execution: &ExecutionContext,
     job: &Job,
     now_ns: i64,
 ) -> Result<Option<Job>, ExecutionError> {
     if !job.train.as_ref().is_some_and(|train| train.is_auto()) {
         return Ok(None);
     }
-    let schema = sheaf_dataflow::plan::plan(job, stores, now_ns).await?.schema;
+    let schema = sheaf_dataflow::plan::plan(job, execution, now_ns).await?.schema;
     Ok(expand_auto(job, &schema, &[]).map_err(ExecutionError::job)?.map(|expanded| expanded.job))
 }
 

@@ -13,7 +13,6 @@ use sheaf_job::{Job, TrainSpec};
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::model::Model;
 use sheaf_registry::models::{ModelId, ModelRecord, RegistryError};
-use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 
 use super::existing_model::describe_column_use;
@@ -33,7 +32,7 @@ pub async fn plan_with_warm_start(
     now_ns: i64,
 ) -> Result<ValidatedJobPlan, ExecutionError> {
     let mut errors = static_errors(job);
-    errors.extend(output_sections::check_output_directories(sources.stores, job).await);
+    errors.extend(output_sections::check_output_directories(&sources.execution.stores, job).await);
     let to_resolve = pinned_model.as_ref().map_or_else(|| reference.to_owned(), ModelId::pinned_reference);
     let record = match sources.registry.resolve(&to_resolve).await {
         Ok(record) => record,
@@ -46,7 +45,7 @@ pub async fn plan_with_warm_start(
     let artifact = ModelArtifact::load(sources.documents, &record.artifact, &record.sha256).await?;
     errors.extend(job.train.iter().flat_map(|train| check_learner(train, &record, &artifact, reference)));
     errors.extend(check_columns(job, &record, &artifact, reference));
-    let dataset_plan = match plan(job, sources.stores, now_ns).await {
+    let dataset_plan = match plan(job, sources.execution, now_ns).await {
         Ok(dataset_plan) => dataset_plan,
         Err(DataError::Job(error)) => {
             errors.insert(0, error);
@@ -54,7 +53,7 @@ pub async fn plan_with_warm_start(
         }
         Err(other) => return Err(other.into()),
     };
-    errors.extend(validate_data_checks(sources.stores, job, &dataset_plan, now_ns).await?);
+    errors.extend(validate_data_checks(sources.execution, job, &dataset_plan, now_ns).await?);
     match PipelineFitter::with_fitted_pipeline(job, &dataset_plan.schema, &artifact.pipeline) {
         Ok(fitter) => errors.extend(check_features(job, &fitter)),
         Err(feature_errors) => errors.extend(feature_errors),
@@ -69,7 +68,8 @@ pub async fn plan_with_warm_start(
     let columns = describe_column_use(&artifact, &dataset_plan);
     let scoring_plan = match &job.predict {
         Some(section) => Some(
-            output_sections::plan_scoring_after_training(sources.stores, job, section, &dataset_plan, &columns, now_ns).await?,
+            output_sections::plan_scoring_after_training(sources.execution, job, section, &dataset_plan, &columns, now_ns)
+                .await?,
         ),
         None => None,
     };
@@ -149,7 +149,7 @@ fn check_input_columns(
     dataset_plan: &DatasetPlan,
     now_ns: i64,
 ) -> Result<(), JobError> {
-    let session = create_session(sources.stores, now_ns);
+    let session = sources.execution.create_session(now_ns);
     let compiled = EncodingSpec::features(job, &artifact.pipeline).compile(dataset_plan.schema.clone(), &session);
     compiled.map(drop).map_err(|error| JobError::at(ERROR_PATH, ExecutionError::from(error).message))
 }

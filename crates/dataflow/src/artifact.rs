@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::ExecutionError;
 use sheaf_job::Job;
 use sheaf_learn::model::Model;
-use sheaf_model_spec::user_code::PythonEnvironment;
+use sheaf_model_spec::user_code::{PythonEnvironment, UserCodeRunner};
 use sheaf_numeric::canonical_json;
 use sheaf_numeric::version::NUMERIC_VERSION;
 use sheaf_storage::documents::DocumentStore;
@@ -119,6 +119,16 @@ impl ModelArtifact {
 
     /// Loads the artifact stored as `document` and verifies that its model hash is `sha256`.
     pub async fn load(documents: &DocumentStore, document: &str, sha256: &str) -> Result<Self, ExecutionError> {
+        Self::load_with_user_code(documents, UserCodeRunner::default(), document, sha256).await
+    }
+
+    /// Like [`Self::load`], but a model that is the user's own module can be scored, by `user_code`.
+    pub async fn load_with_user_code(
+        documents: &DocumentStore,
+        user_code: UserCodeRunner,
+        document: &str,
+        sha256: &str,
+    ) -> Result<Self, ExecutionError> {
         let bytes = documents.get_bytes(document).await?;
         let parse_error =
             |e: serde_json::Error| ExecutionError::internal(format!("failed to parse the model in document {document}: {e}"));
@@ -140,7 +150,7 @@ impl ModelArtifact {
                 "the model is corrupt: its hash is {actual_hash}, but its record expects {sha256}"
             )));
         }
-        artifact.model.kind().attach_blob_store(&crate::blobs::open_model_parts(documents));
+        artifact.model.kind().attach_blob_store(&crate::blobs::open_model_parts(documents, user_code));
         Ok(artifact)
     }
 }

@@ -34,18 +34,20 @@ pub struct BlobLocations {
 
 impl BlobLocations {
     /// Opens the blob store of a stage. Its I/O runs on `runtime`, which must be multi-threaded.
-    pub fn open(&self, stores: &StoreRegistry, runtime: Handle) -> SharedBlobStore {
-        Arc::new(StoredBlobs { documents: DocumentStore::new(stores.clone(), &self.store), stage: Some(self.clone()), runtime })
+    pub fn open(&self, stores: &StoreRegistry, user_code: UserCodeRunner, runtime: Handle) -> SharedBlobStore {
+        let documents = DocumentStore::new(stores.clone(), &self.store);
+        Arc::new(StoredBlobs { documents, user_code, stage: Some(self.clone()), runtime })
     }
 }
 
 /// Opens a store that reads the parts of stored models, on the current runtime.
-pub(crate) fn open_model_parts(documents: &DocumentStore) -> SharedBlobStore {
-    Arc::new(StoredBlobs { documents: documents.clone(), stage: None, runtime: Handle::current() })
+pub(crate) fn open_model_parts(documents: &DocumentStore, user_code: UserCodeRunner) -> SharedBlobStore {
+    Arc::new(StoredBlobs { documents: documents.clone(), user_code, stage: None, runtime: Handle::current() })
 }
 
 struct StoredBlobs {
     documents: DocumentStore,
+    user_code: UserCodeRunner,
     stage: Option<BlobLocations>,
     runtime: Handle,
 }
@@ -69,7 +71,7 @@ impl StoredBlobs {
 
 impl BlobStore for StoredBlobs {
     fn user_code(&self) -> UserCodeRunner {
-        self.documents.stores().user_code().clone()
+        self.user_code.clone()
     }
 
     fn write_temporary(&self, name: &str, bytes: Vec<u8>) -> Result<(), LearnError> {

@@ -27,11 +27,10 @@ use sheaf_learn_core::program::{DistributedProgram, ErasedPartial, ProgramSpec};
 use sheaf_numeric::association::AssociationStatistics;
 use sheaf_numeric::hash::ValueHasher;
 use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger, merge_optional};
-use sheaf_sql::session::create_session;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler, ProfileValue};
 use sheaf_statistics::target_association::TargetAssociationOutput;
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 
 use crate::encoding::{CompiledEncoding, EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::FeatureType;
@@ -98,8 +97,8 @@ pub struct TargetAssociation {
 pub struct DataProfiler<'a> {
     /// The local query runner that reads the rows.
     pub runner: &'a LocalQueryRunner,
-    /// The object stores that hold the input files.
-    pub stores: &'a StoreRegistry,
+    /// The stores, and the services of queries.
+    pub execution: &'a ExecutionContext,
     /// The job whose prepared rows are profiled.
     pub job: &'a Job,
     /// The query's timestamp, in nanoseconds since the Unix epoch.
@@ -201,7 +200,7 @@ impl DataProfiler<'_> {
         loop {
             let step_input = Arc::new(program.step_input(&state).map_err(to_data_error)?);
             let reader = self.read_rows().await?;
-            let compiled = Arc::new(encoding.compile(Arc::clone(&reader.schema), &create_session(self.stores, self.now_ns))?);
+            let compiled = Arc::new(encoding.compile(Arc::clone(&reader.schema), &self.execution.create_session(self.now_ns))?);
             let (schema, threads) = (Arc::clone(&reader.schema), std::thread::available_parallelism().map_or(1, usize::from));
             let partials = into_shards(reader.rows, schema).map(|shard| {
                 let (program, step_input, encoding) = (Arc::clone(&program), Arc::clone(&step_input), Arc::clone(&compiled));

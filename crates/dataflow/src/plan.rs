@@ -24,14 +24,13 @@ use sheaf_formats::source::{DatasetSource, StoredView};
 use sheaf_formats::table::{self, OpenTable};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_job::Job;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::models::with_model_functions;
 use sheaf_sql::open_table::{self, PruningQuery};
 use sheaf_sql::rowwise::RowwiseQuery;
-use sheaf_sql::session::create_session;
 use sheaf_sql::sql::scoring::{self, JobQuery, ScoringAdaptation};
 use sheaf_sql::sql::{self, PlannedQuery, QueryShape, SqlTable, SqlView};
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::TableFormat;
 use sheaf_table_spec::python::PythonCall;
 
@@ -45,14 +44,14 @@ pub const MATERIALIZED_SPLIT_WARNING: &str =
 
 /// Plans the dataset of a job. `now_ns` is the job's timestamp in nanoseconds since the Unix epoch.
 #[inline(never)]
-pub fn plan<'a>(job: &'a Job, stores: &'a StoreRegistry, now_ns: i64) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
+pub fn plan<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
     Box::pin(async move {
         let expanded = job.expand_model_calls()?;
         let job: &Job = &expanded;
-        let mut result = plan_once(job, stores, now_ns, /* shuffled */ false).await;
+        let mut result = plan_once(job, execution, now_ns, /* shuffled */ false).await;
         if result.as_ref().is_ok_and(|result| needs_shuffle(job, result)) {
             // Plan again, this time with the rows shuffled.
-            result = plan_once(job, stores, now_ns, /* shuffled */ true).await;
+            result = plan_once(job, execution, now_ns, /* shuffled */ true).await;
         }
         let has_sql = job.prepare.is_some() || job.tables.iter().any(|table| table.sql.is_some());
         // If the job's SQL fails to plan, retry with the legacy rules for reading text tables, so that older queries
@@ -61,7 +60,7 @@ pub fn plan<'a>(job: &'a Job, stores: &'a StoreRegistry, now_ns: i64) -> BoxFutu
         else {
             return result.map_err(|error| add_missing_target_hint(error, job));
         };
-        match plan_once(&Job { tables, ..job.clone() }, stores, now_ns, /* shuffled */ false).await {
+        match plan_once(&Job { tables, ..job.clone() }, execution, now_ns, /* shuffled */ false).await {
             Ok(mut fallback) => {
                 fallback.warnings.push(LEGACY_CSV_RULES_WARNING.to_owned());
                 Ok(fallback)
@@ -76,19 +75,19 @@ pub fn plan<'a>(job: &'a Job, stores: &'a StoreRegistry, now_ns: i64) -> BoxFutu
 #[inline(never)]
 pub fn replan<'a>(
     job: &'a Job,
-    stores: &'a StoreRegistry,
+    execution: &'a ExecutionContext,
     previous: DatasetPlan,
 ) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
     Box::pin(async move {
         let expanded = job.expand_model_calls()?;
         if let DatasetSource::Query(tables) = &previous.dataset.source
-            && let Ok(inputs) = QueryInputs::open(&expanded, stores, previous.now_ns).await
+            && let Ok(inputs) = QueryInputs::open(&expanded, execution, previous.now_ns).await
             && distributed_query::query_tables(inputs.open_tables, |name| tables.iter().any(|table| table.name == *name))
                 == *tables
         {
             return Ok(previous);
         }
-        plan(job, stores, previous.now_ns).await
+        plan(job, execution, previous.now_ns).await
     })
 }
 
@@ -119,12 +118,12 @@ struct QueryInputs {
 }
 
 impl QueryInputs {
-    async fn open(job: &Job, stores: &StoreRegistry, now_ns: i64) -> Result<Self, DataError> {
-        Self::open_for(job, JobQuery::new(job.sql())?, stores, now_ns).await
+    async fn open(job: &Job, execution: &ExecutionContext, now_ns: i64) -> Result<Self, DataError> {
+        Self::open_for(job, JobQuery::new(job.sql())?, execution, now_ns).await
     }
 
     /// Opens the files that `query` may need.
-    async fn open_for(job: &Job, query: JobQuery, stores: &StoreRegistry, now_ns: i64) -> Result<Self, DataError> {
+    async fn open_for(job: &Job, query: JobQuery, execution: &ExecutionContext, now_ns: i64) -> Result<Self, DataError> {
         for (i, table) in job.tables.iter().enumerate() {
             if !table.replaces_existing && job.tables[..i].iter().any(|t| t.name == table.name) {
                 return Err(JobError::at(format!("tables.{}", table.name), "duplicate table name").into());
@@ -144,7 +143,7 @@ impl QueryInputs {
             now_ns,
             unpruned_tables: checked_tables(job),
         };
-        let mut open_tables = open_table::open_for_query(stores, &file_tables, &pruning_query).await?;
+        let mut open_tables = open_table::open_for_query(execution, &file_tables, &pruning_query).await?;
         libsvm::add_absent_features(job, &mut open_tables);
         Ok(Self { query, open_tables })
     }
@@ -164,16 +163,16 @@ impl QueryInputs {
 }
 
 /// Plans the dataset. If `shuffled` is set, the distributed query engine materializes the rows in content-hash order.
-async fn plan_once(job: &Job, stores: &StoreRegistry, now_ns: i64, shuffled: bool) -> Result<DatasetPlan, DataError> {
-    let session = sql::with_python_functions(&create_session(stores, now_ns), &job.functions)?;
-    let session = with_model_functions(&session, &job.sql_models, stores.model_source())?;
-    let mut input = QueryInputs::open(job, stores, now_ns).await?;
+async fn plan_once(job: &Job, execution: &ExecutionContext, now_ns: i64, shuffled: bool) -> Result<DatasetPlan, DataError> {
+    let session = sql::with_python_functions(&execution.create_session(now_ns), &job.functions)?;
+    let session = with_model_functions(&session, &job.sql_models, &execution.models)?;
+    let mut input = QueryInputs::open(job, execution, now_ns).await?;
     let mut adaptation = input.adapt_for_scoring(job, &session, now_ns).await?;
     // Filters that scoring drops may have pruned partitions or Delta files whose rows are wanted after all.
     let may_be_pruned =
         input.open_tables.iter().any(|(_, table)| table.format == TableFormat::Delta || !table.partitions.is_empty());
     if let Some(unfiltered) = adaptation.unfiltered_query.take().filter(|_| may_be_pruned) {
-        input = QueryInputs::open_for(job, unfiltered, stores, now_ns).await?;
+        input = QueryInputs::open_for(job, unfiltered, execution, now_ns).await?;
         adaptation = input.adapt_for_scoring(job, &session, now_ns).await?;
     }
     let QueryInputs { query: JobQuery { path, text, views: view_definitions }, mut open_tables } = input;
@@ -208,7 +207,7 @@ async fn plan_once(job: &Job, stores: &StoreRegistry, now_ns: i64, shuffled: boo
     let Some(source_table) = source_table else {
         return distributed_query::plan(
             job,
-            stores,
+            execution,
             open_tables,
             views,
             DistributedQuery {

@@ -20,9 +20,8 @@ use sheaf_learn_core::program;
 use sheaf_learn_core::shard::{EncodedFeature, EncodedShard, FeatureKind};
 use sheaf_model_spec::user_code::list_raw_columns;
 use sheaf_numeric::hash::ValueHasher;
-use sheaf_sql::session::create_session;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 
 use crate::features::FitError;
 use crate::features::column_types::type_name;
@@ -70,8 +69,8 @@ pub struct StageColumn {
 }
 
 /// Returns the output columns of `prepare` with their roles, without reading any rows.
-pub async fn prepared_columns(stores: &StoreRegistry, job: &Job, now_ns: i64) -> Result<Vec<StageColumn>, PreviewError> {
-    let planned = plan::plan(job, stores, now_ns).await?;
+pub async fn prepared_columns(execution: &ExecutionContext, job: &Job, now_ns: i64) -> Result<Vec<StageColumn>, PreviewError> {
+    let planned = plan::plan(job, execution, now_ns).await?;
     columns_with_roles(job, &planned.schema)
 }
 
@@ -119,7 +118,7 @@ impl FeaturePreview {
     /// `None`.
     pub async fn fit(
         runner: &LocalQueryRunner,
-        stores: &StoreRegistry,
+        execution: &ExecutionContext,
         job: &Job,
         now_ns: i64,
         limit: Option<u64>,
@@ -154,14 +153,14 @@ impl FeaturePreview {
         );
         let mut training_rows = None;
         while let Some(request) = fitter.request()? {
-            let (value, rows) = run_request(stores, now_ns, &request, &batch.schema(), &shards)?;
+            let (value, rows) = run_request(execution, now_ns, &request, &batch.schema(), &shards)?;
             fitter.supply_result(value)?;
             training_rows = Some(rows);
         }
         warnings.extend(fitter.warnings().iter().cloned());
         let matrix = matrix_spec(job, fitter.into_pipeline(), &batch.schema());
         let columns = matrix_columns(job, &matrix, &batch.schema())?;
-        let matrix = matrix.compile(batch.schema(), &create_session(stores, now_ns))?;
+        let matrix = matrix.compile(batch.schema(), &execution.create_session(now_ns))?;
         let sample = PreviewSample { rows: batch.num_rows() as u64, training_rows, has_more_rows };
         Ok(Self { columns, sample, warnings, matrix, shards })
     }
@@ -219,13 +218,13 @@ fn split_into_shards(job: &Job, batch: &RecordBatch) -> Result<Vec<PreparedShard
 
 /// Runs a fit request over `shards`. Returns its result and the number of training rows.
 fn run_request(
-    stores: &StoreRegistry,
+    execution: &ExecutionContext,
     now_ns: i64,
     request: &FitRequest,
     schema: &SchemaRef,
     shards: &[PreparedShard],
 ) -> Result<(Value, u64), FitError> {
-    let encoding = request.encoding.compile(Arc::clone(schema), &create_session(stores, now_ns))?;
+    let encoding = request.encoding.compile(Arc::clone(schema), &execution.create_session(now_ns))?;
     let encoded = shards.iter().map(|shard| encoding.encode(shard)).collect::<Result<Vec<_>, _>>()?;
     let to_fit_error = |e: sheaf_errors::LearnError| FitError::Data(format!("{}: {e}", request.label));
     let value =

@@ -213,7 +213,7 @@ async fn materialized(
     table: &str,
     more: Value,
 ) -> (Dataset, Vec<sheaf_dataflow::prepared::PreparedShard>) {
-    let planned = plan::plan(&folder.job(table, more), &folder.stores, NOW_NS).await.unwrap();
+    let planned = plan::plan(&folder.job(table, more), &folder.execution(), NOW_NS).await.unwrap();
     let fingerprint = planned.dataset.fingerprint();
     let dataset = run_required_pass(planned, &folder.stores, &folder.location(&format!("area-{table}"))).await.unwrap();
     assert_eq!(dataset.fingerprint(), fingerprint);
@@ -292,7 +292,7 @@ async fn delimited_text_gives_the_same_shards_for_every_file_order_and_cut() {
     csv(&folder, "many/c.csv", 1..2000);
     let mut found = Vec::new();
     for (table, bucket) in [("one", 1 << 30), ("many", 1 << 30), ("many", 20_000)] {
-        let planned = plan::plan(&with_null(&folder, table), &folder.stores, NOW_NS).await.unwrap();
+        let planned = plan::plan(&with_null(&folder, table), &folder.execution(), NOW_NS).await.unwrap();
         assert_eq!(planned.required_pass, RequiredPass::Query);
         let before = legacy_csv_dataset(&planned, csv_job()["prepare"].as_str().unwrap());
         let area = folder.location(&format!("area/{table}-{bucket}"));
@@ -302,7 +302,7 @@ async fn delimited_text_gives_the_same_shards_for_every_file_order_and_cut() {
         assert_eq!(dataset, again, "a retry reuses the files of the first attempt");
         found.push(read_all(&dataset, &folder.stores).await);
         let by_query =
-            planned.materialize_locally(&folder.stores, &folder.location(&format!("query/{table}-{bucket}"))).await.unwrap();
+            planned.materialize_locally(&folder.execution(), &folder.location(&format!("query/{table}-{bucket}"))).await.unwrap();
         assert_eq!(found[0], read_all(&by_query, &folder.stores).await, "the sink and the query path give the same shards");
     }
     assert_eq!(found[0], found[1]);
@@ -397,7 +397,7 @@ async fn evaluation_error_fails_the_sink_without_output() {
     let folder = TestDirectory::new();
     csv(&folder, "d/a.csv", 0..50_000);
     let job = folder.job("d", json!({"prepare": "SELECT 1 / (id - 20000) AS x FROM t"}));
-    let planned = plan::plan(&job, &folder.stores, NOW_NS).await.unwrap();
+    let planned = plan::plan(&job, &folder.execution(), NOW_NS).await.unwrap();
     let dataset = legacy_csv_dataset(&planned, job.prepare.as_ref().unwrap());
     let error = sink::materialize(&dataset, &folder.stores, &folder.location("out")).await.unwrap_err();
     assert!(matches!(error, DataError::Input { .. }), "{error:?}");

@@ -32,7 +32,7 @@ fn query_request(folder: &TestDirectory, path: &str, sql: &str) -> (LocalQueryRu
     let options = LocalOptions { partitions: NonZeroUsize::new(2).unwrap(), memory_bytes: None };
     let tables = vec![TableSpec::from_path("t", folder.location(path))];
     let request = QueryRequest { sql: sql.into(), tables, params: [].into(), now_ns: NOW_NS, ..QueryRequest::default() };
-    (LocalQueryRunner::new(folder.stores.clone(), options), request)
+    (LocalQueryRunner::new(folder.execution(), options), request)
 }
 
 async fn run_query(folder: &TestDirectory, path: &str, sql: &str) -> Result<String, DataError> {
@@ -310,7 +310,7 @@ async fn a_damaged_file_in_an_excluded_partition_does_not_matter() {
             assert!(error.contains("shop=A1/bad."), "{sql}\n{error}");
         }
         let job = job(&folder, path, "SELECT shop FROM t WHERE shop < 'A'");
-        let warnings = plan(&job, &folder.stores, NOW_NS).await.unwrap().warnings.join("\n");
+        let warnings = plan(&job, &folder.execution(), NOW_NS).await.unwrap().warnings.join("\n");
         assert!(warnings.contains("1 of 2 files were skipped by partition pruning"), "{warnings}");
         // The partition column's type is inferred from all directories, including pruned ones.
         assert_eq!(prepared(&folder, &job).await.matches("| 007 ").count(), 3);
@@ -337,7 +337,7 @@ async fn partition_columns_have_the_types_of_training_and_of_the_job() {
         write_parquet(&folder.path(&format!("{path}/a.parquet")), &batch(1, 1), 5);
     }
     let [mut old, mut new] = ["old", "new"].map(|path| job(&folder, path, "SELECT shop FROM t"));
-    let read = read_options::table_read_options(&old.tables, &plan(&old, &folder.stores, NOW_NS).await.unwrap().dataset);
+    let read = read_options::table_read_options(&old.tables, &plan(&old, &folder.execution(), NOW_NS).await.unwrap().dataset);
     assert!(prepared(&folder, &new).await.contains("| 7 "));
     let mut as_trained = new.clone();
     read_options::apply_training_read_options(&mut as_trained.tables, &read);
@@ -368,7 +368,7 @@ async fn integer_division_warns_in_queries_and_jobs() {
         let (local, request) = query_request(&folder, "t.csv", sql);
         let (progress, _receiver) = watch::channel(QueryProgress::default());
         let ad_hoc = local.run(request, progress).await.unwrap().warnings;
-        let planned = plan(&job(&folder, "t.csv", sql), &folder.stores, NOW_NS).await.unwrap().warnings;
+        let planned = plan(&job(&folder, "t.csv", sql), &folder.execution(), NOW_NS).await.unwrap().warnings;
         assert_eq!([ad_hoc, planned].map(|all| all.concat().contains("is an integer division")), [warns; 2], "{sql}");
     }
 }

@@ -14,6 +14,7 @@ use sheaf_errors::JobError;
 use sheaf_formats::types;
 use sheaf_job::Job;
 use sheaf_numeric::math;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
 
 use crate::support::*;
@@ -52,7 +53,7 @@ async fn queries_that_are_not_row_wise_are_distributed() {
         "SELECT (SELECT max(id) FROM t) AS m FROM t",
         "SELECT id FROM t WHERE EXISTS (SELECT 1 FROM t)",
     ] {
-        let planned = plan::plan(&folder.job("t.parquet", json!({"prepare": sql})), &folder.stores, NOW_NS).await;
+        let planned = plan::plan(&folder.job("t.parquet", json!({"prepare": sql})), &folder.execution(), NOW_NS).await;
         assert_eq!(planned.unwrap_or_else(|e| panic!("{sql}: {e}")).required_pass, RequiredPass::Query, "{sql}");
     }
 }
@@ -149,7 +150,7 @@ async fn now_is_fixed_for_a_job() {
     let fingerprint = |sql: &'static str, now: i64| {
         let job = folder.job("t.parquet", json!({"prepare": sql}));
         let stores = folder.stores.clone();
-        async move { plan::plan(&job, &stores, now).await.unwrap().dataset.fingerprint() }
+        async move { plan::plan(&job, &ExecutionContext::new(stores.clone()), now).await.unwrap().dataset.fingerprint() }
     };
     assert_eq!(fingerprint("SELECT id FROM t", 1).await, fingerprint("SELECT id FROM t", 2).await);
     assert_ne!(fingerprint("SELECT now() AS n FROM t", 1).await, fingerprint("SELECT now() AS n FROM t", 2).await);
@@ -242,7 +243,7 @@ async fn plans_report_their_required_pass() {
     let folder = small_table();
     let needs = |more: Value| {
         let (job, stores) = (folder.job("t.parquet", more), folder.stores.clone());
-        async move { plan::plan(&job, &stores, NOW_NS).await.unwrap() }
+        async move { plan::plan(&job, &ExecutionContext::new(stores.clone()), NOW_NS).await.unwrap() }
     };
     let plain = needs(json!({})).await;
     assert_eq!((plain.required_pass, plain.dataset.rows(), plain.dataset.unit_count()), (RequiredPass::NotNeeded, 100, 4));
@@ -262,7 +263,7 @@ async fn unused_tables_warn_and_invalid_settings_fail() {
     let location = folder.location("t.parquet");
     let tables = json!([{"name": "t", "path": location}, {"name": "u", "path": location}]);
     let planned =
-        plan::plan(&folder.job("t.parquet", json!({"tables": tables, "prepare": "SELECT id FROM t"})), &folder.stores, 0)
+        plan::plan(&folder.job("t.parquet", json!({"tables": tables, "prepare": "SELECT id FROM t"})), &folder.execution(), 0)
             .await
             .unwrap();
     assert_eq!(planned.warnings, ["tables.u: the query does not read this table"]);
@@ -294,7 +295,7 @@ async fn missing_or_empty_input_is_a_job_error() {
     assert_eq!(prepare_dataset(&folder, &named).await.rows(), 100);
 
     let none = folder.job("t.parquet", json!({"prepare": "SELECT id FROM t WHERE id > 1000"}));
-    let planned = plan::plan(&none, &folder.stores, 0).await.unwrap();
+    let planned = plan::plan(&none, &folder.execution(), 0).await.unwrap();
     let error = run_required_pass(planned, &folder.stores, &folder.location("area")).await.unwrap_err();
     assert!(error.is_job_error(), "{error:?}");
     assert!(error.to_string().contains("drops all 100 rows"), "{error}");
@@ -323,7 +324,7 @@ async fn corrupt_page_is_an_error_and_not_a_panic() {
     let mut bytes = std::fs::read(folder.path("t.parquet")).unwrap();
     bytes[4..600].fill(0xa5);
     std::fs::write(folder.path("t.parquet"), bytes).unwrap();
-    let planned = plan::plan(&folder.job("t.parquet", json!({})), &folder.stores, 0).await.unwrap();
+    let planned = plan::plan(&folder.job("t.parquet", json!({})), &folder.execution(), 0).await.unwrap();
     let error = read(&planned.dataset, &folder.stores, 0..1).await.unwrap_err();
     assert!(matches!(&error, DataError::Input { subject, .. } if subject.ends_with("t.parquet")), "{error:?}");
 }
@@ -346,7 +347,7 @@ async fn compatible_file_schemas_are_merged() {
         (vec![("z", &texts), ("x", &numbers), ("y", &numbers)], vec![("x", "int32"), ("y", "int32"), ("z", "utf8")], Some("`z`")),
     ] {
         write_columns(&folder, "d/b.parquet", columns.into_iter().map(|(n, a)| (n, Arc::clone(a))).collect());
-        let planned = plan::plan(&folder.job("d", json!({})), &folder.stores, 0).await.unwrap();
+        let planned = plan::plan(&folder.job("d", json!({})), &folder.execution(), 0).await.unwrap();
         let found: Vec<_> = planned.dataset.columns.iter().map(|c| (c.name.as_str(), c.kind.as_str())).collect();
         assert_eq!((found, planned.required_pass), (kinds, RequiredPass::Query));
         assert_eq!(
@@ -356,7 +357,7 @@ async fn compatible_file_schemas_are_merged() {
             planned.warnings
         );
         assert!(warned.is_none_or(|text| planned.warnings.iter().any(|w| w.contains(text))), "{:?}", planned.warnings);
-        let written = planned.materialize_locally(&folder.stores, &folder.location("area")).await.unwrap();
+        let written = planned.materialize_locally(&folder.execution(), &folder.location("area")).await.unwrap();
         let rows = concat(&read_all(&written, &folder.stores).await);
         assert_eq!((rows.num_rows(), rows.column_by_name("x").unwrap().null_count()), (4, 0));
     }
@@ -390,7 +391,7 @@ async fn unusual_types_are_normalized_or_rejected_by_name() {
 async fn evaluation_failures_are_input_errors() {
     let folder = small_table();
     let planned =
-        plan::plan(&folder.job("t.parquet", json!({"prepare": "SELECT 10 / (id - 50) AS x FROM t"})), &folder.stores, 0)
+        plan::plan(&folder.job("t.parquet", json!({"prepare": "SELECT 10 / (id - 50) AS x FROM t"})), &folder.execution(), 0)
             .await
             .unwrap();
     let error = read(&planned.dataset, &folder.stores, 0..1).await.unwrap_err();
@@ -411,7 +412,7 @@ async fn csv_types_are_inferred_from_all_rows_and_errors_are_located() {
     let many: String = (0..9000).map(|i| format!("{i},x{i}\n")).collect();
     std::fs::write(folder.path("d/a.csv"), format!("\u{feff}n,s\n{many}")).unwrap();
     std::fs::write(folder.path("d/b.csv"), "n,s\n0.5,007\n,\"two\nlines\"").unwrap();
-    let planned = plan::plan(&text_job(&folder, json!({})), &folder.stores, 0).await.unwrap();
+    let planned = plan::plan(&text_job(&folder, json!({})), &folder.execution(), 0).await.unwrap();
     let kinds: Vec<_> = planned.dataset.columns.iter().map(|c| (c.name.as_str(), c.kind.as_str())).collect();
     assert_eq!(kinds, [("n", "float64"), ("s", "utf8")]);
     assert_eq!((planned.required_pass, planned.rows), (RequiredPass::Query, 9002));
@@ -481,7 +482,7 @@ async fn long_operator_chains() {
     {
         let sql = format!("SELECT CASE WHEN id = 1 THEN 'x' END AS a, id::text{} AS x FROM t", link.repeat(n - 1));
         // Type errors are acceptable here. The test only requires that the process does not crash.
-        let _ = plan::plan(&folder.job("t.parquet", json!({"prepare": sql})), &folder.stores, NOW_NS).await;
+        let _ = plan::plan(&folder.job("t.parquet", json!({"prepare": sql})), &folder.execution(), NOW_NS).await;
     }
     let many = format!("SELECT t.id FROM t{}", ", t".repeat(3000));
     assert!(job_error(&folder, &folder.job("t.parquet", json!({"prepare": many}))).await.message.contains("3001 tables"));
@@ -492,7 +493,7 @@ async fn now_is_detected_under_any_quoting() {
     let folder = small_table();
     for call in ["now()", "`now`()", "\"now\"()", "NOW()"] {
         let job = folder.job("t.parquet", json!({"prepare": format!("SELECT id, {call} AS at FROM t")}));
-        if let Ok(planned) = plan::plan(&job, &folder.stores, NOW_NS).await {
+        if let Ok(planned) = plan::plan(&job, &folder.execution(), NOW_NS).await {
             assert_eq!(planned.dataset.now_ns, Some(NOW_NS), "{call}");
         } else {
             assert_eq!(call, "NOW()", "{call}");

@@ -30,7 +30,7 @@ impl Fixture {
 
     fn local(&self, partitions: usize, memory_bytes: Option<usize>) -> LocalQueryRunner {
         let partitions = NonZeroUsize::new(partitions).unwrap();
-        LocalQueryRunner::new(self.folder.stores.clone(), LocalOptions { partitions, memory_bytes })
+        LocalQueryRunner::new(self.folder.execution(), LocalOptions { partitions, memory_bytes })
     }
 
     fn request(&self, sql: &str) -> QueryRequest {

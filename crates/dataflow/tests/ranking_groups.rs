@@ -69,7 +69,7 @@ async fn shards_hold_whole_queries_whatever_the_files_were() {
     write_parquet(&folder.path("many/b.parquet"), &rows(0..1_000), 400);
     let mut all = Vec::new();
     for table in ["one", "many"] {
-        let planned = plan::plan(&job(&folder, table, json!({})), &folder.stores, NOW_NS).await.unwrap();
+        let planned = plan::plan(&job(&folder, table, json!({})), &folder.execution(), NOW_NS).await.unwrap();
         assert_eq!(planned.required_pass, RequiredPass::Query);
         let dataset = run_required_pass(planned, &folder.stores, &folder.location(&format!("area/{table}"))).await.unwrap();
         let shards = read_all(&dataset, &folder.stores).await;
@@ -99,7 +99,7 @@ async fn a_general_query_gives_the_same_shards() {
         let folder = &folder;
         async move {
             let job = job(folder, "t", json!({"prepare": prepare}));
-            let planned = plan::plan(&job, &folder.stores, NOW_NS).await.unwrap();
+            let planned = plan::plan(&job, &folder.execution(), NOW_NS).await.unwrap();
             assert_eq!(planned.required_pass, RequiredPass::Query);
             let dataset = run_required_pass(planned, &folder.stores, &folder.location(area)).await.unwrap();
             let shards = read_all(&dataset, &folder.stores).await;
@@ -118,12 +118,12 @@ async fn invalid_query_columns_are_rejected() {
     write_parquet(&folder.path("t/all.parquet"), &rows(0..100), 500);
     let refused = async |query: &str| {
         let job = job(&folder, "t", json!({"columns": {"query": query, "target": "grade"}}));
-        plan::plan(&job, &folder.stores, NOW_NS).await.unwrap_err().to_string()
+        plan::plan(&job, &folder.execution(), NOW_NS).await.unwrap_err().to_string()
     };
     assert!(refused("x").await.starts_with("columns.query: column `x` is float64; a query ID must be a string or an integer"));
     assert!(refused("q").await.starts_with("columns.query: column `q` is not in the prepared rows"));
     let nulls = json!({"prepare": "SELECT id, nullif(query, 0) AS query, grade FROM t"});
-    let planned = plan::plan(&job(&folder, "t", nulls), &folder.stores, NOW_NS).await.unwrap();
+    let planned = plan::plan(&job(&folder, "t", nulls), &folder.execution(), NOW_NS).await.unwrap();
     let error = run_required_pass(planned, &folder.stores, &folder.location("nulls")).await.unwrap_err().to_string();
     let wanted = (0..100).filter(|id| query(*id) == 0).count();
     assert!(error.starts_with(&format!("columns.query: {wanted} rows have no query")), "{error}");
@@ -170,7 +170,7 @@ async fn per_row_split_error(folder: &TestDirectory, split: Value) -> String {
     let train = json!({"algorithm": "gradient_boosting", "params": {"objective": "lambdarank"}});
     let prepare = "SELECT id, query, grade, x, CASE WHEN id % 3 = 0 THEN 'test' ELSE 'train' END AS part FROM t";
     let job = job(folder, "t", json!({"split": split, "train": train, "prepare": prepare}));
-    let planned = plan::plan(&job, &folder.stores, NOW_NS).await.unwrap();
+    let planned = plan::plan(&job, &folder.execution(), NOW_NS).await.unwrap();
     let dataset = run_required_pass(planned, &folder.stores, &folder.location("cut")).await.unwrap();
     let shards = read_all(&dataset, &folder.stores).await;
     let (pipeline, _, _) = fitting::fit(&job, &concat(&shards), 64).unwrap();

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use crate::support::*;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -17,8 +16,11 @@ use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode};
 use s3s::auth::SimpleAuth;
 use s3s::service::S3ServiceBuilder;
 use serde_json::json;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry};
+
+use crate::support::*;
 
 /// Starts an S3 server with the bucket `bucket`. It stops with the test's runtime.
 async fn start_s3_server(root: &std::path::Path) -> RemoteStoreConfig {
@@ -185,7 +187,10 @@ async fn s3_dataset_matches_the_local_one_and_is_pinned() {
     }
     let more = json!({"shard_rows": 64, "prepare": "SELECT * FROM t WHERE amount > 0"});
     let local = prepare_dataset(&folder, &folder.job("data", more.clone())).await;
-    let planned = sheaf_dataflow::plan::plan(&job("s3://bucket/area/data/", more), &stores, NOW_NS).await.unwrap();
+    let planned =
+        sheaf_dataflow::plan::plan(&job("s3://bucket/area/data/", more), &ExecutionContext::new(stores.clone()), NOW_NS)
+            .await
+            .unwrap();
     let remote = run_required_pass(planned, &stores, "s3://bucket/area/out").await.unwrap();
     assert_eq!(read_all(&remote, &stores).await, read_all(&local, &folder.stores).await);
 

@@ -11,6 +11,7 @@ use datafusion::prelude::SessionContext;
 use futures::TryStreamExt;
 use serde::Serialize;
 pub use sheaf_formats::nested::with_string_keys;
+use sheaf_formats::schema_workers::InferenceContext;
 use sheaf_formats::source::DatasetSource;
 use sheaf_formats::table::OpenTable;
 use sheaf_formats::types;
@@ -74,7 +75,7 @@ impl ColumnInfo {
 
 /// Finds and opens the files of a table, and returns its schema and size.
 pub async fn inspect_table(stores: &StoreRegistry, table: &TableSpec) -> Result<TableInfo, DataError> {
-    let opened_table = open_table::open_table(stores, table).await?;
+    let opened_table = open_table::open_table(InferenceContext::local(stores), table).await?;
     let row_groups = matches!(opened_table.source, DatasetSource::Parquet).then_some(opened_table.units.len());
     Ok(TableInfo {
         format: opened_table.format,
@@ -89,7 +90,7 @@ pub async fn inspect_table(stores: &StoreRegistry, table: &TableSpec) -> Result<
 
 /// Returns the first `rows` rows of a table.
 pub async fn preview_table(stores: &StoreRegistry, table: &TableSpec, rows: usize) -> Result<TablePreview, DataError> {
-    let opened_table = open_table::open_table(stores, table).await?;
+    let opened_table = open_table::open_table(InferenceContext::local(stores), table).await?;
     let provider = scan::table_provider(stores, &table.name, &opened_table)?;
     let (readable, unreadable): (Vec<_>, Vec<_>) =
         describe_columns(&opened_table).into_iter().partition(|column| column.readable);

@@ -15,6 +15,7 @@ pub mod parquet_file;
 pub mod pinned;
 pub mod rowid;
 pub mod schema_tasks;
+pub mod schema_workers;
 pub mod source;
 pub mod table;
 pub mod task_dispatch;

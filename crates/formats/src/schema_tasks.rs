@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
-use sheaf_storage::stores::schema_workers::SchemaWorkers;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::schema_workers::{InferenceContext, SchemaWorkers};
 pub(crate) use ranges::{FilePass, FileTask, RangeSummary, RangeTask, read_partial_record};
 
 /// Identifies the encoding of tasks and summaries. A worker with a different value gets no tasks. Increase the number
@@ -89,30 +89,30 @@ pub(crate) struct TaskRunner {
 
 impl TaskRunner {
     /// Returns a runner for tasks that read the contents of these files.
-    pub(crate) async fn for_contents(stores: &StoreRegistry, files: &[PinnedFile]) -> Self {
+    pub(crate) async fn for_contents(context: InferenceContext<'_>, files: &[PinnedFile]) -> Self {
         let bytes = files.iter().fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
-        Self::new(stores, bytes > MAX_LOCAL_BYTES || files.len() > MAX_LOCAL_FILES).await
+        Self::new(context, bytes > MAX_LOCAL_BYTES || files.len() > MAX_LOCAL_FILES).await
     }
 
     /// Returns a runner for tasks that read the footers of these files.
-    pub(crate) async fn for_footers(stores: &StoreRegistry, files: &[PinnedFile]) -> Self {
-        Self::new(stores, files.len() > MAX_LOCAL_FILES).await
+    pub(crate) async fn for_footers(context: InferenceContext<'_>, files: &[PinnedFile]) -> Self {
+        Self::new(context, files.len() > MAX_LOCAL_FILES).await
     }
 
     /// Returns a runner for a task that is worth sending to a worker.
-    pub(crate) async fn for_large_input(stores: &StoreRegistry) -> Self {
-        Self::new(stores, /* is_large */ true).await
+    pub(crate) async fn for_large_input(context: InferenceContext<'_>) -> Self {
+        Self::new(context, /* is_large */ true).await
     }
 
     /// Creates a runner. Only the tasks of a large table go to workers, and only if they have task slots.
-    async fn new(stores: &StoreRegistry, is_large: bool) -> Self {
-        let workers = stores.schema_workers().filter(|_| is_large);
+    async fn new(context: InferenceContext<'_>, is_large: bool) -> Self {
+        let workers = context.workers.filter(|_| is_large).cloned();
         let slots = match &workers {
             Some(workers) => workers.count_slots().await,
             None => 0,
         };
         Self {
-            stores: stores.clone(),
+            stores: context.stores.clone(),
             workers: workers.filter(|_| slots > 0),
             max_in_flight: (slots * TASKS_PER_SLOT).max(1),
             fallback_permits: Arc::new(Semaphore::new(FALLBACK_TASKS)),

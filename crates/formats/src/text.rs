@@ -40,6 +40,7 @@ use sheaf_table_spec::{CsvOptions, TableSpec};
 use crate::batches::BATCH_ROWS;
 use crate::inference_cache::{self, InferenceCache};
 use crate::schema_tasks::TaskRunner;
+use crate::schema_workers::InferenceContext;
 use crate::types::{self, ColumnSpec};
 pub use batch_decoder::CsvBatchDecoder;
 use blocks::CsvRecordSummary;
@@ -124,17 +125,17 @@ impl SchemaHints {
 
 /// Infers the column names and types of a CSV table and counts its rows, in one pass over all files.
 pub(crate) async fn infer_csv_table(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     files: Vec<PinnedFile>,
     options: &CsvOptions,
     hints: &SchemaHints,
     job_path: &str,
 ) -> Result<InferredCsvTable, DataError> {
-    let summary = CsvTableSummary::read_cached(stores, &files, options).await?;
+    let summary = CsvTableSummary::read_cached(context, &files, options).await?;
     // The pass found quotes that are escaped with backslashes, so start again with that option.
     if summary.needs_escape {
         let options = CsvOptions { escape: Some('\\'), ..options.clone() };
-        return Box::pin(infer_csv_table(stores, files, &options, hints, job_path)).await;
+        return Box::pin(infer_csv_table(context, files, &options, hints, job_path)).await;
     }
     let column_names: HashSet<&String> = summary.names.iter().collect();
     for name in hints.declared.keys() {
@@ -178,14 +179,14 @@ pub(crate) async fn infer_csv_table(
     };
     // If a value contradicts a declared type, read the files again to report its position.
     if summary.names.iter().zip(&summary.inferences).any(violates_declared_type) {
-        check_declared_types(stores, &files, &options, &columns).await?;
+        check_declared_types(context, &files, &options, &columns).await?;
     }
     Ok(InferredCsvTable { files, options, columns, rows: summary.rows.clone(), nulls, multiline: summary.multiline, warnings })
 }
 
 /// Parses all files with the given types, and fails with the position of the first value that cannot be parsed.
 async fn check_declared_types(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     files: &[PinnedFile],
     options: &CsvOptions,
     columns: &[ColumnSpec],
@@ -199,7 +200,7 @@ async fn check_declared_types(
         .iter()
         .map(|file| TypeCheckTask { file: file.clone(), options: options.clone(), columns: Arc::clone(&columns) })
         .collect();
-    let mut checks = TaskRunner::for_contents(stores, files).await.run_all(tasks);
+    let mut checks = TaskRunner::for_contents(context, files).await.run_all(tasks);
     while checks.try_next().await?.is_some() {}
     CHECKED_TABLES.put(key, ());
     Ok(())
@@ -230,12 +231,16 @@ static CHECKED_TABLES: InferenceCache<()> = InferenceCache::new();
 
 impl CsvTableSummary {
     /// Returns the cached summary, or reads all files.
-    async fn read_cached(stores: &StoreRegistry, files: &[PinnedFile], options: &CsvOptions) -> Result<Arc<Self>, DataError> {
+    async fn read_cached(
+        context: InferenceContext<'_>,
+        files: &[PinnedFile],
+        options: &CsvOptions,
+    ) -> Result<Arc<Self>, DataError> {
         let key = inference_cache::cache_key(files, options);
         if let Some(summary) = SUMMARIES.get(key.as_deref()) {
             return Ok(summary);
         }
-        let runner = TaskRunner::for_contents(stores, files).await;
+        let runner = TaskRunner::for_contents(context, files).await;
         let mut summaries = runner.read_files(CsvSchemaPass::new(&runner, files, options).await?, files);
         let mut summary = Self::default();
         while let Some(CsvSummary { header, records }) = summaries.try_next().await? {

@@ -70,9 +70,9 @@ impl DistributedQueryRunner {
         let workers = self.wait_for_workers(report).await;
         let mut tuning = QueryTuning::new(&workers, mode, request.partitions, None);
         loop {
-            let state = config::session_state(&self.stores, config::query_config(&tuning), request.now_ns);
+            let state = config::session_state(&self.execution, config::query_config(&tuning), request.now_ns);
             let context = SessionContext::new_with_state(state);
-            let query_plan = AdhocQueryPlan::plan(&context, &self.stores, request, JOB_PATH).await?;
+            let query_plan = AdhocQueryPlan::plan(&context, &self.execution, request, JOB_PATH).await?;
             let physical = query_plan.create_physical_plan(&context.state()).await?;
             // The permission to run code is checked only for jobs.
             if physical.exists(|node| Ok(node.is::<PythonTableExec>())).map_err(|e| sheaf_dataset::query::to_data_error(&e))? {

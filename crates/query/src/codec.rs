@@ -19,6 +19,8 @@ use datafusion_proto::protobuf::PhysicalPlanNode;
 use serde::{Deserialize, Serialize};
 use sheaf_model_spec::user_code::UserCodeHost;
 use sheaf_sql::blocking::run_blocking;
+use sheaf_sql::execution_context::ExecutionContext;
+use sheaf_sql::model_source::ModelLoader;
 use sheaf_sql::models::ModelFunc;
 use sheaf_sql::physical::{RequireSinglePartitionExec, ResetEquivalencesExec, SequentialUnionExec};
 use sheaf_sql::python::{GroupKeyExec, PythonFunc, PythonTableExec, PythonTableSpec};
@@ -27,8 +29,6 @@ use sheaf_sql::scan::read_files::{ReadFilesExec, ReadFilesSpec};
 use sheaf_sql::scan::row_source::{from_serializable_scan, to_serializable_scan};
 use sheaf_sql::sql::bundles::{BatchLayout, BundleExec};
 use sheaf_sql::workarounds::window_ignore_nulls::{self, FlaggedWindowFunc};
-use sheaf_storage::stores::StoreRegistry;
-use sheaf_storage::stores::model_source::ModelLoader;
 use sheaf_table_spec::TableFormat;
 
 use super::bucket::{BucketExec, BucketSpec};
@@ -96,8 +96,8 @@ pub(super) struct SheafPhysicalCodec {
 
 impl SheafPhysicalCodec {
     /// Creates the codec of an executor.
-    pub(super) fn for_executor(stores: &StoreRegistry) -> Self {
-        Self { host: stores.user_code().host.clone(), model_loader: stores.model_source().loader.clone(), ..Self::default() }
+    pub(super) fn for_executor(execution: &ExecutionContext) -> Self {
+        Self { host: execution.user_code.host.clone(), model_loader: execution.models.loader.clone(), ..Self::default() }
     }
 
     /// Creates a codec that fails to encode a stage if decoding it would produce a different plan.

@@ -5,19 +5,19 @@
 
 use std::sync::Arc;
 
-use super::{QueryWorker, joins};
-use crate::message_limit::MAX_MESSAGE_BYTES;
 use ballista_core::extension::{SessionConfigExt, SessionConfigHelperExt};
 use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::prelude::SessionConfig;
 use sheaf_formats::types;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::optimizer;
 use sheaf_sql::physical::QuerySettings;
-use sheaf_sql::session::{PUSH_DOWN_FIELD_ACCESSES, SKIP_AGGREGATE_SCHEMA_CHECK, create_session};
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_sql::session::{PUSH_DOWN_FIELD_ACCESSES, SKIP_AGGREGATE_SCHEMA_CHECK};
 
 use super::codec::SheafPhysicalCodec;
 use super::task_memory::{MemoryMode, task_bytes};
+use super::{QueryWorker, joins};
+use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::shuffle::partition_count;
 use crate::tuning::QueryTuning;
 use crate::workarounds::stage_replanning::GuardStageReplanning;
@@ -141,9 +141,9 @@ fn batch_rows(task_bytes: usize) -> usize {
 
 /// Returns Sheaf's standard SQL session over `stores`, with the optimizer rules for distributed execution and the
 /// current time fixed at `now_ns`.
-pub(super) fn session_state(stores: &StoreRegistry, config: SessionConfig, now_ns: i64) -> SessionState {
-    SessionStateBuilder::new_from_existing(create_session(stores, now_ns).state())
-        .with_config(config.with_extension(Arc::new(stores.user_code().clone())))
+pub(super) fn session_state(execution: &ExecutionContext, config: SessionConfig, now_ns: i64) -> SessionState {
+    SessionStateBuilder::new_from_existing(execution.create_session(now_ns).state())
+        .with_config(config.with_extension(Arc::new(execution.user_code.clone())))
         .with_optimizer_rules(optimizer::guard_rules(ballista_core::optimizer::ballista_default_optimizer_rules()))
         .with_physical_optimizer_rules(vec![Arc::new(GuardStageReplanning(joins::distributed_rules()))])
         .build()

@@ -22,7 +22,8 @@ use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::prelude::SessionConfig;
 use datafusion_proto::protobuf::LogicalPlanNode;
-use sheaf_sql::session::create_session;
+use sheaf_sql::execution_context::ExecutionContext;
+use sheaf_storage::error::DataError;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tonic::body::Body;
@@ -42,8 +43,6 @@ use crate::shuffle::replication::ShuffleReplicas;
 use crate::shuffle::server::{ShuffleReaderCounter, ShuffleServer};
 use crate::spare_slots::TaskSlots;
 use crate::workarounds::deep_plans::StageMessage;
-use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 
 /// Number of sessions whose runtime (Parquet footers and store clients) is cached between tasks.
 const CACHED_SESSIONS: usize = 16;
@@ -58,8 +57,8 @@ pub struct ExecutorOptions {
     pub task_slots: usize,
     /// The directory for shuffle data and spill files, which the executor owns.
     pub directory: PathBuf,
-    /// Stores that queries read and write.
-    pub stores: StoreRegistry,
+    /// The stores, and the services of queries.
+    pub execution: ExecutionContext,
     /// The Tokio runtime that drives connections to other workers.
     pub runtime: Handle,
 }
@@ -101,7 +100,7 @@ impl QueryExecutor {
         for directory in [&work_dir, &replica_dir, &spill_dir] {
             std::fs::create_dir_all(directory).map_err(spill_error("create a directory"))?;
         }
-        let session = create_session(&options.stores, 0).state();
+        let session = options.execution.create_session(0).state();
         // DataFusion would stop spilling at 100 GB, however large the disk is.
         let disk = DiskManagerBuilder::default().with_max_temp_directory_size(u64::MAX);
         let base_runtime = RuntimeEnvBuilder::new()
@@ -109,7 +108,7 @@ impl QueryExecutor {
             .with_disk_manager_builder(disk.with_mode(DiskManagerMode::Directories(vec![spill_dir])))
             .build_arc()
             .map_err(|e| DataError::internal("query engine", e))?;
-        let replicas = ShuffleReplicas::new(options.stores.clone(), replica_dir);
+        let replicas = ShuffleReplicas::new(options.execution.stores.clone(), replica_dir);
         let fetch_proxies = FetchProxyPool::new(peers, replicas.clone(), options.runtime.clone())
             .map_err(spill_error("create a directory for sockets"))?;
         let memory = Arc::new(TaskMemory::new(memory, options.task_slots));
@@ -168,7 +167,7 @@ impl QueryExecutor {
         let scheduler = SchedulerGrpcClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        let physical_codec = SheafPhysicalCodec::for_executor(&self.inner.options.stores);
+        let physical_codec = SheafPhysicalCodec::for_executor(&self.inner.options.execution);
         let codec: BallistaCodec<LogicalPlanNode, StageMessage> =
             BallistaCodec::new(Arc::new(BallistaLogicalExtensionCodec::default()), Arc::new(physical_codec));
         let wake = Some(Arc::clone(&self.inner.wake_signal));
@@ -220,7 +219,7 @@ impl QueryExecutor {
             os_info: Some(ExecutorOperatingSystemSpecification::default().into()),
             ballista_protocol_version: BALLISTA_PROTOCOL_VERSION,
         };
-        let stores = Arc::new(inner.options.stores.clone());
+        let stores = Arc::new(inner.options.execution.stores.clone());
         let config = move || -> SessionConfig { config::base_config().with_extension(Arc::clone(&stores)) };
         let base = Arc::clone(&inner.base_runtime);
         let runtime = move |_: &SessionConfig| Ok(Arc::clone(&base));

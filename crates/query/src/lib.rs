@@ -70,11 +70,11 @@ use std::sync::Arc;
 use sheaf_cluster::WorkerRequirement;
 use sheaf_dataset::query::{INPUT_CHANGED_PREFIX, JOB_PATH};
 use sheaf_errors::JobError;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::python::PythonQueryError;
 use sheaf_sql::sql;
 use sheaf_storage::error::DataError;
 use sheaf_storage::scratch::ScratchDir;
-use sheaf_storage::stores::StoreRegistry;
 use tokio::runtime::Handle;
 use tonic::service::Routes;
 
@@ -92,7 +92,7 @@ pub use scheduler_auth::QueryWorker;
 #[derive(Clone)]
 pub struct DistributedQueryRunner {
     scheduler: QueryScheduler,
-    stores: StoreRegistry,
+    execution: ExecutionContext,
     fetch_proxies: FetchProxyPool,
     tracker: QueryProgressTracker,
     requirement: Option<Arc<WorkerRequirement>>,
@@ -104,14 +104,14 @@ pub struct DistributedQueryRunner {
 
 impl DistributedQueryRunner {
     /// Starts the query scheduler, initially without workers.
-    pub async fn start(stores: StoreRegistry, peers: Arc<dyn ShufflePeerConnector>) -> Result<Self, DataError> {
+    pub async fn start(execution: ExecutionContext, peers: Arc<dyn ShufflePeerConnector>) -> Result<Self, DataError> {
         let spill_error = |source| DataError::Spill { action: "create a directory", source };
         let replica_dir = ScratchDir::new(None, "sheaf-copies-").map_err(spill_error)?;
-        let replicas = crate::shuffle::replication::ShuffleReplicas::new(stores.clone(), replica_dir.path().to_owned());
+        let replicas = crate::shuffle::replication::ShuffleReplicas::new(execution.stores.clone(), replica_dir.path().to_owned());
         let fetch_proxies = FetchProxyPool::new(peers, replicas, Handle::current()).map_err(spill_error)?;
         Ok(Self {
-            scheduler: QueryScheduler::start(&stores).await?,
-            stores,
+            scheduler: QueryScheduler::start(&execution).await?,
+            execution,
             fetch_proxies,
             tracker: QueryProgressTracker::default(),
             requirement: None,
@@ -130,9 +130,9 @@ impl DistributedQueryRunner {
         Self { tracker: tracker.clone(), ..self.clone() }
     }
 
-    /// Returns a handle to the same scheduler whose queries can refer only to the locations that `stores` allows.
-    pub fn with_stores(&self, stores: StoreRegistry) -> Self {
-        Self { stores, ..self.clone() }
+    /// Returns a handle to the same scheduler whose queries can refer only to the locations that `execution` allows.
+    pub fn with_execution_context(&self, execution: ExecutionContext) -> Self {
+        Self { execution, ..self.clone() }
     }
 
     /// Returns a handle to the same scheduler that runs a job's queries only on workers that satisfy `requirement`. Their

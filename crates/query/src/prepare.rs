@@ -87,7 +87,7 @@ impl DistributedQueryRunner {
             {
                 return Ok(dataset);
             }
-            let markers = CommitMarkerStore::new(&self.stores, &options.output_dir);
+            let markers = CommitMarkerStore::new(&self.execution.stores, &options.output_dir);
             // The query restarts from scratch at most once, if a commit marker is corrupt or the row counts do not add
             // up.
             let (mut may_restart, mut mode) = (true, self.initial_mode);
@@ -115,7 +115,7 @@ impl DistributedQueryRunner {
                 // The committed rows must equal those committed earlier plus those shuffled to the writers in this run.
                 if rows(&all_markers) == rows(&previous_markers) + written_rows {
                     let dataset = self.dataset_from_markers(&dataset_plan.dataset, &options.output_dir, &all_markers).await?;
-                    self.stores.delete_directory(&options.replica_dir).await?;
+                    self.execution.stores.delete_directory(&options.replica_dir).await?;
                     return Ok(dataset);
                 }
                 let message = format!(
@@ -142,7 +142,7 @@ impl DistributedQueryRunner {
             config.set_extension(Arc::clone(requirement));
             config = config.set_bool("sheaf.uses_python", true);
         }
-        SessionContext::new_with_state(config::session_state(&self.stores, config, dataset_plan.now_ns))
+        SessionContext::new_with_state(config::session_state(&self.execution, config, dataset_plan.now_ns))
     }
 
     /// Runs the query for the buckets that are not committed yet. Returns the number of rows that were shuffled to the
@@ -160,7 +160,7 @@ impl DistributedQueryRunner {
         // Replan with more shuffle partitions until the estimated data size needs no more.
         let (context, physical) = loop {
             let context = self.session(dataset_plan, &tuning);
-            let logical = distributed_query.plan(&context, &self.stores, &dataset_plan.dataset).await?;
+            let logical = distributed_query.plan(&context, &self.execution, &dataset_plan.dataset).await?;
             let physical = context.state().create_physical_plan(&logical).await.map_err(|e| to_data_error(&e))?;
             let required_partitions = partition_count::partitions(&physical, &tuning, &workers).map_err(|e| to_data_error(&e))?;
             if options.partitions.is_some() || required_partitions <= tuning.partitions {
@@ -201,7 +201,7 @@ impl DistributedQueryRunner {
         let mut builder = MaterializedDatasetBuilder::new(source, output_dir);
         let mut pins = Vec::new();
         for file in markers.iter().flat_map(|marker| &marker.files) {
-            pins.push(self.pin_file(builder.location(&self.stores, &file.name)?, file));
+            pins.push(self.pin_file(builder.location(&self.execution.stores, &file.name)?, file));
         }
         let pinned: Vec<PinnedFile> = futures::stream::iter(pins).buffered(CONCURRENT_PINS).try_collect().await?;
         for (pinned, file) in pinned.into_iter().zip(markers.iter().flat_map(|marker| &marker.files)) {
@@ -213,7 +213,7 @@ impl DistributedQueryRunner {
 
     /// Pins a written file, and checks its size against the commit marker.
     async fn pin_file(&self, location: String, file: &BucketFile) -> Result<PinnedFile, DataError> {
-        let pinned = PinnedFile::pin_written(&self.stores, &location, file.name.clone()).await?;
+        let pinned = PinnedFile::pin_written(&self.execution.stores, &location, file.name.clone()).await?;
         if pinned.size != file.bytes {
             let message = format!("the file has {} bytes, but its commit marker records {}", pinned.size, file.bytes);
             return Err(DataError::internal(location, message));

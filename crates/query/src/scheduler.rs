@@ -27,9 +27,8 @@ use datafusion::prelude::SessionContext;
 use sheaf_cluster::WorkerCapabilities;
 use sheaf_dataset::query::QueryProgress;
 use sheaf_sql::blocking::run_blocking;
-use sheaf_sql::session::create_session;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::{RwLock, broadcast, mpsc, watch};
 use tonic::service::Routes;
 
@@ -86,11 +85,11 @@ pub struct QueryScheduler {
 
 impl QueryScheduler {
     /// Starts the scheduler, initially without workers.
-    pub async fn start(stores: &StoreRegistry) -> Result<Self, DataError> {
+    pub async fn start(execution: &ExecutionContext) -> Result<Self, DataError> {
         let (signals, _) = broadcast::channel(CHANNEL_CAPACITY);
         let sender = signals.clone();
-        let session_stores = stores.clone();
-        let session_builder: SessionBuilder = Arc::new(move |config| Ok(config::session_state(&session_stores, config, 0)));
+        let session_execution = execution.clone();
+        let session_builder: SessionBuilder = Arc::new(move |config| Ok(config::session_state(&session_execution, config, 0)));
         let placement = Arc::new(TaskPlacement::default());
         let query_ids = Arc::new(QueryIdGenerator::new());
         let settings = SchedulerConfig {
@@ -104,7 +103,7 @@ impl QueryScheduler {
             grpc_server_max_decoding_message_size: MAX_MESSAGE_BYTES as u32,
             grpc_server_max_encoding_message_size: MAX_MESSAGE_BYTES as u32,
             task_max_failures: MAX_TASK_ATTEMPTS,
-            override_physical_codec: Some(Arc::new(SheafPhysicalCodec::with_roundtrip_check(&create_session(stores, 0)))),
+            override_physical_codec: Some(Arc::new(SheafPhysicalCodec::with_roundtrip_check(&execution.create_session(0)))),
             override_config_producer: Some(Arc::new(config::base_config)),
             override_session_builder: Some(Arc::clone(&session_builder)),
             job_id_generator: Some(Arc::<QueryIdGenerator>::clone(&query_ids)),

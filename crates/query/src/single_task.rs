@@ -69,7 +69,11 @@ impl DistributedQueryRunner {
             result => result?,
         };
         let dataset = self
-            .dataset_from_markers(input, &output_dir, &CommitMarkerStore::new(&self.stores, &output_dir).read_all().await?)
+            .dataset_from_markers(
+                input,
+                &output_dir,
+                &CommitMarkerStore::new(&self.execution.stores, &output_dir).read_all().await?,
+            )
             .await?;
         self.tracker.lock().record_single_task_rows(dataset.rows());
         report(QueryProgress { stages: 1, stages_done: 1, tasks: 1, tasks_done: 1 });

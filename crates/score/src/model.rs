@@ -17,13 +17,11 @@ use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_formats::convert::is_omitted_field;
 use sheaf_formats::types;
 use sheaf_job::{Job, RecommenderQuery};
-use sheaf_model_spec::user_code::UserCodeScope;
+use sheaf_model_spec::user_code::{UserCodeRunner, UserCodeScope};
 use sheaf_registry::models::{ModelRecord, ModelRegistry};
 use sheaf_requests::job_request::{pin_now, prepare_only};
-use sheaf_sql::session::create_session;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_statistics::drift::DriftCounts;
-use sheaf_storage::documents::DocumentStore;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::{LabelUse, TableFormat};
 
 use crate::columns::{RequestRows, TrainingFormat};
@@ -53,7 +51,7 @@ pub struct LoadedModel {
     /// The plans of the recommender queries that have been requested.
     query_plans: Mutex<BTreeMap<RecommenderQuery, Arc<ScoringPlan>>>,
     scorer: ScorerSpec,
-    stores: StoreRegistry,
+    execution: ExecutionContext,
     /// Keeps the models that the SQL calls in memory.
     _called_models: Vec<Arc<LazyModel>>,
 }
@@ -74,16 +72,21 @@ pub struct ScoringPlan {
 impl LoadedModel {
     /// Loads and plans the model of `record`. If `monitored` is `None`, the model is monitored when its job has a
     /// `monitor` section.
-    pub async fn open(registry: &ModelRegistry, record: ModelRecord, monitored: Option<bool>) -> Result<Self, ExecutionError> {
+    pub async fn open(
+        registry: &ModelRegistry,
+        user_code: &UserCodeRunner,
+        record: ModelRecord,
+        monitored: Option<bool>,
+    ) -> Result<Self, ExecutionError> {
         let (store, now_ns) = (registry.json_store(), sheaf_storage::timestamp::now_ns());
-        let stores = store.stores.with_user_code_scope(UserCodeScope {
-            timeout_seconds: record.job.python_timeout_seconds(),
-            ..UserCodeScope::clone(&store.stores.user_code().scope)
-        });
+        let scope =
+            UserCodeScope { timeout_seconds: record.job.python_timeout_seconds(), ..UserCodeScope::clone(&user_code.scope) };
+        let user_code = UserCodeRunner { host: user_code.host.clone(), scope: Arc::new(scope) };
         let artifact =
-            ModelArtifact::load(&DocumentStore::new(stores.clone(), &store.base), &record.artifact, &record.sha256).await?;
+            ModelArtifact::load_with_user_code(&registry.documents(), user_code.clone(), &record.artifact, &record.sha256)
+                .await?;
         let uses_python = artifact.uses_python() || record.job.uses_python();
-        if uses_python && stores.user_code().host.is_none() {
+        if uses_python && user_code.host.is_none() {
             let message = format!("{} runs Python code; if you trust it, pass `--allow-python`", record.pinned_reference());
             return Err(ExecutionError::new(ExecutionErrorKind::Job, message));
         }
@@ -94,14 +97,15 @@ impl LoadedModel {
                 artifact.model.kind().load_all_blobs()?;
             }
         }
-        let loader = StoredModelLoader::new(stores.clone(), tokio::runtime::Handle::current());
+        let loader = StoredModelLoader::new(store.stores.clone(), tokio::runtime::Handle::current());
         let mut called_models = Vec::new();
         for model in record.job.sql_models.values() {
             let shared = loader.share(&store.base, model);
             shared.load().await?;
             called_models.push(shared);
         }
-        let stores = stores.with_model_source(loader.into_source(&store.base));
+        let models = loader.into_source(&store.base);
+        let execution = ExecutionContext { user_code, models, ..ExecutionContext::new(store.stores.clone()) };
         let mut monitoring = None;
         if monitored.unwrap_or(record.job.monitor.is_some()) {
             let monitor = DriftMonitor::open(registry, &record, &artifact, record.job.monitor.as_deref()).await?;
@@ -116,7 +120,7 @@ impl LoadedModel {
         let columns = prepared_columns(&record, &scorer);
         let format = training_format(&record);
         let streaming_scorer =
-            StreamingScorer::for_prepared_rows(&scorer, &columns, &format.parse_options, &create_session(&stores, now_ns))?
+            StreamingScorer::for_prepared_rows(&scorer, &columns, &format.parse_options, &execution.create_session(now_ns))?
                 .with_drift_counts(drift_counts);
         let prepared = ScoringPlan::new(columns, format, streaming_scorer, imported_columns(&record));
         // This keyword search may give false positives, which only cause needless replanning.
@@ -136,7 +140,7 @@ impl LoadedModel {
             uses_current_time,
             query_plans: Mutex::default(),
             scorer,
-            stores,
+            execution,
             _called_models: called_models,
         };
         model.table_plan = model.plan_table_rows(now_ns).await.map(|scoring_plan| Mutex::new((now_ns, scoring_plan)));
@@ -146,7 +150,7 @@ impl LoadedModel {
     /// Starts Python and loads the code and weights of a model that uses it. This blocks, for minutes if packages must be
     /// installed.
     pub fn warm_up(&self) -> Result<(), ExecutionError> {
-        let runner = self.stores.user_code();
+        let runner = &self.execution.user_code;
         if self.table_plan.is_ok() {
             crate::warm_up::load_functions(&self.record.job, runner)?;
         }
@@ -193,7 +197,7 @@ impl LoadedModel {
         let mut scorer = ScorerSpec::new(self.scorer.pipeline.clone(), self.scorer.model.clone());
         scorer.details.query = Some(query);
         let (columns, format) = (prepared_columns(&self.record, &scorer), training_format(&self.record));
-        let session = create_session(&self.stores, sheaf_storage::timestamp::now_ns());
+        let session = self.execution.create_session(sheaf_storage::timestamp::now_ns());
         let scorer = StreamingScorer::for_prepared_rows(&scorer, &columns, &format.parse_options, &session)?;
         if plans.len() == MAX_QUERY_PLANS {
             plans.clear();
@@ -217,7 +221,7 @@ impl LoadedModel {
         let fields =
             table_options.columns.iter().filter_map(|column| Some(Field::new(&column.name, types::parse(&column.kind)?, true)));
         let columns = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let planned = StreamingScorer::for_table(&self.scorer, &job, &columns, &create_session(&self.stores, now_ns), now_ns)
+        let planned = StreamingScorer::for_table(&self.scorer, &job, &columns, &self.execution.create_session(now_ns), now_ns)
             .await
             .map_err(ExecutionError::from);
         let streaming_scorer =

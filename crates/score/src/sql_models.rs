@@ -13,12 +13,12 @@ use sheaf_formats::convert::default_parse_options;
 use sheaf_formats::types;
 use sheaf_job::Job;
 use sheaf_registry::models::{ModelRegistry, RegistryError};
+use sheaf_sql::model_source::{BatchScorer, ModelLoader, ModelSource};
 use sheaf_sql::models::parse_columns;
 use sheaf_sql::session::create_session;
 use sheaf_storage::documents::DocumentStore;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
-use sheaf_storage::stores::model_source::{BatchScorer, ModelLoader, ModelSource};
 use sheaf_table_spec::sql_models::{SqlModel, SqlModels};
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
@@ -100,9 +100,9 @@ fn compile(
     Ok(StreamingScorer::for_prepared_rows(&spec, &schema, &default_parse_options(), &session)?)
 }
 
-/// Returns a handle to `stores` whose queries can call the models in `store`, which are read on the current runtime.
-pub fn attach_models(stores: &StoreRegistry, store: &str) -> StoreRegistry {
-    stores.with_model_source(StoredModelLoader::new(stores.clone(), Handle::current()).into_source(store))
+/// Returns the source of the models in `store`, which are read on the current runtime.
+pub fn open_model_source(stores: &StoreRegistry, store: &str) -> ModelSource {
+    StoredModelLoader::new(stores.clone(), Handle::current()).into_source(store)
 }
 
 /// The loader of a process. All plans that use a model share one copy of it.

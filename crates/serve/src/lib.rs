@@ -20,6 +20,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use sheaf_alerts::webhook::AlertWebhook;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_registry::models::ModelRegistry;
 use sheaf_runtime::http_server;
 use sheaf_runtime::tls::ServerTls;
@@ -57,6 +58,8 @@ pub struct ServeOptions {
     pub monitor_interval: Duration,
     /// The webhook that receives alerts.
     pub alerts: Option<AlertWebhook>,
+    /// The runner of the Python code of models. The default runs none.
+    pub user_code: UserCodeRunner,
 }
 
 /// State shared by request handlers and background tasks.

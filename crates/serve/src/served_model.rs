@@ -34,7 +34,7 @@ pub struct ServedModel {
 
 /// Loads the version that a reference points to, and starts its Python code.
 async fn load(registry: &ModelRegistry, reference: &str, options: &ServeOptions) -> Result<LoadedModel, ExecutionError> {
-    let model = LoadedModel::open(registry, registry.resolve(reference).await?, options.monitor).await?;
+    let model = LoadedModel::open(registry, &options.user_code, registry.resolve(reference).await?, options.monitor).await?;
     if !model.uses_python {
         return Ok(model);
     }

@@ -18,10 +18,10 @@ use sheaf_errors::JobError;
 use sheaf_formats::batches::new_batch;
 use sheaf_formats::convert::{convert, default_parse_options};
 use sheaf_formats::types;
-use sheaf_storage::stores::model_source::{BatchScorer, ModelLoader, ModelSource};
 use sheaf_table_spec::sql_models::{ModelOutput, SqlModel, SqlModels};
 
 use crate::blocking::run_blocking;
+use crate::model_source::{BatchScorer, ModelLoader, ModelSource};
 
 /// Returns a session that also has the functions of `models`. The given session is unchanged.
 pub fn with_model_functions(

@@ -7,46 +7,46 @@ mod pruning;
 use sheaf_errors::JobError;
 use sheaf_formats::delta::LogStatistics;
 use sheaf_formats::formats;
+use sheaf_formats::schema_workers::InferenceContext;
 use sheaf_formats::source::{QueryTable, TableInferenceStats};
 use sheaf_formats::table::listing::pin_files;
 use sheaf_formats::table::partitions::{self, TablePartitions};
 use sheaf_formats::table::{OpenTable, delta_table, find_table_files};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use pruning::FilePruner;
 pub use pruning::{PruningQuery, open_for_query};
 
 /// Finds, pins and opens all files of a table.
-pub async fn open_table(stores: &StoreRegistry, table: &TableSpec) -> Result<OpenTable, DataError> {
-    Ok(open_pruned(stores, table, None).await?.0)
+pub async fn open_table(context: InferenceContext<'_>, table: &TableSpec) -> Result<OpenTable, DataError> {
+    Ok(open_pruned(context, table, None).await?.0)
 }
 
 /// Opens the files of a table that `pruner` does not exclude. Returns the table and the number of files that were
 /// skipped.
 async fn open_pruned(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     table: &TableSpec,
     pruner: Option<&FilePruner<'_>>,
 ) -> Result<(OpenTable, usize), DataError> {
     // The job file key that errors and warnings about this table point to.
     let job_path = format!("tables.{}", table.name);
     table.rules.ensure_supported(&job_path)?;
-    let listing = find_table_files(stores, table, &job_path).await?;
+    let listing = find_table_files(context.stores, table, &job_path).await?;
     if listing.format == TableFormat::Delta {
-        let mut log = delta_table::read_log(stores, &listing.root, table, &job_path).await?;
+        let mut log = delta_table::read_log(context.stores, &listing.root, table, &job_path).await?;
         if let Some(pruner) = pruner {
             let partitions = delta_table::partition_values(&log.partitions, &log.files);
             let selected_files =
-                pruner.needed_files_with_statistics(stores, &partitions, Some(&LogStatistics::parse(&log))).await;
+                pruner.needed_files_with_statistics(context.stores, &partitions, Some(&LogStatistics::parse(&log))).await;
             if let Some(selected_files) = selected_files {
                 log.files = pruning::select_files(log.files, &selected_files);
             }
         }
         // Skipped files cannot change a Delta table's schema, so the caller need not know of them.
-        return Ok((delta_table::open_delta_table(stores, &listing.root, &listing.objects, log).await?, 0));
+        return Ok((delta_table::open_delta_table(context, &listing.root, &listing.objects, log).await?, 0));
     }
     let paths: Vec<&str> = listing.files.iter().map(|(_, path)| path.as_str()).collect();
     let (partition_columns, mut warnings) = partitions::infer_partition_columns(&paths, table, &job_path)?;
@@ -56,11 +56,12 @@ async fn open_pruned(
     // Try the files that remain after partition pruning, and use them only if they determine the schema on their own.
     if let Some(pruner) = pruner {
         let all_partitions = TablePartitions::from_paths(paths.iter().copied(), partition_columns.clone());
-        if let Some(selected_files) = pruner.needed_files(stores, &all_partitions).await {
+        if let Some(selected_files) = pruner.needed_files(context.stores, &all_partitions).await {
             let files =
-                pin_files(stores, pruning::select_files(listing.files.clone(), &selected_files), &listing.objects).await?;
+                pin_files(context.stores, pruning::select_files(listing.files.clone(), &selected_files), &listing.objects)
+                    .await?;
             let skipped = paths.len() - files.len();
-            let opened_table = format.open(stores, files, &file_table, &job_path).await.ok();
+            let opened_table = format.open(context, files, &file_table, &job_path).await.ok();
             pruned = opened_table
                 .filter(|opened_table| pruning::determines_schema(opened_table, table, &partition_columns))
                 .map(|opened_table| (opened_table, skipped));
@@ -69,8 +70,8 @@ async fn open_pruned(
     let (mut opened_table, skipped) = match pruned {
         Some(pruned) => pruned,
         None => {
-            let files = pin_files(stores, listing.files, &listing.objects).await?;
-            (format.open(stores, files, &file_table, &job_path).await?, 0)
+            let files = pin_files(context.stores, listing.files, &listing.objects).await?;
+            (format.open(context, files, &file_table, &job_path).await?, 0)
         }
     };
     // A column that is both in the files and in the paths is read from the files.
@@ -95,12 +96,12 @@ async fn open_pruned(
 }
 
 /// Opens a table whose files were pinned earlier.
-pub async fn open_pinned(stores: &StoreRegistry, table: &QueryTable) -> Result<OpenTable, DataError> {
+pub async fn open_pinned(context: InferenceContext<'_>, table: &QueryTable) -> Result<OpenTable, DataError> {
     if let Some(scan_summary) = table.inference_stats {
         return Ok(restore_table(table, scan_summary));
     }
     let job_path = format!("tables.{}", table.name);
-    let mut reopened = formats::file_format(table.format()).reopen(stores, table, &job_path).await?;
+    let mut reopened = formats::file_format(table.format()).reopen(context, table, &job_path).await?;
     for (column, planned) in reopened.columns.iter_mut().zip(&table.columns) {
         let keeps_width = column.kind != planned.kind;
         column.choose_list_width(keeps_width);

@@ -36,9 +36,7 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
         RuntimeEnvBuilder::new().with_object_store_registry(Arc::new(ConfiguredStoreRegistry(stores.clone()))).build_arc();
     let runtime = runtime.expect("building a runtime without disk or memory limits cannot fail");
     let mut builder = SessionStateBuilder::new()
-        .with_config(
-            config().with_extension(Arc::new(stores.user_code().clone())).with_extension(Arc::new(stores.model_source().clone())),
-        )
+        .with_config(config())
         .with_runtime_env(runtime)
         .with_default_features()
         .with_table_factories(HashMap::new())

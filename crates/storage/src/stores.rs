@@ -15,11 +15,9 @@ mod gcs;
 mod idle_timeout;
 mod location;
 pub mod metadata_cache;
-pub mod model_source;
 mod narrowing;
 mod object_entries;
 mod s3;
-pub mod schema_workers;
 mod unsigned;
 mod web;
 
@@ -38,11 +36,9 @@ use object_store::{
     CopyMode, CopyOptions, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, WriteMultipart,
 };
 use serde::{Deserialize, Serialize};
-use sheaf_model_spec::user_code::{UserCodeHost, UserCodeRunner, UserCodeScope};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use url::Position;
 
-use self::schema_workers::SchemaWorkers;
 use crate::error::DataError;
 use crate::fence::{FencedStore, WriteFence};
 use crate::sandbox::{self, SandboxedStore};
@@ -128,14 +124,8 @@ pub struct StoreRegistry {
     inner: Arc<RegistryState>,
     /// The number of bytes of pinned input that were read through this handle and its clones.
     bytes_read: Arc<AtomicU64>,
-    /// The workers that read large inputs for schema inference. Only a coordinator has them.
-    schema_workers: Option<Arc<dyn SchemaWorkers>>,
     /// The check that precedes every change made through this handle and its clones. Only a coordinator has one.
     write_fence: Option<Arc<dyn WriteFence>>,
-    /// The runner of the user code in queries, feature steps and models that use this handle.
-    user_code: UserCodeRunner,
-    /// The origin of the models in queries that use this handle.
-    model_source: Arc<model_source::ModelSource>,
 }
 
 #[derive(Debug)]
@@ -195,10 +185,7 @@ impl StoreRegistry {
         Ok(Self {
             inner: Arc::new(RegistryState { roots, remedy, local, remotes, footer_cache, summary_cache, is_narrowed: false }),
             bytes_read: Arc::default(),
-            schema_workers: None,
             write_fence: None,
-            user_code: UserCodeRunner::default(),
-            model_source: Arc::default(),
         })
     }
 
@@ -207,34 +194,11 @@ impl StoreRegistry {
         Self { bytes_read: Arc::default(), ..self.clone() }
     }
 
-    /// Returns these stores with workers that infer the schemas of large tables.
-    #[must_use]
-    pub fn with_schema_workers(self, workers: Arc<dyn SchemaWorkers>) -> Self {
-        Self { schema_workers: Some(workers), ..self }
-    }
-
     /// Returns these stores with a fence that is checked before every put, multipart completion, copy, rename and
     /// delete.
     #[must_use]
     pub fn with_write_fence(self, fence: Arc<dyn WriteFence>) -> Self {
         Self { write_fence: Some(fence), ..self }
-    }
-
-    /// Returns the runner of user code. It runs nothing unless it was given a host.
-    pub fn user_code(&self) -> &UserCodeRunner {
-        &self.user_code
-    }
-
-    /// Returns a handle to the same stores whose user code runs on `host`.
-    #[must_use]
-    pub fn with_user_code_host(&self, host: Arc<dyn UserCodeHost>) -> Self {
-        Self { user_code: UserCodeRunner { host: Some(host), ..self.user_code.clone() }, ..self.clone() }
-    }
-
-    /// Returns a handle to the same stores whose user code runs in `scope`.
-    #[must_use]
-    pub fn with_user_code_scope(&self, scope: UserCodeScope) -> Self {
-        Self { user_code: UserCodeRunner { scope: Arc::new(scope), ..self.user_code.clone() }, ..self.clone() }
     }
 
     /// Checks the write fence, if there is one. Code that changes a local path directly must call this first.
@@ -249,11 +213,6 @@ impl StoreRegistry {
             Some(fence) => Arc::new(FencedStore { inner: Arc::clone(store), fence: Arc::clone(fence) }),
             None => Arc::clone(store),
         }
-    }
-
-    /// Returns the workers that infer the schemas of large tables.
-    pub fn schema_workers(&self) -> Option<Arc<dyn SchemaWorkers>> {
-        self.schema_workers.clone()
     }
 
     /// Returns the number of bytes of pinned input that were read through this handle and its clones, and resets the

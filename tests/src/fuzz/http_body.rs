@@ -14,6 +14,7 @@ use arrow::ipc::writer::StreamWriter;
 use serde_json::json;
 use sheaf_model_interop::import as importer;
 use sheaf_model_interop::import::ImportOptions;
+use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_registry::models::ModelRegistry;
 use sheaf_serve::{ModelServer, ServeOptions};
 
@@ -119,6 +120,7 @@ async fn start_server(scratch: &ScratchStore) -> SocketAddr {
         monitor: Some(false),
         monitor_interval: hour,
         alerts: None,
+        user_code: UserCodeRunner::default(),
     };
     let server = ModelServer::start(registry, options).await.unwrap();
     let address = server.address;

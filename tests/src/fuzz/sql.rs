@@ -3,6 +3,7 @@
 
 use sheaf_dataset::query::QueryRequest;
 use sheaf_dataset::query::planned_query::AdhocQueryPlan;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::predicate;
 use sheaf_sql::session::create_session;
 use sheaf_table_spec::TableSpec;
@@ -84,7 +85,8 @@ fn open() -> InputParser {
         let sql = String::from_utf8_lossy(input).into_owned();
         let as_condition = predicate::check(&sql, "filter");
         let request = QueryRequest { sql, tables: tables.clone(), ..QueryRequest::default() };
-        let as_query = scratch.block_on(AdhocQueryPlan::plan(&session, &scratch.stores, &request, "sql"));
+        let as_query =
+            scratch.block_on(AdhocQueryPlan::plan(&session, &ExecutionContext::new(scratch.stores.clone()), &request, "sql"));
         as_condition.or(as_query.map(drop)).map_err(|error| error.to_string())
     })
 }

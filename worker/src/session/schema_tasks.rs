@@ -75,7 +75,7 @@ async fn serve_stream(name: &str, client: &mut CoordinatorClient, resources: &Wo
             }
             Some(Command::Run(task)) => {
                 let (id, stores, slots, send) =
-                    (task.id, resources.stores.with_new_byte_counter(), Arc::clone(&slots), send.clone());
+                    (task.id, resources.execution.stores.with_new_byte_counter(), Arc::clone(&slots), send.clone());
                 let queued_task = async move {
                     let _slot = slots.acquire().await;
                     send(Report::Finished(run_task(&stores, task).await));

@@ -15,10 +15,10 @@ use sheaf_errors::{ExecutionError, ExitReason, JobError};
 use sheaf_job::Job;
 use sheaf_model_spec::user_code::UserCodeScope;
 use sheaf_proto::v1;
-use sheaf_score::sql_models::{attach_models, pin_job_models};
+use sheaf_score::sql_models::{open_model_source, pin_job_models};
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::documents::{DocumentStore, join};
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::TableSpec;
 
 pub use self::process::run_task;
@@ -48,7 +48,7 @@ pub enum InspectionRequest {
 
 /// The files, memory and output style that an inspection may use.
 pub struct InspectionContext<'a> {
-    pub stores: StoreRegistry,
+    pub execution: ExecutionContext,
     /// The store that holds the models, and a temporary directory. Only a comparison needs them.
     pub store_and_scratch: Option<(&'a str, &'a Path)>,
     /// The memory above which queries spill to disk, or `None` if it is unlimited.
@@ -61,7 +61,7 @@ impl InspectionContext<'_> {
     /// Returns a query runner with one partition. It reads rows in file order, which makes results reproducible.
     pub fn create_query_runner(&self) -> LocalQueryRunner {
         let options = LocalOptions { partitions: std::num::NonZeroUsize::MIN, memory_bytes: self.query_memory_bytes };
-        LocalQueryRunner::new(self.stores.clone(), options)
+        LocalQueryRunner::new(self.execution.clone(), options)
     }
 }
 
@@ -200,17 +200,17 @@ impl InspectionRequest {
             code.upload(&cluster, roots).await?;
             return self.run_on_cluster(&cluster, &UploadSources::new(roots, [])?).await;
         }
-        let mut stores = setup::open_stores(setup::store_options_for_roots(roots)?)?;
+        let mut execution = ExecutionContext::new(setup::open_stores(setup::store_options_for_roots(roots)?)?);
         if let Some(job) = self.unpinned_job()
             && !job.list_model_calls().map_err(ExecutionError::from)?.is_empty()
         {
             let registry = setup::open_registry(&StoreArgs { store: env_var("SHEAF_STORE") })?;
             pin_job_models(&registry, job).await?;
             let store = registry.json_store();
-            stores = stores.with_model_source(attach_models(&store.stores, &store.base).model_source().clone());
+            execution.models = open_model_source(&store.stores, &store.base);
         }
         let context =
-            InspectionContext { stores, store_and_scratch: None, query_memory_bytes: None, style: OutputStyle::stdout() };
+            InspectionContext { execution, store_and_scratch: None, query_memory_bytes: None, style: OutputStyle::stdout() };
         if code.pins.is_some() { self.run_with_code(context, code, python).await } else { self.run(&context).await }
     }
 
@@ -228,7 +228,7 @@ impl InspectionRequest {
         let scope =
             UserCodeScope { job_directory: Some(join(&store, "job")), ..create_scope(&store, self.python_timeout_seconds()) };
         let python = LocalPython::new(python.allow_all().to_options(0), &stores, scope);
-        context.stores = python.attach(&context.stores);
+        context.execution.user_code = python.runner();
         let mut report = self.run(&context).await?;
         // Rows are computed as they are read, which must happen before the subprocesses end.
         if let Some(rows) = &mut report.rows {

@@ -12,7 +12,7 @@ use sheaf_registry::models::ModelRegistry;
 use sheaf_report::format;
 use sheaf_requests::inspection_task::InspectionProcessInput;
 use sheaf_runtime::metrics::current_resident_bytes;
-use sheaf_score::sql_models::{attach_models, pin_job_models};
+use sheaf_score::sql_models::pin_job_models;
 
 use super::{InspectionContext, InspectionError, wire};
 use crate::command::python::{LocalPython, create_scope};
@@ -51,12 +51,12 @@ async fn run_in_sandbox(
     let job_directory = Some(scratch.path().join("job").to_string_lossy().into_owned());
     let scope = UserCodeScope { namespace, job_directory, ..create_scope(&task.store, request.python_timeout_seconds()) };
     let python = LocalPython::new(options, &stores, scope);
-    let stores = attach_models(&stores.narrow_to(&task.allowed_locations, task.access_hint), &task.store);
+    let stores = stores.narrow_to(&task.allowed_locations, task.access_hint);
     if let Some(job) = request.unpinned_job() {
         pin_job_models(&ModelRegistry::new(stores.clone(), &task.store), job).await?;
     }
     let context = InspectionContext {
-        stores: python.attach(&stores),
+        execution: python.create_context(stores, &task.store),
         store_and_scratch: Some((&task.store, scratch.path())),
         query_memory_bytes: Some(memory_bytes as usize / 2),
         style,

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use sheaf_model_spec::user_code::UserCodeScope;
+use sheaf_model_spec::user_code::{UserCodeRunner, UserCodeScope};
 use sheaf_python::{PythonHost, PythonOptions};
-use sheaf_registry::models::ModelRegistry;
+use sheaf_score::sql_models::open_model_source;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::stores::StoreRegistry;
 use tokio::runtime::Handle;
 
@@ -33,17 +34,18 @@ impl LocalPython {
         Self { host, scope }
     }
 
-    /// Returns a handle to `stores` whose user code runs here.
-    pub fn attach(&self, stores: &StoreRegistry) -> StoreRegistry {
+    /// Returns the runner of the code that runs here.
+    pub fn runner(&self) -> UserCodeRunner {
         match &self.host {
-            Some(host) => stores.with_user_code_host(Arc::<PythonHost>::clone(host)).with_user_code_scope(self.scope.clone()),
-            None => stores.clone(),
+            Some(host) => UserCodeRunner { host: Some(Arc::<PythonHost>::clone(host)), scope: Arc::new(self.scope.clone()) },
+            None => UserCodeRunner::default(),
         }
     }
 
-    /// Returns a handle to `registry` whose models run their code here.
-    pub fn attach_registry(&self, registry: &ModelRegistry) -> ModelRegistry {
-        ModelRegistry::new(self.attach(&registry.json_store().stores), &registry.json_store().base)
+    /// Returns a context for `stores` whose Python code runs here, and whose queries call the models in `store`.
+    pub fn create_context(&self, stores: StoreRegistry, store: &str) -> ExecutionContext {
+        let models = open_model_source(&stores, store);
+        ExecutionContext { user_code: self.runner(), models, ..ExecutionContext::new(stores) }
     }
 
     /// Ends the calls on Ctrl-C, which a task cannot notice while it waits for one. The returned flag is set first.

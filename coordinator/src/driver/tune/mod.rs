@@ -132,5 +132,5 @@ async fn is_within_budget(driver: &JobDriver, tune: &TuneSpec, round: u32) -> Re
 /// Returns the saved values of the job's search.
 fn open_saved_values(driver: &JobDriver) -> SavedValues {
     let base = checkpoint::checkpoint_directory(&driver.context, &driver.job);
-    SavedValues(JsonStore { stores: driver.context.stores.clone(), base })
+    SavedValues(JsonStore { stores: driver.context.execution.stores.clone(), base })
 }

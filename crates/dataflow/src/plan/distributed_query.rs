@@ -14,10 +14,9 @@ use sheaf_formats::source::{DatasetSource, QueryTable, StoredView};
 use sheaf_formats::table::OpenTable;
 use sheaf_job::Job;
 use sheaf_sql::deadline;
-use sheaf_sql::session::create_session;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::sql::{self, PlannedQuery, QueryShape};
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 
 use super::shard_size::{InputSize, shard_rows};
 use super::{check_key, column_specs, warnings, warnings_of_tables};
@@ -26,17 +25,17 @@ use crate::ranking_checks::check_column;
 /// Validates a query down to its physical plan, and returns the plan of its dataset.
 pub(super) async fn plan(
     job: &Job,
-    stores: &StoreRegistry,
+    execution: &ExecutionContext,
     open_tables: Vec<(String, OpenTable)>,
     views: Vec<StoredView>,
     distributed: DistributedQuery,
     query: &PlannedQuery,
 ) -> Result<DatasetPlan, DataError> {
-    let session = create_session(stores, distributed.now_ns);
+    let session = execution.create_session(distributed.now_ns);
     // Match the workers' configuration, since they may receive this plan: all strings are `Utf8`.
     session.state_ref().write().config_mut().options_mut().sql_parser.map_string_types_to_utf8view = false;
     session.state_ref().write().config_mut().options_mut().execution.parquet.schema_force_view_types = false;
-    let (logical, schema) = distributed.plan_over_tables(&session, stores, &open_tables, &views).await?;
+    let (logical, schema) = distributed.plan_over_tables(&session, execution, &open_tables, &views).await?;
     check_key(job, &schema)?;
     check_column(job, &schema)?;
     let to_job_error = |e| DataError::Job(JobError::at(&distributed.path, sql::message(&e)));

@@ -17,6 +17,7 @@ use sheaf_formats::batches::prepared_schema;
 use sheaf_formats::convert::default_parse_options;
 use sheaf_formats::types;
 use sheaf_job::Job;
+use sheaf_sql::model_source::ModelSource;
 use sheaf_sql::models::with_model_functions;
 use sheaf_sql::python::PythonQueryError;
 use sheaf_sql::rowwise::RowwiseQuery;
@@ -24,7 +25,6 @@ use sheaf_sql::sql::scoring::{self, JobQuery};
 use sheaf_sql::sql::{self, QueryShape, SqlTable, bundles};
 use sheaf_statistics::drift::DriftCounts;
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::model_source::ModelSource;
 use sheaf_table_spec::CsvOptions;
 
 pub use self::input_columns::flatten_structs;

@@ -20,6 +20,7 @@ use sheaf_dataset::descriptor::CountOutcome;
 use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
 use sheaf_dataset::{Dataset, sink};
 use sheaf_job::Job;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
@@ -37,6 +38,10 @@ impl TestDirectory {
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions { local_roots: vec![dir.path().to_owned()], ..StoreOptions::default() };
         Self { stores: StoreRegistry::new(options).unwrap(), dir }
+    }
+
+    pub fn execution(&self) -> ExecutionContext {
+        ExecutionContext::new(self.stores.clone())
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -102,7 +107,7 @@ pub fn write_table(folder: &TestDirectory, name: &str) -> i64 {
 
 /// Plans a job and runs its required passes, so that shards can be read.
 pub async fn prepare_dataset(folder: &TestDirectory, job: &Job) -> Dataset {
-    let planned = plan::plan(job, &folder.stores, NOW_NS).await.unwrap();
+    let planned = plan::plan(job, &folder.execution(), NOW_NS).await.unwrap();
     run_required_pass(planned, &folder.stores, &folder.location("area")).await.unwrap()
 }
 
@@ -111,7 +116,7 @@ pub async fn run_required_pass(planned: DatasetPlan, stores: &StoreRegistry, are
     match planned.required_pass {
         RequiredPass::NotNeeded => Ok(planned.dataset),
         RequiredPass::Materialize => sink::materialize(&planned.dataset, stores, area).await,
-        RequiredPass::Query => planned.materialize_locally(stores, area).await,
+        RequiredPass::Query => planned.materialize_locally(&ExecutionContext::new(stores.clone()), area).await,
         RequiredPass::Count => {
             let reader = ShardReader::open(Arc::new(planned.dataset.clone()), stores.clone(), None).await?;
             let mut counts = Vec::new();
@@ -151,7 +156,7 @@ pub fn row_ids_of(shards: &[PreparedShard]) -> Vec<u128> {
 
 /// Returns the error from planning a job, and panics if planning succeeds.
 pub async fn plan_error(folder: &TestDirectory, job: &Job) -> DataError {
-    match plan::plan(job, &folder.stores, NOW_NS).await {
+    match plan::plan(job, &folder.execution(), NOW_NS).await {
         Ok(planned) => panic!("planned: {}", planned.explain),
         Err(e) => e,
     }

@@ -13,12 +13,11 @@ use sheaf_errors::JobError;
 use sheaf_formats::batches;
 use sheaf_formats::source::{DatasetSource, StoredView};
 use sheaf_formats::table::{self, OpenTable};
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::models::with_model_functions;
-use sheaf_sql::session::create_session;
 use sheaf_sql::sql::{self, SqlTable, bundles};
 use sheaf_sql::{open_table, physical, scan};
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::JobParam;
 use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::sql_models::SqlModels;
@@ -58,7 +57,7 @@ impl DistributedQuery {
     pub fn plan<'a>(
         &'a self,
         session: &'a SessionContext,
-        stores: &'a StoreRegistry,
+        execution: &'a ExecutionContext,
         dataset: &'a Dataset,
     ) -> BoxFuture<'a, Result<LogicalPlan, DataError>> {
         Box::pin(async move {
@@ -67,9 +66,9 @@ impl DistributedQuery {
             };
             let mut open_tables = Vec::with_capacity(tables.len());
             for table in tables {
-                open_tables.push((table.name.clone(), open_table::open_pinned(stores, table).await?));
+                open_tables.push((table.name.clone(), open_table::open_pinned(execution.inference(), table).await?));
             }
-            self.plan_over_tables(session, stores, &open_tables, &dataset.views).await.map(|(plan, _)| plan)
+            self.plan_over_tables(session, execution, &open_tables, &dataset.views).await.map(|(plan, _)| plan)
         })
     }
 
@@ -77,18 +76,18 @@ impl DistributedQuery {
     pub async fn plan_over_tables(
         &self,
         session: &SessionContext,
-        stores: &StoreRegistry,
+        execution: &ExecutionContext,
         tables: &[(String, OpenTable)],
         views: &[StoredView],
     ) -> Result<(LogicalPlan, SchemaRef), DataError> {
         let to_sql_table = |(name, open): &(String, OpenTable)| -> Result<SqlTable, DataError> {
-            let provider = Some(scan::table_provider(stores, name, open)?);
+            let provider = Some(scan::table_provider(&execution.stores, name, open)?);
             Ok(SqlTable { name: name.clone(), schema: table::planning_schema(&open.columns), provider })
         };
         let sql_tables = tables.iter().map(to_sql_table).collect::<Result<Vec<_>, _>>()?;
         let views = sql::to_sql_views(views);
         let session = sql::with_python_functions(session, &self.functions)?;
-        let session = with_model_functions(&session, &self.sql_models, stores.model_source())?;
+        let session = with_model_functions(&session, &self.sql_models, &execution.models)?;
         let query = sql::plan(&session, &sql_tables, &views, &self.text, &self.params, self.now_ns, &self.path).await?;
         let plan = query.without_ordering(&self.path).plan;
         let schema = batches::prepared_schema(&bundles::flat_schema(plan.schema().as_arrow()), &self.path)?;
@@ -127,19 +126,20 @@ impl DistributedQuery {
 impl DatasetPlan {
     /// Runs the query in this process and materializes its rows under `output_dir`, as the distributed query engine
     /// would on a cluster.
-    pub async fn materialize_locally(&self, stores: &StoreRegistry, output_dir: &str) -> Result<Dataset, DataError> {
+    pub async fn materialize_locally(&self, execution: &ExecutionContext, output_dir: &str) -> Result<Dataset, DataError> {
         let distributed =
             self.distributed_query.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
-        let session = create_session(stores, distributed.now_ns);
+        let session = execution.create_session(distributed.now_ns);
         if let Some(rows) = distributed.max_batch_rows {
             let config = session.copied_config().with_batch_size(rows.min(batches::BATCH_ROWS));
             *session.state_ref().write().config_mut() = config;
         }
         let to_data_error = |e| crate::query::to_data_error(&e);
-        let logical = distributed.plan(&session, stores, &self.dataset).await?;
+        let logical = distributed.plan(&session, execution, &self.dataset).await?;
         let plan = session.state().create_physical_plan(&logical).await.map_err(to_data_error)?;
         let rows = execute_stream(physical::substitute_operators(plan).map_err(to_data_error)?, session.task_ctx())
             .map_err(to_data_error)?;
-        sink::materialize_rows(&self.dataset, stores, output_dir, rows.map_err(|e| crate::query::to_data_error(&e))).await
+        sink::materialize_rows(&self.dataset, &execution.stores, output_dir, rows.map_err(|e| crate::query::to_data_error(&e)))
+            .await
     }
 }

@@ -15,11 +15,10 @@ use datafusion::prelude::SessionContext;
 use futures::{StreamExt, TryStreamExt};
 use sheaf_errors::JobError;
 use sheaf_formats::batches;
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::physical::substitute_operators;
-use sheaf_sql::session::create_session;
 use sheaf_sql::{rowwise, sql};
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::JobSql;
 use tokio::sync::watch;
 
@@ -47,21 +46,21 @@ impl Default for LocalOptions {
 /// Runs queries in this process.
 #[derive(Debug, Clone)]
 pub struct LocalQueryRunner {
-    stores: StoreRegistry,
+    execution: ExecutionContext,
     partitions: NonZeroUsize,
     pool: Option<Arc<FairSpillPool>>,
 }
 
 impl LocalQueryRunner {
     /// Creates a runner that can read the locations that `stores` allows.
-    pub fn new(stores: StoreRegistry, options: LocalOptions) -> Self {
+    pub fn new(execution: ExecutionContext, options: LocalOptions) -> Self {
         let pool = options.memory_bytes.map(|bytes| Arc::new(FairSpillPool::new(bytes)));
-        Self { stores, partitions: options.partitions, pool }
+        Self { execution, partitions: options.partitions, pool }
     }
 
     /// Creates a session for one query, so that `now()` is that query's timestamp.
     fn session(&self, now_ns: i64, partitions: Option<usize>) -> Result<SessionContext, DataError> {
-        let state = create_session(&self.stores, now_ns).state();
+        let state = self.execution.create_session(now_ns).state();
         let config = state
             .config()
             .clone()
@@ -83,7 +82,7 @@ impl LocalQueryRunner {
         path: &str,
         progress: watch::Sender<QueryProgress>,
     ) -> Result<QueryRows, DataError> {
-        let query_plan = AdhocQueryPlan::plan(&session, &self.stores, request, path).await?;
+        let query_plan = AdhocQueryPlan::plan(&session, &self.execution, request, path).await?;
         let physical = query_plan.create_physical_plan(&session.state()).await?;
         let tasks = u32::try_from(physical.properties().output_partitioning().partition_count()).unwrap_or(u32::MAX);
         progress.send_replace(QueryProgress { stages: 1, stages_done: 0, tasks, tasks_done: 0 });
@@ -135,7 +134,7 @@ impl QueryRunner for LocalQueryRunner {
 
     async fn explain(&self, request: QueryRequest) -> Result<String, DataError> {
         let session = self.session(request.now_ns, request.partitions)?;
-        let query_plan = AdhocQueryPlan::plan(&session, &self.stores, &request, JOB_PATH).await?;
+        let query_plan = AdhocQueryPlan::plan(&session, &self.execution, &request, JOB_PATH).await?;
         query_plan.explain(&session.state()).await
     }
 }

@@ -11,12 +11,12 @@ use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
 use sheaf_formats::pinned;
 use sheaf_formats::table::{self, OpenTable};
+use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::models::with_model_functions;
 use sheaf_sql::open_table::{self, PruningQuery};
 use sheaf_sql::sql::{self, PlannedQuery, SqlTable, SqlView, bundles};
 use sheaf_sql::{deadline, scan};
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::TableSpec;
 
 use super::{QueryRequest, to_data_error};
@@ -36,19 +36,19 @@ impl AdhocQueryPlan {
     #[inline(never)]
     pub fn plan<'a>(
         session: &'a SessionContext,
-        stores: &'a StoreRegistry,
+        execution: &'a ExecutionContext,
         request: &'a QueryRequest,
         path: &'a str,
     ) -> BoxFuture<'a, Result<Self, DataError>> {
         Box::pin(async move {
-            let session = &with_model_functions(session, &request.sql_models, stores.model_source())?;
-            let result = Self::plan_once(session, stores, request, &request.tables, path).await;
+            let session = &with_model_functions(session, &request.sql_models, &execution.models)?;
+            let result = Self::plan_once(session, execution, request, &request.tables, path).await;
             // If planning fails, retry with the legacy rules for reading text tables, so that older queries keep
             // working.
             let (Err(DataError::Job(_)), Some(tables)) = (&result, read_options::with_legacy_csv_rules(&request.tables)) else {
                 return result;
             };
-            match Self::plan_once(session, stores, request, &tables, path).await {
+            match Self::plan_once(session, execution, request, &tables, path).await {
                 Ok(mut fallback) => {
                     fallback.query.warnings.push(LEGACY_CSV_RULES_WARNING.to_owned());
                     Ok(fallback)
@@ -61,7 +61,7 @@ impl AdhocQueryPlan {
     /// Plans the query over `tables`, without the fallback to legacy CSV rules.
     async fn plan_once(
         session: &SessionContext,
-        stores: &StoreRegistry,
+        execution: &ExecutionContext,
         request: &QueryRequest,
         tables: &[TableSpec],
         path: &str,
@@ -79,12 +79,12 @@ impl AdhocQueryPlan {
             now_ns: request.now_ns,
             unpruned_tables: Vec::new(),
         };
-        let opened = open_table::open_for_query(stores, &mentioned_tables, &pruning_query).await?;
+        let opened = open_table::open_for_query(execution, &mentioned_tables, &pruning_query).await?;
         for table in &other_tables {
-            table::check_path_allowed(stores, table).await?;
+            table::check_path_allowed(&execution.stores, table).await?;
         }
         let to_sql_table = |(name, opened): &(String, OpenTable)| -> Result<SqlTable, DataError> {
-            let provider = Some(scan::table_provider(stores, name, opened)?);
+            let provider = Some(scan::table_provider(&execution.stores, name, opened)?);
             Ok(SqlTable { name: name.clone(), schema: table::planning_schema(&opened.columns), provider })
         };
         let mut sql_tables = opened.iter().map(to_sql_table).collect::<Result<Vec<_>, _>>()?;

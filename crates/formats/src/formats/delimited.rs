@@ -5,10 +5,10 @@ use async_trait::async_trait;
 use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::{CsvOptions, TableFormat, TableSpec};
 
 use super::{FileFormat, drop_empty_files};
+use crate::schema_workers::InferenceContext;
 use crate::source::{DatasetSource, LoadUnit, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats, TablePartitions};
 use crate::text::{self, schema_hints};
@@ -20,18 +20,18 @@ pub(super) struct CsvFormat;
 impl FileFormat for CsvFormat {
     async fn open(
         &self,
-        stores: &StoreRegistry,
+        context: InferenceContext<'_>,
         files: Vec<PinnedFile>,
         table: &TableSpec,
         job_path: &str,
     ) -> Result<OpenTable, DataError> {
-        open_csv(stores, files, table, job_path).await
+        open_csv(context, files, table, job_path).await
     }
 
-    async fn reopen(&self, stores: &StoreRegistry, table: &QueryTable, job_path: &str) -> Result<OpenTable, DataError> {
+    async fn reopen(&self, context: InferenceContext<'_>, table: &QueryTable, job_path: &str) -> Result<OpenTable, DataError> {
         let schema = table.columns.iter().map(|c| (c.name.clone(), c.kind.clone())).collect();
         let (declared_table, options) = (TableSpec { schema, ..TableSpec::default() }, table.csv.clone().unwrap_or_default());
-        open_with_dialect(stores, table.files.clone(), &declared_table, &options, job_path).await
+        open_with_dialect(context, table.files.clone(), &declared_table, &options, job_path).await
     }
 
     fn restore_metadata(&self, table: &QueryTable, inference_stats: TableInferenceStats) -> (DatasetSource, TableFileStats) {
@@ -48,7 +48,7 @@ impl FileFormat for CsvFormat {
 /// Detects the CSV dialect and then infers the schema. Detection is skipped for a table that is read with the rules of
 /// Sheaf 0.1.
 async fn open_csv(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     mut files: Vec<PinnedFile>,
     table: &TableSpec,
     job_path: &str,
@@ -61,26 +61,26 @@ async fn open_csv(
         .into());
     }
     if !table.rules.detects_options() {
-        return open_with_dialect(stores, files, table, &table.csv, job_path).await;
+        return open_with_dialect(context, files, table, &table.csv, job_path).await;
     }
     files = drop_empty_files(files);
-    let options = text::detect_csv_options(stores, &mut files, &table.csv, job_path).await?;
-    match open_with_dialect(stores, files.clone(), table, &options, job_path).await {
-        Err(error) => Err(text::add_error_hint(stores, &files, &options, error).await),
+    let options = text::detect_csv_options(context, &mut files, &table.csv, job_path).await?;
+    match open_with_dialect(context, files.clone(), table, &options, job_path).await {
+        Err(error) => Err(text::add_error_hint(context.stores, &files, &options, error).await),
         result => result,
     }
 }
 
 /// Infers the schema of files whose CSV dialect is already known.
 async fn open_with_dialect(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     files: Vec<PinnedFile>,
     table: &TableSpec,
     options: &CsvOptions,
     job_path: &str,
 ) -> Result<OpenTable, DataError> {
     let hints = schema_hints(table, job_path)?;
-    let scan = text::infer_csv_table(stores, files, options, &hints, job_path).await?;
+    let scan = text::infer_csv_table(context, files, options, &hints, job_path).await?;
     // Each file is one load unit, the smallest part of a table that a worker loads.
     let load_unit =
         |(i, rows): (usize, &u64)| LoadUnit { file: i as u32, group: 0, first_row: 0, source_rows: *rows, rows: *rows };

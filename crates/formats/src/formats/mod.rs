@@ -30,13 +30,13 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::{CsvOptions, TableFormat, TableSpec};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use crate::batches::cast_strict;
+use crate::schema_workers::InferenceContext;
 use crate::source::{DatasetSource, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats};
 use crate::text;
@@ -74,16 +74,16 @@ pub trait FileFormat: Sync {
     /// files, not including partition columns. `job_path` is the table's path in the job file, for error messages.
     async fn open(
         &self,
-        stores: &StoreRegistry,
+        context: InferenceContext<'_>,
         files: Vec<PinnedFile>,
         table: &TableSpec,
         job_path: &str,
     ) -> Result<OpenTable, DataError>;
 
     /// Opens a table that was pinned earlier and has no stored result of schema inference.
-    async fn reopen(&self, stores: &StoreRegistry, table: &QueryTable, job_path: &str) -> Result<OpenTable, DataError> {
+    async fn reopen(&self, context: InferenceContext<'_>, table: &QueryTable, job_path: &str) -> Result<OpenTable, DataError> {
         let default_table = TableSpec::default();
-        self.open(stores, table.files.clone(), &default_table, job_path).await
+        self.open(context, table.files.clone(), &default_table, job_path).await
     }
 
     /// Returns the source and the statistics of a table from its stored result of schema inference. No file is opened.

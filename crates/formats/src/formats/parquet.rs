@@ -7,11 +7,11 @@ use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::read_transform::{FileDecoding, ParquetRewrite};
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::FileFormat;
 use crate::parquet_file::{FooterSummary, ParquetFile};
+use crate::schema_workers::InferenceContext;
 use crate::source::{DatasetSource, QueryTable, TableInferenceStats};
 use crate::table::{MergedSchema, OpenTable, TableFileStats, TablePartitions, merge_schemas};
 use crate::types::{self, ColumnSpec};
@@ -23,18 +23,18 @@ pub(super) struct ParquetFormat;
 impl FileFormat for ParquetFormat {
     async fn open(
         &self,
-        stores: &StoreRegistry,
+        context: InferenceContext<'_>,
         files: Vec<PinnedFile>,
         table: &TableSpec,
         job_path: &str,
     ) -> Result<OpenTable, DataError> {
-        open_parquet(stores, files, table, job_path).await
+        open_parquet(context, files, table, job_path).await
     }
 
-    async fn reopen(&self, stores: &StoreRegistry, table: &QueryTable, job_path: &str) -> Result<OpenTable, DataError> {
+    async fn reopen(&self, context: InferenceContext<'_>, table: &QueryTable, job_path: &str) -> Result<OpenTable, DataError> {
         let types = table.columns.iter().map(|column| (column.name.clone(), column.kind.clone())).collect();
         let spec = TableSpec { types, ..TableSpec::default() };
-        open_parquet(stores, table.files.clone(), &spec, job_path).await
+        open_parquet(context, table.files.clone(), &spec, job_path).await
     }
 
     fn restore_metadata(&self, _: &QueryTable, inference_stats: TableInferenceStats) -> (DatasetSource, TableFileStats) {
@@ -48,7 +48,7 @@ impl FileFormat for ParquetFormat {
 
 /// Reads the footers of the files and merges their schemas.
 async fn open_parquet(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     mut files: Vec<PinnedFile>,
     table: &TableSpec,
     job_path: &str,
@@ -60,7 +60,7 @@ async fn open_parquet(
         );
         return Err(error.hint("use CAST in `prepare` to change a column's type").into());
     }
-    let footers = FooterSummary::read_cached(stores, &files).await?;
+    let footers = FooterSummary::read_cached(context, &files).await?;
     let file_schemas: Vec<_> = files.iter().zip(&footers.file_columns).map(|(file, columns)| (file, &columns[..])).collect();
     let MergedSchema { mut columns, has_mixed_schemas: is_mixed, warnings } = merge_schemas(&file_schemas)?;
     let has_overrides = apply_binary_types(&mut columns, table, job_path)?;

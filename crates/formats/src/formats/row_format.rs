@@ -5,11 +5,11 @@ use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::read_transform::FileDecoding;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::schema_inference::infer_table;
 use super::{FileFormat, RowFormat, drop_empty_files};
+use crate::schema_workers::InferenceContext;
 use crate::source::{DatasetSource, LoadUnit, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats, TablePartitions};
 use crate::text::schema_hints;
@@ -21,7 +21,7 @@ pub(super) struct RowFormatAdapter(pub(super) TableFormat, pub(super) &'static d
 impl FileFormat for RowFormatAdapter {
     async fn open(
         &self,
-        stores: &StoreRegistry,
+        context: InferenceContext<'_>,
         mut files: Vec<PinnedFile>,
         table: &TableSpec,
         job_path: &str,
@@ -31,7 +31,7 @@ impl FileFormat for RowFormatAdapter {
             let decoding = FileDecoding { excel: Some(Box::new(table.excel.clone())), ..FileDecoding::default() };
             files.iter_mut().for_each(|file| file.decoding = Some(decoding.clone()));
         }
-        open_rows(stores, files, table, (self.0, self.1), job_path).await
+        open_rows(context, files, table, (self.0, self.1), job_path).await
     }
 
     fn restore_metadata(&self, _: &QueryTable, inference_stats: TableInferenceStats) -> (DatasetSource, TableFileStats) {
@@ -45,14 +45,14 @@ impl FileFormat for RowFormatAdapter {
 
 /// Infers the schema and counts the rows of a table whose files are decoded sequentially.
 async fn open_rows(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     files: Vec<PinnedFile>,
     table: &TableSpec,
     (format, decoder): (TableFormat, &'static dyn RowFormat),
     job_path: &str,
 ) -> Result<OpenTable, DataError> {
     let hints = schema_hints(table, job_path)?;
-    let inferred = infer_table((format, decoder), stores, drop_empty_files(files), &hints).await?;
+    let inferred = infer_table((format, decoder), context, drop_empty_files(files), &hints).await?;
     if inferred.columns.is_empty() {
         return Err(JobError::at(job_path, format!("all files at {} are empty", table.path)).into());
     }

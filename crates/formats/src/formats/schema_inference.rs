@@ -8,13 +8,13 @@ use futures::TryStreamExt;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::read_transform::FileDecoding;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::TableFormat;
 
 use super::row_summary::{RowColumnSummary, RowSchemaPass, TypeEvidence};
 use super::{RowFormat, value_parse_options};
 use crate::inference_cache::{self, InferenceCache};
 use crate::schema_tasks::TaskRunner;
+use crate::schema_workers::InferenceContext;
 use crate::text::{MAX_COLUMNS, SchemaHints};
 use crate::types::{self, ColumnSpec};
 
@@ -53,7 +53,7 @@ static SUMMARIES: InferenceCache<TableSummary> = InferenceCache::new();
 /// Infers the schema of a table and counts its rows. All files are read once, unless their summary is cached.
 pub(crate) async fn infer_table(
     (format, reader): (TableFormat, &'static dyn RowFormat),
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     mut files: Vec<PinnedFile>,
     hints: &SchemaHints,
 ) -> Result<InferredTable, DataError> {
@@ -62,7 +62,7 @@ pub(crate) async fn infer_table(
     let key = inference_cache::cache_key(&files, &pass);
     let table = match SUMMARIES.get(key.as_deref()) {
         Some(table) => table,
-        None => SUMMARIES.put(key, summarize(pass, reader.is_text(), stores, &files).await?),
+        None => SUMMARIES.put(key, summarize(pass, reader.is_text(), context, &files).await?),
     };
     if reader.is_text() {
         files.iter_mut().zip(&table.decodings).for_each(|(file, decoding)| file.decoding.clone_from(decoding));
@@ -99,10 +99,10 @@ pub(crate) async fn infer_table(
 async fn summarize(
     pass: RowSchemaPass,
     is_text: bool,
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     files: &[PinnedFile],
 ) -> Result<TableSummary, DataError> {
-    let mut summaries = TaskRunner::for_contents(stores, files).await.read_files(pass, files);
+    let mut summaries = TaskRunner::for_contents(context, files).await.read_files(pass, files);
     let (mut table, mut positions) = (TableSummary::default(), HashMap::<String, usize>::new());
     while let Some(summary) = summaries.try_next().await? {
         let file = &files[table.rows.len()];

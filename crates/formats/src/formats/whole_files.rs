@@ -5,10 +5,10 @@ use async_trait::async_trait;
 use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::FileFormat;
+use crate::schema_workers::InferenceContext;
 use crate::source::{DatasetSource, LoadUnit, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats, TablePartitions};
 use crate::types::{self, ColumnSpec};
@@ -20,7 +20,7 @@ pub(super) struct WholeFilesFormat;
 impl FileFormat for WholeFilesFormat {
     async fn open(
         &self,
-        _stores: &StoreRegistry,
+        _context: InferenceContext<'_>,
         files: Vec<PinnedFile>,
         table: &TableSpec,
         job_path: &str,

@@ -19,6 +19,7 @@ use sheaf_storage::stores::StoreRegistry;
 use super::summary::FooterStats;
 use super::{ParquetFile, read_error};
 use crate::schema_tasks::{SchemaTask, TaskRunner};
+use crate::schema_workers::InferenceContext;
 
 /// The size above which a footer is read by a worker.
 const MAX_LOCAL_FOOTER_BYTES: usize = 1 << 20;
@@ -30,15 +31,15 @@ const SAMPLE_COLUMN_CHUNKS: usize = 1_024;
 /// Returns the exact statistics of a file, and its footer. The footer may list only some row groups, so it must be used only
 /// for the schema and for estimates.
 pub(super) async fn open_for_planning(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     file: &PinnedFile,
 ) -> Result<(FooterStats, ParquetFile), DataError> {
-    let object = file.open(stores)?;
+    let object = file.open(context.stores)?;
     if !has_large_footer(&object).await? {
         let footer = ParquetFile::from_object(object).await?;
         return Ok((FooterStats::from_file(&footer), footer));
     }
-    let (stats, sample) = TaskRunner::for_large_input(stores).await.run(LargeFooterTask(file.clone())).await?;
+    let (stats, sample) = TaskRunner::for_large_input(context).await.run(LargeFooterTask(file.clone())).await?;
     let footer = ParquetMetaDataReader::new()
         .parse_and_finish(&Bytes::from(sample))
         .and_then(|footer| ArrowReaderMetadata::try_new(Arc::new(footer), ArrowReaderOptions::new()))

@@ -15,7 +15,6 @@ use parquet::file::metadata::ParquetMetaData;
 use serde::{Deserialize, Serialize};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_storage::stores::metadata_cache::ContentKey;
 
 use super::large_footer::open_for_planning;
@@ -99,14 +98,14 @@ pub struct FooterSummary {
 impl FooterSummary {
     /// Returns the summary from the cache, or reads the footers. A job plans its tables when it is submitted and again
     /// when it starts.
-    pub(crate) async fn read_cached(stores: &StoreRegistry, files: &[PinnedFile]) -> Result<Arc<Self>, DataError> {
+    pub(crate) async fn read_cached(context: InferenceContext<'_>, files: &[PinnedFile]) -> Result<Arc<Self>, DataError> {
         let key = ContentKey::from_files(files);
-        if let Some(summary) = key.and_then(|key| stores.summary_cache().get(key)?.downcast::<Self>().ok()) {
+        if let Some(summary) = key.and_then(|key| context.stores.summary_cache().get(key)?.downcast::<Self>().ok()) {
             return Ok(summary);
         }
-        let summary = Arc::new(Self::read_with(stores, files, None).await?);
+        let summary = Arc::new(Self::read_with(context, files, None).await?);
         if let Some(key) = key {
-            stores.summary_cache().insert(key, Arc::<Self>::clone(&summary), summary.estimate_bytes());
+            context.stores.summary_cache().insert(key, Arc::<Self>::clone(&summary), summary.estimate_bytes());
         }
         Ok(summary)
     }
@@ -114,26 +113,26 @@ impl FooterSummary {
     /// Reads the footers of all files, and calls `visit` with each file in order. The footer that it receives may be
     /// that of another file with the same schema, so `visit` must use only the schema.
     pub(crate) async fn read(
-        stores: &StoreRegistry,
+        context: InferenceContext<'_>,
         files: &[PinnedFile],
         mut visit: impl FnMut(&PinnedFile, &ParquetFile) -> Result<(), DataError> + Send,
     ) -> Result<Self, DataError> {
-        Self::read_with(stores, files, Some(&mut visit)).await
+        Self::read_with(context, files, Some(&mut visit)).await
     }
 
     async fn read_with(
-        stores: &StoreRegistry,
+        context: InferenceContext<'_>,
         files: &[PinnedFile],
         mut visit: Option<SchemaVisitor<'_>>,
     ) -> Result<Self, DataError> {
-        let runner = TaskRunner::for_footers(stores, files).await;
+        let runner = TaskRunner::for_footers(context, files).await;
         let mut summary = Self::default();
         if !runner.is_distributed() {
             let add = |file: &PinnedFile, stats: FooterStats, footer: &ParquetFile| -> Result<(), DataError> {
                 summary.add(stats);
                 visit.as_mut().map_or(Ok(()), |visit| visit(file, footer))
             };
-            let sample = read_sample(stores, files, add).await?;
+            let sample = read_sample(context, files, add).await?;
             return Ok(Self { sample, ..summary });
         }
         // Workers return only statistics. For the visitor, open one example file for each distinct schema.
@@ -149,7 +148,7 @@ impl FooterSummary {
                 }
                 let example = match examples.entry(report.schema_digest) {
                     Entry::Occupied(entry) => entry.into_mut(),
-                    Entry::Vacant(entry) => entry.insert(open_for_planning(stores, file).await?.1),
+                    Entry::Vacant(entry) => entry.insert(open_for_planning(context, file).await?.1),
                 };
                 visit(file, example)?;
             }
@@ -157,7 +156,7 @@ impl FooterSummary {
         // Sample evenly spaced files, from the first to the last.
         let position = |index: usize| index * (files.len() - 1) / (DISTRIBUTED_SAMPLE_FILES - 1);
         let sampled: Vec<PinnedFile> = (0..DISTRIBUTED_SAMPLE_FILES).map(|index| files[position(index)].clone()).collect();
-        summary.sample = read_sample(stores, &sampled, |_, _, _| Ok(())).await?;
+        summary.sample = read_sample(context, &sampled, |_, _, _| Ok(())).await?;
         Ok(summary)
     }
 
@@ -225,11 +224,11 @@ impl FooterSummary {
 
 /// Opens all files, calls `visit` with each in order, and returns an evenly spaced sample within the memory limit.
 async fn read_sample(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     files: &[PinnedFile],
     mut visit: impl FnMut(&PinnedFile, FooterStats, &ParquetFile) -> Result<(), DataError> + Send,
 ) -> Result<Vec<ParquetFile>, DataError> {
-    let opens = futures::stream::iter((0..files.len()).map(|index| open_for_planning(stores, &files[index])));
+    let opens = futures::stream::iter((0..files.len()).map(|index| open_for_planning(context, &files[index])));
     let mut open_files = opens.buffered(MAX_CONCURRENT_OPENS);
     let (mut sample, mut index, mut stride, mut sample_bytes) = (Vec::new(), 0_usize, 1, 0);
     while let Some((stats, file)) = open_files.try_next().await? {

@@ -15,6 +15,7 @@ use super::partitions::TablePartitions;
 use super::{OpenTable, TableFileStats};
 use crate::delta::{self, ColumnMapper};
 use crate::parquet_file::{FooterSummary, ParquetFile};
+use crate::schema_workers::InferenceContext;
 use crate::source::DatasetSource;
 use crate::types::ColumnSpec;
 
@@ -40,7 +41,7 @@ pub async fn read_log(
 /// The log has no ETags, so the files are pinned (their versions recorded) from `listing`, the listing of the
 /// directory.
 pub async fn open_delta_table(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     table_dir: &str,
     listing: &ListedObjects,
     log: delta::DeltaTableState,
@@ -51,8 +52,8 @@ pub async fn open_delta_table(
         Ok((location.clone(), relative.trim_start_matches('/').to_owned()))
     };
     let locations = log.files.iter().map(location_and_path).collect::<Result<_, DataError>>()?;
-    let mut files = pin_files(stores, locations, listing).await?;
-    let (source, footers) = read_footers(stores, &log, &mut files).await?;
+    let mut files = pin_files(context.stores, locations, listing).await?;
+    let (source, footers) = read_footers(context, &log, &mut files).await?;
     let (units, partitions) = (footers.units.clone(), partition_values(&log.partitions, &log.files));
     let mut columns: Vec<ColumnSpec> = log.columns.into_iter().map(|column| column.spec).collect();
 
@@ -82,7 +83,7 @@ pub async fn open_delta_table(
 /// Reads the footers and decides how the files are read. If any has deleted rows or mapped columns, all are read as
 /// rewritten Arrow streams.
 async fn read_footers(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     log: &delta::DeltaTableState,
     files: &mut [PinnedFile],
 ) -> Result<(DatasetSource, FooterSummary), DataError> {
@@ -91,7 +92,7 @@ async fn read_footers(
         mappings.push(mapper.map_file(footer).map_err(|reason| DataError::input(&file.location, reason))?);
         Ok(())
     };
-    let footers = FooterSummary::read(stores, files, map).await?;
+    let footers = FooterSummary::read(context, files, map).await?;
     let is_only_for_nested = mappings.iter().all(|mapping| mapping.is_identity())
         && log.files.iter().all(|file| file.deletion_vector.is_none())
         && !footers.is_retyped;
@@ -103,8 +104,8 @@ async fn read_footers(
         return Ok((DatasetSource::Parquet, footers));
     }
     for ((file, log_entry), mapping) in files.iter_mut().zip(&log.files).zip(mappings) {
-        if stores.is_narrowed() {
-            delta::check_deletion_vector(stores, &log.url, log_entry, &file.location)?;
+        if context.stores.is_narrowed() {
+            delta::check_deletion_vector(context.stores, &log.url, log_entry, &file.location)?;
         }
         file.decoding = Some(FileDecoding {
             parquet_rewrite: Some(ParquetRewrite { is_only_for_nested, ..delta::describe_file(&log.url, log_entry, mapping) }),

@@ -13,6 +13,7 @@ use super::header::{ParsedHeader, read_header};
 use super::{SEPARATE_TABLES_HINT, column_alignment, decode, dialect};
 use crate::inference_cache::{self, InferenceCache};
 use crate::schema_tasks::{SchemaTask, TaskRunner};
+use crate::schema_workers::InferenceContext;
 
 /// A cache of the decoding of each file and the options of the table, for the tables that this process opened most
 /// recently.
@@ -102,7 +103,7 @@ impl SchemaTask for SniffTask {
 
 /// Sets the decoding of each file, and returns the options completed with the detected delimiter and quote.
 pub(crate) async fn detect_csv_options(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     files: &mut [PinnedFile],
     options: &CsvOptions,
     job_path: &str,
@@ -110,7 +111,7 @@ pub(crate) async fn detect_csv_options(
     let key = inference_cache::cache_key(files, options);
     let detected = match DIALECTS.get(key.as_deref()) {
         Some(detected) => detected,
-        None => DIALECTS.put(key, sniff_files(stores, files, options, job_path).await?),
+        None => DIALECTS.put(key, sniff_files(context, files, options, job_path).await?),
     };
     for (file, decoding) in files.iter_mut().zip(&detected.0) {
         file.decoding.clone_from(decoding);
@@ -121,7 +122,7 @@ pub(crate) async fn detect_csv_options(
 /// Sniffs all files, checks that they use the same delimiter, and aligns their columns by name. Returns the decoding of
 /// each file and the completed options.
 async fn sniff_files(
-    stores: &StoreRegistry,
+    context: InferenceContext<'_>,
     files: &[PinnedFile],
     options: &CsvOptions,
     job_path: &str,
@@ -130,7 +131,7 @@ async fn sniff_files(
         .iter()
         .map(|file| SniffTask { file: file.clone(), options: options.clone(), job_path: job_path.to_owned() })
         .collect();
-    let mut dialects = TaskRunner::for_contents(stores, files).await.run_all(tasks);
+    let mut dialects = TaskRunner::for_contents(context, files).await.run_all(tasks);
     let mut resolved_options = CsvOptions { lenient: true, ..options.clone() };
     // The distinct headers, and the index of each file's header among them.
     let (mut headers, mut header_index_by_file) = (Vec::<ParsedHeader>::new(), Vec::new());

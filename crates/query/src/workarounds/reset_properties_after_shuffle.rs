@@ -187,6 +187,7 @@ mod tests {
 
     use datafusion::physical_plan::{ExecutionPlan, displayable};
     use datafusion::prelude::SessionContext;
+    use sheaf_sql::execution_context::ExecutionContext;
     use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
     use crate::config;
@@ -194,14 +195,14 @@ mod tests {
 
     /// Returns the plan as first optimized, and after the second optimization that Ballista's scheduler performs.
     async fn plans(sql: &str) -> [String; 2] {
-        let stores = StoreRegistry::new(StoreOptions::default()).unwrap();
+        let execution = ExecutionContext::new(StoreRegistry::new(StoreOptions::default()).unwrap());
         let tuning = QueryTuning {
             partitions: 2,
             task_bytes: 64 << 20,
             mode: crate::task_memory::MemoryMode::SortMergeJoins,
             replica_dir: None,
         };
-        let context = SessionContext::new_with_state(config::session_state(&stores, config::query_config(&tuning), 0));
+        let context = SessionContext::new_with_state(config::session_state(&execution, config::query_config(&tuning), 0));
         let plan = context.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
         let text = |plan: &Arc<dyn ExecutionPlan>| displayable(plan.as_ref()).indent(false).to_string();
         let first = text(&plan);

@@ -26,6 +26,7 @@ use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::sql_models::SqlModels;
 use sheaf_table_spec::{JobParam, TableSpec};
 
+use crate::execution_context::ExecutionContext;
 use crate::models::with_model_functions;
 use crate::open_table::open_pruned;
 use crate::session::create_session;
@@ -55,7 +56,7 @@ type NamedTables = Vec<(String, OpenTable)>;
 
 /// Opens tables with only the files that a query may need.
 pub fn open_for_query<'a>(
-    stores: &'a StoreRegistry,
+    execution: &'a ExecutionContext,
     tables: &'a [&'a TableSpec],
     query: &'a PruningQuery<'a>,
 ) -> BoxFuture<'a, Result<NamedTables, DataError>> {
@@ -64,14 +65,14 @@ pub fn open_for_query<'a>(
         let (mut open_tables, mut pruned_tables) = (NamedTables::new(), Vec::new());
         for table in tables {
             let pruner = FilePruner::for_table(table, query);
-            let (opened, skipped) = open_pruned(stores, table, pruner.as_ref()).await?;
+            let (opened, skipped) = open_pruned(execution.inference(), table, pruner.as_ref()).await?;
             if skipped > 0 {
                 pruned_tables.push((open_tables.len(), skipped));
             }
             open_tables.push((table.name.clone(), opened));
         }
         // If the query does not plan cleanly with the schemas of the remaining files, open the pruned tables in full.
-        let schemas_suffice = pruned_tables.is_empty() || query.plans_cleanly(stores, &open_tables).await;
+        let schemas_suffice = pruned_tables.is_empty() || query.plans_cleanly(execution, &open_tables).await;
         for (index, skipped) in pruned_tables {
             let (name, table) = &mut open_tables[index];
             if schemas_suffice {
@@ -79,7 +80,7 @@ pub fn open_for_query<'a>(
                 let warning = format!("{skipped} of {total_files} files were skipped by partition pruning");
                 table.warnings.push(format!("tables.{name}: {warning}; column types are inferred from the other files only"));
             } else {
-                *table = super::open_table(stores, tables[index]).await?;
+                *table = super::open_table(execution.inference(), tables[index]).await?;
             }
         }
         let uses_spark = query.views.iter().map(|view| view.sql.as_str()).chain([query.sql]).any(sql::spark::needs_translation);
@@ -93,13 +94,15 @@ pub fn open_for_query<'a>(
 impl PruningQuery<'_> {
     /// Returns whether the query plans over these schemas without errors or warnings. A warning, such as one about
     /// integer division, might not apply to the types of all files.
-    async fn plans_cleanly(&self, stores: &StoreRegistry, open_tables: &[(String, OpenTable)]) -> bool {
+    async fn plans_cleanly(&self, execution: &ExecutionContext, open_tables: &[(String, OpenTable)]) -> bool {
         let mut schema_only_tables = Vec::new();
         for (name, table) in open_tables {
             schema_only_tables.push(SqlTable { name: name.clone(), schema: planning_schema(&table.columns), provider: None });
         }
-        let Ok(session) = sql::with_python_functions(&create_session(stores, self.now_ns), self.functions) else { return false };
-        let Ok(session) = with_model_functions(&session, self.sql_models, stores.model_source()) else { return false };
+        let Ok(session) = sql::with_python_functions(&execution.create_session(self.now_ns), self.functions) else {
+            return false;
+        };
+        let Ok(session) = with_model_functions(&session, self.sql_models, &execution.models) else { return false };
         let planned =
             sql::plan_ad_hoc_query(&session, &schema_only_tables, self.views, self.sql, self.params, self.now_ns, "").await;
         planned.is_ok_and(|query| {

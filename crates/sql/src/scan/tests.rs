@@ -14,6 +14,7 @@ use datafusion::prelude::SessionContext;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use sheaf_errors::JobError;
+use sheaf_formats::schema_workers::InferenceContext;
 use sheaf_storage::stores::StoreOptions;
 use sheaf_table_spec::{TableFormat, TableSpec};
 
@@ -48,7 +49,7 @@ impl ScanFixture {
     }
 
     async fn session_with_table(&self, table: &TableSpec, partitions: usize) -> SessionContext {
-        let open = open_table::open_table(&self.stores, table).await.unwrap();
+        let open = open_table::open_table(InferenceContext::local(&self.stores), table).await.unwrap();
         let session = self.session(partitions);
         session.register_table("t", table_provider(&self.stores, "t", &open).unwrap()).unwrap();
         session
@@ -256,7 +257,7 @@ async fn declared_types_that_do_not_fit_are_errors() {
         schema: [("n".to_owned(), kind.to_owned())].into(),
         ..world.table("a.txt")
     };
-    let error = open_table::open_table(&world.stores, &declared("date")).await.unwrap_err().to_string();
+    let error = open_table::open_table(InferenceContext::local(&world.stores), &declared("date")).await.unwrap_err().to_string();
     assert!(error.contains("a.txt: record 1, column `n`: cannot parse `1` as date"), "{error}");
     let session = world.session_with_table(&declared("int8"), 2).await;
     let error = run_sql(&session, "SELECT sum(n) FROM t").await.unwrap_err().to_string();
@@ -352,7 +353,8 @@ async fn hudi_and_iceberg_are_rejected_and_ignored_files_are_reported() {
     for (log, kind) in [(".hoodie/hoodie.properties", "Hudi"), ("metadata/v1.metadata.json", "Iceberg")] {
         put(&format!("{kind}/a.csv"), "x\n1\n");
         put(&format!("{kind}/{log}"), "{}");
-        let error = open_table::open_table(&world.stores, &world.table(kind)).await.unwrap_err().to_string();
+        let error =
+            open_table::open_table(InferenceContext::local(&world.stores), &world.table(kind)).await.unwrap_err().to_string();
         assert!(error.contains(&format!("is an Apache {kind} table")), "{error}");
     }
     put("t/a.csv", "x\n1\n");
@@ -360,7 +362,7 @@ async fn hudi_and_iceberg_are_rejected_and_ignored_files_are_reported() {
     put("t/b.json", "{}");
     put("t/_SUCCESS", "");
     put("t/part-1.csv", "");
-    let open = open_table::open_table(&world.stores, &world.table("t")).await.unwrap();
+    let open = open_table::open_table(InferenceContext::local(&world.stores), &world.table("t")).await.unwrap();
     assert_eq!(open.files.len(), 1);
     assert!(open.warnings.len() == 1 && open.warnings[0].contains("README.txt, b.json"), "{:?}", open.warnings);
 }

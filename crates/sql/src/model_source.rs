@@ -4,10 +4,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use sheaf_storage::error::DataError;
 use sheaf_table_spec::sql_models::SqlModel;
-
-use super::StoreRegistry;
-use crate::error::DataError;
 
 /// A model that scores batches.
 pub trait BatchScorer: Send + Sync {
@@ -28,17 +26,4 @@ pub struct ModelSource {
     pub store: String,
     /// The loader.
     pub loader: Option<Arc<dyn ModelLoader>>,
-}
-
-impl StoreRegistry {
-    /// Returns the origin of the models that queries call.
-    pub fn model_source(&self) -> &ModelSource {
-        &self.model_source
-    }
-
-    /// Returns a handle to the same stores whose queries call the models of `source`.
-    #[must_use]
-    pub fn with_model_source(&self, source: ModelSource) -> Self {
-        Self { model_source: Arc::new(source), ..self.clone() }
-    }
 }

@@ -1,0 +1,45 @@
+//! The execution context: the stores and the services with which a process plans and runs a job's SQL.
+
+use std::sync::Arc;
+
+use datafusion::prelude::SessionContext;
+use sheaf_formats::schema_workers::{InferenceContext, SchemaWorkers};
+use sheaf_model_spec::user_code::UserCodeRunner;
+use sheaf_storage::stores::StoreRegistry;
+
+use crate::model_source::ModelSource;
+use crate::session::create_session;
+
+/// Everything outside a query that planning or running it may use. It is cheap to clone.
+#[derive(Debug, Clone)]
+pub struct ExecutionContext {
+    /// The locations that may be read and written.
+    pub stores: StoreRegistry,
+    /// The workers that read large inputs for schema inference. Only a coordinator has them.
+    pub schema_workers: Option<Arc<dyn SchemaWorkers>>,
+    /// The runner of the Python code in queries, feature steps and models.
+    pub user_code: UserCodeRunner,
+    /// The origin of the models that queries call.
+    pub models: ModelSource,
+}
+
+impl ExecutionContext {
+    /// Returns a context without services. It infers schemas in this process, and runs neither Python nor models.
+    pub fn new(stores: StoreRegistry) -> Self {
+        Self { stores, schema_workers: None, user_code: UserCodeRunner::default(), models: ModelSource::default() }
+    }
+
+    /// Returns the part of the context that opening a table needs.
+    pub fn inference(&self) -> InferenceContext<'_> {
+        InferenceContext { stores: &self.stores, workers: self.schema_workers.as_ref() }
+    }
+
+    /// Like [`create_session`], but the session can call Python and models.
+    pub fn create_session(&self, now_ns: i64) -> SessionContext {
+        let session = create_session(&self.stores, now_ns);
+        let config = session.copied_config();
+        let config = config.with_extension(Arc::new(self.user_code.clone())).with_extension(Arc::new(self.models.clone()));
+        *session.state_ref().write().config_mut() = config;
+        session
+    }
+}
