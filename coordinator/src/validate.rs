@@ -27,7 +27,7 @@ use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::{EvaluateSpec, Job, MetricThreshold, SplitSpec, TrainSpec};
 use sheaf_learn::{metrics, registry};
 use sheaf_learn_core::shard::DataSplit;
-use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::task::{PredictionTask, TaskOption};
 use sheaf_registry::models::{ModelId, ModelRegistry};
 use sheaf_requests::job_request::{ExistingModelJob, JobRequest, PredictRequest};
 use sheaf_score::drift_monitor::DriftMonitor;
@@ -275,9 +275,7 @@ fn check_features(job: &Job, fitter: &PipelineFitter) -> Option<JobError> {
 fn reject_sparse_contributions(job: &Job, fitter: &PipelineFitter) -> Option<JobError> {
     job.predict.as_ref()?.details.explain?;
     let learner = job.train.as_ref()?.algorithm.as_str();
-    // Tree learners are those that can output leaf indices.
-    let is_tree_learner =
-        registry::ALGORITHMS.iter().any(|entry| entry.name == learner && entry.extra_outputs.contains(&"leaves"));
+    let is_tree_learner = registry::learner(learner).is_ok_and(|entry| entry.is_tree_learner);
     (is_tree_learner && fitter.unfitted_schema().is_sparse()).then(|| {
         JobError::at("predict.explain", "contributions are not available for trees over sparse features")
             .hint("remove `explain`, and use the model's importances instead")
@@ -287,9 +285,8 @@ fn reject_sparse_contributions(job: &Job, fitter: &PipelineFitter) -> Option<Job
 /// Returns an error if the model cannot be exported in the requested format.
 fn check_export(job: &Job, fitter: &PipelineFitter) -> Option<JobError> {
     job.publish.as_ref().filter(|publish| !publish.export.is_empty())?;
-    if job.train.as_ref().is_some_and(|train| task_of(train) == PredictionTask::Cluster) {
-        let error = JobError::at("publish.export", "clustering models cannot be exported to ONNX");
-        return Some(error.hint("remove `export`, and use `sheaf predict` to assign rows to clusters"));
+    if let Some(error) = task_of(job.train.as_ref()?).find_unsupported(TaskOption::Export) {
+        return Some(JobError::at("publish.export", error.message).hint(error.hint));
     }
     if let Some(learner) = registry::learner(&job.train.as_ref()?.algorithm).ok().filter(|learner| !learner.exports_to_onnx) {
         let error = JobError::at("publish.export", format!("`{}` models cannot be exported to ONNX", learner.name));

@@ -585,7 +585,7 @@ fn difference_json(
     });
     json!({
         "model": reference, "rows": rows, "mean": if rows > 0 { sum / rows as f64 } else { 0.0 }, "largest": max_distance,
-        "other_class": matches!(task, PredictionTask::Binary | PredictionTask::Multiclass).then_some(class_changes),
+        "other_class": task.predicts_class().then_some(class_changes),
         "tests": significance_tests(task, first, other, row_matches),
         "furthest": top_rows.collect::<Vec<_>>(),
     })

@@ -8,7 +8,7 @@ use sheaf_errors::suggest::suggest_name;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::Job;
 use sheaf_learn::metrics::MetricDefinition;
-use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::task::{PredictionTask, TaskOption};
 
 use super::{ValidationSources, baseline, threshold_path, unknown_metric};
 
@@ -26,7 +26,7 @@ pub async fn check(
         ("fairness", evaluate.fairness.is_some()),
     ];
     let mut errors: Vec<JobError> = CustomMetricPlan::plan(job, &dataset_plan.schema, task).err().into_iter().collect();
-    for (key, _) in binary_only.into_iter().filter(|(_, is_set)| *is_set && task != PredictionTask::Binary) {
+    for (key, _) in binary_only.into_iter().filter(|(_, is_set)| *is_set && !task.info().has_decision_threshold) {
         let error = JobError::at(
             format!("evaluate.{key}"),
             format!("`{key}` requires binary classification, but the task is {}", task.name()),
@@ -36,20 +36,13 @@ pub async fn check(
     if job.columns.user.is_some() && evaluate.explain.is_some() {
         errors.push(JobError::at("evaluate.explain", "a recommender has no features to explain").hint("remove `explain`"));
     }
-    if task == PredictionTask::Recommendation && !evaluate.custom_metrics.is_empty() {
-        let error = JobError::at("evaluate.metrics", "custom metrics are computed over rows, not over recommendations");
-        errors.push(error.hint("remove them, or use `task: regression`"));
-    }
-    if task == PredictionTask::Topics && evaluate.explain.is_some() {
-        errors.push(
-            JobError::at("evaluate.explain", "`explain` is not supported for topic models")
-                .hint("see the topics with `sheaf models table`"),
-        );
-    }
-    if task == PredictionTask::Cluster && evaluate.explain.is_some() {
-        let message = "`explain` is not supported for clustering, because a row with a permuted feature just joins another cluster \
-             and scores as well as before";
-        errors.push(JobError::at("evaluate.explain", message).hint("compare the cluster centers with `sheaf models show`"));
+    let options = [
+        ("evaluate.metrics", TaskOption::CustomMetrics, !evaluate.custom_metrics.is_empty()),
+        ("evaluate.explain", TaskOption::Explain, evaluate.explain.is_some()),
+    ];
+    for (path, option, is_set) in options {
+        let unsupported = task.find_unsupported(option).filter(|_| is_set);
+        errors.extend(unsupported.map(|error| JobError::at(path, error.message).hint(error.hint)));
     }
     if let Some(name) = evaluate
         .explain

@@ -10,7 +10,7 @@ use sheaf_dataset::plan::DatasetPlan;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::{Job, MonitorThreshold};
 use sheaf_learn::metrics::MetricDefinition;
-use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::task::{OutputKind, PredictionTask};
 use sheaf_registry::models::ModelRegistry;
 use sheaf_requests::job_request::ExistingModelJob;
 use sheaf_score::drift_monitor::{DriftMonitor, is_monitored_type};
@@ -38,15 +38,15 @@ pub(super) fn check(job: &Job, task: PredictionTask, dataset_plan: &DatasetPlan)
             threshold_columns.iter().filter_map(|column| check_slice_column(format!("monitor.{key}"), column, dataset_plan)),
         );
     }
-    let outputs: &[&str] = match task {
-        PredictionTask::Binary => &["prediction", "probability"],
-        PredictionTask::Multiclass => &["prediction", "probability_CLASS"],
-        PredictionTask::Cluster => &["cluster", "distance"],
-        PredictionTask::Patterns => &["score"],
-        _ => &["prediction"],
+    // Drift is not measured for predicted text.
+    let columns = || task.info().outputs.iter().filter(|column| column.kind != OutputKind::Text);
+    let outputs: Vec<&str> = columns().map(|column| column.name).collect();
+    let is_output = |name: &str| {
+        columns().any(|column| match column.kind {
+            OutputKind::ClassProbabilities => name.starts_with(column.name.trim_end_matches("CLASS")),
+            _ => name == column.name,
+        })
     };
-    let is_output =
-        |name: &str| outputs.contains(&name) || (task == PredictionTask::Multiclass && name.starts_with("probability_"));
     for name in threshold_columns(&monitor.prediction).iter().filter(|name| !is_output(name)) {
         errors.push(
             JobError::at("monitor.prediction", format!("the model has no output column `{name}`"))
@@ -57,7 +57,7 @@ pub(super) fn check(job: &Job, task: PredictionTask, dataset_plan: &DatasetPlan)
         job.evaluate.is_built_in(&threshold.metric) && MetricDefinition::parse(task, &threshold.metric).is_err()
     });
     errors.extend(unknown_metrics.map(|threshold| unknown_metric("monitor.quality".to_owned(), &threshold.metric, task)));
-    if task != PredictionTask::Binary && !monitor.fairness.is_empty() {
+    if !task.info().has_decision_threshold && !monitor.fairness.is_empty() {
         let error = JobError::at(
             "monitor.fairness",
             format!("`fairness` requires binary classification, but the task is {}", task.name()),

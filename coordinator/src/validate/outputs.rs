@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_dataflow::encoding::list_prediction_fields;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::{Job, PredictSection, PredictionDetails};
-use sheaf_model_spec::task::PredictionTask;
 use sheaf_output::OutputTarget;
 use sheaf_requests::job_request::{ExistingModelJob, output_owner, predict_request_for_section};
 
@@ -83,21 +83,11 @@ fn columns_before_training(job: &Job, section: &PredictSection, input_schema: &S
         let names = job.columns.recommender_column(query.input_side()).into_iter().chain(&section.keep);
         return (Arc::new(Schema::new(select_fields(input_schema, names))), false);
     }
-    // The type of a predicted class is not known until the target is fitted, so `Null` is a placeholder.
-    let (outputs, is_complete) = match job.train.as_ref().filter(|train| !train.is_auto()).map(task_of) {
-        Some(PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Recommendation) => {
-            (vec![("prediction", DataType::Float64)], true)
-        }
-        Some(PredictionTask::Binary) => (vec![("prediction", DataType::Null), ("probability", DataType::Float64)], true),
-        Some(PredictionTask::Multiclass) => (vec![("prediction", DataType::Null)], false),
-        Some(PredictionTask::Topics | PredictionTask::GraphCluster) => (vec![("prediction", DataType::Int32)], false),
-        Some(PredictionTask::Patterns) => (vec![("prediction", DataType::Utf8), ("score", DataType::Float64)], true),
-        Some(PredictionTask::Anomaly | PredictionTask::Survival) => (vec![("prediction", DataType::Float64)], false),
-        Some(PredictionTask::Cluster) => (vec![("cluster", DataType::Int32), ("distance", DataType::Float64)], false),
-        None => (Vec::new(), false),
-    };
+    let task = job.train.as_ref().filter(|train| !train.is_auto()).map(task_of);
     let mut fields = select_fields(input_schema, job.columns.key.iter().chain(&section.keep));
-    fields.extend(outputs.into_iter().map(|(name, data_type)| Field::new(name, data_type, true)));
+    // The classes and their type are not known until the target is fitted, so `Null` is a placeholder.
+    fields.extend(task.into_iter().flat_map(|task| list_prediction_fields(task, &DataType::Null, &[])));
+    let is_complete = task.is_some_and(|task| !task.info().has_model_outputs);
     (Arc::new(Schema::new(fields)), is_complete && section.details == PredictionDetails::default())
 }
 

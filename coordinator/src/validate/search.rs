@@ -28,7 +28,7 @@ pub(super) async fn expand_before_profiling(
 /// Returns an error if the job needs something that an ensemble cannot provide.
 fn check_stacking(job: &Job) -> Option<JobError> {
     let task = super::task_of(job.train.as_ref().filter(|_| job.stacks())?);
-    if !task.is_stackable() || job.columns.learner_keys().next().is_some() {
+    if !task.info().is_stackable || job.columns.learner_keys().next().is_some() {
         return Some(
             JobError::at("tune.stack", "stacking needs regression or classification over features").hint("remove `stack`"),
         );

@@ -23,6 +23,7 @@ use sheaf_learn_core::shard::{EncodedFeature, EncodedSchema, FeatureKind};
 use sheaf_numeric::target_transform::TargetTransform;
 use sheaf_table_spec::JobParam;
 
+pub use self::predictor::list_prediction_fields;
 use crate::features::lineage::{FeatureLineage, FoldedOps};
 use crate::features::run::{self, TypedOp};
 use crate::features::{FeatureType, FitError, FittedStep};

@@ -192,7 +192,7 @@ pub(crate) fn is_multiclass(train: &TrainSpec) -> bool {
 
 /// Returns whether `train` is binary or multiclass classification.
 pub(crate) fn is_classifier(train: &TrainSpec) -> bool {
-    matches!(task(train), Some(PredictionTask::Binary | PredictionTask::Multiclass))
+    task(train).is_some_and(PredictionTask::predicts_class)
 }
 
 /// Returns whether the target holds class labels, or `None` if no target is used for training or evaluation.

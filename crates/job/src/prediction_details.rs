@@ -123,8 +123,7 @@ pub fn requires_tree_model(key: &str, model_kind: &str) -> PredictionDetailError
         ),
         _ => ("", "remove it"),
     };
-    let mut tree_learners: Vec<_> =
-        sheaf_learn::registry::learners().filter(|l| l.extra_outputs.contains(&"leaves")).map(|l| l.name).collect();
+    let mut tree_learners: Vec<_> = sheaf_learn::registry::learners().filter(|l| l.is_tree_learner).map(|l| l.name).collect();
     tree_learners.sort_unstable();
     let message =
         format!("`{key}` is supported only for tree models ({}){other_models}, not for {model_kind}", tree_learners.join(", "));

@@ -48,7 +48,7 @@ impl PythonPins {
 impl TrainSpec {
     /// Returns whether the learner itself runs Python.
     pub fn uses_python(&self) -> bool {
-        registry::learner(&self.algorithm).is_ok_and(|learner| learner.uses_python())
+        registry::learner(&self.algorithm).is_ok_and(|learner| learner.runs_user_code)
     }
 
     /// Returns the parameters without those that pinning has added.

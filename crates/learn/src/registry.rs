@@ -229,10 +229,24 @@ mod tests {
             defaults.retain(|name, _| !["drop_rate", "max_drop", "skip_drop", "variance_power"].contains(&name.as_str()));
             defaults.extend((entry.tasks.len() > 1).then(|| ("task".to_owned(), json!(entry.tasks[0].name()))));
             defaults.extend(entry.params.iter().any(|param| param.name == "k").then(|| ("k".to_owned(), json!(5))));
-            defaults.extend(entry.uses_python().then(|| ("module".to_owned(), json!("net:Net"))));
+            defaults.extend(entry.runs_user_code.then(|| ("module".to_owned(), json!("net:Net"))));
             defaults.remove("class_weight");
             assert_eq!(check_params(entry.name, &defaults), Ok(()), "{}", entry.name);
         }
+    }
+
+    /// A learner that leaves out a capability gets the default, which its parameters would contradict.
+    #[test]
+    fn capabilities_agree_with_parameters_and_outputs() {
+        for entry in learners() {
+            let has = |name: &str| entry.params.iter().any(|param| param.name == name);
+            assert_eq!(entry.budget, ["trees", "epochs"].into_iter().find(|name| has(name)), "{}", entry.name);
+            assert_eq!(entry.supports_early_stopping, has("early_stopping"), "{}", entry.name);
+            assert_eq!(entry.is_tree_learner, entry.extra_outputs.contains(&"leaves"), "{}", entry.name);
+            assert!(entry.runs_user_code || !has("module"), "{}", entry.name);
+        }
+        let with_code: Vec<&str> = learners().filter(|entry| entry.runs_user_code).map(|entry| entry.name).collect();
+        assert_eq!(with_code, ["keras", "torch"]);
     }
 
     #[test]

@@ -57,6 +57,14 @@ pub struct RegistryEntry {
     pub exports_to_onnx: bool,
     /// Whether it trains on mini-batches, so that tables with several shards should be written in shuffled order.
     pub needs_shuffled_rows: bool,
+    /// Whether it trains the user's own Python module. A job with such a learner needs the permission to run code.
+    pub runs_user_code: bool,
+    /// Whether its models are decision trees that predict a target.
+    pub is_tree_learner: bool,
+    /// The name of the parameter that sets the training budget, such as `trees` or `epochs`.
+    pub budget: Option<&'static str>,
+    /// Whether early stopping can end training before the budget is used up.
+    pub supports_early_stopping: bool,
     /// The additional outputs that `predict` can request from its models, such as `explain` or `recommend`.
     pub extra_outputs: &'static [&'static str],
     /// Builds the program.
@@ -138,6 +146,10 @@ impl RegistryEntry {
         accepts_offset: false,
         exports_to_onnx: false,
         needs_shuffled_rows: false,
+        runs_user_code: false,
+        is_tree_learner: false,
+        budget: None,
+        supports_early_stopping: false,
         extra_outputs: &[],
         build: |spec, _| Err(LearnError::param("algorithm", format!("`{}` cannot be trained by itself", spec.name))),
         check: |_| Ok(()),
@@ -145,12 +157,7 @@ impl RegistryEntry {
 
     /// Returns the roles of the columns that the learner reads as keys, instead of features.
     pub fn key_roles(&self) -> &'static [&'static str] {
-        match self.tasks {
-            _ if self.is_recommender() => &["user", "item"],
-            [PredictionTask::Patterns] => &["items"],
-            [PredictionTask::GraphCluster] => &["source", "destination"],
-            _ => &[],
-        }
+        self.tasks.iter().map(|task| task.info().key_roles).find(|roles| !roles.is_empty()).unwrap_or_default()
     }
 
     /// Looks up a parameter name, including aliases and other libraries' names.
@@ -170,22 +177,17 @@ impl RegistryEntry {
 
     /// Returns the parameter that early stopping reduces (`trees` or `epochs`), if the learner supports early stopping.
     pub fn early_stopping_parameter(&self) -> Option<&'static ParameterSpec> {
-        self.budget_parameter().filter(|_| self.params.iter().any(|param| param.name == "early_stopping"))
+        self.budget_parameter().filter(|_| self.supports_early_stopping)
     }
 
     /// Returns the parameter that sets the training budget (`trees` or `epochs`), if there is one.
     pub fn budget_parameter(&self) -> Option<&'static ParameterSpec> {
-        self.params.iter().find(|param| ["trees", "epochs"].contains(&param.name))
+        self.params.iter().find(|param| Some(param.name) == self.budget)
     }
 
     /// Returns whether the learner reads a user and an item column instead of features.
     pub fn is_recommender(&self) -> bool {
         self.tasks.contains(&PredictionTask::Recommendation)
-    }
-
-    /// Returns whether the learner trains the user's own Python module.
-    pub fn uses_python(&self) -> bool {
-        self.params.iter().any(|param| param.name == "module")
     }
 
     /// Returns whether the learner is supervised. An unsupervised learner may still be evaluated against a target.

@@ -160,7 +160,7 @@ impl DriftMonitor {
         for (value, slice) in slices {
             let (rows, metrics) = (slice.rows as f64, observation.figures.entry(format!("{column}={value}")).or_default());
             metrics.insert("share".into(), rows / observation.rows as f64);
-            metrics.extend(self.task.has_single_score().then(|| ("mean_score".into(), slice.sum / rows)));
+            metrics.extend(self.task.info().score_column.map(|_| ("mean_score".into(), slice.sum / rows)));
             // Only groups with at least `min_rows` rows are compared for fairness.
             if self.task == PredictionTask::Binary {
                 let (name, rate) = ("selection_rate".to_owned(), slice.predicted_positive as f64 / rows);

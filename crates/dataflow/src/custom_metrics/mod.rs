@@ -11,7 +11,7 @@ use sheaf_errors::JobError;
 use sheaf_job::Job;
 use sheaf_learn::metrics::formula::{CustomMetrics, MetricFormula};
 use sheaf_learn::model::Model;
-use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::task::{OutputColumn, OutputKind, PredictionTask};
 use sheaf_table_spec::SqlDialect;
 
 use crate::encoding::metric_term::{MetricTerm, TermInput};
@@ -105,18 +105,15 @@ impl CustomMetricPlan {
 fn visible_columns(job: &Job, prepared: &Schema, task: PredictionTask) -> Vec<(String, FeatureType, TermInput)> {
     let columns = roles::to_feature_schema(prepared).inputs();
     let target = columns.iter().find(|(name, _)| Some(name) == job.columns.target.as_ref());
-    let mut builtin = match task {
-        PredictionTask::Binary => {
-            vec![("prediction", FeatureType::Bool, TermInput::Decision), ("probability", FeatureType::Float64, TermInput::Score)]
-        }
-        PredictionTask::Multiclass => vec![("prediction", target.map_or(FeatureType::Text, |(_, ty)| *ty), TermInput::Score)],
-        PredictionTask::Cluster => {
-            vec![("cluster", FeatureType::Int(32), TermInput::Score), ("distance", FeatureType::Float64, TermInput::Score)]
-        }
-        _ => {
-            vec![("prediction", FeatureType::Float64, TermInput::Score)]
-        }
+    let to_visible_column = |column: &OutputColumn| match column.kind {
+        OutputKind::Class if task.info().has_decision_threshold => Some((column.name, FeatureType::Bool, TermInput::Decision)),
+        OutputKind::Class => Some((column.name, target.map_or(FeatureType::Text, |(_, ty)| *ty), TermInput::Score)),
+        OutputKind::ClassProbabilities => None,
+        // A metric reads any other column that is named `prediction` as a float.
+        OutputKind::Index if column.name != "prediction" => Some((column.name, FeatureType::Int(32), TermInput::Score)),
+        OutputKind::Number | OutputKind::Index | OutputKind::Text => Some((column.name, FeatureType::Float64, TermInput::Score)),
     };
+    let mut builtin: Vec<_> = task.info().outputs.iter().filter_map(to_visible_column).collect();
     builtin.extend(target.map(|(name, ty)| match task {
         PredictionTask::Binary | PredictionTask::Anomaly => ("target", FeatureType::Bool, TermInput::Class),
         _ => ("target", *ty, TermInput::Column(name.clone())),

@@ -15,7 +15,7 @@ use sheaf_errors::LearnError;
 use sheaf_learn::model::{Model, most_probable_class};
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
-use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::task::{OutputColumn, OutputKind, PredictionTask};
 
 use super::{CompiledEncoding, EncodingSpec};
 use crate::features::canonical_string::parse_scalar;
@@ -23,6 +23,24 @@ use crate::features::{FeatureType, FitError};
 use crate::fitted_pipeline::FeaturePipeline;
 use crate::prepared::PreparedShard;
 use crate::target::{TargetKind, TargetSpec};
+
+/// Returns the prediction columns that every model of a task writes. `class_type` is the type of a predicted class, and
+/// `classes` names the classes that get a probability column of their own.
+pub fn list_prediction_fields(task: PredictionTask, class_type: &DataType, classes: &[String]) -> Vec<Field> {
+    let mut fields = Vec::new();
+    for OutputColumn { name, kind } in task.info().outputs {
+        match kind {
+            OutputKind::Number => fields.push(Field::new(*name, DataType::Float64, true)),
+            OutputKind::Class => fields.push(Field::new(*name, class_type.clone(), true)),
+            OutputKind::Index => fields.push(Field::new(*name, DataType::Int32, true)),
+            OutputKind::Text => fields.push(Field::new(*name, DataType::Utf8, true)),
+            OutputKind::ClassProbabilities => {
+                fields.extend(classes.iter().map(|class| Field::new(name.replace("CLASS", class), DataType::Float64, true)));
+            }
+        }
+    }
+    fields
+}
 
 /// A model with its compiled feature pipeline, which can be shared between threads.
 pub(crate) struct ModelPredictor {
@@ -47,26 +65,16 @@ impl ModelPredictor {
         // An encoding for scoring has no target, so take the classes from the pipeline.
         let features = EncodedSchema { classes: pipeline.schema.classes.clone(), ..encoding.schema().clone() };
         model.check(&features).map_err(to_mismatch_error)?;
-        let mut fields = Vec::new();
-        let float_field = |name: &str| Field::new(name, DataType::Float64, true);
-        let classes = match model.task() {
-            PredictionTask::Binary | PredictionTask::Multiclass => Some(ClassLabels::from_target(pipeline.target.as_ref())?),
-            _ => None,
+        let classes = model.task().predicts_class().then(|| ClassLabels::from_target(pipeline.target.as_ref())).transpose()?;
+        let mut fields = match &classes {
+            Some(classes) => list_prediction_fields(
+                model.task(),
+                classes.values.data_type(),
+                classes.multiclass_names.as_deref().unwrap_or_default(),
+            ),
+            None => list_prediction_fields(model.task(), &DataType::Null, &[]),
         };
-        match &classes {
-            Some(classes) => {
-                fields.push(Field::new("prediction", classes.values.data_type().clone(), true));
-                fields.extend(classes.probability_columns().iter().map(|name| float_field(name)));
-            }
-            None if model.task() == PredictionTask::Cluster => {
-                fields.extend([Field::new("cluster", DataType::Int32, true), float_field("distance")]);
-            }
-            None if model.task() == PredictionTask::Patterns => {
-                fields.extend([Field::new("prediction", DataType::Utf8, true), float_field("score")])
-            }
-            None if model.task().predicts_index() => fields.push(Field::new("prediction", DataType::Int32, true)),
-            None => fields.push(float_field("prediction")),
-        }
+        let float_field = |name: &str| Field::new(name, DataType::Float64, true);
         fields.extend(model.kind().extra_columns().iter().map(|name| float_field(name)));
         let is_anomaly_detector = model.kind().anomaly_threshold().is_some();
         fields.extend(is_anomaly_detector.then(|| Field::new("anomaly", DataType::Boolean, true)));
@@ -159,14 +167,6 @@ impl ClassLabels {
         let values: Vec<&dyn Array> = values.iter().map(AsRef::as_ref).collect();
         let values = arrow::compute::concat(&values).map_err(class_output_error)?;
         Ok(ClassLabels { values, multiclass_names: matches!(target.kind, TargetKind::Multiclass { .. }).then_some(names) })
-    }
-
-    /// Returns the names of the probability columns.
-    fn probability_columns(&self) -> Vec<String> {
-        match &self.multiclass_names {
-            None => vec!["probability".into()],
-            Some(names) => names.iter().map(|name| format!("probability_{name}")).collect(),
-        }
     }
 
     /// Returns the predicted class of every row. A binary model predicts the positive class if the score is at least

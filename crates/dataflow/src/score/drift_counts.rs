@@ -4,7 +4,6 @@
 //! Predictions are also aggregated by *slice*, that is, by each distinct value of the configured slice columns.
 
 use arrow::array::{ArrayRef, RecordBatch};
-use sheaf_model_spec::task::PredictionTask;
 use sheaf_statistics::drift::{CellCounts, DriftCounts, HistogramGrid, SlicePredictions};
 use sheaf_statistics::profile::abbreviate;
 
@@ -43,10 +42,9 @@ impl CompiledScorer {
         }
         let model = predictor.model();
         // Aggregate the predictions by slice. Multiclass and clustering models have no single score, so they use zeros.
-        let scores = match model.task() {
-            task if !task.has_single_score() => vec![0.0; scored.num_rows()],
-            task => monitored_column(scored, if task == PredictionTask::Binary { "probability" } else { "prediction" })
-                .map(|(array, ty)| to_f64(array, ty))?,
+        let scores = match model.task().info().score_column {
+            Some(name) => monitored_column(scored, name).map(|(array, ty)| to_f64(array, ty))?,
+            None => vec![0.0; scored.num_rows()],
         };
         for name in &drift.slices {
             let (codes, values) = monitored_column(prepared, name).and_then(|(array, ty)| distinct_strings(array, ty))?;

@@ -12,7 +12,7 @@ use sheaf_learn::explain::linear;
 use sheaf_learn::model::Model;
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
-use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::task::TaskOption;
 use sheaf_numeric::target_transform::TargetTransform;
 use sheaf_trees::model::TreeModel;
 use sheaf_trees::shap::contributions;
@@ -52,8 +52,8 @@ impl DetailColumns {
         if details.requested_keys().is_empty() && !details.margins {
             return Ok(None);
         }
-        if details.margins && model.task() == PredictionTask::Cluster {
-            return Err(FitError::Data("a clustering model has no margins; remove `--margins` and use `distance`".into()));
+        if let Some(error) = model.task().find_unsupported(TaskOption::Margins).filter(|_| details.margins) {
+            return Err(FitError::Data(format!("{}; {}", error.message, error.hint)));
         }
         let unsupported = |message: String, hint: String| FitError::Data(format!("{message}; {hint}"));
         // Apart from margins, optional outputs need a tree model. The exception is `explain`, which linear models

@@ -73,7 +73,7 @@ impl ModelOptions {
         let family = classifier.or(regressor).unwrap_or(&model_type);
         let unsupported = || option_error(format!("the model type `{model_type}` is not supported"), hint);
         let learner = match registry::lookup_learner(if family == "boosted_tree" { "boosted_trees" } else { family }) {
-            LearnerLookup::Learner(learner) | LearnerLookup::Alias(learner) if !learner.uses_python() => learner,
+            LearnerLookup::Learner(learner) | LearnerLookup::Alias(learner) if !learner.runs_user_code => learner,
             _ => return Err(unsupported()),
         };
         let [can_classify, can_regress] =

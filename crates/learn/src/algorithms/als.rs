@@ -17,27 +17,23 @@ use sheaf_trees::params::seed;
 use crate::recommender::als::{AlternatingLeastSquares, MAX_BLOCKS};
 use crate::recommender::model::{FactorModel, MAX_RANK};
 use crate::recommender::normal_equations::AlsObjective;
-use crate::registry_entry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::RegistryEntry;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "als",
     summary: "recommender: matrix factorization by alternating least squares, over `columns.user` and `columns.item`",
-    kind: ProgramKind::Learner,
     aliases: &["alternating_least_squares", "matrix_factorization"],
     external_estimators: &[],
     params: PARAMS,
     external_param_hints: EXTERNAL_PARAM_HINTS,
     tasks: &[Regression, Recommendation],
     task: |params| from_params(params, SimdLevel::detect()).ok().map(|learner| learner.template.task),
-    accepts_categories: false,
-    accepts_missing: false,
-    accepts_offset: false,
-    exports_to_onnx: false,
-    needs_shuffled_rows: false,
     extra_outputs: &["recommend", "similar", "factors"],
     build,
     check: |params| from_params(params, SimdLevel::detect()).map(drop),
+    budget: Some("epochs"),
+    ..RegistryEntry::LEARNER
 };
 
 #[rustfmt::skip]

@@ -11,6 +11,7 @@ use crate::registry_entry::RegistryEntry;
 pub const ENTRY: RegistryEntry = RegistryEntry {
     // The optional outputs of `predict` that the model supports.
     extra_outputs: &["explain", "leaves", "staged"],
+    budget: None,
     ..forest_entry(ForestEntry {
         name: "decision_tree",
         summary: "a single decision tree for classification or regression",

@@ -43,6 +43,7 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     task: |params| ParameterReader::new(params, PARAMS).ok()?.task(TASKS).ok(),
     build,
     check: |params| check_by_building(build, params),
+    budget: Some("epochs"),
     ..RegistryEntry::LEARNER
 };
 

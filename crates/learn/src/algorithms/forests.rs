@@ -31,7 +31,7 @@ use super::gradient_boosting::{
     check_sparse_features,
 };
 use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
-use crate::registry_entry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::RegistryEntry;
 
 /// The variant of the forest learner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,7 +105,6 @@ pub(super) const fn forest_entry(entry: ForestEntry) -> RegistryEntry {
     RegistryEntry {
         name,
         summary,
-        kind: ProgramKind::Learner,
         aliases,
         external_estimators,
         params,
@@ -116,10 +115,12 @@ pub(super) const fn forest_entry(entry: ForestEntry) -> RegistryEntry {
         accepts_missing: true,
         accepts_offset: true,
         exports_to_onnx: true,
-        needs_shuffled_rows: false,
+        is_tree_learner: true,
+        budget: Some("trees"),
         extra_outputs: &["explain", "leaves"],
         build,
         check,
+        ..RegistryEntry::LEARNER
     }
 }
 

@@ -20,13 +20,12 @@ use super::glm::family_learner::FamilyLearner;
 use super::glm::{GlmLearner, GlmSolver, summary};
 use super::linear_regression::rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, SUMMARY, TOLERANCE};
 use super::linear_regression::{is_too_wide, parse_stopping_criteria, too_wide_error};
-use crate::registry_entry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::RegistryEntry;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "generalized_linear_model",
     summary: "regression for counts, rates, amounts and proportions (GLM), with standard errors or an elastic net",
-    kind: ProgramKind::Learner,
     aliases: &["glm", "GeneralizedLinearRegression", "GeneralizedLinearRegressor"],
     external_estimators: &[
         ("PoissonRegressor", "with `family: poisson`"),
@@ -38,14 +37,12 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     external_param_hints: EXTERNAL_PARAM_HINTS,
     tasks: &[Regression, Binary],
     task: |params| from_params(params, &EncodedSchema::default(), SimdLevel::detect()).ok().map(|learner| learner.task),
-    accepts_categories: false,
-    accepts_missing: false,
     accepts_offset: true,
     exports_to_onnx: true,
-    needs_shuffled_rows: false,
     extra_outputs: &["explain"],
     build,
     check: |params| from_params(params, &EncodedSchema::default(), SimdLevel::detect()).map(drop),
+    ..RegistryEntry::LEARNER
 };
 
 /// The maximum number of columns for which `solver: auto` uses Newton's method.

@@ -26,7 +26,7 @@ use sheaf_trees::trial_pruning;
 
 use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
 use super::warm_start;
-use crate::registry_entry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::RegistryEntry;
 
 /// Hint that names the settings equivalent to another library's classifier.
 pub(super) const CLASSIFIER_HINT: &str = "with `task: binary` or `task: multiclass`";
@@ -37,7 +37,6 @@ pub(super) const REGRESSOR_HINT: &str = "with `task: regression`";
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "gradient_boosting",
     summary: "gradient boosted trees for regression (including count and quantile losses), classification and ranking",
-    kind: ProgramKind::Learner,
     aliases: &["lightgbm", "xgboost", "catboost", "gbm", "gbt", "gbdt", "gradient_boosted_trees", "boosted_trees"],
     external_estimators: &[
         ("GBTClassifier", "with `objective: binary`"),
@@ -64,10 +63,13 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     accepts_missing: true,
     accepts_offset: true,
     exports_to_onnx: true,
-    needs_shuffled_rows: false,
     extra_outputs: &["explain", "leaves", "staged"],
     build,
     check,
+    is_tree_learner: true,
+    budget: Some("trees"),
+    supports_early_stopping: true,
+    ..RegistryEntry::LEARNER
 };
 
 /// The valid values of `monotone`, as a description and a JSON Schema.

@@ -13,13 +13,12 @@ use sheaf_numeric::simd::SimdLevel;
 use sheaf_trees::isolation::forest::IsolationForest;
 use sheaf_trees::params::seed;
 
-use crate::registry_entry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::RegistryEntry;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "isolation_forest",
     summary: "unsupervised anomaly detection; gives each row an anomaly score between 0 and 1",
-    kind: ProgramKind::Learner,
     aliases: &["iforest"],
     external_estimators: &[],
     params: PARAMS,
@@ -28,12 +27,11 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     task: |_| Some(PredictionTask::Anomaly),
     accepts_categories: true,
     accepts_missing: true,
-    accepts_offset: false,
     exports_to_onnx: true,
-    needs_shuffled_rows: false,
-    extra_outputs: &[],
     build,
     check,
+    budget: Some("trees"),
+    ..RegistryEntry::LEARNER
 };
 
 #[rustfmt::skip]

@@ -13,27 +13,21 @@ use sheaf_numeric::simd::SimdLevel;
 use sheaf_trees::params::seed;
 
 use crate::clusters::kmeans::KMeans;
-use crate::registry_entry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::RegistryEntry;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "kmeans",
     summary: "k-means clustering (unsupervised)",
-    kind: ProgramKind::Learner,
     aliases: &["k_means", "KMeansClustering"],
     external_estimators: &[("MiniBatchKMeans", "instead; it reads all rows in each iteration, in parallel on all workers")],
     params: PARAMS,
     external_param_hints: EXTERNAL_PARAM_HINTS,
     tasks: &[PredictionTask::Cluster],
     task: |_| Some(PredictionTask::Cluster),
-    accepts_categories: false,
-    accepts_missing: false,
-    accepts_offset: false,
-    exports_to_onnx: false,
-    needs_shuffled_rows: false,
-    extra_outputs: &[],
     build,
     check,
+    ..RegistryEntry::LEARNER
 };
 
 #[rustfmt::skip]

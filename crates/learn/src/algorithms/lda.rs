@@ -36,6 +36,7 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     task: |_| Some(PredictionTask::Topics),
     build,
     check: |params| check_by_building(build, params),
+    budget: Some("epochs"),
     ..RegistryEntry::LEARNER
 };
 

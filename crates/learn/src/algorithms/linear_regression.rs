@@ -19,13 +19,12 @@ use sheaf_numeric::simd::SimdLevel;
 
 use super::glm::{GlmLearner, GlmSolver};
 use crate::optimizer::StoppingCriteria;
-use crate::registry_entry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::RegistryEntry;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "linear_regression",
     summary: "least squares regression with optional L1 and L2 regularization (lasso, ridge, elastic net)",
-    kind: ProgramKind::Learner,
     aliases: &["linear", "ols", "linear_reg", "least_squares"],
     external_estimators: &[
         ("ridge", "with `l2`: `alpha=a` corresponds to `l2: a/n`, where n is the number of training rows"),
@@ -38,14 +37,12 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     external_param_hints: EXTERNAL_PARAM_HINTS,
     tasks: &[PredictionTask::Regression],
     task: |_| Some(PredictionTask::Regression),
-    accepts_categories: false,
-    accepts_missing: false,
     accepts_offset: true,
     exports_to_onnx: true,
-    needs_shuffled_rows: false,
     extra_outputs: &["explain"],
     build,
     check,
+    ..RegistryEntry::LEARNER
 };
 
 /// The maximum number of coefficients for which `solver: auto` uses the Gram matrix.

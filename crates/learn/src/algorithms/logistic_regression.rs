@@ -20,27 +20,24 @@ use super::glm::{GlmLearner, GlmSolver};
 use super::linear_regression::rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, SUMMARY, TOLERANCE};
 use super::linear_regression::{EXTERNAL_PARAM_HINTS, is_too_wide, parse_stopping_criteria, too_wide_error};
 use super::softmax::SoftmaxLearner;
-use crate::registry_entry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::RegistryEntry;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "logistic_regression",
     summary: "linear model for binary or multiclass classification, with optional L1 and L2 regularization",
-    kind: ProgramKind::Learner,
     aliases: &["logreg", "logistic", "logistic_reg", "logit"],
     external_estimators: &[("LogisticRegressionCV", "and `tune: {folds: 5, space: {train.l2: {log: [1e-6, 1], steps: 10}}}`")],
     params: PARAMS,
     external_param_hints: EXTERNAL_PARAM_HINTS,
     tasks: &[PredictionTask::Binary, PredictionTask::Multiclass],
     task: |params| task(&ParameterReader::new(params, PARAMS).ok()?).ok(),
-    accepts_categories: false,
-    accepts_missing: false,
     accepts_offset: true,
     exports_to_onnx: true,
-    needs_shuffled_rows: false,
     extra_outputs: &["explain"],
     build,
     check,
+    ..RegistryEntry::LEARNER
 };
 
 /// The maximum number of coefficients for which `solver: auto` starts with Newton's method. A Hessian costs as much as

@@ -23,13 +23,12 @@ use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
 use crate::networks::optimizer::{LearningRateSchedule, NetworkOptimizer, OptimizerKind};
 use crate::networks::settings::TrainingSettings;
 use crate::networks::{ActivationFunction, MlpLearner};
-use crate::registry_entry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::RegistryEntry;
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "mlp",
     summary: "multilayer perceptron: a fully connected neural network for regression and classification",
-    kind: ProgramKind::Learner,
     aliases: &["multilayer_perceptron", "neural_network", "dnn"],
     external_estimators: &[
         ("MLPClassifier", CLASSIFIER_HINT),
@@ -42,13 +41,14 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     tasks: &[PredictionTask::Regression, PredictionTask::Binary, PredictionTask::Multiclass],
     task: |params| task(&ParameterReader::new(params, PARAMS).ok()?).ok(),
     accepts_categories: true,
-    accepts_missing: false,
     accepts_offset: true,
     exports_to_onnx: true,
     needs_shuffled_rows: true,
-    extra_outputs: &[],
     build,
     check,
+    budget: Some("epochs"),
+    supports_early_stopping: true,
+    ..RegistryEntry::LEARNER
 };
 
 /// The maximum number of hidden layers.

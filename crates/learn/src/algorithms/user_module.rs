@@ -33,6 +33,9 @@ pub(super) const SHARED_ENTRY: RegistryEntry = RegistryEntry {
     accepts_categories: true,
     needs_shuffled_rows: true,
     check: |params| check_by_building(|spec, simd| build(ModuleFramework::Torch, spec, simd), params),
+    runs_user_code: true,
+    budget: Some("epochs"),
+    supports_early_stopping: true,
     ..RegistryEntry::LEARNER
 };
 

@@ -83,7 +83,7 @@ impl ModelKind for EnsembleModel {
     fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
         check_shape(
             !self.members.is_empty()
-                && self.task().is_stackable()
+                && self.task().info().is_stackable
                 && self.members.iter().all(|member| member.model.task() == self.task() && !member.model.kind().uses_python()),
         )?;
         self.members

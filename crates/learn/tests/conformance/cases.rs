@@ -125,7 +125,7 @@ fn warm_start_model(entry: &RegistryEntry, params: Value) -> Value {
 fn learners() -> impl Iterator<Item = &'static RegistryEntry> {
     ALGORITHMS
         .iter()
-        .filter(|e| e.kind == ProgramKind::Learner && e.key_roles().is_empty() && e.name != "auto" && !e.uses_python())
+        .filter(|e| e.kind == ProgramKind::Learner && e.key_roles().is_empty() && e.name != "auto" && !e.runs_user_code)
 }
 
 /// The subject of a conformance test: a registered program with its parameters, or the synthetic integer algorithm.

@@ -337,7 +337,7 @@ fn unsupported_format_error(bytes: &[u8]) -> ImportError {
 fn resolve_target(parsed: &ParsedModel, options: &ImportOptions) -> Result<Option<TargetSpec>, ImportError> {
     let column = options.target.clone();
     let class_count = match &parsed.model {
-        model if !matches!(model.task(), PredictionTask::Binary | PredictionTask::Multiclass) => {
+        model if !model.task().predicts_class() => {
             if !options.classes.is_empty() {
                 let task = model.task().name();
                 return Err(ImportError::new(
