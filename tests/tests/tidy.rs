@@ -30,20 +30,20 @@ const CRATE_LAYERS: &[(&str, u32)] = &[
     ("job", 5),
     ("output", 5),
     ("dataset", 6),
+    ("registry", 6),
     ("dataflow", 7),
     ("query", 7),
-    ("registry", 7),
-    ("requests", 8),
+    ("requests", 7),
+    ("alerts", 7),
+    ("report", 7),
+    ("score", 8),
     ("model-interop", 8),
-    ("alerts", 8),
-    ("report", 8),
-    ("score", 9),
-    ("ui", 9),
-    ("coordinator", 10),
-    ("worker", 10),
-    ("serve", 10),
-    ("client", 11),
-    ("tests", 12),
+    ("ui", 8),
+    ("coordinator", 9),
+    ("worker", 9),
+    ("serve", 9),
+    ("client", 10),
+    ("tests", 11),
 ];
 
 /// The crates that compute models. Their results must not depend on the machine.
@@ -287,7 +287,7 @@ fn list_first_segments(tree: &str) -> Vec<&str> {
     segments
 }
 
-/// Returns, for each top-level module of a crate, the other top-level modules that its non-test code refers to.
+/// Returns, for each module of a crate, the siblings that its non-test code or that of its descendants refers to.
 fn build_import_graph(name: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut graph = BTreeMap::<String, BTreeSet<String>>::new();
     for file in read_crate_sources(name) {
@@ -295,10 +295,15 @@ fn build_import_graph(name: &str) -> BTreeMap<String, BTreeSet<String>> {
         let module_path: Vec<&str> = relative.split('/').collect();
         let lines: Vec<&str> = file.code().lines().filter(|line| !line.trim_start().starts_with("//")).collect();
         let code = lines.join("\n");
-        // A path reaches the crate root through `crate::`, or through one `super::` for each level of nesting.
-        for prefix in ["crate::".to_owned(), "super::".repeat(module_path.len())] {
-            let targets = code.split(&prefix).skip(1).flat_map(list_first_segments).filter(|target| *target != module_path[0]);
-            graph.entry(module_path[0].to_owned()).or_default().extend(targets.map(str::to_owned));
+        for (depth, module) in module_path.iter().enumerate() {
+            let parent: String = module_path[..depth].iter().map(|segment| format!("{segment}::")).collect();
+            // A path reaches the parent from the crate root, or through one `super::` for each level of nesting.
+            for prefix in [format!("crate::{parent}"), "super::".repeat(module_path.len() - depth)] {
+                let starts = code.match_indices(&prefix).map(|(at, _)| at).filter(|at| !code[..*at].ends_with("::"));
+                let targets = starts.flat_map(|at| list_first_segments(&code[at + prefix.len()..]));
+                let siblings = targets.filter(|target| target != module).map(|target| format!("{name}::{parent}{target}"));
+                graph.entry(format!("{name}::{parent}{module}")).or_default().extend(siblings);
+            }
         }
     }
     graph
@@ -310,14 +315,39 @@ fn use_trees_are_split_at_their_top_level() {
     assert_eq!(list_first_segments("{a::b,\n    c::{d, e}, f};\nfn g(h: u8, i: u8) {}"), ["a", "c", "f"]);
 }
 
+/// The modules whose children still import each other in a cycle. Do not add to this list.
+const MODULES_WITH_CYCLES: &[&str] = &[
+    // These recurse over nested syntax or values.
+    "formats::text",
+    "spark::translate",
+    "sql::recursion",
+    "sql::sql",
+    "tests::queries::random",
+    // A registry lists its entries, and the entries refer to their definitions or to each other.
+    "job::features",
+    "job::file",
+    "learn::algorithms",
+    "learn::metrics",
+    "spark::functions",
+    // Several files implement one state machine.
+    "tests::simulation",
+    "trees",
+];
+
 #[test]
-fn top_level_modules_form_no_import_cycles() {
+fn sibling_modules_form_no_import_cycles() {
+    let mut cyclic_children = BTreeMap::<String, Vec<String>>::new();
     for (name, _) in CRATE_LAYERS {
         let graph = build_import_graph(name);
-        let is_in_cycle = |module: &&String| find_reachable(&graph, module).contains(module.as_str());
-        let cyclic: Vec<&String> = graph.keys().filter(is_in_cycle).collect();
-        assert!(cyclic.is_empty(), "{name} has import cycles among {cyclic:?}; move the shared items to a lower module");
+        for module in graph.keys().filter(|module| find_reachable(&graph, module).contains(module.as_str())) {
+            let (parent, child) = module.rsplit_once("::").unwrap();
+            cyclic_children.entry(parent.to_owned()).or_default().push(child.to_owned());
+        }
     }
+    for parent in MODULES_WITH_CYCLES {
+        assert!(cyclic_children.remove(*parent).is_some(), "{parent} has no cycle; remove it from MODULES_WITH_CYCLES");
+    }
+    assert!(cyclic_children.is_empty(), "move the shared items of these import cycles to a lower module: {cyclic_children:#?}");
 }
 
 /// Returns the files of a crate that declare a public constant of this name.

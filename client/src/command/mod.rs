@@ -8,18 +8,24 @@ mod backup;
 mod clean;
 mod cluster;
 mod compare;
+mod compare_models;
 mod context;
 mod coordinator;
+mod data;
 mod demo;
+mod embedded_job;
 mod generate;
 mod health;
 mod import;
 mod init;
 mod inspection;
+mod inspection_context;
+mod job_outcome;
 mod jobs;
 mod json_aliases;
 mod members;
 mod model_tables;
+mod model_trust;
 mod models;
 mod monitor;
 pub mod pki;
@@ -46,6 +52,7 @@ mod target;
 mod top;
 mod triggers;
 mod ui;
+mod ui_links;
 mod upload;
 mod worker;
 
@@ -127,9 +134,9 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Man { dir } => shell::man(dir.as_deref()),
         CliCommand::Sql(args) => block_on(sql::sql(*args)),
         CliCommand::Data(DataCommand::Generate(args)) => generate::generate(&args),
-        CliCommand::Data(DataCommand::Head(args)) => block_on(preview::head(args)),
-        CliCommand::Data(DataCommand::Schema(args)) => block_on(preview::schema(args)),
-        CliCommand::Data(DataCommand::Profile(args)) => block_on(profile::profile(args)),
+        CliCommand::Data(DataCommand::Head(args)) => block_on(data::head(args)),
+        CliCommand::Data(DataCommand::Schema(args)) => block_on(data::schema(args)),
+        CliCommand::Data(DataCommand::Profile(args)) => block_on(data::profile(args)),
         CliCommand::Algorithms(args) => reference::algorithms(&args),
         CliCommand::Steps(args) => reference::steps(&args),
         CliCommand::Checks(args) => reference::checks(&args),
@@ -145,7 +152,7 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Models(ModelsCommand::Show(args)) => block_on(models::show(args)),
         CliCommand::Models(ModelsCommand::Export(args)) => block_on(models::export(args)),
         CliCommand::Models(ModelsCommand::Import(args)) => block_on(import::import(args)),
-        CliCommand::Models(ModelsCommand::Compare(args)) => block_on(compare::compare(args)),
+        CliCommand::Models(ModelsCommand::Compare(args)) => block_on(compare_models::compare(args)),
         CliCommand::Models(ModelsCommand::Table(args)) => block_on(model_tables::print_table(args)),
         CliCommand::Models(ModelsCommand::Winner(args)) => block_on(reproduce::print_winner(args)),
         CliCommand::Models(ModelsCommand::Reproduce(args)) => block_on(reproduce::reproduce(args)),

@@ -12,11 +12,12 @@ use sheaf_report::content::monitoring;
 use sheaf_table_spec::TableSpec;
 
 use super::remote::UploadSources;
-use super::run::{RunOutcome, job_exit, write_report};
+use super::run::write_report;
 use super::scoring_input::{ScoringDataFlags, implicit_root};
 use super::target::CommandTarget;
 use super::{print_job_result, print_result, setup};
 use crate::cli::MonitorArgs;
+use crate::command::job_outcome::{RunOutcome, job_exit};
 use crate::error::CommandError;
 use crate::render::titled_table;
 use crate::watch::WatchOutcome;

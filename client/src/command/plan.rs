@@ -14,10 +14,10 @@ use sheaf_storage::documents::DocumentStore;
 
 use super::python::pin_job;
 use super::remote::{RemoteCluster, UploadSources, parse_response};
-use super::run::job_error_from_proto;
 use super::target::CommandTarget;
 use super::{print, print_json, setup};
 use crate::cli::{OutputFormat, PlanArgs};
+use crate::command::job_outcome::job_error_from_proto;
 use crate::error::CommandError;
 use crate::render::escape::escape_message;
 use crate::render::{OutputStyle, table};

@@ -32,11 +32,12 @@ use sheaf_table_spec::LabelUse;
 
 use super::python::{LocalPython, check_imported_code, create_scope};
 use super::remote::{RemoteCluster, UploadSources};
-use super::run::{RunOutcome, job_exit, run_on_embedded_cluster};
 use super::scoring_input::{ScoringDataFlags, prepare_dataset};
 use super::target::CommandTarget;
 use super::{print_job_result, setup, streaming};
 use crate::cli::{OnOff, PredictArgs, PythonArgs};
+use crate::command::embedded_job::run_on_embedded_cluster;
+use crate::command::job_outcome::{RunOutcome, job_exit};
 use crate::embedded::EmbeddedOptions;
 use crate::error::CommandError;
 use crate::render::ProgressReporter;

@@ -2,75 +2,45 @@
 //!
 //! Shows the rows or columns of any table that a job can read, or of a job's prepared data or features.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sheaf_dataflow::preview::{self, FeaturePreview, PreviewError, PreviewSample, StageColumn};
 use sheaf_dataset::inspect::{self, TableInfo};
-use sheaf_errors::{ExecutionError, ExitReason, JobError};
+use sheaf_errors::ExecutionError;
 use sheaf_job::Job;
 use sheaf_report::format;
 use sheaf_report::table::ColumnAlign;
-use sheaf_requests::job_request::pin_now;
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::is_remote;
-use sheaf_table_spec::{CsvOptions, TableFormat as FileFormat, TableSpec};
+use sheaf_table_spec::TableSpec;
 
-use super::inspection::{InspectionContext, InspectionError, InspectionReport, InspectionRequest};
-use super::python::{CodeSnapshot, pin_job};
-use super::result_writer::{ResultSummary, ResultWriter};
-use super::scoring_input::implicit_root;
-use super::setup::{self, LoadedJobFile};
-use crate::cli::{DataSchemaArgs, HeadArgs, JobFileArgs, PreviewArgs, PreviewStage, PreviewStageArgs, TargetArgs};
+use crate::cli::{PreviewStage, PreviewStageArgs};
+use crate::command::inspection_context::{InspectionContext, InspectionError, InspectionReport};
 use crate::error::CommandError;
 use crate::render::escape::{escape_message, escape_value};
 use crate::render::{OutputStyle, table};
 
 /// Default for `--fit-rows`: feature steps are fitted on the training rows among this many prepared rows.
-const DEFAULT_FIT_ROWS: u64 = 100_000;
+pub(super) const DEFAULT_FIT_ROWS: u64 = 100_000;
 
 /// Maximum size of a JSON file that is checked for being a job file.
 const MAX_JOB_FILE_BYTES: usize = 1 << 20;
 
-/// Shows the first rows.
-pub async fn head(args: HeadArgs) -> Result<ExitReason, CommandError> {
-    let start = std::time::Instant::now();
-    let mut writer = ResultWriter::new(args.output, None)?.with_csv_safe(args.csv_safe)?;
-    let data = PreviewData::open(&args.preview)?;
-    let mut report = data.inspect(&args.preview, &args.after, Some(args.rows), &args.command_target).await?;
-    let mut rows = report.rows.take().ok_or_else(|| ExecutionError::internal("the preview has no rows"))?;
-    writer.start(&rows.schema)?;
-    let mut count = 0;
-    while let Some(batch) = rows.next().await.map_err(|error| data.report_error(error))? {
-        count += batch.num_rows() as u64;
-        writer.add(&batch)?;
-    }
-    report.print_messages();
-    writer.finish(&ResultSummary { rows: count, truncated: false, seconds: start.elapsed().as_secs_f64() })?;
-    Ok(ExitReason::Success)
-}
-
-/// Shows the columns and their types.
-pub async fn schema(args: DataSchemaArgs) -> Result<ExitReason, CommandError> {
-    let data = PreviewData::open(&args.preview)?;
-    data.inspect(&args.preview, &args.after, None, &args.command_target).await?.print(args.output)
-}
-
 /// A request for the first rows or for the columns of some data.
 #[derive(Serialize, Deserialize)]
 pub struct PreviewRequest {
-    subject: PreviewSubject,
+    pub(super) subject: PreviewSubject,
     /// The number of rows to return, or `None` to describe the columns.
-    row_count: Option<u32>,
+    pub(super) row_count: Option<u32>,
     /// The value of `now()`, in nanoseconds since the Unix epoch.
-    now_ns: i64,
+    pub(super) now_ns: i64,
 }
 
 /// The data that a preview shows.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum PreviewSubject {
+pub(super) enum PreviewSubject {
     /// A table, and the path under which the user knows it. An upload changes the table's own path.
     Table { table: Box<TableSpec>, display_path: String },
     /// The result of a job's `prepare` query.
@@ -171,7 +141,7 @@ fn render_stage_columns(columns: &[StageColumn], style: &OutputStyle) -> String 
 }
 
 /// Returns the requested stage, after checking that `--fit-rows` applies to it.
-fn requested_stage(stage_args: &PreviewStageArgs) -> Result<Option<PreviewStage>, CommandError> {
+pub(super) fn requested_stage(stage_args: &PreviewStageArgs) -> Result<Option<PreviewStage>, CommandError> {
     match (stage_args.stage, stage_args.fit_rows) {
         (Some(PreviewStage::Features), _) | (_, None) => Ok(stage_args.stage),
         (_, Some(_)) => Err(CommandError::usage("--fit-rows can only be used with --after features")),
@@ -208,113 +178,6 @@ fn render_table_info(path: &str, info: &TableInfo, style: &OutputStyle) -> Strin
     format!("{path}\n{}\n\n{}", summary_parts.join(", "), table(style, &headers, &lines))
 }
 
-/// The data to preview, with the locations that may be read for it.
-struct PreviewData {
-    roots: Vec<PathBuf>,
-    source: PreviewSource,
-}
-
-/// The origin of the previewed data.
-enum PreviewSource {
-    /// A table given by its path.
-    Path(Box<TableSpec>),
-    /// A job file.
-    Job(Box<LoadedJobFile>),
-}
-
-impl PreviewData {
-    /// Resolves the path or job file in `args`.
-    fn open(args: &PreviewArgs) -> Result<Self, CommandError> {
-        let (source, mut roots) = if is_job_file(&args.path) { job_source(args)? } else { path_source(args)? };
-        roots.extend(args.roots.allow_root.iter().cloned());
-        Ok(Self { roots, source })
-    }
-
-    /// Returns the selected table.
-    fn table(&self, name: Option<&str>) -> Result<TableSpec, CommandError> {
-        let loaded = match &self.source {
-            PreviewSource::Path(table) => return Ok(table.as_ref().clone()),
-            PreviewSource::Job(loaded) => loaded,
-        };
-        let tables = &loaded.file.job.tables;
-        let names = || tables.iter().map(|table| table.name.as_str()).collect::<Vec<_>>().join(", ");
-        let table = match (name, tables.as_slice()) {
-            (None, [only_table]) => only_table,
-            (None, _) => {
-                return Err(CommandError::usage(format!(
-                    "the job has several tables; specify --table NAME or --after prepare ({})",
-                    names()
-                )));
-            }
-            (Some(name), _) => tables
-                .iter()
-                .find(|table| table.name == name)
-                .ok_or_else(|| CommandError::usage(format!("the job has no table `{name}`; available tables: {}", names())))?,
-        };
-        if table.sql.is_some() {
-            let hint = match table.python {
-                Some(_) => "select from it in `prepare`, and preview that with --after prepare".to_owned(),
-                None => format!(
-                    "query it with sheaf sql \"SELECT * FROM {} LIMIT …\", or preview the tables that it reads",
-                    table.name
-                ),
-            };
-            let error =
-                JobError::at(format!("tables.{}", table.name), "cannot preview a view because it has no files").hint(hint);
-            return Err(self.report_error(ExecutionError::from(error)));
-        }
-        Ok(table.clone())
-    }
-
-    /// Returns the job with `$now` fixed to the given time.
-    fn job(&self, now_ns: i64) -> Result<Box<Job>, CommandError> {
-        let PreviewSource::Job(loaded) = &self.source else {
-            return Err(CommandError::usage("--after can only be used with a job file"));
-        };
-        let mut job = Box::new(loaded.file.job.clone());
-        pin_now(&mut job, now_ns);
-        Ok(job)
-    }
-
-    /// Previews `row_count` rows of the selected table or stage, or its columns if that is `None`.
-    async fn inspect(
-        &self,
-        args: &PreviewArgs,
-        stage_args: &PreviewStageArgs,
-        row_count: Option<u32>,
-        target: &TargetArgs,
-    ) -> Result<InspectionReport, CommandError> {
-        let now_ns = setup::now_ns();
-        let mut subject = match requested_stage(stage_args)? {
-            Some(PreviewStage::Prepare) => PreviewSubject::Prepared(self.job(now_ns)?),
-            Some(PreviewStage::Features) => {
-                let fit_rows = Some(stage_args.fit_rows.unwrap_or(DEFAULT_FIT_ROWS)).filter(|rows| *rows > 0);
-                PreviewSubject::Features { job: self.job(now_ns)?, fit_rows }
-            }
-            None => {
-                let table = self.table(args.table.as_deref())?;
-                PreviewSubject::Table { display_path: table.path.clone(), table: Box::new(table) }
-            }
-        };
-        let code = match (&self.source, &mut subject) {
-            (PreviewSource::Job(loaded), PreviewSubject::Prepared(job) | PreviewSubject::Features { job, .. }) => {
-                pin_job(loaded, job).await?
-            }
-            _ => CodeSnapshot::default(),
-        };
-        let request = InspectionRequest::Preview(PreviewRequest { subject, row_count, now_ns });
-        request.run_on_target(target, &self.roots, code, &args.python).await.map_err(|error| self.report_error(error))
-    }
-
-    /// Converts an error to a command error. For a job file, it prints the location in the file.
-    fn report_error(&self, error: impl Into<InspectionError>) -> CommandError {
-        match &self.source {
-            PreviewSource::Job(loaded) => error.into().report(Some(loaded)),
-            PreviewSource::Path(_) => error.into().report(None),
-        }
-    }
-}
-
 /// Returns true if `path` is a job file. A JSON file may also hold data, so it must have a `version` key.
 pub(super) fn is_job_file(path: &str) -> bool {
     let read_version = || {
@@ -329,38 +192,10 @@ pub(super) fn is_job_file(path: &str) -> bool {
     }
 }
 
-/// Loads the job file at `args.path`. Also returns the locations that may be read, which is the file's directory.
-fn job_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), CommandError> {
-    let has_default_csv_options = args.csv.options() == CsvOptions::default();
-    if args.csv.sheet.is_some() {
-        return Err(CommandError::usage("--sheet cannot be used with a job file; set `tables.NAME.excel.sheet` instead"));
-    }
-    if !has_default_csv_options {
-        return Err(CommandError::usage(
-            "CSV options such as --delimiter cannot be used with a job file; set them under `tables.NAME.csv` instead",
-        ));
-    }
-    let loaded =
-        setup::load_job_file(&JobFileArgs { file: PathBuf::from(&args.path), set: args.set.clone(), table: Vec::new() })?;
-    let roots = vec![loaded.directory.clone()];
-    Ok((PreviewSource::Job(Box::new(loaded)), roots))
-}
-
-/// Describes the table at `args.path`. Also returns the locations that must be allowed to read it.
-fn path_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), CommandError> {
-    if args.table.is_some() || !args.set.is_empty() {
-        return Err(CommandError::usage("--table and --set can only be used with a job file (.yaml, .yml, .json)"));
-    }
-    let path = setup::absolute_location(&args.path)?;
-    let roots = implicit_root(&path).into_iter().filter(|root| is_remote(&path) || root.is_dir()).collect();
-    let mut table = super::sql::table_from_flag(("data".to_owned(), path), &args.csv);
-    table.format = args.csv.implies_csv(&table.path).then_some(FileFormat::Csv);
-    Ok((PreviewSource::Path(Box::new(table)), roots))
-}
-
 #[cfg(test)]
 mod tests {
     use sheaf_dataset::inspect::ColumnInfo;
+    use sheaf_table_spec::TableFormat as FileFormat;
 
     use super::*;
 

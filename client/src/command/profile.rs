@@ -7,8 +7,8 @@ use serde_json::json;
 use sheaf_dataflow::data_profile::{
     ColumnHistogram, DataProfileOptions, DataProfileReport, DataProfiler, WeightedSummary, profiling_job,
 };
+use sheaf_errors::ExecutionError;
 use sheaf_errors::suggest::suggest_name;
-use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_job::Job;
 use sheaf_job::file::parse_query_param;
 use sheaf_report::format;
@@ -18,12 +18,12 @@ use sheaf_statistics::profile::{ColumnProfile, NumberProfile, PROBABILITIES, Pro
 use sheaf_storage::stores::is_remote;
 use sheaf_table_spec::{PREPARED, TableFormat as FileFormat, TableSpec};
 
-use super::inspection::{InspectionContext, InspectionReport, InspectionRequest};
 use super::preview::is_job_file;
 use super::python::{CodeSnapshot, pin_job};
 use super::scoring_input::implicit_root;
 use super::{setup, sql};
 use crate::cli::{JobFileArgs, ProfileArgs};
+use crate::command::inspection_context::{InspectionContext, InspectionReport};
 use crate::error::CommandError;
 use crate::render::escape::{escape_message, escape_value};
 use crate::render::{OutputStyle, plot, table};
@@ -40,27 +40,12 @@ const LOW_CARDINALITY: u64 = 6;
 pub struct ProfileRequest {
     /// The job whose prepared rows are profiled.
     pub job: Job,
-    target: Option<String>,
-    group_column: Option<String>,
-    duplicates: bool,
-    bins: Option<u16>,
-    weight: Option<String>,
-    time: Option<String>,
-}
-
-/// Profiles a table, a query or a job's prepared data.
-pub async fn profile(args: ProfileArgs) -> Result<ExitReason, CommandError> {
-    let (job, mut roots, code) = job_to_profile(&args).await?;
-    roots.extend(args.roots.allow_root);
-    let ProfileArgs { by: group_column, duplicates, histogram: bins, weight, time, .. } = args;
-    let target = args.target.or_else(|| job.columns.target.clone());
-    let request =
-        InspectionRequest::Profile(Box::new(ProfileRequest { job, target, group_column, duplicates, bins, weight, time }));
-    request
-        .run_on_target(&args.command_target, &roots, code, &args.python)
-        .await
-        .map_err(|error| error.report(None))?
-        .print(args.output)
+    pub(super) target: Option<String>,
+    pub(super) group_column: Option<String>,
+    pub(super) duplicates: bool,
+    pub(super) bins: Option<u16>,
+    pub(super) weight: Option<String>,
+    pub(super) time: Option<String>,
 }
 
 impl ProfileRequest {
@@ -135,7 +120,7 @@ fn filter_job(job: &Job, predicate: &str) -> Job {
 }
 
 /// Returns a job whose prepared rows are the data to profile, the locations that it may read, and its code.
-async fn job_to_profile(args: &ProfileArgs) -> Result<(Job, Vec<PathBuf>, CodeSnapshot), CommandError> {
+pub(super) async fn job_to_profile(args: &ProfileArgs) -> Result<(Job, Vec<PathBuf>, CodeSnapshot), CommandError> {
     // The positional argument `source` is a SELECT statement, a job file or the path of a table.
     let first_word = args.source.split_whitespace().next().unwrap_or_default().to_ascii_lowercase();
     let is_query =

@@ -17,11 +17,11 @@ use sheaf_registry::models::ModelRecord;
 
 use super::python::check_imported_code;
 use super::remote::UploadSources;
-use super::run::{RunOutcome, job_exit};
 use super::scoring_input::replace_tables;
 use super::target::CommandTarget;
 use super::{print, print_job_result, print_json, setup};
 use crate::cli::{OutputFormat, PublishArgs, ReproduceArgs, WinnerArgs};
+use crate::command::job_outcome::{RunOutcome, job_exit};
 use crate::error::CommandError;
 use crate::render::{OutputStyle, key_value_list};
 use crate::watch::WatchOutcome;

@@ -1,10 +1,8 @@
 //! Local job execution: `sheaf run` starts an embedded cluster, submits the job, and prints the result.
 
 use std::path::Path;
-use std::time::Duration;
 
-use sheaf_errors::{ExitReason, JobError};
-use sheaf_proto::v1;
+use sheaf_errors::ExitReason;
 use sheaf_registry::job_result::JobResult;
 use sheaf_registry::observation::MonitoringObservation;
 use sheaf_report::html as report;
@@ -15,13 +13,10 @@ use super::python::pin_job;
 use super::target::CommandTarget;
 use super::{print_job_result, setup};
 use crate::cli::RunArgs;
-use crate::embedded::{EmbeddedCluster, EmbeddedOptions, JobClient};
+use crate::command::embedded_job::run_on_embedded_cluster;
+use crate::command::job_outcome::{RunOutcome, job_exit};
 use crate::error::CommandError;
 use crate::render::ProgressReporter;
-use crate::watch::{CANCEL_GRACE, WatchOutcome, interrupted, watch};
-
-/// Polling interval while waiting for workers to join.
-const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs a job file.
 pub async fn run(args: RunArgs) -> Result<ExitReason, CommandError> {
@@ -57,114 +52,4 @@ pub async fn run(args: RunArgs) -> Result<ExitReason, CommandError> {
 pub fn write_report(file: &Path, result: &JobResult, observations: &[MonitoringObservation]) -> Result<(), CommandError> {
     std::fs::write(file, report::render_report(result, observations))
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to write the report to {}: {e}", file.display())))
-}
-
-/// Outcome of a job request on an embedded cluster.
-pub enum RunOutcome {
-    /// The job failed validation.
-    Rejected(Vec<JobError>),
-    /// The user pressed Ctrl-C.
-    Interrupted,
-    /// The job ran to its end, successfully or not.
-    Ended(WatchOutcome),
-}
-
-/// Runs a job request on a new embedded cluster. The cluster's processes are stopped on every path, including errors.
-pub async fn run_on_embedded_cluster(
-    options: EmbeddedOptions,
-    request: &JobRequest,
-    deadline: Option<Duration>,
-    progress: &ProgressReporter,
-) -> Result<RunOutcome, CommandError> {
-    // Without speculative execution, every worker gets a full share from the first step, so wait for all of them.
-    // Otherwise late workers join the running job.
-    let required_workers = if options.speculation { 0 } else { options.workers as usize };
-    let mut cluster = EmbeddedCluster::start(options).await?;
-    let mut client = cluster.client().await?;
-    let run_job = async {
-        wait_for_workers(&mut client, required_workers).await?;
-        submit_and_watch(&mut client, request, deadline, progress).await
-    };
-    let result = tokio::select! {
-        biased;
-        result = run_job => result,
-        () = interrupted() => cancel_all_jobs(&mut cluster).await,
-        reason = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, reason)),
-    };
-    let stop_result = cluster.stop().await;
-    let outcome = result?;
-    stop_result?;
-    Ok(outcome)
-}
-
-/// Waits until `count` workers have joined.
-async fn wait_for_workers(client: &mut JobClient, count: usize) -> Result<(), CommandError> {
-    while count > 0 && client.get_cluster(v1::GetClusterRequest::default()).await?.into_inner().workers.len() < count {
-        tokio::time::sleep(JOIN_POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
-/// Submits a job request and, if it is valid, watches the job until it ends.
-async fn submit_and_watch(
-    client: &mut JobClient,
-    job_request: &JobRequest,
-    deadline: Option<Duration>,
-    progress: &ProgressReporter,
-) -> Result<RunOutcome, CommandError> {
-    let job_request = serde_json::to_string(job_request)
-        .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to serialize the job request: {e}")))?;
-    let deadline_ms = deadline.map_or(0, |d| d.as_millis() as u64);
-    // The protocol's `order` field holds the job request as JSON.
-    let request = v1::SubmitJobRequest {
-        idempotency_key: String::new(),
-        order: job_request,
-        priority: 0,
-        namespace: "default".into(),
-        deadline_ms,
-    };
-    let response = client.submit_job(request).await?.into_inner();
-    if !response.errors.is_empty() {
-        return Ok(RunOutcome::Rejected(response.errors.into_iter().map(job_error_from_proto).collect()));
-    }
-    if let Some(url) = super::ui::links::find_url(client, None, "default").await {
-        progress.link_to_job(&url, &response.job);
-    }
-    Ok(RunOutcome::Ended(watch(client, &response.job, progress).await?))
-}
-
-/// Cancels all jobs after Ctrl-C. If a job succeeded in the meantime, returns its result instead.
-async fn cancel_all_jobs(cluster: &mut EmbeddedCluster) -> Result<RunOutcome, CommandError> {
-    let mut client = cluster.client().await?;
-    let jobs = client.list_jobs(v1::ListJobsRequest::default()).await?.into_inner().jobs;
-    for job in jobs {
-        // Cancelling fails if the job has just ended. Its outcome is fetched below.
-        let _ = client.cancel_job(v1::CancelJobRequest { job: job.job.clone() }).await;
-        // A job that does not stop within the grace period is stopped with the cluster.
-        let outcome = tokio::time::timeout(CANCEL_GRACE, watch(&mut client, &job.job, &ProgressReporter::quiet())).await;
-        if let Ok(Ok(outcome)) = outcome
-            && outcome.exit == ExitReason::Success
-        {
-            return Ok(RunOutcome::Ended(outcome));
-        }
-    }
-    Ok(RunOutcome::Interrupted)
-}
-
-/// Converts a job's outcome to an exit code or an error. `report_error` reports errors that have a location in the job
-/// file.
-pub fn job_exit(outcome: WatchOutcome, report_error: impl FnOnce(JobError) -> CommandError) -> Result<ExitReason, CommandError> {
-    if outcome.exit == ExitReason::Success {
-        return Ok(ExitReason::Success);
-    }
-    match outcome.error {
-        Some(error) => Err(CommandError { exit: outcome.exit, ..report_error(job_error_from_proto(error)) }),
-        None => Err(CommandError::new(outcome.exit, outcome.message)),
-    }
-}
-
-/// Converts a job error from its protobuf form.
-pub fn job_error_from_proto(error: v1::JobError) -> JobError {
-    let hint = (!error.hint.is_empty()).then_some(error.hint);
-    JobError { hint, ..JobError::at(error.path, error.message) }
 }

@@ -6,9 +6,10 @@ use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_serve::{ModelServer, ServeOptions};
 
 use super::coordinator::write_address;
-use super::python::{LOCAL_NAMESPACE, LocalPython, create_scope};
+use super::python::{LocalPython, create_scope};
 use super::{block_on_with_threads, print, setup};
 use crate::cli::{OnOff, ServeArgs};
+use crate::command::setup::LOCAL_NAMESPACE;
 use crate::error::CommandError;
 
 /// Runs until SIGTERM or Ctrl-C.

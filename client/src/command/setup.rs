@@ -247,6 +247,9 @@ pub fn embedded_options(cluster: &ClusterArgs, workers: u32, store: String, stor
     }
 }
 
+/// The namespace of local commands and of the jobs of their embedded clusters.
+pub const LOCAL_NAMESPACE: &str = "default";
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {

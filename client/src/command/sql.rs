@@ -23,12 +23,12 @@ use tonic::{Status, Streaming};
 
 use super::remote::{RemoteCluster, UploadSources};
 use super::result_writer::{ResultSummary, ResultWriter};
-use super::run::job_error_from_proto;
 use super::scoring_input::implicit_root;
 use super::sql_models::ModelStatement;
 use super::upload::PendingUpload;
 use super::{print, print_json, print_warning, setup};
 use crate::cli::{CsvArgs, OnOff, RowFormat, SqlArgs};
+use crate::command::job_outcome::job_error_from_proto;
 use crate::connect::{connect_query_service, resolve_connection};
 use crate::embedded::{EmbeddedCluster, QueryClient};
 use crate::error::{CommandError, is_interrupted_response};

@@ -19,7 +19,7 @@ use sheaf_table_spec::{SqlDialect, TableSpec};
 use super::print_warning;
 use super::python::check_remote_job;
 use super::remote::RemoteCluster;
-use super::run::{RunOutcome, job_error_from_proto, job_exit};
+use crate::command::job_outcome::{RunOutcome, job_error_from_proto, job_exit};
 use crate::embedded::QueryClient;
 use crate::error::CommandError;
 use crate::render::ProgressReporter;

@@ -12,9 +12,10 @@ use sheaf_requests::job_request::JobRequest;
 
 use super::python::{check_remote_job, pin_job};
 use super::remote::{RemoteCluster, UploadSources, format_cluster_flags};
-use super::run::{job_error_from_proto, job_exit};
 use super::{print, print_job_result, print_json, setup, with_timeout};
 use crate::cli::{ConnectArgs, OnOff, OutputFormat, RetryArgs, SubmitArgs, WatchArgs};
+use crate::command::job_outcome::{job_error_from_proto, job_exit};
+use crate::command::remote::choose_idempotency_key;
 use crate::connect::{connect, resolve_connection};
 use crate::embedded::JobClient;
 use crate::error::CommandError;
@@ -65,7 +66,7 @@ pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
     let quiet = args.quiet;
     submitted.announce(quiet);
     if !quiet {
-        let own_url = super::ui::links::find_url(&mut client, Some(&connection.target.address), &cluster.namespace).await;
+        let own_url = crate::command::ui_links::find_url(&mut client, Some(&connection.target.address), &cluster.namespace).await;
         if let Some(url) = own_url.or(response.ui_url) {
             ProgressReporter::stderr().link_to_job(&url, &submitted.job);
         }
@@ -122,12 +123,6 @@ pub async fn watch(args: WatchArgs) -> Result<ExitReason, CommandError> {
         token_connection: connection.uses_api_token().then_some(args.request.connect),
     };
     waiter.wait_for(client, &job, |error| ExecutionError::from(error).into()).await
-}
-
-/// Returns the user's idempotency key or a unique one, so that the job is created only once however often the request is
-/// sent. The coordinator would treat an empty key as a different one each time.
-pub(super) fn choose_idempotency_key(user_key: Option<&str>) -> String {
-    user_key.filter(|key| !key.is_empty()).map_or_else(|| format!("once-{}", ulid::Ulid::new()), str::to_owned)
 }
 
 /// Returns whether this command created the job. A generated key can only have been used by an earlier attempt of this

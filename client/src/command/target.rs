@@ -17,9 +17,10 @@ use sheaf_storage::scratch::ScratchDir;
 
 use super::python::check_remote_job;
 use super::remote::{RemoteCluster, UploadSources, format_cluster_flags, parse_response};
-use super::run::{RunOutcome, run_on_embedded_cluster};
 use super::setup;
 use crate::cli::{DEFAULT_STORE, EmbeddedArgs, LocalArgs, StoreArgs, TargetArgs};
+use crate::command::embedded_job::run_on_embedded_cluster;
+use crate::command::job_outcome::RunOutcome;
 use crate::connect::env_var;
 use crate::error::CommandError;
 use crate::render::ProgressReporter;

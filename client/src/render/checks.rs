@@ -10,8 +10,8 @@ use sheaf_report::content::json_access::display_value;
 use sheaf_report::format;
 use sheaf_report::table::ColumnAlign;
 
-use super::report::section;
 use super::{OutputStyle, StatusMark, tables, wrap};
+use crate::render::tables::section;
 
 /// Maximum width of a value in an example row, in characters.
 const MAX_VALUE_WIDTH: usize = 24;

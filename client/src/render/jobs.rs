@@ -8,11 +8,7 @@ use sheaf_report::table::ColumnAlign;
 use super::escape::escape_message;
 use super::queries::{running_stage_summary, stage_section};
 use super::{OutputStyle, StatusMark, job_result, key_value_list, render_timing, table};
-
-/// Number of characters that a listing keeps from the start and from the end of a long string.
-///
-/// The end gets more because it holds the root cause of an error. `sheaf jobs show` prints the full string.
-const PREFIX_AND_SUFFIX_CHARS: [usize; 2] = [40, 80];
+use crate::render::abbreviation::{elide_middle, format_time_ago, format_timestamp};
 
 /// Position of the priority column, which is shown only if some job has a nonzero priority.
 const PRIORITY_COLUMN: usize = 3;
@@ -55,17 +51,6 @@ pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, style: &Out
         out.push_str(&format!("{hidden} older jobs are not shown; --limit 0 shows all\n"));
     }
     out
-}
-
-/// Shortens a long string for a listing by replacing its middle with an ellipsis.
-pub(super) fn elide_middle(text: &str) -> String {
-    let [prefix_len, suffix_len] = PREFIX_AND_SUFFIX_CHARS;
-    let chars: Vec<char> = text.chars().collect();
-    if chars.len() <= prefix_len + suffix_len {
-        return text.to_owned();
-    }
-    let part = |chars: &[char]| chars.iter().collect::<String>().trim().to_owned();
-    format!("{} … {}", part(&chars[..prefix_len]), part(&chars[chars.len() - suffix_len..]))
 }
 
 /// Summarizes the status of a job: its error, or its current phase and the reason it is waiting.
@@ -170,18 +155,6 @@ fn job_properties(job: &v1::JobSummary, now_ms: u64) -> Vec<(String, String)> {
         add("estimate", estimate_text(estimate));
     }
     properties
-}
-
-/// Formats a Unix time in milliseconds together with how long ago it was.
-pub(super) fn format_time_ago(ms: u64, now_ms: u64) -> String {
-    let ago = format::seconds(now_ms.saturating_sub(ms) as f64 / 1e3);
-    format!("{} ({ago} ago)", format_timestamp(ms))
-}
-
-/// Formats a Unix time in milliseconds as an RFC 3339 timestamp in UTC.
-fn format_timestamp(ms: u64) -> String {
-    let time = i64::try_from(ms).ok().and_then(chrono::DateTime::from_timestamp_millis);
-    time.map_or_else(|| format!("{ms} ms"), |time| time.to_rfc3339_opts(chrono::SecondsFormat::Millis, /* use_z */ true))
 }
 
 fn phases_table(job: &v1::JobSummary, now_ms: u64, style: &OutputStyle) -> String {

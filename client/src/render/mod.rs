@@ -2,6 +2,7 @@
 //!
 //! Every renderer except [`progress`] is a pure function from values to a string.
 
+mod abbreviation;
 pub mod access;
 mod checks;
 mod classes;

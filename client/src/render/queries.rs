@@ -9,8 +9,8 @@ use sheaf_report::format;
 use sheaf_report::table::ColumnAlign;
 
 use super::escape::escape_message;
-use super::jobs::{elide_middle, format_time_ago};
 use super::{OutputStyle, StatusMark, key_value_list, table};
+use crate::render::abbreviation::{elide_middle, format_time_ago};
 
 /// Renders a list of queries.
 pub fn query_table(queries: &[v1::QuestionSummary], now_ms: u64, style: &OutputStyle) -> String {

@@ -20,6 +20,7 @@ use sheaf_report::table::ColumnAlign;
 use super::escape::escape_value;
 use super::{OutputStyle, StatusMark, checks, classes, plot, tables, titled_table, wrap};
 use crate::cli::DEFAULT_STORE;
+use crate::render::tables::section;
 
 /// Data splits in display order. Any others follow, sorted by name.
 const SPLIT_ORDER: [&str; 3] = ["train", "validation", "test"];
@@ -58,11 +59,6 @@ pub fn job_result_with_flags(result: &JobResult, flags: &str, style: &OutputStyl
     ];
     let rendered: Vec<String> = sections.into_iter().flatten().collect();
     rendered.join("\n")
-}
-
-/// Renders a heading above `body`. Returns `None` if `body` is empty.
-pub(super) fn section(style: &OutputStyle, heading: &str, body: String) -> Option<String> {
-    (!body.is_empty()).then(|| format!("{}\n{body}", style.bold(heading)))
 }
 
 /// Renders the job's name, state, row count and duration, followed by its ID and any error.

@@ -51,6 +51,11 @@ pub fn key_value_list(entries: &[(String, String)], style: &OutputStyle) -> Stri
     entries.iter().map(line).collect()
 }
 
+/// Renders a heading above `body`. Returns `None` if `body` is empty.
+pub(super) fn section(style: &OutputStyle, heading: &str, body: String) -> Option<String> {
+    (!body.is_empty()).then(|| format!("{}\n{body}", style.bold(heading)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

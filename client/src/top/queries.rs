@@ -5,27 +5,10 @@
 
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
-use serde::{Serialize as _, Serializer};
-use sheaf_proto::v1;
 
-use super::snapshot::{ClusterSnapshot, JobRow};
+use super::snapshot::ClusterSnapshot;
 use super::tables::{pad_or_truncate, stage_line};
-use crate::render::queries::{collapse_whitespace, format_elapsed, query_json, stages_json, submitter_name};
-
-/// Converts an ad-hoc query to a row of the jobs table.
-pub fn query_row(query: &v1::QuestionSummary) -> JobRow {
-    JobRow {
-        job: query.question.clone(),
-        name: submitter_name(query),
-        state: query.state.clone(),
-        phase: "sql".to_owned(),
-        done: query.stages.iter().map(|stage| u64::from(stage.tasks_done)).sum(),
-        total: query.stages.iter().map(|stage| u64::from(stage.tasks)).sum(),
-        status_message: query.waiting.clone(),
-        stages: query.stages.clone(),
-        ..JobRow::default()
-    }
-}
+use crate::render::queries::{collapse_whitespace, format_elapsed};
 
 /// Returns a title line and the stages of each query, with the selected query first.
 ///
@@ -65,14 +48,4 @@ pub fn query_pane_lines(
         }
     }
     lines
-}
-
-/// Serializes ad-hoc queries in the JSON format of `sheaf jobs`.
-pub fn serialize_queries<S: Serializer>(queries: &[v1::QuestionSummary], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_seq(queries.iter().map(query_json))
-}
-
-/// Serializes query stages in the JSON format of `sheaf jobs`.
-pub fn write_stages<S: Serializer>(stages: &[v1::QueryStage], serializer: S) -> Result<S::Ok, S::Error> {
-    stages_json(stages).serialize(serializer)
 }

@@ -1,10 +1,10 @@
 //! A point-in-time snapshot of a cluster's jobs, queries and workers, fetched from the coordinator.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use sheaf_proto::v1;
 
-use super::queries;
 use crate::embedded::JobClient;
+use crate::render::queries::{query_json, stages_json, submitter_name};
 
 /// Maximum number of jobs to request. Unfinished jobs come first, then the newest.
 const MAX_JOBS: u32 = 200;
@@ -37,7 +37,7 @@ pub struct ClusterSnapshot {
     /// The latest log lines of the selected job.
     pub log: Vec<LogRow>,
     /// The running ad-hoc queries, newest first. The JSON key and the gRPC API call them questions, for compatibility.
-    #[serde(serialize_with = "queries::serialize_queries")]
+    #[serde(serialize_with = "serialize_queries")]
     #[serde(rename = "questions")]
     pub queries: Vec<v1::QuestionSummary>,
     /// The time of the snapshot, in milliseconds since the Unix epoch.
@@ -49,7 +49,7 @@ impl ClusterSnapshot {
     /// Returns the rows of the jobs table: running jobs, then ad-hoc queries, then the other jobs.
     pub fn job_table_rows(&self) -> Vec<JobRow> {
         let (running, rest) = self.jobs.split_at(self.jobs.iter().take_while(|job| job.state == "running").count());
-        running.iter().cloned().chain(self.queries.iter().map(queries::query_row)).chain(rest.iter().cloned()).collect()
+        running.iter().cloned().chain(self.queries.iter().map(query_row)).chain(rest.iter().cloned()).collect()
     }
 
     /// Returns the ad-hoc query with this ID.
@@ -94,7 +94,7 @@ pub struct JobRow {
     #[serde(rename = "note")]
     pub status_message: String,
     /// The stages of the job's running query.
-    #[serde(serialize_with = "queries::write_stages")]
+    #[serde(serialize_with = "write_stages")]
     pub stages: Vec<v1::QueryStage>,
 }
 
@@ -269,4 +269,29 @@ fn worker_row(worker: v1::WorkerSummary) -> WorkerRow {
             wait_ns: worker.wait_ns,
         },
     }
+}
+
+/// Converts an ad-hoc query to a row of the jobs table.
+fn query_row(query: &v1::QuestionSummary) -> JobRow {
+    JobRow {
+        job: query.question.clone(),
+        name: submitter_name(query),
+        state: query.state.clone(),
+        phase: "sql".to_owned(),
+        done: query.stages.iter().map(|stage| u64::from(stage.tasks_done)).sum(),
+        total: query.stages.iter().map(|stage| u64::from(stage.tasks)).sum(),
+        status_message: query.waiting.clone(),
+        stages: query.stages.clone(),
+        ..JobRow::default()
+    }
+}
+
+/// Serializes ad-hoc queries in the JSON format of `sheaf jobs`.
+fn serialize_queries<S: Serializer>(queries: &[v1::QuestionSummary], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(queries.iter().map(query_json))
+}
+
+/// Serializes query stages in the JSON format of `sheaf jobs`.
+fn write_stages<S: Serializer>(stages: &[v1::QueryStage], serializer: S) -> Result<S::Ok, S::Error> {
+    stages_json(stages).serialize(serializer)
 }

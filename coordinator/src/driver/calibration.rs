@@ -5,25 +5,23 @@
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::custom_metrics::CustomMetricPlan;
 use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::FeaturePipeline;
-use sheaf_errors::{ExecutionError, LearnError};
+use sheaf_errors::ExecutionError;
 use sheaf_job::Job;
 use sheaf_learn::decision::calibration::ProbabilityCalibration;
-use sheaf_learn::decision::scores::ScoreDistribution;
 use sheaf_learn::decision::threshold::{ChosenThreshold, ThresholdCriterion};
 use sheaf_learn::decision::{DEFAULT_THRESHOLD, with_calibration_and_threshold};
 use sheaf_learn::model::Model;
 use sheaf_learn_core::shard::DataSplit;
-use sheaf_numeric::partial::MergeablePartial as _;
 use sheaf_registry::job_result::DecisionRule;
 
 use super::JobDriver;
-use super::evaluation_requests::{EvaluatedModel, EvaluationData};
+use super::evaluation_requests::EvaluationData;
 use super::folds::FoldResults;
 use super::holdout::HoldoutEvaluator;
 use super::stage_runner::StageRunner;
+use crate::driver::threshold_search::{choose_threshold, pair_models_with_encodings, pool_scores};
 
 /// The fitted calibration and threshold, which are journaled as the result of the `decide` phase.
 #[derive(Default, Serialize, Deserialize)]
@@ -109,38 +107,4 @@ async fn fit_decision_rule(
         decision.threshold_choice = Some(chosen.map_err(|error| ExecutionError::from(error).context("evaluate.threshold"))?);
     }
     Ok(decision)
-}
-
-fn pair_models_with_encodings<'a>(
-    encodings: &'a [EncodingSpec],
-    models: &'a [(FeaturePipeline, Model)],
-) -> Vec<EvaluatedModel<'a>> {
-    encodings.iter().zip(models).map(|(view, (pipeline, model))| EvaluatedModel { encoding: view, pipeline, model }).collect()
-}
-
-/// Chooses a threshold from the pooled validation predictions of these models. The inner error explains why none could
-/// be chosen.
-pub async fn choose_threshold(
-    runner: &mut StageRunner<'_>,
-    criterion: &ThresholdCriterion,
-    custom_metrics: &CustomMetricPlan,
-    models: &[EvaluatedModel<'_>],
-) -> Result<Result<ChosenThreshold, LearnError>, ExecutionError> {
-    let formula = criterion.metric().and_then(|name| custom_metrics.formula(name));
-    // A fixed threshold needs no predictions.
-    let to_score = if matches!(criterion, ThresholdCriterion::Fixed(_)) { &[] } else { models };
-    Ok(criterion.choose(&pool_scores(runner, formula.map(|_| custom_metrics), to_score).await?, formula))
-}
-
-/// Merges the distributions of the models' predicted probabilities on their validation rows.
-async fn pool_scores(
-    runner: &mut StageRunner<'_>,
-    custom_metrics: Option<&CustomMetricPlan>,
-    models: &[EvaluatedModel<'_>],
-) -> Result<ScoreDistribution, ExecutionError> {
-    let mut distribution = ScoreDistribution::default();
-    for model in models {
-        distribution.merge(runner.compute(model.scores_request(custom_metrics)).await?);
-    }
-    Ok(distribution)
 }

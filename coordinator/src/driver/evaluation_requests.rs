@@ -3,6 +3,8 @@
 //! A [`FitRequest`] names a distributed algorithm and the [`EncodingSpec`] that converts prepared rows into its input
 //! columns. Nothing in this module runs a stage.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 use sheaf_dataflow::custom_metrics::CustomMetricPlan;
 use sheaf_dataflow::encoding::EncodingSpec;
@@ -10,10 +12,11 @@ use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest};
 use sheaf_dataset::Dataset;
 use sheaf_dataset::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
-use sheaf_job::Job;
+use sheaf_job::{Job, TrainSpec};
 use sheaf_learn::decision::scores;
 use sheaf_learn::metrics::model_assessment::{self, AssessmentSpec};
 use sheaf_learn::model::Model;
+use sheaf_learn::registry;
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_core::shard::DataSplit;
 use sheaf_model_spec::task::PredictionTask;
@@ -95,4 +98,14 @@ pub fn build_fit_request(label: &str, algorithm: &str, encoding: EncodingSpec, p
         program: ProgramSpec { name: algorithm.to_owned(), params, schema: encoding.schema() },
         encoding,
     }
+}
+
+/// Returns the learner's parameters. A randomized learner without its own seed gets the job's seed.
+pub fn params_with_seed(job: &Job, train: &TrainSpec) -> BTreeMap<String, Value> {
+    let mut params = train.params.clone();
+    let takes_seed = registry::learner(&train.algorithm).is_ok_and(|entry| entry.params.iter().any(|p| p.name == "seed"));
+    if takes_seed {
+        params.entry("seed".to_owned()).or_insert_with(|| json!(job.seed));
+    }
+    params
 }

@@ -6,11 +6,12 @@
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_errors::ExecutionError;
 use sheaf_registry::job_result::{ModelIdentity, ResultState};
-use sheaf_requests::job_request::ExistingModelJob;
+use sheaf_score::existing_model_job::ExistingModelJob;
 
 use super::evaluation_requests::EvaluationData;
-use super::run::{self, JobReportBuilder};
 use super::{DriverOutput, JobDriver, checks, monitor, phases, predict, thresholds, write_section};
+use crate::driver::evaluation::evaluate;
+use crate::driver::job_report::{JobReportBuilder, describe_failed_checks};
 use crate::evaluation_view::evaluation_encoding;
 
 /// Runs all phases of the job.
@@ -26,7 +27,7 @@ pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<
         reference: Some(model.reference.clone()),
         sha256: model.sha256.clone(),
     });
-    if let Some(violation) = run::describe_failed_checks(&report.checks) {
+    if let Some(violation) = describe_failed_checks(&report.checks) {
         return Ok(DriverOutput { result: report.build_result(driver, job, ResultState::Failed), violation: Some(violation) });
     }
     let artifact = ModelArtifact::load(&driver.context.documents, &model.artifact, &model.sha256).await?;
@@ -38,7 +39,7 @@ pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<
     if existing.evaluates_model() {
         let encoding = evaluation_encoding(job, &artifact, /* with_labels */ true);
         let data = EvaluationData::new(job, artifact.model.task(), &plan, &dataset)?;
-        run::evaluate(driver, job, &data, &encoding, &artifact, &mut report).await?;
+        evaluate(driver, job, &data, &encoding, &artifact, &mut report).await?;
     }
     let mut violation = thresholds::check_thresholds(job, &mut report);
     let state = if violation.is_some() { ResultState::Failed } else { ResultState::Succeeded };

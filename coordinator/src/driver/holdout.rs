@@ -19,7 +19,8 @@ use sheaf_trees::trial_pruning;
 
 use super::evaluation_requests::{EvaluatedModel, EvaluationData, build_fit_request};
 use super::stage_runner::StageRunner;
-use super::{calibration, run};
+use crate::driver::evaluation_requests::params_with_seed;
+use crate::driver::threshold_search::choose_threshold;
 
 /// The result of training one model and evaluating it on held-out rows.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -127,7 +128,7 @@ impl HoldoutEvaluator {
         pipeline: &FeaturePipeline,
         learners: &[TrainSpec],
     ) -> Result<Vec<FitResult>, ExecutionError> {
-        let param_sets: Vec<_> = learners.iter().map(|train| run::params_with_seed(&self.job, train)).collect();
+        let param_sets: Vec<_> = learners.iter().map(|train| params_with_seed(&self.job, train)).collect();
         let (algorithm, encoding) = (&learners[0].algorithm, self.encoding(pipeline).for_training(&self.job));
         let fitted: Vec<FitResult> = match &param_sets[..] {
             [params] => vec![runner.train(build_fit_request("train", algorithm, encoding, json!(params))).await?],
@@ -169,13 +170,8 @@ impl HoldoutEvaluator {
         let mut threshold_errors = Vec::new();
         if let Some(rule) = evaluate.threshold.as_ref().filter(|_| !threshold_metrics.is_empty()) {
             for (index, model) in models.iter_mut().enumerate() {
-                match calibration::choose_threshold(
-                    runner,
-                    rule,
-                    &data.custom_metrics,
-                    &[EvaluatedModel { encoding, pipeline, model }],
-                )
-                .await?
+                match choose_threshold(runner, rule, &data.custom_metrics, &[EvaluatedModel { encoding, pipeline, model }])
+                    .await?
                 {
                     Ok(chosen) => *model = with_calibration_and_threshold(model, None, chosen.threshold),
                     Err(reason) => threshold_errors.push((index, reason.to_string())),

@@ -10,12 +10,13 @@ use sheaf_errors::ExecutionError;
 use sheaf_job::Job;
 use sheaf_registry::job_result::{JobResult, LimitResult, MetricValues, ResultState};
 use sheaf_registry::observation::{LABELED_SUBJECT, MonitoringObservation, ThresholdCheck};
-use sheaf_requests::job_request::ExistingModelJob;
 use sheaf_score::drift_monitor::{self, DriftMonitor};
+use sheaf_score::existing_model_job::ExistingModelJob;
 use sheaf_statistics::drift::DriftCounts;
 
-use super::run::{self, JobReportBuilder};
 use super::{DatasetRole, DriverOutput, JobDriver, evaluation_requests, phases, thresholds, write_output};
+use crate::driver::evaluation::evaluate;
+use crate::driver::job_report::JobReportBuilder;
 use crate::evaluation_view::evaluation_encoding;
 use crate::validate::monitor::{labeled_job, open_monitor};
 
@@ -78,7 +79,7 @@ async fn evaluate_labeled_rows(
         return Ok(Some(format!("only {} rows have labels, but `min_rows` is {min_rows}", dataset.rows())));
     }
     let data = evaluation_requests::EvaluationData::new(job, artifact.model.task(), &planned, &dataset)?;
-    run::evaluate(driver, job, &data, &evaluation_encoding(job, artifact, /* with_labels */ true), artifact, report).await?;
+    evaluate(driver, job, &data, &evaluation_encoding(job, artifact, /* with_labels */ true), artifact, report).await?;
     thresholds::check_thresholds(job, report);
     Ok(None)
 }

@@ -2,7 +2,7 @@
 
 use sheaf_errors::ExecutionError;
 use sheaf_job::{Job, PredictSection};
-use sheaf_registry::job_result::{JobResult, NullableField, PhaseDuration, SCORED_ROWS};
+use sheaf_registry::job_result::{JobResult, NullableField, SCORED_ROWS};
 use sheaf_registry::models::ModelId;
 use sheaf_registry::observation::MonitoringObservation;
 use sheaf_requests::job_request::{PredictRequest, predict_request_for_section};
@@ -17,7 +17,7 @@ pub async fn run(driver: &mut JobDriver, request: &PredictRequest) -> Result<Dri
     let (written, observation) = score(driver, request).await?;
     let mut result = JobResult {
         job: NullableField::Present(driver.job.0.clone()),
-        phases: Some(phase_list(driver)),
+        phases: Some(timing_report::list_phases(&driver.phase_seconds)),
         work: Some(timing_report::summarize_timings(&driver.timings)),
         warnings: Some(driver.warnings.clone()),
         ..request.to_result(written.rows, written.path)
@@ -44,7 +44,7 @@ pub async fn run_section(
     let (written, observation) = score(driver, &predict_request_for_section(job, section, model)?).await?;
     result.outputs.get_or_insert_default().push(written.path);
     result.rows.get_or_insert_default().insert(SCORED_ROWS.to_owned(), written.rows);
-    result.phases = Some(phase_list(driver));
+    result.phases = Some(timing_report::list_phases(&driver.phase_seconds));
     result.work = Some(timing_report::summarize_timings(&driver.timings));
     result.warnings = Some(driver.warnings.clone());
     drift_monitor::report_observation(&driver.context.registry, observation, result).await
@@ -68,13 +68,4 @@ async fn score(
     let observation =
         monitor::observe(driver, &drift_monitor, (&dataset, output_rows), written.drift_counts.take(), "predict").await?;
     Ok((written, Some(observation)))
-}
-
-/// Returns the finished phases and their durations, for the job result.
-pub fn phase_list(driver: &JobDriver) -> Vec<PhaseDuration> {
-    driver
-        .phase_seconds
-        .iter()
-        .map(|(name, seconds)| PhaseDuration { name: name.clone(), seconds: *seconds, rows: None })
-        .collect()
 }

@@ -11,15 +11,14 @@ use serde_json::{Value, json};
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest, PipelineFitter, expand_auto, profile_warnings};
+use sheaf_dataset::Dataset;
+use sheaf_dataset::descriptor::table_read_options;
 use sheaf_dataset::plan::DatasetPlan;
-use sheaf_dataset::{Dataset, read_options};
 use sheaf_errors::ExecutionError;
-use sheaf_job::checks::outcome::CheckOutcome;
-use sheaf_job::{CheckSeverity, ExportFormat, Job, PublishSpec, TrainSpec};
+use sheaf_job::{ExportFormat, Job, PublishSpec, TrainSpec};
 use sheaf_learn::algorithms::glm::summary;
 use sheaf_learn::algorithms::glm::summary_table::RegressionSummary;
 use sheaf_learn::algorithms::warm_start;
-use sheaf_learn::metrics::MetricsOutput;
 use sheaf_learn::model::{FitResult, Model};
 use sheaf_learn::registry;
 use sheaf_learn_core::algorithm::ProgressMetric;
@@ -30,24 +29,24 @@ use sheaf_model_interop::onnx;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_model_spec::user_code::list_raw_columns;
 use sheaf_registry::job_result::{
-    DecisionRule, FeatureRanking, JobResult, LimitResult, ModelExplanation, ModelIdentity, NullableField, PREPARED_ROWS,
-    PromotionResult, RankingCriterion, RecipeStep, ResultState, TrainingRecipe, TrainingSummary, TuningSummary,
+    FeatureRanking, JobResult, ModelIdentity, NullableField, RankingCriterion, RecipeStep, ResultState, TrainingRecipe,
+    TrainingSummary,
 };
 use sheaf_registry::models::{ExportedFile, ModelId, ModelRecord};
-use sheaf_statistics::moments::ColumnMoments;
-use sheaf_statistics::profile::{ColumnProfile, ProfileOutput};
 
-use super::evaluation_requests::{EvaluatedModel, EvaluationData, build_fit_request};
+use super::evaluation_requests::{EvaluationData, build_fit_request};
 use super::folds::{self, FoldResults};
-use super::model_analysis::{self, ModelAnalysis};
 use super::stage_runner::StageRunner;
 use super::tune;
 use super::tune::stacking::{self, StackedTrial};
 use super::{
-    DriverOutput, JobDriver, calibration, checks, explain, leakage, phases, predict, profile, promote, split, thresholds,
-    timing_report, user_code, write_section,
+    DriverOutput, JobDriver, calibration, checks, explain, leakage, model_analysis, phases, predict, profile, promote, split,
+    thresholds, user_code, write_section,
 };
 use crate::crash;
+use crate::driver::evaluation::evaluate;
+use crate::driver::evaluation_requests::params_with_seed;
+use crate::driver::job_report::{JobReportBuilder, describe_failed_checks};
 use crate::validate::output_sections::scoring_job;
 use crate::validate::{EARLY_STOPPING, stops_early, task_of};
 
@@ -197,111 +196,6 @@ async fn trained_model_id(driver: &JobDriver, artifact: &ModelArtifact, result: 
     })
 }
 
-/// The parts from which the job result is assembled.
-#[derive(Default)]
-pub struct JobReportBuilder {
-    data_fingerprint: String,
-    /// The number of prepared rows.
-    rows: u64,
-    /// The outcomes of the checks.
-    pub checks: Vec<CheckOutcome>,
-    profile: ProfileOutput,
-    training: Option<TrainingSummary>,
-    regression_summary: Option<RegressionSummary>,
-    /// The metrics of each data split, if the model was evaluated.
-    pub metrics: Option<MetricsOutput>,
-    /// The cross-validation results.
-    pub folds: Option<FoldResults>,
-    pub analysis: ModelAnalysis,
-    /// The outcomes of the thresholds in `evaluate.limits`.
-    pub threshold_results: Vec<LimitResult>,
-    tune: Option<TuningSummary>,
-    recipe: Option<TrainingRecipe>,
-    decision: Option<DecisionRule>,
-    explanation: Option<ModelExplanation>,
-    features: Option<FeatureRanking>,
-    promotion: Option<PromotionResult>,
-    /// The hash of the model artifact.
-    sha256: String,
-    /// The model: `{name, version, sha256}`.
-    pub model: Option<ModelIdentity>,
-    /// The locations of the outputs that were written.
-    pub outputs: Vec<String>,
-}
-
-impl JobReportBuilder {
-    /// Creates an empty report for a prepared dataset.
-    pub fn new(dataset: &Dataset) -> Self {
-        Self { data_fingerprint: dataset.fingerprint(), rows: dataset.rows(), ..Self::default() }
-    }
-
-    /// Returns the number of rows per data split. Counts from evaluation take precedence over those from profiling.
-    fn split_row_counts(&self) -> BTreeMap<String, u64> {
-        let row_count = |columns: &Vec<ColumnMoments>| columns.first().map_or(0, |column| column.rows);
-        let profile_counts = self.profile.moments.splits.iter().map(|(split, columns)| (split.clone(), row_count(columns)));
-        let evaluation_counts = self.metrics.iter().flat_map(|metrics| metrics.rows.clone());
-        profile_counts.chain(evaluation_counts).collect()
-    }
-
-    /// Takes the profiles of the prepared columns and, if the model was evaluated, of its predictions.
-    fn take_profile(&mut self) -> (Vec<ColumnProfile>, Option<Vec<ColumnProfile>>) {
-        let predictions = self.metrics.as_mut().and_then(|metrics| metrics.predictions.take());
-        (std::mem::take(&mut self.profile.columns), predictions)
-    }
-
-    /// Builds the job result.
-    pub fn build_result(&self, driver: &JobDriver, job: &Job, state: ResultState) -> JobResult {
-        let metrics = self.metrics.as_ref();
-        let mut rows = BTreeMap::from([(PREPARED_ROWS.to_owned(), self.rows)]);
-        rows.extend(self.split_row_counts());
-        let has_classes = |metrics: &&MetricsOutput| !metrics.classes.is_empty() || !metrics.confusion.is_empty();
-        let mut result = JobResult {
-            job: NullableField::Present(driver.job.0.clone()),
-            name: Some(job.name.clone()),
-            state: Some(state),
-            params: Some(job.params.clone()),
-            trigger: driver.cause.clone(),
-            model: self.model.clone().into(),
-            data: Some(self.data_fingerprint.clone()),
-            rows: Some(rows),
-            recipe: self.recipe.clone(),
-            checks: Some(self.checks.clone()),
-            training: self.training.clone().into(),
-            summary: self.regression_summary.clone(),
-            tune: self.tune.clone(),
-            decision: self.decision.clone(),
-            metrics: Some(metrics.map(|metrics| metrics.splits.clone()).unwrap_or_default()),
-            undefined: metrics.map(|metrics| metrics.undefined.clone()).into(),
-            classes: metrics.map(|metrics| metrics.classes.clone()).unwrap_or_default(),
-            confusion: metrics.filter(has_classes).map(|metrics| metrics.confusion.clone()),
-            curves: metrics.map(|metrics| metrics.curves.clone()).unwrap_or_default(),
-            slices: Some(BTreeMap::new()),
-            limits: Some(self.threshold_results.clone()),
-            features: self.features.clone(),
-            explanation: self.explanation.clone(),
-            promotion: self.promotion.clone(),
-            outputs: Some(self.outputs.clone()),
-            phases: Some(predict::phase_list(driver)),
-            work: Some(timing_report::summarize_timings(&driver.timings)),
-            warnings: Some(driver.warnings.clone()),
-            ..JobResult::default()
-        };
-        self.analysis.add_to_result(job, &mut result);
-        self.folds.iter().for_each(|folds| folds::add_to_result(folds, &mut result));
-        result
-    }
-}
-
-/// Returns a message that lists the failed checks with severity `fail`, if there are any.
-pub fn describe_failed_checks(outcomes: &[CheckOutcome]) -> Option<String> {
-    let failures: Vec<String> = outcomes
-        .iter()
-        .filter(|o| !o.passed && o.severity == CheckSeverity::Fail)
-        .map(|o| format!("check `{}` failed: {}", o.name, o.message))
-        .collect();
-    (!failures.is_empty()).then(|| failures.join("\n"))
-}
-
 /// Loads the model that training continues from, if any.
 async fn load_warm_start_model(driver: &JobDriver) -> Result<Option<ModelArtifact>, ExecutionError> {
     match &driver.warm_start_model {
@@ -392,16 +286,6 @@ fn final_params(job: &Job, train: &TrainSpec, folds: Option<&FoldResults>) -> BT
     params
 }
 
-/// Returns the learner's parameters. A randomized learner without its own seed gets the job's seed.
-pub fn params_with_seed(job: &Job, train: &TrainSpec) -> BTreeMap<String, Value> {
-    let mut params = train.params.clone();
-    let takes_seed = registry::learner(&train.algorithm).is_ok_and(|entry| entry.params.iter().any(|p| p.name == "seed"));
-    if takes_seed {
-        params.entry("seed".to_owned()).or_insert_with(|| json!(job.seed));
-    }
-    params
-}
-
 /// Runs the `train` phase, or returns its journaled outcome. `params` replaces the parameters in `train`.
 async fn train_model(
     driver: &mut JobDriver,
@@ -446,53 +330,6 @@ async fn train_model(
     }
     driver.finish_phase(&outcome).await?;
     Ok(outcome)
-}
-
-/// Evaluates a model on the rows, encoded as `encoding` specifies: metrics, detailed analysis and explanation.
-pub async fn evaluate(
-    driver: &mut JobDriver,
-    job: &Job,
-    evaluation_data: &EvaluationData<'_>,
-    encoding: &EncodingSpec,
-    artifact: &ModelArtifact,
-    report: &mut JobReportBuilder,
-) -> Result<(), ExecutionError> {
-    let evaluated_model = EvaluatedModel { encoding, pipeline: &artifact.pipeline, model: &artifact.model };
-    let mut metrics = compute_metrics(driver, job, evaluation_data.dataset, evaluated_model).await?;
-    report.analysis = Box::pin(model_analysis::run(driver, job, evaluation_data, evaluated_model, &mut metrics)).await?;
-    report.explanation =
-        Box::pin(explain::run(driver, job, evaluation_data, evaluated_model, model_analysis::last_evaluated_split(&metrics)))
-            .await?;
-    report.metrics = Some(metrics);
-    Ok(())
-}
-
-/// Runs the `evaluate` phase, which computes the metrics of each data split.
-async fn compute_metrics(
-    driver: &mut JobDriver,
-    job: &Job,
-    dataset: &Dataset,
-    evaluated_model: EvaluatedModel<'_>,
-) -> Result<MetricsOutput, ExecutionError> {
-    let task = evaluated_model.model.task();
-    let metric_names_to_compute = job.evaluate.metric_names(task);
-    if let Some(output) = driver.enter_phase("evaluate", &metric_names_to_compute.join(", ")).await? {
-        return Ok(output);
-    }
-    // The `segments` parameter lists the data splits to evaluate.
-    let mut params = json!({"model": evaluated_model.model, "task": task, "metrics": metric_names_to_compute, "segments": job.evaluate.splits});
-    // A training job also profiles a sample of the predictions (the `draw` parameter) in this pass, for the training
-    // profile.
-    if job.train.is_some() {
-        params["draw"] = json!(profile::prediction_sample(job, dataset));
-    }
-    let program = ProgramSpec { name: "metrics".into(), params, schema: evaluated_model.pipeline.schema.clone() };
-    let request = FitRequest { label: "evaluate".into(), encoding: evaluated_model.encoding.clone(), program };
-    let (value, _) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ false).await?;
-    let output: MetricsOutput =
-        serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read metrics: {e}")))?;
-    driver.finish_phase(&output).await?;
-    Ok(output)
 }
 
 /// Runs the `publish` phase: stores the model and its record with the job. If the job has a `publish` section and
@@ -546,7 +383,7 @@ async fn publish(
         blobs: artifact.list_blobs(job),
         has_imported_code,
         exports: BTreeMap::new(),
-        tables: read_options::table_read_options(&job.tables, &dataset_plan.dataset),
+        tables: table_read_options(&job.tables, &dataset_plan.dataset),
         training_profile: Some(training_profile.clone()),
     };
     let registry = driver.context.registry.clone();

@@ -7,7 +7,7 @@ use sheaf_learn::metrics::{canonical_name, fairness};
 use sheaf_registry::job_result::LimitResult;
 
 use super::model_analysis::{ModelAnalysis, SplitAnalysis};
-use super::run::JobReportBuilder;
+use crate::driver::job_report::JobReportBuilder;
 
 /// The maximum number of violations listed in the error message.
 const MAX_LISTED_VIOLATIONS: usize = 20;

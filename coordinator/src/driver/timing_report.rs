@@ -3,9 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_registry::job_result::{PhaseTiming, StepTiming, WorkerSkew, WorkerTiming};
+use sheaf_registry::job_result::{PhaseDuration, PhaseTiming, StepTiming, WorkerSkew, WorkerTiming};
 
 use crate::stage_timings::{StageTimings, StepTotals, WorkerStageTimings};
+
+/// Returns the finished phases and their durations, for the job result.
+pub fn list_phases(phase_seconds: &[(String, f64)]) -> Vec<PhaseDuration> {
+    phase_seconds.iter().map(|(name, seconds)| PhaseDuration { name: name.clone(), seconds: *seconds, rows: None }).collect()
+}
 
 /// Returns one entry per phase, in execution order.
 pub fn summarize_timings(timings: &[(String, StageTimings)]) -> Vec<PhaseTiming> {

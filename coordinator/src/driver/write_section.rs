@@ -11,8 +11,8 @@ use sheaf_job::Job;
 use sheaf_requests::job_request::output_owner;
 
 use super::JobDriver;
-use super::run::JobReportBuilder;
 use super::write_output::{self, OutputDestination};
+use crate::driver::job_report::JobReportBuilder;
 
 /// Writes the prepared rows, if the job asks for them.
 pub async fn write_prepared(

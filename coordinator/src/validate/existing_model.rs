@@ -13,8 +13,9 @@ use sheaf_formats::types::ColumnSpec;
 use sheaf_job::Job;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_registry::models::{ModelRecord, RegistryError};
-use sheaf_requests::job_request::{ExistingModelJob, predict_request_for_section};
+use sheaf_requests::job_request::predict_request_for_section;
 use sheaf_score::drift_monitor::DriftMonitor;
+use sheaf_score::existing_model_job::ExistingModelJob;
 use sheaf_storage::error::DataError;
 
 use super::{

@@ -12,8 +12,8 @@ use sheaf_job::{Job, MonitorThreshold};
 use sheaf_learn::metrics::MetricDefinition;
 use sheaf_model_spec::task::{OutputKind, PredictionTask};
 use sheaf_registry::models::ModelRegistry;
-use sheaf_requests::job_request::ExistingModelJob;
 use sheaf_score::drift_monitor::{DriftMonitor, is_monitored_type};
+use sheaf_score::existing_model_job::ExistingModelJob;
 use sheaf_storage::error::DataError;
 
 use super::evaluation::{self, check_slice_column};

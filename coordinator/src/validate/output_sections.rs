@@ -6,10 +6,11 @@ use std::collections::HashSet;
 use sheaf_dataflow::pipeline::{ColumnUse, PipelineFitter};
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::score::set_scoring_input;
+use sheaf_dataset::descriptor::table_read_options;
 use sheaf_dataset::plan::DatasetPlan;
-use sheaf_dataset::read_options;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_errors::{ExecutionError, JobError};
+use sheaf_formats::read_options;
 use sheaf_job::{Job, PredictSection};
 use sheaf_output::OutputTarget;
 use sheaf_registry::models::ModelId;
@@ -72,7 +73,7 @@ pub async fn plan_scoring_after_training(
 /// The section is planned before and after training, and both plans must agree. The feature columns are therefore taken
 /// from the job, not from the fitted model.
 pub fn scoring_job(job: &Job, training_plan: &DatasetPlan) -> Job {
-    let table_options = read_options::table_read_options(&job.tables, &training_plan.dataset);
+    let table_options = table_read_options(&job.tables, &training_plan.dataset);
     let feature_names: HashSet<String> = match PipelineFitter::new(job, &training_plan.schema) {
         Ok(fitter) => fitter
             .column_uses()

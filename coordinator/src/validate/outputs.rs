@@ -11,7 +11,8 @@ use sheaf_dataflow::encoding::list_prediction_fields;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::{Job, PredictSection, PredictionDetails};
 use sheaf_output::OutputTarget;
-use sheaf_requests::job_request::{ExistingModelJob, output_owner, predict_request_for_section};
+use sheaf_requests::job_request::{output_owner, predict_request_for_section};
+use sheaf_score::existing_model_job::ExistingModelJob;
 
 use super::{ValidatedJobPlan, ValidationSources, task_of};
 

@@ -6,7 +6,8 @@ use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::Job;
 use sheaf_model_spec::user_code::ComputeDevice;
 use sheaf_registry::models::ModelId;
-use sheaf_requests::job_request::{ExistingModelJob, JobRequest};
+use sheaf_requests::job_request::JobRequest;
+use sheaf_score::existing_model_job::ExistingModelJob;
 
 use super::baseline::load_baseline;
 use crate::context::CoordinatorContext;

@@ -19,7 +19,7 @@ use tracing::{info, warn};
 use crate::member::{CatchUpTarget, MemberCore, NOBODY, is_sole_voter};
 use crate::network::PeerError;
 use crate::protocol::MemberStatus;
-use crate::state_machine::{RaftLogId, RaftVote};
+use crate::types::{RaftLogId, RaftVote};
 use crate::{Result, stopped_error};
 
 /// The number of election timeouts for which a member whose state looks intact waits to catch up before it votes anyway.
@@ -226,7 +226,7 @@ mod tests {
     use openraft::{CommittedLeaderId, LogId, Vote};
 
     use super::*;
-    use crate::state_machine::RaftMembership;
+    use crate::types::RaftMembership;
 
     fn empty(size: u64) -> MemberStatus {
         let initial_peers = (1..=size).map(|id| (id, format!("host:{id}"))).collect();

@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 
 use crate::member::{MemberCore, NOBODY, is_quorum, is_sole_voter, random_delay};
 use crate::protocol::MemberStatus;
-use crate::state_machine::{RaftMembership, RaftVote};
+use crate::types::{RaftMembership, RaftVote};
 use crate::{Result, admission, leader, stopped_error};
 
 /// The time that the only voter gives its own election, which takes long only on a slow disk.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
@@ -17,14 +17,12 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use crate::leadership::{Leadership, TermState};
-use crate::member::{MemberCore, is_quorum, is_sole_voter, random_delay};
+use crate::leadership::Leadership;
+use crate::member::{MemberCore, POLL_INTERVAL, is_quorum, is_sole_voter, random_delay};
 use crate::network::{PeerClient, PeerError};
-use crate::state_machine::{RaftLogId, RaftMembership, RaftVote};
+use crate::term_state::TermState;
+use crate::types::{RaftLogId, RaftMembership, RaftVote};
 use crate::{ConsensusError, Result, SNAPSHOT_CHUNK_BYTES, membership, stopped_error};
-
-/// The interval at which the leader checks whether another member has caught up.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The reason why a term ends.
 enum TermEnd {
@@ -329,6 +327,7 @@ async fn send_snapshot(Leadership { core, term }: &Leadership, client: &PeerClie
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::time::Duration;
 
     use super::*;
 

@@ -4,60 +4,14 @@
 //! heartbeats that were sent at some instant, no other leader can therefore exist until that long after it. The *lease*
 //! is a shorter period from the same instant.
 
-use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Formatter};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
-
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use crate::member::MemberCore;
-use crate::state_machine::RaftVote;
+use crate::term_state::TermState;
 use crate::{ConsensusError, Result};
-
-/// The state of one term, which the leader's heartbeat loop maintains.
-#[derive(Debug)]
-pub(super) struct TermState {
-    pub(super) vote: RaftVote,
-    /// Cancelled when the term ends.
-    pub(super) ended: CancellationToken,
-    /// Cancelled to make the leader hand over to another member.
-    pub(super) resignation: CancellationToken,
-    /// The latest instant such that a quorum has acknowledged heartbeats that were sent at or after it.
-    pub(super) confirmed: watch::Sender<Option<Instant>>,
-    /// The latest instant for which a caller needs a confirmation.
-    pub(super) requested: watch::Sender<Instant>,
-    /// Whether the leader is the only voter, so that nobody can replace it.
-    pub(super) is_sole_voter: AtomicBool,
-    /// For each member, the time at which the latest heartbeat that it has acknowledged was sent.
-    acknowledged: Mutex<BTreeMap<u64, Instant>>,
-}
-
-impl TermState {
-    pub(super) fn new(vote: RaftVote) -> Self {
-        Self {
-            vote,
-            ended: CancellationToken::new(),
-            resignation: CancellationToken::new(),
-            confirmed: watch::Sender::new(None),
-            requested: watch::Sender::new(Instant::now()),
-            is_sole_voter: AtomicBool::new(false),
-            acknowledged: Mutex::default(),
-        }
-    }
-
-    pub(super) fn lock_acknowledged(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
-        // A panic cannot leave the map inconsistent.
-        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns whether a member has acknowledged a heartbeat that was sent within `period`.
-    pub(super) fn has_answered(&self, id: u64, period: Duration) -> bool {
-        self.lock_acknowledged().get(&id).is_some_and(|sent| sent.elapsed() < period)
-    }
-}
 
 /// One term of this member as the leader. It is cheap to clone.
 ///

@@ -40,8 +40,10 @@ mod shared_store;
 mod state_machine;
 mod store;
 mod term_log;
+mod term_state;
 #[cfg(test)]
 mod tests;
+mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;

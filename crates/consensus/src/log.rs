@@ -11,8 +11,8 @@ use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogId, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError, Vote};
 use tokio::sync::watch;
 
-use crate::state_machine::{RaftVote, SnapshotProgress, StoredSnapshot, Types};
 use crate::store::{COMMITTED, PURGED, RaftDatabase, SNAPSHOT, StoreError, VOTE};
+use crate::types::{RaftVote, SnapshotProgress, StoredSnapshot, Types};
 
 type Entry = openraft::Entry<Types>;
 type Result<T> = std::result::Result<T, StorageError<u64>>;

@@ -14,12 +14,12 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::leadership::TermState;
 use crate::network::PeerNetwork;
 use crate::protocol::{MemberIdentity, MemberStatus};
 use crate::shared_store::SharedStoreCheck;
-use crate::state_machine::{RaftLogId, RaftMembership, RaftVote, Types};
 use crate::store::RaftDatabase;
+use crate::term_state::TermState;
+use crate::types::{RaftLogId, RaftMembership, RaftVote, Types};
 use crate::{ConsensusError, GroupOptions, Result, stopped_error};
 
 /// A node id that no member has. openraft orders the votes of a term by node id, so a vote for this one rules out every
@@ -320,3 +320,6 @@ impl MemberCore {
         }
     }
 }
+
+/// The interval at which the leader checks whether another member has caught up.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);

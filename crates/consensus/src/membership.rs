@@ -10,9 +10,8 @@ use openraft::error::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
 use tracing::info;
 
-use crate::leader::POLL_INTERVAL;
 use crate::leadership::Leadership;
-use crate::member::{NOBODY, is_sole_voter};
+use crate::member::{NOBODY, POLL_INTERVAL, is_sole_voter};
 use crate::network::PeerError;
 use crate::{ConsensusError, Result, stopped_error};
 

@@ -23,7 +23,7 @@ use tokio::sync::{Notify, watch};
 use tonic::{Code, Status};
 
 use crate::protocol::{MemberIdentity, MemberStatus, StatusRequest, TransferRequest, decode_payload, encode_payload};
-use crate::state_machine::{RaftLogId, RaftVote, Types};
+use crate::types::{RaftLogId, RaftVote, Types};
 
 type RpcFailure<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
 

@@ -11,17 +11,15 @@ use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-use crate::leader::POLL_INTERVAL;
-use crate::leadership::{Leadership, TermState};
 use crate::log::LogStore;
-use crate::member::{MemberCore, MemberState, RaftTimers, is_sole_voter};
+use crate::member::{MemberCore, MemberState, POLL_INTERVAL, RaftTimers, is_sole_voter};
 use crate::network::{PeerNetwork, RaftPeerFactory};
 use crate::protocol::MemberIdentity;
 use crate::service::RaftServiceImpl;
 use crate::shared_store::SharedStoreCheck;
 use crate::state_machine::StateMachine;
 use crate::store::{MemberRecord, RaftDatabase, StoreError};
-use crate::term_log::ConsensusLog;
+use crate::term_state::TermState;
 use crate::{ConsensusError, ConsensusOptions, ReplicatedMachine, Result, SNAPSHOT_CHUNK_BYTES, election, stopped_error};
 
 /// The number of entries retained in the log before a snapshot, so that a briefly disconnected member can catch up
@@ -112,15 +110,6 @@ impl<M: ReplicatedMachine> RaftNode<M> {
         });
         tokio::spawn(supervise(Arc::clone(&core)));
         Ok(Self { core, state })
-    }
-
-    /// Waits until this member is the leader and has applied the whole log, and returns the log of that term.
-    pub async fn wait_for_leadership(&self) -> ConsensusLog<M> {
-        let mut terms = self.core.ready_term.subscribe();
-        let is_active = |term: &Option<Arc<TermState>>| term.as_ref().is_some_and(|term| !term.ended.is_cancelled());
-        let term = terms.wait_for(is_active).await.ok().and_then(|term| term.clone());
-        let term = term.expect("the node holds the sender, and the awaited value is a term");
-        ConsensusLog::new(self.clone(), Leadership { core: Arc::clone(&self.core), term })
     }
 
     /// Returns the gRPC service through which the other members reach this one.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_proto::v1;
 
 use crate::GroupOptions;
-use crate::state_machine::{RaftLogId, RaftMembership, RaftVote};
+use crate::types::{RaftLogId, RaftMembership, RaftVote};
 
 /// The version of the payloads, including the log entries and snapshots of the replicated state. Increase it when they
 /// change.

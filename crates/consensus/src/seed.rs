@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use openraft::{BasicNode, CommittedLeaderId, LogId, StoredMembership, Vote};
 
-use crate::state_machine::{RaftMembership, StoredSnapshot};
 use crate::store::{PURGED, RaftDatabase, StoreError, VOTE};
+use crate::types::{RaftMembership, StoredSnapshot};
 use crate::{ConsensusError, GroupOptions, Result, StateExport};
 
 /// Writes `state` into an empty directory as the snapshot of a group whose only member is `node_id`.

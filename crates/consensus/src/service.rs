@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use crate::MAX_ELECTION_TIMEOUT;
 use crate::member::{MemberCore, random_delay};
 use crate::protocol::{MemberStatus, StatusRequest, TransferRequest, decode_payload, encode_payload};
-use crate::state_machine::Types;
+use crate::types::Types;
 
 type RaftResult = Result<Response<v1::RaftPayload>, Status>;
 

@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::ConsensusError;
-use crate::state_machine::{StoredSnapshot, Types};
+use crate::types::{StoredSnapshot, Types};
 
 type Entry = openraft::Entry<Types>;
 type Result<T> = std::result::Result<T, StoreError>;

@@ -1,12 +1,14 @@
 //! The log of one term: [`ConsensusLog`] is the only way to write the replicated state, or to read it consistently.
 
 use std::fmt::{self, Debug, Formatter};
+use std::sync::Arc;
 
 use openraft::error::{ClientWriteError, RaftError};
 
 use crate::leadership::Leadership;
 use crate::node::RaftNode;
-use crate::state_machine::EntryBatch;
+use crate::term_state::TermState;
+use crate::types::EntryBatch;
 use crate::{
     ConsensusError, ConsensusOptions, MAX_BATCH_BYTES, MAX_ENTRY_BYTES, ReplicatedMachine, Result, StateExport, membership,
     stopped_error,
@@ -19,6 +21,17 @@ use crate::{
 pub struct ConsensusLog<M: ReplicatedMachine> {
     node: RaftNode<M>,
     leadership: Leadership,
+}
+
+impl<M: ReplicatedMachine> RaftNode<M> {
+    /// Waits until this member is the leader and has applied the whole log, and returns the log of that term.
+    pub async fn wait_for_leadership(&self) -> ConsensusLog<M> {
+        let mut terms = self.core.ready_term.subscribe();
+        let is_active = |term: &Option<Arc<TermState>>| term.as_ref().is_some_and(|term| !term.ended.is_cancelled());
+        let term = terms.wait_for(is_active).await.ok().and_then(|term| term.clone());
+        let term = term.expect("the node holds the sender, and the awaited value is a term");
+        ConsensusLog::new(self.clone(), Leadership { core: Arc::clone(&self.core), term })
+    }
 }
 
 impl<M: ReplicatedMachine> Clone for ConsensusLog<M> {

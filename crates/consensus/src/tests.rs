@@ -16,8 +16,9 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use crate::log::LogStore;
-use crate::state_machine::{StateMachine, Types};
+use crate::state_machine::StateMachine;
 use crate::store::RaftDatabase;
+use crate::types::Types;
 use crate::{ConsensusError, ConsensusLog, ConsensusOptions, GroupOptions, MAX_BATCH_BYTES, MAX_ENTRY_BYTES, ReplicatedMachine};
 
 /// A state machine that counts how often each string was added.

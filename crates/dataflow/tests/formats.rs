@@ -14,13 +14,14 @@ use arrow_avro::writer::AvroWriter;
 use futures::TryStreamExt;
 use serde_json::{Value, json};
 use sheaf_dataflow::plan::plan;
+use sheaf_dataset::descriptor::table_read_options;
 use sheaf_dataset::inspect::inspect_table;
 use sheaf_dataset::query::local::{LocalOptions, LocalQueryRunner};
 use sheaf_dataset::query::{QueryProgress, QueryRequest, QueryRunner};
-use sheaf_dataset::read_options;
 use sheaf_errors::ErrorKind;
-use sheaf_formats::delta::PartitionBuffer;
-use sheaf_formats::delta::write::{self, DeltaWriteOptions, NewDataFile};
+use sheaf_formats::delta::commit::{DeltaWriteOptions, NewDataFile};
+use sheaf_formats::delta::{PartitionBuffer, write};
+use sheaf_formats::read_options;
 use sheaf_job::Job;
 use sheaf_storage::error::DataError;
 use sheaf_table_spec::{TableFormat, TableSpec, WriteMode};
@@ -337,7 +338,7 @@ async fn partition_columns_have_the_types_of_training_and_of_the_job() {
         write_parquet(&folder.path(&format!("{path}/a.parquet")), &batch(1, 1), 5);
     }
     let [mut old, mut new] = ["old", "new"].map(|path| job(&folder, path, "SELECT shop FROM t"));
-    let read = read_options::table_read_options(&old.tables, &plan(&old, &folder.execution(), NOW_NS).await.unwrap().dataset);
+    let read = table_read_options(&old.tables, &plan(&old, &folder.execution(), NOW_NS).await.unwrap().dataset);
     assert!(prepared(&folder, &new).await.contains("| 7 "));
     let mut as_trained = new.clone();
     read_options::apply_training_read_options(&mut as_trained.tables, &read);

@@ -16,13 +16,15 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use sheaf_errors::JobError;
+use sheaf_formats::read_options::{ResolvedCsvOptions, TableReadOptions};
 pub use sheaf_formats::source::{DatasetSource, LoadUnit, MetadataColumns, QueryTable, StoredView, TableInferenceStats};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
 use sheaf_storage::stores::StoreRegistry;
-use sheaf_table_spec::JobParam;
 use sheaf_table_spec::python::PythonCall;
+use sheaf_table_spec::read_rules::ReadRules;
+use sheaf_table_spec::{CsvOptions, JobParam, TableFormat, TableSpec};
 
 /// Format version of the dataset descriptor.
 pub const FORMAT: u32 = 1;
@@ -331,6 +333,33 @@ pub fn default_shard_rows(schema: &SchemaRef) -> u32 {
         rows /= 2;
     }
     rows
+}
+
+/// Returns the read options of each table that a job's planned dataset reads. Unused tables are left out.
+pub fn table_read_options(specs: &[TableSpec], dataset: &Dataset) -> Vec<TableReadOptions> {
+    let describe = |name: &str, format: TableFormat, csv: Option<&CsvOptions>, columns: &[ColumnSpec]| TableReadOptions {
+        name: name.to_owned(),
+        rules: match specs.iter().find(|table| table.name == name) {
+            // The table was parsed strictly, so record the first version of the rules even if the job would use a newer
+            // one.
+            Some(_) if csv.is_some_and(|csv| !csv.lenient) => ReadRules::FIRST,
+            table => table.map_or(ReadRules::NEWEST, |table| table.rules),
+        },
+        format,
+        csv: csv.map(ResolvedCsvOptions::resolve),
+        columns: columns.iter().map(|column| ColumnSpec::new(column.name.clone(), column.kind.clone())).collect(),
+    };
+    match &dataset.source {
+        DatasetSource::Query(tables) => {
+            tables.iter().map(|table| describe(&table.name, table.storage_format(), table.csv.as_ref(), &table.columns)).collect()
+        }
+        source => vec![describe(
+            &dataset.table,
+            source.format().unwrap_or(TableFormat::Parquet),
+            source.csv_options(),
+            &dataset.table_columns,
+        )],
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@ pub mod paged_file_list;
 pub mod plan;
 pub mod query;
 pub mod ranking_groups;
-pub mod read_options;
 pub mod sink;
 
 pub use descriptor::Dataset;

@@ -13,6 +13,7 @@ mod inference_cache;
 pub mod nested;
 pub mod parquet_file;
 pub mod pinned;
+pub mod read_options;
 pub mod rowid;
 pub mod schema_tasks;
 pub mod schema_workers;

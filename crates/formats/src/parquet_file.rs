@@ -4,6 +4,7 @@
 //! Files are *pinned*: every read checks that the file still has the version that the job first saw.
 
 mod footer;
+mod footer_stats;
 mod footer_task;
 mod large_footer;
 mod segments;

@@ -8,8 +8,8 @@ use std::collections::HashSet;
 
 use arrow::datatypes::SchemaRef;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
-use sheaf_formats::delta::DeltaLayout;
-use sheaf_formats::delta::write::{self, DeltaWriteOptions, NewDataFile};
+use sheaf_formats::delta::commit::{DeltaWriteOptions, NewDataFile};
+use sheaf_formats::delta::{DeltaLayout, write};
 use sheaf_storage::retry;
 use sheaf_storage::stores::StoreRegistry;
 

@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sheaf_dataset::read_options::{self, TableReadOptions};
 use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_formats::read_options::{self, TableReadOptions};
 use sheaf_job::Job;
 use sheaf_learn_core::model_kind::FeatureImportance;
 use sheaf_numeric::canonical_json::hash_bytes;

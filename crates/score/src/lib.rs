@@ -11,6 +11,7 @@
 pub mod chunk;
 pub mod columns;
 pub mod drift_monitor;
+pub mod existing_model_job;
 pub mod model;
 pub mod sql_models;
 mod warm_up;

@@ -7,8 +7,6 @@
 use serde::{Deserialize, Serialize};
 use sheaf_numeric::partial::MergeablePartial;
 
-use crate::profile::{ColumnProfile, PROBABILITIES, ProfileValue};
-
 /// The cell boundaries of a histogram.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -148,7 +146,7 @@ impl ColumnDistribution {
         Self { grid: HistogramGrid::Strings(strings), counts: cells }
     }
 
-    fn from_edges(edges: Vec<f64>, value_counts: &[(f64, u64)]) -> Self {
+    pub(crate) fn from_edges(edges: Vec<f64>, value_counts: &[(f64, u64)]) -> Self {
         let mut cells = HistogramGrid::Edges(edges.clone()).empty_counts();
         let mut gap = 0;
         for (value, rows) in value_counts.iter().filter(|(value, _)| value.is_finite()) {
@@ -159,44 +157,6 @@ impl ColumnDistribution {
             cells.add_at_gap(&edges, gap, *value, *rows);
         }
         Self { grid: HistogramGrid::Edges(edges), counts: cells }
-    }
-
-    /// Approximates the histogram from the frequent values and quantiles of a profile that stores no histogram. If the
-    /// profile does not list all values, the proportions are accurate to 5%.
-    pub(crate) fn from_summary(column: &ColumnProfile) -> Self {
-        let (mut numbers, mut strings) = (Vec::new(), Vec::new());
-        for frequent in &column.top {
-            match &frequent.value {
-                ProfileValue::Number(value) => numbers.push((*value, frequent.rows)),
-                ProfileValue::Text(text) => strings.push((text.0.clone(), frequent.rows)),
-            }
-        }
-        let unlisted = column.sampled.saturating_sub(column.top.iter().map(|frequent| frequent.rows).sum());
-        let Some(summary) = &column.numbers else {
-            let mut distribution = Self::from_strings(&strings, strings.len() as u64);
-            distribution.counts.rows.last_mut().into_iter().for_each(|other_rows| *other_rows += unlisted);
-            return distribution;
-        };
-        if unlisted == 0 {
-            numbers.sort_by(|a, b| a.0.total_cmp(&b.0));
-            return Self::from_numbers(&numbers, numbers.len() as u64);
-        }
-        let mut edges = summary.quantiles.clone();
-        edges.dedup();
-        let mut distribution = Self::from_edges(edges.clone(), &numbers);
-        // Assign the unlisted rows to the gap below each quantile, until the cumulative count matches the quantile's
-        // probability.
-        let mut remaining = unlisted;
-        for (quantile, probability) in summary.quantiles.iter().zip(PROBABILITIES) {
-            let gap = edges.partition_point(|edge| edge < quantile);
-            let cumulative: u64 = distribution.counts.rows[..2 * gap + 2].iter().sum();
-            let shortfall = ((probability * column.sampled as f64) as u64).saturating_sub(cumulative).min(remaining);
-            distribution.counts.add_number(&edges, edges[gap.saturating_sub(1)].midpoint(*quantile), shortfall);
-            remaining -= shortfall;
-        }
-        // Any rows that are still unassigned go above the last edge.
-        edges.last().into_iter().for_each(|last| distribution.counts.add_number(&edges, last.next_up(), remaining));
-        distribution
     }
 }
 

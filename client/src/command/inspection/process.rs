@@ -14,7 +14,8 @@ use sheaf_requests::inspection_task::InspectionProcessInput;
 use sheaf_runtime::metrics::current_resident_bytes;
 use sheaf_score::sql_models::pin_job_models;
 
-use super::{InspectionContext, InspectionError, wire};
+use super::wire;
+use crate::command::inspection_context::{InspectionContext, InspectionError};
 use crate::command::python::{LocalPython, create_scope};
 use crate::command::setup;
 use crate::error::CommandError;

@@ -8,7 +8,8 @@ use sheaf_dataset::query::QueryRows;
 use sheaf_dataset::query::wire::{QueryResultDecoder, QueryResultEncoder};
 use sheaf_errors::ExecutionError;
 
-use super::{InspectionError, InspectionReport, InspectionRequest};
+use super::InspectionRequest;
+use crate::command::inspection_context::{InspectionError, InspectionReport};
 use crate::command::remote::parse_response;
 use crate::error::CommandError;
 use crate::render::OutputStyle;

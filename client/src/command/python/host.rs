@@ -10,10 +10,8 @@ use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::stores::StoreRegistry;
 use tokio::runtime::Handle;
 
+use crate::command::setup::LOCAL_NAMESPACE;
 use crate::watch::interrupted;
-
-/// The namespace of local commands and of the jobs of their embedded clusters.
-pub const LOCAL_NAMESPACE: &str = "default";
 
 /// Returns the scope of a local command whose bundles are in `store`.
 pub fn create_scope(store: &str, timeout_seconds: Option<u64>) -> UserCodeScope {

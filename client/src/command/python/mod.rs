@@ -4,8 +4,8 @@ mod files;
 mod host;
 mod hub;
 mod snapshot;
-mod trust;
+pub(super) mod trust;
 
-pub use host::{LOCAL_NAMESPACE, LocalPython, create_scope};
+pub use host::{LocalPython, create_scope};
 pub use snapshot::{CodeSnapshot, pin_job};
 pub use trust::{check_imported_code, check_remote_job};

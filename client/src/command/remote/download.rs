@@ -13,8 +13,8 @@ use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::WriteMode;
 
 use super::{RemoteCluster, copy_pieces, parse_response};
+use crate::command::job_outcome::RunOutcome;
 use crate::command::print_warning;
-use crate::command::run::RunOutcome;
 use crate::error::CommandError;
 use crate::render::ProgressReporter;
 use crate::watch::{WatchOutcome, interrupted};

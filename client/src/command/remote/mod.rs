@@ -18,9 +18,8 @@ use sheaf_runtime::connect::ClusterChannel;
 
 pub use self::upload::{UploadSources, exists_locally};
 use super::print_warning;
-use super::run::{RunOutcome, job_error_from_proto};
-use super::submit::choose_idempotency_key;
 use crate::cli::{ConnectArgs, TargetArgs};
+use crate::command::job_outcome::{RunOutcome, job_error_from_proto};
 use crate::connect::{ClusterConnection, connect_channel, is_api_token_configured, resolve_connection};
 use crate::embedded::JobClient;
 use crate::error::CommandError;
@@ -47,7 +46,7 @@ impl RemoteCluster {
 
     /// Uses the connection to an embedded cluster.
     pub fn for_embedded(channel: ClusterChannel) -> Self {
-        Self { channel, namespace: super::python::LOCAL_NAMESPACE.to_owned() }
+        Self { channel, namespace: super::setup::LOCAL_NAMESPACE.to_owned() }
     }
 
     /// Connects if the flags ask for a cluster. Unless `prefers_local` is set, a configured API token asks for one too.
@@ -159,4 +158,10 @@ async fn copy_pieces(
             return Err(failed(format!("it ended after {offset} of {total_bytes} bytes")));
         }
     }
+}
+
+/// Returns the user's idempotency key or a unique one, so that the job is created only once however often the request is
+/// sent. The coordinator would treat an empty key as a different one each time.
+pub(super) fn choose_idempotency_key(user_key: Option<&str>) -> String {
+    user_key.filter(|key| !key.is_empty()).map_or_else(|| format!("once-{}", ulid::Ulid::new()), str::to_owned)
 }

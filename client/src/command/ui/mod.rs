@@ -1,7 +1,6 @@
 //! Web UI: `sheaf ui`, and the UI that `sheaf coordinator --ui` serves.
 
 mod host;
-pub mod links;
 
 use std::net::SocketAddr;
 
@@ -13,7 +12,7 @@ use sheaf_ui::{UiEndpoint, UiServer, UiSource};
 pub use self::host::UiHost;
 use super::aliases::current_user;
 use super::target::CommandTarget;
-use super::{print, print_warning, setup};
+use super::{print, print_warning, setup, ui_links};
 use crate::cli::{CoordinatorArgs, UiArgs, UiHttpsArgs};
 use crate::connect::{ClusterConnection, connect_channel, env_var, is_cluster_configured, resolve_connection};
 use crate::error::CommandError;
@@ -46,7 +45,7 @@ pub async fn ui(args: UiArgs) -> Result<ExitReason, CommandError> {
             ("store", store, UiSource::Store { registry, user: current_user() })
         }
     };
-    let registration = links::register(&location, &endpoint.url);
+    let registration = ui_links::register(&location, &endpoint.url);
     if let Err(error) = &registration {
         print_warning(&format!("other commands will not print links to this UI: {error}"));
     }

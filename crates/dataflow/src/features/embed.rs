@@ -4,9 +4,9 @@ use arrow::array::ArrayRef;
 use sheaf_job::features::op::EmbeddingOp;
 use sheaf_text::analyzer::TextAnalyzer;
 
+use crate::features::batch::ColumnValues;
 use crate::features::canonical_string::for_each_string;
 use crate::features::numeric::float_column;
-use crate::features::run::ColumnValues;
 use crate::features::{FeatureType, FitError};
 
 /// Looks up and averages word vectors.

@@ -9,8 +9,8 @@ use arrow::array::ArrayRef;
 use sheaf_job::features::op::{CROSS_FITTING_PURPOSE, CategoryLookupOp, FoldEncoding, OneHotOp, UnknownCategoryPolicy};
 use sheaf_numeric::hash::FoldAssignment;
 
+use crate::features::batch::{BatchRows, TrainingRows};
 use crate::features::distinct::map_strings;
-use crate::features::run::{BatchRows, TrainingRows};
 use crate::features::{FeatureType, FitError};
 
 /// Marks a row in which no one-hot feature is set.

@@ -4,6 +4,7 @@
 //! module does not read files or train models.
 
 pub(crate) mod bag_of_words;
+pub(crate) mod batch;
 pub(crate) mod canonical_string;
 pub(crate) mod column_types;
 pub(crate) mod date_parts;

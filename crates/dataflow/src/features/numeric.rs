@@ -10,8 +10,8 @@ use sheaf_job::features::op::{AffineOp, BinningOp, PowerTransformOp, ProductOp, 
 use sheaf_numeric::distributions::normal_quantile;
 
 use crate::features::FeatureType;
+use crate::features::batch::ColumnValues;
 use crate::features::column_types::to_f64;
-use crate::features::run::ColumnValues;
 
 /// Wraps `values` as a `Float64` column.
 pub(crate) fn float_column(values: Vec<f64>) -> ColumnValues {

@@ -16,7 +16,7 @@ use sheaf_job::features::python::{PythonFunction, PythonOp};
 use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_sql::python::{ArrowCall, call_arrow};
 
-use crate::features::run::{BatchRows, ColumnValues, ColumnsByName, plain_column};
+use crate::features::batch::{BatchRows, ColumnValues, ColumnsByName, plain_column};
 use crate::features::{FeatureType, FitError};
 
 /// The rows per call of a pretrained model or with binary input, which bounds the time and the size of a call.

@@ -4,9 +4,7 @@
 //! need, compiled, and run batch by batch.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
-use std::sync::Arc;
 
-use arrow::array::ArrayRef;
 use datafusion::prelude::SessionContext;
 use serde::{Serialize, Serializer};
 use sheaf_job::features::FeatureOp;
@@ -15,6 +13,7 @@ use sheaf_sql::session::find_user_code;
 use sheaf_table_spec::time_zone::TimeZoneSpec;
 
 use crate::features::bag_of_words::WordCounter;
+use crate::features::batch::{BatchRows, ColumnValues, ColumnsByName, plain_column};
 use crate::features::column_types::check_timestamp_range;
 use crate::features::embed::TextEmbedder;
 use crate::features::expression::{self, CompiledExpression};
@@ -22,20 +21,6 @@ use crate::features::lineage::FoldedOps;
 use crate::features::lookup::{OneHotLookup, TableLookup};
 use crate::features::python::PythonTransform;
 use crate::features::{FeatureType, FitError, FittedStep, date_parts, hash, impute, numeric, sparse_vector, vectors};
-
-/// The values of an intermediate column.
-#[derive(Debug, Clone)]
-pub(crate) enum ColumnValues {
-    /// An Arrow array and its feature type.
-    Plain(ArrayRef, FeatureType),
-    /// The one-hot index of each row.
-    OneHot(Vec<u32>),
-    /// Sparse rows in CSR form: the row offsets and the `(feature index, value)` entries.
-    Sparse(Vec<u32>, Vec<(u32, f32)>),
-}
-
-/// Columns by name.
-pub(crate) type ColumnsByName = BTreeMap<String, ColumnValues>;
 
 /// An operation and its input types, which together determine how its output is computed.
 #[derive(Debug, Clone, Serialize)]
@@ -160,24 +145,6 @@ impl LoweredSteps {
         let producers = self.producers.get(column)?;
         producers[..producers.partition_point(|producer| *producer < before)].last().copied()
     }
-}
-
-/// Information about the rows of the batch being transformed.
-pub(crate) struct BatchRows<'a> {
-    /// Number of rows.
-    pub count: usize,
-    /// The training rows, which get out-of-fold values from operations fitted on the target.
-    pub training: TrainingRows<'a>,
-    /// Returns the values that identify the row at an index in an error message, if any were read.
-    pub describe_row: &'a dyn Fn(usize) -> Option<String>,
-}
-
-/// Identifies the training rows of a batch, for cross-fitting.
-pub(crate) struct TrainingRows<'a> {
-    /// The ID that assigns each row to a fold: its row ID, or the ID of its group or time.
-    pub ids: &'a [u128],
-    /// Returns whether the row at an index is a training row.
-    pub is_training: &'a dyn Fn(usize) -> bool,
 }
 
 /// Returns whether any operation is cross-fitted, and so encodes training rows differently from other rows.
@@ -350,19 +317,6 @@ fn run_plain(op: &FeatureOp, columns: &mut ColumnsByName, rows: usize) -> Result
     };
     columns.insert(column.clone(), values);
     Ok(())
-}
-
-/// Returns the array and type of a column that has not been one-hot or sparse encoded.
-pub(crate) fn plain_column(columns: &ColumnsByName, name: &str) -> Result<(ArrayRef, FeatureType), FitError> {
-    match columns.get(name) {
-        Some(ColumnValues::Plain(array, ty)) => Ok((Arc::clone(array), *ty)),
-        Some(_) => {
-            Err(FitError::Data(format!("column `{name}` is read after it was encoded; the pipeline is corrupt or was modified")))
-        }
-        None => {
-            Err(FitError::Data(format!("column `{name}` is read before it is created; the pipeline is corrupt or was modified")))
-        }
-    }
 }
 
 #[cfg(test)]

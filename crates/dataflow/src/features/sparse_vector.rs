@@ -3,7 +3,7 @@
 use arrow::array::{ArrayRef, AsArray};
 
 use crate::features::FitError;
-use crate::features::run::ColumnValues;
+use crate::features::batch::ColumnValues;
 
 /// Parses a string column into sparse rows of `size` features. A null or empty string is the zero vector, and the value
 /// `nan` is a missing value.

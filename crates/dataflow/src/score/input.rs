@@ -1,7 +1,7 @@
 //! Scoring input: describes the rows that a model scores to the planner ([`ScoringInput`]).
 
-use sheaf_dataset::read_options::{ResolvedCsvOptions, TableReadOptions};
 use sheaf_formats::convert::default_parse_options;
+use sheaf_formats::read_options::{ResolvedCsvOptions, TableReadOptions};
 use sheaf_job::Job;
 use sheaf_sql::sql::select_all_sql;
 use sheaf_table_spec::{CsvOptions, LabelUse, ScoringInput, TrainingTable};

@@ -10,6 +10,7 @@ use datafusion::physical_plan::{ExecutionPlan, displayable};
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
 use sheaf_formats::pinned;
+use sheaf_formats::read_options::{self, LEGACY_CSV_RULES_WARNING};
 use sheaf_formats::table::{self, OpenTable};
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::models::with_model_functions;
@@ -20,7 +21,6 @@ use sheaf_storage::error::DataError;
 use sheaf_table_spec::TableSpec;
 
 use super::{QueryRequest, to_data_error};
-use crate::read_options::{self, LEGACY_CSV_RULES_WARNING};
 
 /// A planned ad-hoc query.
 pub struct AdhocQueryPlan {

@@ -15,8 +15,8 @@ use sheaf_table_spec::WriteMode;
 use super::engine::KernelEngine;
 use super::layout::DeltaLayout;
 use super::log::{DeltaDataFile, WRITER_TAG};
-use super::partitioning::PartitionValues;
-use super::write::{DeltaWriteOptions, NewDataFile};
+use crate::delta::layout::PartitionValues;
+use crate::delta::statistics::FileDescription;
 
 /// The `engineInfo` of commits.
 const ENGINE_INFO: &str = concat!("sheaf/", env!("CARGO_PKG_VERSION"));
@@ -171,4 +171,26 @@ fn table_id(seed: &str) -> String {
     let hex: String = Sha256::digest(seed.as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect();
     // The digits 4 and 8 are the version and variant of a random UUID.
     format!("{}-{}-4{}-8{}-{}", &hex[..8], &hex[8..12], &hex[12..15], &hex[15..18], &hex[18..30])
+}
+
+/// A data file to add to a Delta table.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewDataFile {
+    /// The path relative to the table's directory.
+    pub path: String,
+    /// The number of rows in the file.
+    pub rows: u64,
+    /// The file's size, partition values and statistics.
+    pub description: FileDescription,
+}
+
+/// Identifies the writer of a commit and its write mode.
+#[derive(Debug, Clone)]
+pub struct DeltaWriteOptions {
+    /// The id of the run, which is one execution of the writing job. A run commits at most once.
+    pub run: String,
+    /// The job section or model that owns the new files.
+    pub writer: String,
+    /// Determines whether the table's existing rows are kept or replaced.
+    pub mode: WriteMode,
 }

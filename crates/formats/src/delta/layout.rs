@@ -4,7 +4,7 @@
 //! columns get their defaults, and NOT NULL is enforced. Planning converts an empty batch, so it finds every error that does not
 //! depend on the values.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, RecordBatch, StructArray, new_empty_array, new_null_array};
@@ -131,7 +131,7 @@ impl DeltaLayout {
             let (name, data_type) = (column.name(), column.data_type());
             let partition_error =
                 |reason: &str| JobError::at("", format!("this Delta table is partitioned by `{name}`, {reason}"));
-            if !super::partitioning::can_partition(data_type) {
+            if !crate::delta::layout::can_partition(data_type) {
                 let reason = format!("which is {data_type}; only string, integer, date and boolean partitions can be written");
                 return Err(partition_error(&reason).hint("write to another table or directory"));
             }
@@ -290,4 +290,13 @@ fn find_column<'t>(table: &'t StructType, name: &str, prefix: &str) -> Result<&'
 fn null_error(name: &str) -> JobError {
     JobError::at("", format!("column `{name}` of the Delta table is NOT NULL, but the new rows have a null there"))
         .hint("fill or filter the nulls in `prepare`")
+}
+
+/// Partition values by column name, in the string form of the log.
+pub(super) type PartitionValues = BTreeMap<String, Option<String>>;
+
+/// Returns whether Arrow formats values of this type as the protocol requires of partition values.
+pub(super) fn can_partition(data_type: &DeltaType) -> bool {
+    use DeltaType as T;
+    [T::BYTE, T::SHORT, T::INTEGER, T::LONG, T::STRING, T::BOOLEAN, T::DATE].contains(data_type)
 }

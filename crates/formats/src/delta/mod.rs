@@ -7,7 +7,7 @@
 
 mod cast;
 mod checkpoint;
-mod commit;
+pub mod commit;
 mod engine;
 mod features;
 mod layout;

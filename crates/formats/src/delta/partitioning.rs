@@ -9,7 +9,6 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::compute::{cast, interleave_record_batch};
 use arrow::datatypes::DataType;
 use bytes::Bytes;
-use delta_kernel::schema::DataType as DeltaType;
 use parquet::arrow::ArrowWriter;
 use parquet::errors::ParquetError;
 
@@ -18,21 +17,12 @@ use super::statistics::{FileDescription, NanColumns};
 use crate::batches::BATCH_ROWS;
 use crate::encoding;
 
-/// Partition values by column name, in the string form of the log.
-pub(super) type PartitionValues = BTreeMap<String, Option<String>>;
-
 /// The position of a row in a [`PartitionBuffer`], as (batch index, row index within the batch).
 type RowPosition = (usize, usize);
 
 /// The size of the buffered rows at which they are flushed. The encoded files need at most about the same amount of
 /// additional memory.
 const BUFFER_BYTES: usize = 32 << 20;
-
-/// Returns whether Arrow formats values of this type as the protocol requires of partition values.
-pub(super) fn can_partition(data_type: &DeltaType) -> bool {
-    use DeltaType as T;
-    [T::BYTE, T::SHORT, T::INTEGER, T::LONG, T::STRING, T::BOOLEAN, T::DATE].contains(data_type)
-}
 
 /// The rows of one partition as a Parquet file.
 #[derive(Debug)]

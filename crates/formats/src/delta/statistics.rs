@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 
 use super::engine::KernelEngine;
 use super::layout::DeltaLayout;
-use super::partitioning::PartitionValues;
+use crate::delta::layout::PartitionValues;
 
 /// The floating-point columns of a data file that contain NaN.
 ///

@@ -18,33 +18,11 @@ use super::commit::{PendingCommit, transaction_id};
 use super::engine::KernelEngine;
 use super::layout::DeltaLayout;
 use super::log::{self, DeltaDataFile};
-use super::statistics::{self, FileDescription};
-use super::{checkpoint, features, open_table, table_error};
+use super::{checkpoint, features, open_table, statistics, table_error};
+use crate::delta::commit::{DeltaWriteOptions, NewDataFile};
 
 /// The number of times that a commit is retried after another writer took its version.
 const MAX_CONFLICTS: u32 = 100;
-
-/// A data file to add to a Delta table.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NewDataFile {
-    /// The path relative to the table's directory.
-    pub path: String,
-    /// The number of rows in the file.
-    pub rows: u64,
-    /// The file's size, partition values and statistics.
-    pub description: FileDescription,
-}
-
-/// Identifies the writer of a commit and its write mode.
-#[derive(Debug, Clone)]
-pub struct DeltaWriteOptions {
-    /// The id of the run, which is one execution of the writing job. A run commits at most once.
-    pub run: String,
-    /// The job section or model that owns the new files.
-    pub writer: String,
-    /// Determines whether the table's existing rows are kept or replaced.
-    pub mode: WriteMode,
-}
 
 /// A failure of the Delta kernel, or a write that the table cannot accept.
 #[derive(Debug, thiserror::Error)]

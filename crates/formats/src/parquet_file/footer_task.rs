@@ -13,7 +13,7 @@ use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
 use sheaf_storage::stores::StoreRegistry;
 
 use super::ParquetFile;
-use super::summary::FooterStats;
+use crate::parquet_file::footer_stats::FooterStats;
 use crate::schema_tasks::{InputError, SchemaTask};
 
 /// Reads the footers of consecutive files.

@@ -16,8 +16,8 @@ use sheaf_storage::error::DataError;
 use sheaf_storage::pin::{PinnedFile, PinnedObject};
 use sheaf_storage::stores::StoreRegistry;
 
-use super::summary::FooterStats;
 use super::{ParquetFile, read_error};
+use crate::parquet_file::footer_stats::FooterStats;
 use crate::schema_tasks::{SchemaTask, TaskRunner};
 use crate::schema_workers::InferenceContext;
 

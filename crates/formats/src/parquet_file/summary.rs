@@ -11,15 +11,15 @@ use std::sync::Arc;
 
 use arrow::datatypes::DataType;
 use futures::{StreamExt, TryStreamExt};
-use parquet::file::metadata::ParquetMetaData;
-use serde::{Deserialize, Serialize};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
 use sheaf_storage::stores::metadata_cache::ContentKey;
 
 use super::large_footer::open_for_planning;
-use super::{FooterTask, ParquetFile, find_leaves};
+use super::{FooterTask, ParquetFile};
+use crate::parquet_file::footer_stats::{ColumnSummary, FooterStats};
 use crate::schema_tasks::TaskRunner;
+use crate::schema_workers::InferenceContext;
 use crate::source::LoadUnit;
 use crate::types::{self, ColumnSpec};
 
@@ -37,47 +37,6 @@ type SchemaVisitor<'a> = &'a mut (dyn FnMut(&PinnedFile, &ParquetFile) -> Result
 
 /// The approximate memory of a [`ColumnSpec`] and its strings.
 const COLUMN_SPEC_BYTES: usize = 128;
-
-/// The exact statistics of one column, over all files.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct ColumnSummary {
-    /// The number of nulls, if every row group records it.
-    pub nulls: Option<u64>,
-    /// Whether the statistics of every row group are safe to prune by.
-    pub has_reliable_statistics: bool,
-}
-
-/// The exact statistics of one file.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct FooterStats {
-    /// The number of rows in each row group.
-    row_groups: Vec<u64>,
-    /// The fields of each [`ColumnSpec`]. Postcard cannot encode that struct, because it skips fields.
-    specs: Vec<(String, String, Option<String>, Option<u8>)>,
-    columns: Vec<ColumnSummary>,
-    is_retyped: bool,
-}
-
-impl FooterStats {
-    pub(super) fn from_file(file: &ParquetFile) -> Self {
-        let specs = file
-            .unique_column_names()
-            .into_iter()
-            .enumerate()
-            .map(|(index, name)| {
-                let spec =
-                    ColumnSpec::from_file(name, file.column_type_name(index), file.declared_schema.field(index).data_type());
-                (spec.name, spec.kind, spec.opaque_kind, spec.element_bits)
-            })
-            .collect();
-        let columns = file.schema().fields().iter().enumerate().map(|(index, field)| ColumnSummary {
-            nulls: count_nulls(file.metadata(), index),
-            has_reliable_statistics: types::source_type(field.data_type()).is_some()
-                && !has_misleading_statistics(file.metadata(), index),
-        });
-        Self { row_groups: file.row_group_rows().collect(), specs, columns: columns.collect(), is_retyped: file.is_retyped() }
-    }
-}
 
 /// The summary of a table's footers.
 #[derive(Debug, Default)]
@@ -252,22 +211,4 @@ async fn read_sample(
 /// Returns the memory size of the decoded footers in bytes.
 fn measure_sample(sample: &[ParquetFile]) -> usize {
     sample.iter().map(|file| file.metadata().memory_size()).sum()
-}
-
-/// Returns the null count of a column in one file, if the column is not nested and every row group records it.
-fn count_nulls(footer: &ParquetMetaData, column: usize) -> Option<u64> {
-    let mut leaves = find_leaves(footer, column);
-    let (leaf, None) = (leaves.next()?, leaves.next()) else { return None };
-    footer
-        .row_groups()
-        .iter()
-        .try_fold(0u64, |nulls, group| nulls.checked_add(group.column(leaf).statistics()?.null_count_opt()?))
-}
-
-/// Returns whether a row group has bounds in the deprecated format, whose order is undefined, or has no null count, which
-/// DataFusion treats as zero.
-fn has_misleading_statistics(footer: &ParquetMetaData, column: usize) -> bool {
-    let leaves = find_leaves(footer, column);
-    let mut chunks = footer.row_groups().iter().flat_map(|group| &group.columns()[leaves.clone()]);
-    chunks.any(|chunk| chunk.statistics().is_some_and(|s| s.is_min_max_deprecated() || s.null_count_opt().is_none()))
 }

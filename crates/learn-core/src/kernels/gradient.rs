@@ -10,9 +10,10 @@ use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector};
 use super::accumulate::FeatureAccumulators;
 use super::design_matrix::DesignMatrix;
 use super::loss::{GlmLoss, LossBuffers, evaluate_loss};
-use super::margins::{LinearPredictor, init_margins};
+use super::margins::init_margins;
 use super::sweep::{ColumnPrefetcher, ColumnSweep};
 use super::{CHUNK, Chunk, RowTargets, lane_sum};
+use crate::kernels::linear_predictor::LinearPredictor;
 
 /// The loss and gradient, summed over the rows of a shard.
 #[derive(Debug, Clone, PartialEq)]

@@ -13,9 +13,10 @@ use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector};
 
 use super::design_matrix::{DesignColumn, DesignMatrix};
 use super::loss::{GlmLoss, LossBuffers, evaluate_loss};
-use super::margins::{LinearPredictor, chunk_margins};
+use super::margins::chunk_margins;
 use super::sweep::ColumnPrefetcher;
 use super::{CHUNK, Chunk, ColumnFloat, MAX_PARTS, RowTargets, lane_sum};
+use crate::kernels::linear_predictor::LinearPredictor;
 use crate::sparse_entry::SparseEntry;
 
 /// The loss and its first two derivatives, summed over the rows of a shard, for the columns `[1, t_1 … t_p]`.

@@ -6,23 +6,10 @@
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
 use super::CHUNK;
-use super::accumulate::{FeatureAccumulators, prefetch_entry, prefetch_window};
+use super::accumulate::FeatureAccumulators;
 use super::design_matrix::DesignMatrix;
 use super::sweep::ColumnSweep;
-use crate::sparse_entry::SparseEntry;
-
-/// A linear function of the stored columns: `intercept + Σ (x_j − shift_j) · weight_j`.
-///
-/// Categorical and sparse features are not shifted; their shift must be folded into the intercept.
-#[derive(Debug, Clone, Copy)]
-pub struct LinearPredictor<'a> {
-    /// Added to every row first.
-    pub intercept: f64,
-    /// The value subtracted from each feature. It is 0 for features that are not numeric columns.
-    pub shift: &'a [f64],
-    /// The coefficient of each feature.
-    pub weight: &'a [f64],
-}
+use crate::kernels::linear_predictor::LinearPredictor;
 
 /// Writes the margin of each row to `out`: `offset` (0 if `None`) plus the linear function.
 ///
@@ -86,27 +73,5 @@ pub(super) fn init_margins(linear: &LinearPredictor<'_>, offset: Option<&[f64]>,
             }
         }
         None => out.fill(linear.intercept),
-    }
-}
-
-/// Adds the weight of each row's category to its margin, starting at `first_row`.
-#[inline(always)]
-pub(super) fn add_categorical(codes: &[u32], weights: &[f64], first_row: usize, out: &mut [f64]) {
-    for (margin, &code) in out.iter_mut().zip(&codes[first_row..]) {
-        *margin += weights.get(code as usize).copied().unwrap_or(0.0);
-    }
-}
-
-/// Adds the dot product of each sparse row with `weights` to its margin, starting at `first_row`.
-#[inline(always)]
-pub(super) fn add_sparse(offsets: &[u32], entries: &[impl SparseEntry], weights: &[f64], first_row: usize, out: &mut [f64]) {
-    let upcoming_entries = prefetch_window(entries, weights.len());
-    for (output, row_bounds) in out.iter_mut().zip(offsets[first_row..].windows(2)) {
-        let (first_entry, mut margin) = (row_bounds[0] as usize, *output);
-        for (i, entry) in entries[first_entry..row_bounds[1] as usize].iter().enumerate() {
-            prefetch_entry(upcoming_entries, first_entry + i, weights);
-            margin += entry.value() * weights[entry.feature_index()];
-        }
-        *output = margin;
     }
 }

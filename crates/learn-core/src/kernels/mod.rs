@@ -22,6 +22,7 @@ pub mod feature_rows;
 pub mod gemm;
 pub mod gradient;
 pub mod gram;
+mod linear_predictor;
 pub mod logistic_f32;
 pub mod loss;
 pub mod margins;
@@ -34,11 +35,12 @@ pub mod weighted_gram;
 
 use sheaf_numeric::simd::SimdVector;
 
+pub use self::linear_predictor::LinearPredictor;
 pub use design_matrix::{DesignColumn, DesignMatrix};
 pub use gradient::{LossGradient, gradient};
 pub use gram::{AffineTransform, SecondOrder, second_order};
 pub use loss::GlmLoss;
-pub use margins::{LinearPredictor, margins};
+pub use margins::margins;
 pub use self_test::{self_test, self_test_at};
 pub use softmax::softmax;
 pub use statistics::{DesignStatistics, FeatureMoments, SparseSums, compute_statistics};

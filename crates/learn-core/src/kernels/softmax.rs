@@ -8,8 +8,8 @@ use sheaf_numeric::math;
 use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector};
 
 use super::design_matrix::{DesignColumn, DesignMatrix};
-use super::margins::{self, LinearPredictor};
 use super::{ColumnFloat, accumulate, lane_sum};
+use crate::kernels::linear_predictor::{LinearPredictor, add_categorical, add_sparse};
 
 /// The number of blocks per tile. A block is [`LANES`] consecutive rows.
 const TILE_BLOCKS: usize = 8;
@@ -134,29 +134,14 @@ impl SoftmaxKernel<'_> {
                 let out = &mut margin.0.as_flattened_mut()[..tile_len];
                 for (feature_index, design_column) in &other_columns {
                     match *design_column {
-                        DesignColumn::Code { codes, width } => margins::add_categorical(
-                            codes,
-                            &function.weight[*feature_index..feature_index + width],
-                            first_row,
-                            out,
-                        ),
+                        DesignColumn::Code { codes, width } => {
+                            add_categorical(codes, &function.weight[*feature_index..feature_index + width], first_row, out)
+                        }
                         DesignColumn::Sparse { offsets, entries, width } => {
-                            margins::add_sparse(
-                                offsets,
-                                entries,
-                                &function.weight[*feature_index..feature_index + width],
-                                first_row,
-                                out,
-                            );
+                            add_sparse(offsets, entries, &function.weight[*feature_index..feature_index + width], first_row, out);
                         }
                         DesignColumn::Packed { offsets, entries, width } => {
-                            margins::add_sparse(
-                                offsets,
-                                entries,
-                                &function.weight[*feature_index..feature_index + width],
-                                first_row,
-                                out,
-                            );
+                            add_sparse(offsets, entries, &function.weight[*feature_index..feature_index + width], first_row, out);
                         }
                         _ => {}
                     }

@@ -13,8 +13,8 @@ use sheaf_numeric::simd::{LANES, SimdVector, prefetch_l2};
 
 use super::accumulate::{self, FeatureAccumulators};
 use super::design_matrix::{DesignColumn, DesignMatrix};
-use super::margins::{self, LinearPredictor};
 use super::{CHUNK, ColumnFloat, MAX_PARTS};
+use crate::kernels::linear_predictor::{LinearPredictor, add_categorical, add_sparse};
 
 /// The prefetch distance, in rows.
 const PREFETCH_DISTANCE: usize = 256;
@@ -68,12 +68,7 @@ impl ColumnSweep<'_, '_> {
                 DesignColumn::F64(_) => self.run_numeric::<V, f64, MARGINS, SUMS>(column_index, out, residual, sums),
                 DesignColumn::Code { codes, width } => {
                     if MARGINS {
-                        margins::add_categorical(
-                            codes,
-                            &self.linear.weight[first_feature..first_feature + width],
-                            self.margin_start,
-                            out,
-                        );
+                        add_categorical(codes, &self.linear.weight[first_feature..first_feature + width], self.margin_start, out);
                     }
                     if SUMS {
                         accumulate::accumulate_categorical(
@@ -87,7 +82,7 @@ impl ColumnSweep<'_, '_> {
                 }
                 DesignColumn::Sparse { offsets, entries, width } => {
                     if MARGINS {
-                        margins::add_sparse(
+                        add_sparse(
                             offsets,
                             entries,
                             &self.linear.weight[first_feature..first_feature + width],
@@ -108,7 +103,7 @@ impl ColumnSweep<'_, '_> {
                 }
                 DesignColumn::Packed { offsets, entries, width } => {
                     if MARGINS {
-                        margins::add_sparse(
+                        add_sparse(
                             offsets,
                             entries,
                             &self.linear.weight[first_feature..first_feature + width],

@@ -98,7 +98,7 @@ impl FeatureSpace {
         assert!(design.width == self.width() && design.width > 0, "the design matrix must match the feature space");
         let centers = PackedCenters::new(centers, origin);
         if design.is_all_sparse() {
-            return super::sparse::for_each_block(design, &centers, visit);
+            return crate::clusters::distances::for_each_block(design, &centers, visit);
         }
         simd_level.run(DistanceKernel { space: self, design, origin, centers, visit });
     }
@@ -319,4 +319,35 @@ pub(crate) fn squared_distance(a: &[f64], b: &[f64]) -> f64 {
         sum += (a - b) * (a - b);
     }
     sum
+}
+
+/// The sparse counterpart of `FeatureSpace::for_each_block`. The origin of sparse features is 0.
+pub(super) fn for_each_block(
+    design: &DesignMatrix<'_>,
+    centers: &PackedCenters,
+    mut visit: impl FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]]),
+) {
+    let mut squared_distances = vec![[0.0; LANES]; centers.count];
+    // `products` accumulates ‖c‖²/2 − x·c for one row and every center.
+    let mut products = centers.half_norms.clone();
+    for first in (0..design.rows).step_by(LANES) {
+        let rows = LANES.min(design.rows - first);
+        for lane in 0..rows {
+            let mut squared_norm = 0.0;
+            products.copy_from_slice(&centers.half_norms);
+            design.for_each_entry(first + lane, |feature_index, value| {
+                squared_norm += value * value;
+                for (group, products) in products.iter_mut().enumerate() {
+                    products
+                        .iter_mut()
+                        .zip(centers.coordinates(group, feature_index))
+                        .for_each(|(sum, center)| *sum -= value * center);
+                }
+            });
+            for (squared_distance, product) in squared_distances.iter_mut().zip(products.as_flattened()) {
+                squared_distance[lane] = clamp_non_negative(squared_norm + 2.0 * product);
+            }
+        }
+        visit(first, rows, PointBlock::Sparse { design, first }, &squared_distances);
+    }
 }

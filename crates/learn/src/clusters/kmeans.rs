@@ -16,10 +16,11 @@ use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::philox::{RandomStream, uniform};
 use sheaf_numeric::simd::SimdLevel;
 
-use super::assign::{AssignmentCache, ClusterAssignment, add_elementwise, assign_rows};
+use super::assign::{AssignmentCache, assign_rows};
 use super::distances::{FeatureSpace, nearest_centers, squared_distance};
 use super::initialization::{WeightedReservoir, choose_initial_centers, move_to_means};
 use super::model::ClusterModel;
+use crate::clusters::assignment::{ClusterAssignment, add_elementwise};
 
 /// The number of sampling rounds after the first.
 const SAMPLING_ROUNDS: usize = 3;

@@ -6,41 +6,10 @@
 //! position in its block.
 
 use sheaf_learn_core::kernels::DesignMatrix;
-use sheaf_numeric::simd::LANES;
 
-use super::assign::ClusterAssignment;
-use super::distances::{PackedCenters, PointBlock, clamp_non_negative, nearest_centers};
-
-/// The sparse counterpart of `FeatureSpace::for_each_block`. The origin of sparse features is 0.
-pub(super) fn for_each_block(
-    design: &DesignMatrix<'_>,
-    centers: &PackedCenters,
-    mut visit: impl FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]]),
-) {
-    let mut squared_distances = vec![[0.0; LANES]; centers.count];
-    // `products` accumulates ‖c‖²/2 − x·c for one row and every center.
-    let mut products = centers.half_norms.clone();
-    for first in (0..design.rows).step_by(LANES) {
-        let rows = LANES.min(design.rows - first);
-        for lane in 0..rows {
-            let mut squared_norm = 0.0;
-            products.copy_from_slice(&centers.half_norms);
-            design.for_each_entry(first + lane, |feature_index, value| {
-                squared_norm += value * value;
-                for (group, products) in products.iter_mut().enumerate() {
-                    products
-                        .iter_mut()
-                        .zip(centers.coordinates(group, feature_index))
-                        .for_each(|(sum, center)| *sum -= value * center);
-                }
-            });
-            for (squared_distance, product) in squared_distances.iter_mut().zip(products.as_flattened()) {
-                squared_distance[lane] = clamp_non_negative(squared_norm + 2.0 * product);
-            }
-        }
-        visit(first, rows, PointBlock::Sparse { design, first }, &squared_distances);
-    }
-}
+use super::distances::{PackedCenters, nearest_centers};
+use crate::clusters::assignment::ClusterAssignment;
+use crate::clusters::distances::for_each_block;
 
 /// Assigns each row to its nearest center, and sums the rows of each cluster.
 pub(super) fn assign_sparse_rows(

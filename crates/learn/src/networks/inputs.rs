@@ -3,21 +3,11 @@
 
 use std::ops::Range;
 
-use serde::{Deserialize, Serialize};
 use sheaf_learn_core::kernels::DesignMatrix;
 use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
 
 use super::sparse::SparseInputs;
-
-/// The standardization of the numeric features, relative to their stored values.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct InputScales {
-    /// The value subtracted from each numeric feature.
-    #[serde(rename = "centre")]
-    pub center: Vec<f64>,
-    /// The factor applied after centering; 0 for an uninformative feature.
-    pub factor: Vec<f64>,
-}
+use crate::networks::input_scales::InputScales;
 
 /// The inputs of some rows, in row-major order.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -9,6 +9,7 @@
 mod backpropagation;
 pub mod batching;
 pub mod fit;
+mod input_scales;
 pub mod inputs;
 mod layers;
 pub mod layout;

@@ -12,8 +12,9 @@ use sheaf_numeric::simd::SimdLevel;
 use sheaf_trees::objective::LinkFunction;
 
 use super::backpropagation::{BLOCK_ROWS, ForwardTrace, PackedNetwork};
-use super::inputs::{InputScales, NetworkInputs};
+use super::inputs::NetworkInputs;
 use super::layout::{ActivationFunction, NetworkLayout};
+use crate::networks::input_scales::InputScales;
 
 /// A trained network.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -9,9 +9,9 @@ use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
 
 use super::batching::BatchSchedule;
-use super::inputs::InputScales;
 use super::messages::MlpPartial;
 use super::optimizer::NetworkOptimizer;
+use crate::networks::input_scales::InputScales;
 
 /// The settings of a network that do not depend on its architecture.
 #[derive(Debug, Clone)]

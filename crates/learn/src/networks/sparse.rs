@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use sheaf_learn_core::kernels::DesignMatrix;
 
-use super::inputs::InputScales;
+use crate::networks::input_scales::InputScales;
 
 /// Standardized sparse rows.
 #[derive(Debug, Clone, PartialEq)]

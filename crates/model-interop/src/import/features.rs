@@ -10,7 +10,6 @@ use sheaf_job::features::op::{AffineOp, CategoryLookupOp, FillOp, OneHotOp, Prod
 use sheaf_table_spec::feature_type::FeatureType;
 
 use super::ImportError;
-use super::scaling::AffineScaling;
 
 /// A feature: an input column and its preprocessing.
 #[derive(Debug, Clone, PartialEq)]
@@ -282,4 +281,38 @@ fn lower_step(step: &PreprocessingStep, from: &str, to: &str, data_type: Feature
             })
         }
     }
+}
+
+/// `(x − shift) · factor` or `(x − shift) / factor`, with the rounding of the library that applies it.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct AffineScaling {
+    /// Subtracted first.
+    pub shift: f64,
+    /// The multiplier or divisor.
+    pub factor: f64,
+    /// Whether the factor is a divisor.
+    pub divides: bool,
+    /// Whether the input and each result are rounded to f32.
+    pub rounds_to_f32: bool,
+}
+
+impl AffineScaling {
+    /// A cast to f32.
+    pub const CAST_TO_F32: Self = Self { shift: 0.0, factor: 1.0, divides: false, rounds_to_f32: true };
+
+    /// Returns the factor as a multiplier.
+    pub fn multiplier(&self) -> f64 {
+        if self.divides { 1.0 / self.factor } else { self.factor }
+    }
+
+    pub(super) fn apply(&self, x: f64) -> f64 {
+        let round = |x: f64| if self.rounds_to_f32 { round_to_f32(x) } else { x };
+        let centered = round(round(x) - self.shift);
+        round(if self.divides { centered / self.factor } else { centered * self.factor })
+    }
+}
+
+/// Rounds to the nearest f32.
+pub fn round_to_f32(x: f64) -> f64 {
+    f64::from(x as f32)
 }

@@ -7,40 +7,7 @@
 use sheaf_trees::model::TreeModel;
 
 use super::features::{ImportedFeature, PreprocessingStep};
-
-/// `(x − shift) · factor` or `(x − shift) / factor`, with the rounding of the library that applies it.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct AffineScaling {
-    /// Subtracted first.
-    pub shift: f64,
-    /// The multiplier or divisor.
-    pub factor: f64,
-    /// Whether the factor is a divisor.
-    pub divides: bool,
-    /// Whether the input and each result are rounded to f32.
-    pub rounds_to_f32: bool,
-}
-
-impl AffineScaling {
-    /// A cast to f32.
-    pub const CAST_TO_F32: Self = Self { shift: 0.0, factor: 1.0, divides: false, rounds_to_f32: true };
-
-    /// Returns the factor as a multiplier.
-    pub fn multiplier(&self) -> f64 {
-        if self.divides { 1.0 / self.factor } else { self.factor }
-    }
-
-    fn apply(&self, x: f64) -> f64 {
-        let round = |x: f64| if self.rounds_to_f32 { round_to_f32(x) } else { x };
-        let centered = round(round(x) - self.shift);
-        round(if self.divides { centered / self.factor } else { centered * self.factor })
-    }
-}
-
-/// Rounds to the nearest f32.
-pub fn round_to_f32(x: f64) -> f64 {
-    f64::from(x as f32)
-}
+use crate::import::features::{AffineScaling, round_to_f32};
 
 /// Trees clamp their inputs to the range of f32.
 const LARGEST_INPUT: f64 = f32::MAX as f64;

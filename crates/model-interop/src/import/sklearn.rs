@@ -20,10 +20,10 @@ use sheaf_trees::tree::DecisionTree;
 use super::categories::canonical_text;
 use super::features::{ImportedFeature, PreprocessingStep};
 use super::memory_budget::MemoryBudget;
-use super::scaling::AffineScaling;
 use super::tree_builder::{self, ImportedNode, ImportedSplit, ImportedSplitRule};
 use super::validation::{check_feature_count, check_output_count};
 use super::{ImportError, ImportOptions, ModelFormat, ParsedModel, lightgbm, xgboost};
+use crate::import::features::AffineScaling;
 
 pub const JSON: ModelFormat = ModelFormat {
     name: "scikit-learn objects through `sheaf.import_model`",

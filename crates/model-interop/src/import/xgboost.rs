@@ -21,10 +21,11 @@ use sheaf_trees::tree::DecisionTree;
 
 use super::categories::{CategoryList, MAX_DENSE_CODES};
 use super::features::{ImportedFeature, PreprocessingStep};
-use super::scaling::{round_to_f32, rounding_interval};
+use super::scaling::rounding_interval;
 use super::tree_builder::{self, ImportedNode, ImportedSplit, ImportedSplitRule};
 use super::validation::{check_feature_count, check_output_count};
 use super::{ImportError, ImportOptions, ModelFormat, ParsedModel, ubjson};
+use crate::import::features::round_to_f32;
 
 pub const JSON: ModelFormat = ModelFormat { name: "XGBoost `.json`", detect: is_json, read: read_json };
 pub const UBJSON: ModelFormat = ModelFormat {

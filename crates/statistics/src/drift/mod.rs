@@ -5,6 +5,7 @@
 //! is computed from the two sets of counts. A *slice* is the set of rows that have the same value in a chosen column,
 //! and a *prepared* column is one that the job's `prepare` query returns.
 
+mod approximate_histogram;
 mod bins;
 mod metrics;
 

@@ -1,4 +1,4 @@
-//! Object store backends and their shared settings. To add a backend, write one module and list it in [`BACKENDS`].
+//! Object store backends and their shared settings. To add a backend, write one module and list it in `BACKENDS` in `location.rs`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,8 +9,6 @@ use object_store::{ClientOptions, ObjectStore, RetryConfig};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use super::{azure, gcs, s3, web};
 
 /// An object store backend, which is selected by the URL scheme of a location.
 pub(super) struct StoreBackend {
@@ -27,14 +25,6 @@ pub(super) struct StoreBackend {
 
 /// A store, or a message that explains why its settings are invalid.
 pub(super) type OpenStoreResult = Result<Arc<dyn ObjectStore>, String>;
-
-/// All backends.
-pub(super) static BACKENDS: [&StoreBackend; 5] = [&s3::BACKEND, &gcs::BACKEND, &azure::BACKEND, &web::HTTPS, &web::HTTP];
-
-/// Returns the backend for a URL scheme.
-pub(super) fn backend_for_scheme(scheme: &str) -> Option<&'static StoreBackend> {
-    BACKENDS.iter().copied().find(|backend| backend.scheme == scheme || backend.scheme_aliases.contains(&scheme))
-}
 
 /// A function that looks up an environment variable.
 pub(super) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;

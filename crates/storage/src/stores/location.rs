@@ -5,7 +5,8 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use url::{Position, Url};
 
 use super::azure;
-use super::backends::{self, StoreBackend};
+use super::backends::StoreBackend;
+use crate::stores::{gcs, s3, web};
 
 /// A parsed location in a remote store.
 pub(super) struct RemoteLocation {
@@ -27,8 +28,8 @@ pub fn is_remote(location: &str) -> bool {
 /// Parses a remote location. Path segments that are empty, `.` or `..` are rejected.
 pub(super) fn parse(location: &str) -> Result<RemoteLocation, String> {
     let (scheme, rest) = location.split_once("://").ok_or("not a URL")?;
-    let backend = backends::backend_for_scheme(scheme).ok_or_else(|| {
-        let schemes: Vec<String> = backends::BACKENDS.iter().map(|backend| format!("{}://", backend.scheme)).collect();
+    let backend = backend_for_scheme(scheme).ok_or_else(|| {
+        let schemes: Vec<String> = BACKENDS.iter().map(|backend| format!("{}://", backend.scheme)).collect();
         format!("{scheme}:// is not supported; use a path, file://, {}", schemes.join(", "))
     })?;
     if backend.is_web {
@@ -73,14 +74,20 @@ pub fn bucket_root(location: &str) -> Option<String> {
 /// Returns the canonical location of `path` in the same store as the location `sibling`.
 pub fn canonical_location(sibling: &str, path: &Path) -> String {
     match bucket_root(sibling) {
-        Some(root)
-            if backends::backend_for_scheme(root.split(':').next().unwrap_or_default()).is_some_and(|backend| backend.is_web) =>
-        {
+        Some(root) if backend_for_scheme(root.split(':').next().unwrap_or_default()).is_some_and(|backend| backend.is_web) => {
             format!("{root}/{}", utf8_percent_encode(path.as_ref(), URL_ESCAPE_SET))
         }
         Some(root) => format!("{root}/{path}"),
         None => format!("/{path}"),
     }
+}
+
+/// All backends.
+pub(super) static BACKENDS: [&StoreBackend; 5] = [&s3::BACKEND, &gcs::BACKEND, &azure::BACKEND, &web::HTTPS, &web::HTTP];
+
+/// Returns the backend for a URL scheme.
+pub(super) fn backend_for_scheme(scheme: &str) -> Option<&'static StoreBackend> {
+    BACKENDS.iter().copied().find(|backend| backend.scheme == scheme || backend.scheme_aliases.contains(&scheme))
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ pub fn read_value(reader: &mut JobFileReader<'_>, param: &ParameterSpec, node: &
     match param.range {
         // A function may return its columns by position, so their order is kept.
         _ if (param.name, param.doc) == (RETURNS.name, RETURNS.doc) => {
-            super::steps::read_pairs(reader, node, key_path, /* is_sql */ false).map(|pairs| json!(pairs))
+            crate::file::sections::arguments::read_pairs(reader, node, key_path, /* is_sql */ false).map(|pairs| json!(pairs))
         }
         ParameterRange::Columns => read_column_patterns(reader, node, key_path),
         ParameterRange::Text(_) => reader.name(node, key_path).map(Value::from),
@@ -180,4 +180,36 @@ pub fn arguments_schema(params: &[ParameterSpec]) -> Value {
         [] if matches!(params[0].default, ParameterDefault::Fixed(_)) => json!({"oneOf": [params[0].range.schema(), long_form]}),
         _ => long_form,
     }
+}
+
+/// Reads a map from column names to strings or SQL expressions, in file order.
+pub fn read_pairs(
+    reader: &mut JobFileReader<'_>,
+    node: &YamlNode,
+    key_path: &str,
+    is_sql: bool,
+) -> Option<Vec<(String, String)>> {
+    let entries = reader.entries(node, key_path)?;
+    if entries.is_empty() {
+        let span = reader.span_of(key_path, node);
+        reader.error(span, key_path, format!("`{key_path}` is empty"));
+        return None;
+    }
+    let mut pairs = Vec::new();
+    for entry in entries {
+        let key_path = join(key_path, &entry.key);
+        if entry.key.trim().is_empty() {
+            reader.error(entry.span, &key_path, "the column name is empty");
+            continue;
+        }
+        let value = if entry.value.is_null() {
+            None
+        } else if is_sql {
+            reader.sql(&entry.value, &key_path)
+        } else {
+            reader.name(&entry.value, &key_path)
+        };
+        pairs.extend(value.map(|v| (entry.key.clone(), v)));
+    }
+    (pairs.len() == entries.len()).then_some(pairs)
 }

@@ -7,8 +7,8 @@ use sheaf_learn::decision::threshold::ThresholdCriterion;
 use sheaf_learn::metrics;
 use sheaf_model_spec::task::PredictionTask;
 
-use super::evaluate::read_metric_name;
 use crate::file::reader::{JobFileReader, MapGrammar};
+use crate::file::sections::metric_names::read_metric_name;
 use crate::file::yaml::{YamlNode, YamlValue};
 use crate::{EvaluateSpec, Job, SplitSpec};
 

@@ -4,8 +4,8 @@
 use serde_json::{Value, json};
 use sheaf_learn::metrics::fairness;
 
-use super::evaluate::{all_metrics, resolve_metric};
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
+use crate::file::sections::metric_names::{all_metrics, resolve_metric};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 use crate::{BaselineModel, EvaluateSpec, FOLDS, Job, MetricThreshold};

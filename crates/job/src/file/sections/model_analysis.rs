@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::evaluate::read_metric_name;
 use crate::file::reader::{JobFileReader, MapGrammar};
+use crate::file::sections::metric_names::read_metric_name;
 use crate::file::yaml::{YamlNode, YamlScalar, YamlValue};
 use crate::{ConfidenceSpec, EvaluateSpec, ExplanationSpec, FairnessSpec};
 

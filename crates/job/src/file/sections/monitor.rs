@@ -4,8 +4,9 @@ use serde_json::{Value, json};
 use sheaf_learn::metrics::fairness::{self, FAIRNESS_METRICS};
 use sheaf_statistics::drift::{self, DRIFT_METRICS};
 
-use super::{columns_schema, evaluate, metric_thresholds};
+use super::{columns_schema, metric_thresholds};
 use crate::file::reader::{JobFileReader, MapGrammar};
+use crate::file::sections::metric_names::read_metric_name;
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlNode, YamlValue, shorten};
 use crate::{EvaluateSpec, Job, MonitorSpec, MonitorThreshold};
@@ -95,7 +96,7 @@ fn read_threshold(
         .fields(node, key_path, if is_group_metric { &GROUP_THRESHOLD } else { &COLUMN_THRESHOLD })
         .filter(|fields| !fields.has_rejected_key)?;
     let metric = match fields.get("metric") {
-        Some(node) if key == "quality" => evaluate::read_metric_name(reader, node, &fields.path_of("metric"), evaluate)?,
+        Some(node) if key == "quality" => read_metric_name(reader, node, &fields.path_of("metric"), evaluate)?,
         Some(node) => read_monitor_metric(reader, node, &fields.path_of("metric"), key)?.to_owned(),
         None if is_group_metric => {
             reader.report_missing(&fields, "metric");

@@ -7,6 +7,7 @@ use super::arguments::{ArgumentOwner, arguments_schema, read_arguments};
 use crate::features::STEPS;
 use crate::features::step::{StepDefinition, StepSyntax};
 use crate::file::reader::{JobFileReader, join};
+use crate::file::sections::arguments::read_pairs;
 use crate::file::suggest::normalize_name;
 use crate::file::yaml::{YamlNode, shorten};
 
@@ -63,38 +64,6 @@ pub fn read(reader: &mut JobFileReader<'_>, step: &'static StepDefinition, node:
             }
         }
     }
-}
-
-/// Reads a map from column names to strings or SQL expressions, in file order.
-pub fn read_pairs(
-    reader: &mut JobFileReader<'_>,
-    node: &YamlNode,
-    key_path: &str,
-    is_sql: bool,
-) -> Option<Vec<(String, String)>> {
-    let entries = reader.entries(node, key_path)?;
-    if entries.is_empty() {
-        let span = reader.span_of(key_path, node);
-        reader.error(span, key_path, format!("`{key_path}` is empty"));
-        return None;
-    }
-    let mut pairs = Vec::new();
-    for entry in entries {
-        let key_path = join(key_path, &entry.key);
-        if entry.key.trim().is_empty() {
-            reader.error(entry.span, &key_path, "the column name is empty");
-            continue;
-        }
-        let value = if entry.value.is_null() {
-            None
-        } else if is_sql {
-            reader.sql(&entry.value, &key_path)
-        } else {
-            reader.name(&entry.value, &key_path)
-        };
-        pairs.extend(value.map(|v| (entry.key.clone(), v)));
-    }
-    (pairs.len() == entries.len()).then_some(pairs)
 }
 
 /// Reads a map from old to new column names, and rejects duplicate new names.

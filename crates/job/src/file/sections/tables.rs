@@ -6,8 +6,9 @@ use sheaf_table_spec::{TableFormat, TableSpec};
 use super::{csv, excel, python};
 use crate::file::SourceSpan;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
+use crate::file::sections::sql_names::{read_type_name, validate_sql_name};
 use crate::file::suggest::did_you_mean;
-use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
+use crate::file::yaml::{YamlEntry, YamlNode, YamlValue};
 
 /// Names that Sheaf reserves for its own tables.
 const RESERVED_TABLE_NAMES: &[&str] = &["prepared", "predictions", "features"];
@@ -16,29 +17,6 @@ const UNSUPPORTED_FORMATS: &[&str] = &["iceberg", "hudi"];
 const COLUMN_TYPES: &[&str] = &["int64", "float64", "utf8", "bool", "date", "timestamp", "vector", "binary"];
 /// The beginnings of the names of nested types. The rest is parsed when the table is opened.
 const NESTED_TYPE_PREFIXES: [&str; 3] = ["list(", "map(", "struct("];
-const UNSUPPORTED_TYPES: &[&str] =
-    &["int8", "int16", "int32", "uint8", "uint16", "uint32", "uint64", "float16", "float32", "decimal", "time", "duration"];
-/// Type names from other tools, each with the name to suggest.
-const TYPE_NAME_HINTS: &[(&str, &str)] = &[
-    ("string", "utf8"),
-    ("str", "utf8"),
-    ("text", "utf8"),
-    ("varchar", "utf8"),
-    ("object", "utf8"),
-    ("int", "int64"),
-    ("integer", "int64"),
-    ("long", "int64"),
-    ("bigint", "int64"),
-    ("float", "float64"),
-    ("double", "float64"),
-    ("real", "float64"),
-    ("boolean", "bool"),
-    ("date32", "date"),
-    ("datetime", "timestamp"),
-    ("list", "vector"),
-    ("array", "vector"),
-    ("list(float64)", "vector"),
-];
 
 const TABLE: MapGrammar = MapGrammar {
     description: "a table",
@@ -141,19 +119,6 @@ fn validate_table_name(reader: &mut JobFileReader<'_>, entry: &YamlEntry, key_pa
     validate_sql_name(reader, entry, key_path, "table")
 }
 
-/// Checks that SQL can refer to the key of `entry` without quotes. `kind` is what the key names.
-pub fn validate_sql_name(reader: &mut JobFileReader<'_>, entry: &YamlEntry, key_path: &str, kind: &str) -> bool {
-    let name = entry.key.as_str();
-    let valid = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
-        && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
-    if !valid {
-        reader.error(entry.span, key_path, format!("`{}` is not a valid {kind} name", shorten(name))).set_hint(
-            "use lower-case letters, digits and underscores, not starting with a digit: SQL reads unquoted names in lower case",
-        );
-    }
-    valid
-}
-
 fn read_table_options(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str, table: &mut TableSpec) -> Option<()> {
     let fields = reader.fields(node, key_path, &TABLE)?;
     if let Some(node) = fields.get("time") {
@@ -237,23 +202,6 @@ fn read_column_types(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: 
             table.schema.insert(entry.key.clone(), type_name.to_owned());
         }
     }
-}
-
-/// Reads the name of one of the `allowed` types.
-pub fn read_type_name(
-    reader: &mut JobFileReader<'_>,
-    node: &YamlNode,
-    key_path: &str,
-    allowed: &[&'static str],
-) -> Option<&'static str> {
-    if let YamlValue::Scalar { text, .. } = &node.value
-        && let Some((name, canonical)) = TYPE_NAME_HINTS.iter().find(|(name, _)| name.eq_ignore_ascii_case(text))
-    {
-        let span = reader.span_of(key_path, node);
-        reader.error(span, key_path, format!("unknown type `{name}`")).set_hint(format!("write `{canonical}`"));
-        return None;
-    }
-    reader.keyword(node, key_path, allowed, UNSUPPORTED_TYPES)
 }
 
 /// Validates a table's path without accessing it.

@@ -12,8 +12,9 @@ use sheaf_learn::search::{SearchDomain, SearchMethod};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_table_spec::duration::JobDuration;
 
-use super::{evaluate, search_space};
+use super::search_space;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar};
+use crate::file::sections::metric_names::{all_metrics, read_metric_name};
 use crate::file::yaml::{YamlNode, YamlValue};
 use crate::file::{overrides, params};
 use crate::{Job, MAX_TRIALS, SplitSpec, TrainSpec, TuneSpec};
@@ -155,7 +156,7 @@ pub(super) fn read_objective(
         ["metric", "maximize", "minimize"].into_iter().filter_map(|key| Some((key, fields.get(key)?))).collect();
     let (key, name) = match objective_keys[..] {
         [] => ("metric", job.evaluate.metric_names(task).into_iter().next()?),
-        [(key, node)] => (key, evaluate::read_metric_name(reader, node, &fields.path_of(key), &job.evaluate)?),
+        [(key, node)] => (key, read_metric_name(reader, node, &fields.path_of(key), &job.evaluate)?),
         _ => {
             reader
                 .error_at(&fields.path, "only one metric can be optimized")
@@ -298,7 +299,7 @@ pub fn schema() -> Value {
             "search": {"enum": METHODS.map(|(name, _)| name)},
             "trials": {"type": "integer", "minimum": 1, "maximum": MAX_TRIALS},
             "folds": {"type": "integer", "minimum": 2, "description": "Short for split.folds"},
-            "metric": {"enum": evaluate::all_metrics()},
+            "metric": {"enum": all_metrics()},
             "maximize": metric,
             "minimize": metric,
             "space": search_space::schema(),

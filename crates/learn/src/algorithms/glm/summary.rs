@@ -7,22 +7,22 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
 use sheaf_learn_core::kernels::weighted_gram::weighted_gram;
-use sheaf_learn_core::kernels::{self, AffineTransform, GlmLoss, LinearPredictor, RowTargets};
+use sheaf_learn_core::kernels::{self, AffineTransform, LinearPredictor, RowTargets};
 use sheaf_learn_core::program::elementwise::ElementwisePartial;
 use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use sheaf_learn_core::scaling::{FeatureScaling, numeric_feature_mask};
+use sheaf_learn_core::scaling::numeric_feature_mask;
 use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_model_spec::parameter_reader::ParameterReader;
 use sheaf_numeric::distributions::ln_gamma;
 use sheaf_numeric::math::{ln, log1p};
-use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::simd::SimdLevel;
 
-use super::family::{GlmFamily, GlmLikelihood, GlmLink, RowTerms, relative_entropy, sum_pairwise};
+use super::family::{GlmFamily, RowTerms, relative_entropy, sum_pairwise};
 use super::family_learner::sum_second_order;
 use super::summary_table::{RegressionSummary, tabulate};
-use super::{GlmLearner, estimate_sum_bytes, read_rows};
+use super::{estimate_sum_bytes, read_rows};
+use crate::algorithms::glm::summary_table::{SummaryRequest, SummarySums};
 use crate::algorithms::linear_messages::LinearFunction;
 use crate::algorithms::linear_regression::is_too_wide;
 
@@ -51,76 +51,6 @@ pub(crate) fn is_requested(params: &ParameterReader<'_>, schema: &EncodedSchema)
         Some(true) if has_class_weights => reject("class weights distort the standard errors", "remove `class_weight`"),
         Some(true) if is_too_wide(schema.width()) => reject("a summary has at most 2,048 coefficients", "use fewer features"),
         requested => Ok(requested.unwrap_or(is_small && !is_penalized && !has_class_weights)),
-    }
-}
-
-/// The fit to summarize.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct SummaryRequest {
-    pub(super) likelihood: GlmLikelihood,
-    pub(super) is_theta_estimated: bool,
-    pub(super) fit_intercept: bool,
-    /// The intercept and the coefficients of the standardized features.
-    pub(super) point: Vec<f64>,
-    pub(super) scaling: FeatureScaling,
-    /// The intercept from which the null model is fitted.
-    pub(super) null_intercept: f64,
-}
-
-impl SummaryRequest {
-    /// Describes a linear or logistic regression at the optimizer's `point`.
-    pub(super) fn new(learner: &GlmLearner, scaling: &FeatureScaling, point: &[f64]) -> Self {
-        let (intercept, coefficients) = learner.split_intercept(point);
-        Self {
-            likelihood: match learner.loss {
-                GlmLoss::Squared => GlmLikelihood { family: GlmFamily::Gaussian, link: GlmLink::Identity },
-                GlmLoss::Logistic => GlmLikelihood { family: GlmFamily::Binomial, link: GlmLink::Logit },
-            },
-            is_theta_estimated: false,
-            fit_intercept: learner.fit_intercept,
-            point: [&[intercept], coefficients].concat(),
-            scaling: scaling.clone(),
-            null_intercept: if learner.fit_intercept { scaling.null_intercept() } else { 0.0 },
-        }
-    }
-
-    /// Returns false if a statistic has overflowed, in which case there is nothing to summarize.
-    pub(super) fn is_finite(&self) -> bool {
-        let FeatureScaling { center, factor, penalty_factor, mean, class_totals, weight, target_mean, .. } = &self.scaling;
-        let values = [center, factor, penalty_factor, mean, class_totals, &self.point].into_iter().flatten();
-        values.chain([weight, target_mean, &self.null_intercept]).all(|value| value.is_finite())
-    }
-}
-
-/// Sums over the training rows with a positive weight. Vectors refer to the intercept and the standardized features.
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct SummarySums {
-    pub rows: u64,
-    pub deviance: f64,
-    pub pearson: f64,
-    /// The part of the log-likelihood that depends on neither the means nor the dispersion.
-    pub likelihood_constant: f64,
-    /// The loss of the null model, its gradient and its information.
-    null: [f64; 3],
-    pub gradient: Vec<f64>,
-    pub information: Vec<f64>,
-    /// The outer products of the rows' gradients, which are the middle of the sandwich estimator.
-    pub score_products: Vec<f64>,
-    error: Option<String>,
-}
-
-impl MergeablePartial for SummarySums {
-    fn merge(&mut self, right: Self) {
-        let add = |sums: &mut [f64], others: &[f64]| sums.iter_mut().zip(others).for_each(|(sum, other)| *sum += other);
-        self.rows += right.rows;
-        self.deviance += right.deviance;
-        self.pearson += right.pearson;
-        self.likelihood_constant += right.likelihood_constant;
-        add(&mut self.null, &right.null);
-        add(&mut self.gradient, &right.gradient);
-        add(&mut self.information, &right.information);
-        add(&mut self.score_products, &right.score_products);
-        self.error = self.error.take().or(right.error);
     }
 }
 

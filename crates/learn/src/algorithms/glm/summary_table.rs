@@ -4,15 +4,18 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_learn_core::scaling::numeric_feature_mask;
+use sheaf_learn_core::kernels::GlmLoss;
+use sheaf_learn_core::scaling::{FeatureScaling, numeric_feature_mask};
 use sheaf_learn_core::shard::EncodedSchema;
 use sheaf_numeric::distributions::{ln_gamma, normal_cdf, t_two_sided_p_value};
 use sheaf_numeric::linalg::{CholeskyFactorization, SymmetricMatrix};
 use sheaf_numeric::math::ln;
+use sheaf_numeric::partial::MergeablePartial;
 
 use super::family::{GlmFamily, GlmLink};
 use super::format_name_list;
-use super::summary::{SummaryRequest, SummarySums};
+use crate::algorithms::glm::GlmLearner;
+use crate::algorithms::glm::family::GlmLikelihood;
 use crate::optimizer::dot;
 
 const INTERCEPT_NAME: &str = "(intercept)";
@@ -229,5 +232,75 @@ pub(super) fn tabulate(
         null_df: sums.rows.saturating_sub(u64::from(request.fit_intercept)),
         aic: keep_finite(2.0 * (parameters as f64 - log_likelihood)),
         warnings: Vec::from_iter(warn_about_divergence(request, schema, &inverse.multiply(&sums.gradient))),
+    }
+}
+
+/// The fit to summarize.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SummaryRequest {
+    pub(super) likelihood: GlmLikelihood,
+    pub(super) is_theta_estimated: bool,
+    pub(super) fit_intercept: bool,
+    /// The intercept and the coefficients of the standardized features.
+    pub(super) point: Vec<f64>,
+    pub(super) scaling: FeatureScaling,
+    /// The intercept from which the null model is fitted.
+    pub(super) null_intercept: f64,
+}
+
+impl SummaryRequest {
+    /// Describes a linear or logistic regression at the optimizer's `point`.
+    pub(super) fn new(learner: &GlmLearner, scaling: &FeatureScaling, point: &[f64]) -> Self {
+        let (intercept, coefficients) = learner.split_intercept(point);
+        Self {
+            likelihood: match learner.loss {
+                GlmLoss::Squared => GlmLikelihood { family: GlmFamily::Gaussian, link: GlmLink::Identity },
+                GlmLoss::Logistic => GlmLikelihood { family: GlmFamily::Binomial, link: GlmLink::Logit },
+            },
+            is_theta_estimated: false,
+            fit_intercept: learner.fit_intercept,
+            point: [&[intercept], coefficients].concat(),
+            scaling: scaling.clone(),
+            null_intercept: if learner.fit_intercept { scaling.null_intercept() } else { 0.0 },
+        }
+    }
+
+    /// Returns false if a statistic has overflowed, in which case there is nothing to summarize.
+    pub(super) fn is_finite(&self) -> bool {
+        let FeatureScaling { center, factor, penalty_factor, mean, class_totals, weight, target_mean, .. } = &self.scaling;
+        let values = [center, factor, penalty_factor, mean, class_totals, &self.point].into_iter().flatten();
+        values.chain([weight, target_mean, &self.null_intercept]).all(|value| value.is_finite())
+    }
+}
+
+/// Sums over the training rows with a positive weight. Vectors refer to the intercept and the standardized features.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct SummarySums {
+    pub rows: u64,
+    pub deviance: f64,
+    pub pearson: f64,
+    /// The part of the log-likelihood that depends on neither the means nor the dispersion.
+    pub likelihood_constant: f64,
+    /// The loss of the null model, its gradient and its information.
+    pub(super) null: [f64; 3],
+    pub gradient: Vec<f64>,
+    pub information: Vec<f64>,
+    /// The outer products of the rows' gradients, which are the middle of the sandwich estimator.
+    pub score_products: Vec<f64>,
+    pub(super) error: Option<String>,
+}
+
+impl MergeablePartial for SummarySums {
+    fn merge(&mut self, right: Self) {
+        let add = |sums: &mut [f64], others: &[f64]| sums.iter_mut().zip(others).for_each(|(sum, other)| *sum += other);
+        self.rows += right.rows;
+        self.deviance += right.deviance;
+        self.pearson += right.pearson;
+        self.likelihood_constant += right.likelihood_constant;
+        add(&mut self.null, &right.null);
+        add(&mut self.gradient, &right.gradient);
+        add(&mut self.information, &right.information);
+        add(&mut self.score_products, &right.score_products);
+        self.error = self.error.take().or(right.error);
     }
 }

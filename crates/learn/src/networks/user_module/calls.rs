@@ -10,7 +10,8 @@ use sheaf_learn_core::shard::{EncodedSchema, EncodedShard, FeatureKind, NULL};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment, RawColumn, UserCodeReply, UserCodeRequest, UserCodeRunner};
 
-use crate::networks::inputs::{InputScales, NetworkInputs};
+use crate::networks::input_scales::InputScales;
+use crate::networks::inputs::NetworkInputs;
 use crate::networks::loss::TrainingTarget;
 
 /// The number of blocks in one call that evaluates or scores rows. It keeps a call well within its time limit.

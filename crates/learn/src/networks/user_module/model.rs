@@ -15,7 +15,8 @@ use sheaf_numeric::simd::SimdLevel;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::calls::{BLOCKS_PER_CALL, CallArguments, ModuleCaller, ModuleDefinition, malformed_reply_error, read_schema_scales};
-use crate::networks::inputs::{InputScales, NetworkInputs};
+use crate::networks::input_scales::InputScales;
+use crate::networks::inputs::NetworkInputs;
 use crate::networks::model::select_link;
 
 /// Scoring passes a multiple of this many rows. Matrix kernels work on tiles of 6, 8 or 16 rows, and round the rows of

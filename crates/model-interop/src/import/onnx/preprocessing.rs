@@ -5,9 +5,8 @@ use sheaf_table_spec::feature_type::canonical_float;
 use super::attributes::{ConstantTensor, NodeAttributes};
 use super::{SymbolicValue, unsupported_operator, width_mismatch};
 use crate::import::ImportError;
-use crate::import::features::{ImportedFeature, PreprocessingStep};
+use crate::import::features::{AffineScaling, ImportedFeature, PreprocessingStep};
 use crate::import::memory_budget::MemoryBudget;
-use crate::import::scaling::AffineScaling;
 use crate::onnx::proto::NodeProto;
 
 /// Applies a preprocessing node to its input columns.

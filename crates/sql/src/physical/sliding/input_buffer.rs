@@ -8,21 +8,16 @@ use std::hint::select_unpredictable;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Int8Array, RecordBatch};
-use arrow::buffer::{BooleanBuffer, ScalarBuffer};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::compute::{SortColumn, concat_batches, filter_record_batch, lexsort_to_indices};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::Result;
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::execution::memory_pool::MemoryReservation;
-use datafusion::physical_expr::{LexOrdering, PhysicalExpr};
 
 use super::bucket_results::{BucketResults, MarkedRow};
 use super::entity_partitions::{EntitySlot, MAX_BUCKETS, MAX_ENTITIES_PER_BUCKET, PartitionedRun, concat_columns};
-use super::frames::RangeOrder;
-use super::incremental::WindowAggregate;
 use super::key_interner::KeyInterner;
-use super::{SlidingExec, WindowSpec};
+use crate::physical::sliding::bucket_results::{MarkedWindowSpec, evaluate_to_array};
 
 /// The maximum size of the buffer in bytes. Row indices and string offsets are 32-bit.
 const MAX_BUFFER_BYTES: usize = 2 << 30;
@@ -36,117 +31,6 @@ const ENTITY_BYTES: usize = 32;
 const PROCESSING_COPIES: usize = 3;
 /// The additional overhead in bytes per row of the current bucket.
 const BUCKET_ROW_OVERHEAD_BYTES: usize = 64;
-
-/// The specification of `RANGE` windows that are partitioned by entity and computed for marked rows only.
-#[derive(Debug)]
-pub(super) struct MarkedWindowSpec {
-    pub(super) windows: Arc<WindowSpec>,
-    /// The sort order that this operator replaces: the partition keys, then the time.
-    pub(super) sort: LexOrdering,
-    pub(super) input: SchemaRef,
-    pub(super) output: SchemaRef,
-    key_schema: SchemaRef,
-    pub(super) order: RangeOrder,
-    /// The index of the boolean input column that identifies the marked rows.
-    marker_column: usize,
-    /// The distinct argument expressions.
-    arguments: Vec<Arc<dyn PhysicalExpr>>,
-    /// The index into `arguments` of each call's argument.
-    pub(super) argument_indices: Vec<usize>,
-}
-
-impl MarkedWindowSpec {
-    /// Returns `None` if the order of rows with equal times may matter, or if the sort does more than the windows
-    /// require.
-    pub(super) fn try_new(sliding: &SlidingExec, sort: &LexOrdering) -> Option<Self> {
-        let (windows, input, output) = (Arc::clone(&sliding.windows), sliding.input.schema(), sliding.original.schema());
-        let (order, marker_column) = (windows.order.clone()?, windows.marker_column?);
-        let (time, keys) = sort.split_last()?;
-        let partition_exprs: Vec<_> = keys.iter().map(|key| Arc::clone(&key.expr)).collect();
-        let same_keys = partition_exprs.iter().all(|key| windows.partition_by.contains(key))
-            && windows.partition_by.iter().all(|key| partition_exprs.contains(key));
-        // Concatenating the dictionaries of all batches could overflow their key type.
-        let has_dictionary = input.flattened_fields().iter().any(|field| matches!(field.data_type(), DataType::Dictionary(..)));
-        // The sort must be exactly the partition keys followed by the time, and every frame must be a `RANGE` frame.
-        if partition_exprs.is_empty()
-            || !same_keys
-            || !order.matches_sort(time)
-            || has_dictionary
-            || windows.frames.iter().any(|frame| frame.is_rows_frame)
-        {
-            return None;
-        }
-        let fields = partition_exprs.iter().map(|key| {
-            key.data_type(&input).ok().filter(is_supported_key_type).map(|data_type| Field::new("key", data_type, true))
-        });
-        let keys = Arc::new(Schema::new(fields.collect::<Option<Vec<Field>>>()?));
-        let mut arguments: Vec<Arc<dyn PhysicalExpr>> = Vec::new();
-        let mut argument_indices = Vec::new();
-        for call in &windows.calls {
-            let index =
-                arguments.iter().position(|existing| existing.as_ref() == call.argument.as_ref()).unwrap_or(arguments.len());
-            if index == arguments.len() {
-                arguments.push(Arc::clone(&call.argument));
-            }
-            argument_indices.push(index);
-        }
-        Some(Self {
-            windows,
-            sort: sort.clone(),
-            input,
-            output,
-            key_schema: keys,
-            order,
-            marker_column,
-            arguments,
-            argument_indices,
-        })
-    }
-
-    /// Returns the mask of rows whose marker column is true.
-    fn marked_mask(&self, rows: &RecordBatch) -> BooleanBuffer {
-        let flags = rows.column(self.marker_column).as_boolean();
-        flags.nulls().map_or_else(|| flags.values().clone(), |nulls| flags.values() & nulls.inner())
-    }
-
-    /// Returns the time of each row as an `i64` position.
-    fn times(&self, rows: &RecordBatch) -> Result<ScalarBuffer<i64>> {
-        Ok(self.order.positions(&evaluate_to_array(&self.order.expr, rows)?)?.values)
-    }
-
-    /// Returns the time range covered by the frames of `marked_rows`, or `None` if there are no rows.
-    fn covered_time_range(&self, marked_rows: &[MarkedRow]) -> Option<RangeInclusive<i64>> {
-        let times = || marked_rows.iter().map(|row| row.time);
-        let (first, last) = times().min().zip(times().max())?;
-        let starts =
-            self.windows.frames.iter().map(|frame| frame.start.map_or(i64::MIN, |offset| self.order.before(first, offset)));
-        Some(starts.min()?..=last)
-    }
-
-    /// Evaluates the arguments. For an argument that is only counted, retains just its null mask.
-    fn evaluate_arguments(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
-        let argument = |(index, argument)| {
-            let column = evaluate_to_array(argument, rows)?;
-            let mut calls = self.windows.calls.iter().zip(&self.argument_indices);
-            Ok(match calls.all(|(call, argument_index)| *argument_index != index || call.function == WindowAggregate::Count) {
-                true => Arc::new(Int8Array::new(vec![0; column.len()].into(), column.logical_nulls())) as ArrayRef,
-                false => column,
-            })
-        };
-        self.arguments.iter().enumerate().map(argument).collect()
-    }
-}
-
-/// Returns whether hashing and sorting agree on which values of this type are equal.
-fn is_supported_key_type(data_type: &DataType) -> bool {
-    data_type.is_integer()
-        || data_type.is_string()
-        || matches!(data_type, DataType::Boolean | DataType::Date32 | DataType::Decimal128(..))
-}
-
-fn evaluate_to_array(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<ArrayRef> {
-    expr.evaluate(rows)?.into_array(rows.num_rows())
-}
 
 /// The row counts of one entity.
 #[derive(Clone, Copy, Default)]

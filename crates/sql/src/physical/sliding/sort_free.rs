@@ -22,7 +22,8 @@ use datafusion::physical_plan::{
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::SlidingExec;
-use super::input_buffer::{MarkedWindowSpec, WindowInputBuffer};
+use super::input_buffer::WindowInputBuffer;
+use crate::physical::sliding::bucket_results::MarkedWindowSpec;
 use crate::unary;
 
 /// The name of this operator's consumer in the memory pool.

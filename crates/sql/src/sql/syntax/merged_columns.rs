@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::ast::{Expr, Query, SelectItem, VisitMut, VisitorMut};
 
 use super::columns::ColumnResolver;
-use super::using::FromClauseColumns;
+use crate::sql::syntax::from_columns::FromClauseColumns;
 use crate::walk::{visit_expressions, walk};
 
 /// The expression of each merged column, by name.

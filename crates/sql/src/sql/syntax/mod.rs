@@ -18,6 +18,7 @@
 
 mod columns;
 mod copies;
+mod from_columns;
 pub(super) mod generators;
 pub(super) mod grouping;
 mod joins;
@@ -41,6 +42,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use sheaf_errors::JobError;
 
+use self::from_columns::FromClauseColumns;
 use super::catalog::QueryScope;
 use super::message;
 use crate::relations::{join_groups, multiset};
@@ -48,7 +50,6 @@ use crate::walk::walk;
 use columns::ColumnResolver;
 use copies::{CopyBudget, to_control_flow};
 use merged_columns::MergedColumns;
-use using::FromClauseColumns;
 
 /// The message and hint for syntax that cannot be rewritten.
 type SyntaxRejection = (String, String);

@@ -8,7 +8,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::SyntaxRejection;
-use super::using::FromClauseColumns;
+use crate::sql::syntax::from_columns::FromClauseColumns;
 
 /// An output column's name and the expression that computes it.
 type NamedExpr = (String, Expr);

@@ -6,12 +6,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_formats::source::DatasetSource;
-use sheaf_formats::types::ColumnSpec;
 use sheaf_table_spec::read_rules::ReadRules;
 use sheaf_table_spec::{CsvOptions, DateOrder, TableFormat, TableSpec};
 
-use crate::Dataset;
+use crate::types::ColumnSpec;
 
 /// The format, parsing rules and column types with which a table was read.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -68,7 +66,7 @@ pub struct ResolvedCsvOptions {
 
 impl ResolvedCsvOptions {
     /// Fills in the default of every option that is not set.
-    fn resolve(options: &CsvOptions) -> Self {
+    pub fn resolve(options: &CsvOptions) -> Self {
         Self {
             delimiter: options.delimiter.unwrap_or(','),
             quote: options.quote.unwrap_or('"'),
@@ -103,33 +101,6 @@ impl ResolvedCsvOptions {
         }
         let points = self.decimal_point_columns.clone();
         CsvOptions { decimal: self.decimal, thousands: self.thousands, points, dates: self.dates, ..job_options.clone() }
-    }
-}
-
-/// Returns the read options of each table that a job's planned dataset reads. Unused tables are left out.
-pub fn table_read_options(specs: &[TableSpec], dataset: &Dataset) -> Vec<TableReadOptions> {
-    let describe = |name: &str, format: TableFormat, csv: Option<&CsvOptions>, columns: &[ColumnSpec]| TableReadOptions {
-        name: name.to_owned(),
-        rules: match specs.iter().find(|table| table.name == name) {
-            // The table was parsed strictly, so record the first version of the rules even if the job would use a newer
-            // one.
-            Some(_) if csv.is_some_and(|csv| !csv.lenient) => ReadRules::FIRST,
-            table => table.map_or(ReadRules::NEWEST, |table| table.rules),
-        },
-        format,
-        csv: csv.map(ResolvedCsvOptions::resolve),
-        columns: columns.iter().map(|column| ColumnSpec::new(column.name.clone(), column.kind.clone())).collect(),
-    };
-    match &dataset.source {
-        DatasetSource::Query(tables) => {
-            tables.iter().map(|table| describe(&table.name, table.storage_format(), table.csv.as_ref(), &table.columns)).collect()
-        }
-        source => vec![describe(
-            &dataset.table,
-            source.format().unwrap_or(TableFormat::Parquet),
-            source.csv_options(),
-            &dataset.table_columns,
-        )],
     }
 }
 

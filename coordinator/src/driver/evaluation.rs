@@ -1,0 +1,62 @@
+//! The evaluation phase: computes a model's metrics on each data split.
+
+use serde_json::json;
+use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_dataflow::encoding::EncodingSpec;
+use sheaf_dataflow::pipeline::FitRequest;
+use sheaf_dataset::Dataset;
+use sheaf_errors::ExecutionError;
+use sheaf_job::Job;
+use sheaf_learn::metrics::MetricsOutput;
+use sheaf_learn_core::program::ProgramSpec;
+
+use crate::driver::evaluation_requests::{EvaluatedModel, EvaluationData};
+use crate::driver::job_report::JobReportBuilder;
+use crate::driver::{JobDriver, explain, model_analysis, phases, profile};
+
+/// Evaluates a model on the rows, encoded as `encoding` specifies: metrics, detailed analysis and explanation.
+pub async fn evaluate(
+    driver: &mut JobDriver,
+    job: &Job,
+    evaluation_data: &EvaluationData<'_>,
+    encoding: &EncodingSpec,
+    artifact: &ModelArtifact,
+    report: &mut JobReportBuilder,
+) -> Result<(), ExecutionError> {
+    let evaluated_model = EvaluatedModel { encoding, pipeline: &artifact.pipeline, model: &artifact.model };
+    let mut metrics = compute_metrics(driver, job, evaluation_data.dataset, evaluated_model).await?;
+    report.analysis = Box::pin(model_analysis::run(driver, job, evaluation_data, evaluated_model, &mut metrics)).await?;
+    report.explanation =
+        Box::pin(explain::run(driver, job, evaluation_data, evaluated_model, model_analysis::last_evaluated_split(&metrics)))
+            .await?;
+    report.metrics = Some(metrics);
+    Ok(())
+}
+
+/// Runs the `evaluate` phase, which computes the metrics of each data split.
+async fn compute_metrics(
+    driver: &mut JobDriver,
+    job: &Job,
+    dataset: &Dataset,
+    evaluated_model: EvaluatedModel<'_>,
+) -> Result<MetricsOutput, ExecutionError> {
+    let task = evaluated_model.model.task();
+    let metric_names_to_compute = job.evaluate.metric_names(task);
+    if let Some(output) = driver.enter_phase("evaluate", &metric_names_to_compute.join(", ")).await? {
+        return Ok(output);
+    }
+    // The `segments` parameter lists the data splits to evaluate.
+    let mut params = json!({"model": evaluated_model.model, "task": task, "metrics": metric_names_to_compute, "segments": job.evaluate.splits});
+    // A training job also profiles a sample of the predictions (the `draw` parameter) in this pass, for the training
+    // profile.
+    if job.train.is_some() {
+        params["draw"] = json!(profile::prediction_sample(job, dataset));
+    }
+    let program = ProgramSpec { name: "metrics".into(), params, schema: evaluated_model.pipeline.schema.clone() };
+    let request = FitRequest { label: "evaluate".into(), encoding: evaluated_model.encoding.clone(), program };
+    let (value, _) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ false).await?;
+    let output: MetricsOutput =
+        serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read metrics: {e}")))?;
+    driver.finish_phase(&output).await?;
+    Ok(output)
+}
