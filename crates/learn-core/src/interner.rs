@@ -63,6 +63,7 @@ impl Default for StringInterner {
 
 impl StringInterner {
     /// Returns the number of assigned codes.
+    #[inline]
     pub fn count(&self) -> u32 {
         (self.offsets.len() - 1) as u32
     }

@@ -21,16 +21,19 @@ fn compute_discount(rank: usize) -> f64 {
 
 /// Returns the discount 1 / log2(rank + 2) of a 0-based rank. Source: K. Järvelin and J. Kekäläinen (2002), "Cumulated
 /// gain-based evaluation of IR techniques".
+#[inline]
 pub fn discount(rank: usize) -> f64 {
     DISCOUNTS.get(rank).copied().unwrap_or_else(|| compute_discount(rank))
 }
 
 /// Returns the gain of a relevance label, 2^label − 1.
+#[inline]
 pub fn gain(label: f64) -> f64 {
     ((1u64 << (label as u32).min(MAX_RELEVANCE_LABEL)) - 1) as f64
 }
 
 /// Returns true if `target` is an integer from 0 to `max_label`.
+#[inline]
 pub fn is_relevance_label(target: f64, max_label: u32) -> bool {
     target >= 0.0 && target <= f64::from(max_label) && target == (target as u32) as f64
 }
@@ -49,6 +52,7 @@ pub fn query_ranges(query_ids: &[u32], rows: Range<usize>) -> impl Iterator<Item
 }
 
 /// Returns the weight of a query, which is the mean of its row weights, as in LightGBM.
+#[inline]
 pub fn query_weight(row_weights: Option<&[f64]>) -> f64 {
     row_weights.map_or(1.0, |w| w.iter().sum::<f64>() / w.len() as f64)
 }

@@ -26,6 +26,7 @@ impl RandomSplit {
     }
 
     /// Returns the data split that a row belongs to.
+    #[inline]
     pub fn split_of(&self, row_id: u128) -> DataSplit {
         // No rows are held out, so skip the hashing.
         if self.validation_end == 0 {

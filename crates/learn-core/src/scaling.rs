@@ -314,6 +314,7 @@ pub fn feature_shifts_and_scales(schema: &EncodedSchema) -> (Vec<f64>, Vec<f64>)
 }
 
 /// Returns the class index that a target encodes, or `None` if it is not a valid class.
+#[inline]
 pub fn class_index(target: f64, classes: usize) -> Option<usize> {
     (target >= 0.0 && target < classes as f64 && target.fract() == 0.0).then_some(target as usize)
 }

@@ -168,6 +168,7 @@ impl EncodedColumn {
     }
 
     /// Returns the value of row `i` as f64, or `None` if the column is not numeric.
+    #[inline]
     pub fn number(&self, i: usize) -> Option<f64> {
         match self {
             EncodedColumn::F32(v) => Some(f64::from(v[i])),
@@ -177,12 +178,14 @@ impl EncodedColumn {
     }
 
     /// Returns the bytes of row `i`, or `None` for a null or a column of another kind.
+    #[inline]
     pub fn byte_value(&self, i: usize) -> Option<&[u8]> {
         let EncodedColumn::Bytes { codes, values } = self else { return None };
         values.get(codes[i] as usize).map(|value| &**value)
     }
 
     /// Returns the feature indices and values of row `i`. The result is empty if the column is not sparse.
+    #[inline]
     pub fn entries(&self, i: usize) -> Vec<(u32, f32)> {
         let entry_range = |offsets: &[u32]| offsets[i] as usize..offsets[i + 1] as usize;
         match self {
@@ -310,6 +313,7 @@ impl EncodedShard {
     }
 
     /// Returns the row range of a data split.
+    #[inline]
     pub fn range(&self, split: DataSplit) -> std::ops::Range<usize> {
         self.bounds[split as usize]..self.bounds[split as usize + 1]
     }
@@ -368,6 +372,7 @@ pub enum FeatureKind {
 
 impl FeatureKind {
     /// Returns the number of feature indices that the column expands to.
+    #[inline]
     pub fn width(&self) -> usize {
         match self {
             FeatureKind::Numeric { .. } => 1,
@@ -377,6 +382,7 @@ impl FeatureKind {
     }
 
     /// Returns whether the feature is stored as sparse rows.
+    #[inline]
     pub fn is_sparse(&self) -> bool {
         matches!(self, FeatureKind::Sparse { .. } | FeatureKind::BagOfWords { .. })
     }
@@ -407,11 +413,13 @@ pub struct EncodedSchema {
 
 impl EncodedSchema {
     /// Returns the total number of feature indices of all columns.
+    #[inline]
     pub fn width(&self) -> usize {
         self.features.iter().map(|f| f.kind.width()).sum()
     }
 
     /// Returns whether any feature is sparse (hashed or a bag of words).
+    #[inline]
     pub fn is_sparse(&self) -> bool {
         self.features.iter().any(|feature| feature.kind.is_sparse())
     }

@@ -55,6 +55,7 @@ pub struct ValueHasher {
 
 impl ValueHasher {
     /// Creates an empty hasher.
+    #[inline]
     pub fn new() -> Self {
         Self::default()
     }
@@ -66,6 +67,7 @@ impl ValueHasher {
     }
 
     /// Appends a boolean.
+    #[inline]
     pub fn bool(&mut self, value: bool) {
         self.buffer.extend_from_slice(&[tag::BOOL, u8::from(value)]);
     }
@@ -77,6 +79,7 @@ impl ValueHasher {
     }
 
     /// Appends an unsigned integer of any width. Values that fit in an `i64` hash like the signed integer.
+    #[inline]
     pub fn u64(&mut self, value: u64) {
         match i64::try_from(value) {
             Ok(signed) => self.i64(signed),
@@ -91,6 +94,7 @@ impl ValueHasher {
     }
 
     /// Appends a string or binary value of any type: its length as a `u64`, then its bytes.
+    #[inline]
     pub fn bytes(&mut self, value: &[u8]) {
         self.append_tagged(tag::BYTES, (value.len() as u64).to_le_bytes());
         self.buffer.extend_from_slice(value);
@@ -128,6 +132,7 @@ impl ValueHasher {
 
     /// Returns the 128-bit hash of the values and resets the hasher. The hash of a row's key columns is its row id, and
     /// the hash of all its columns is its content hash.
+    #[inline]
     pub fn finish(&mut self) -> u128 {
         let hash = xxh3_128(&self.buffer);
         self.buffer.clear();
@@ -152,6 +157,7 @@ pub struct FileRowIds {
 
 impl FileRowIds {
     /// Creates the id generator for the file at `relative_path` under the table's root.
+    #[inline]
     pub fn new(table: &str, relative_path: &str) -> Self {
         let mut hasher = ValueHasher { buffer: vec![tag::PHYSICAL_ROW] };
         hasher.bytes(table.as_bytes());
@@ -161,6 +167,7 @@ impl FileRowIds {
     }
 
     /// Returns the id of the row with the given 0-based position in the file.
+    #[inline]
     pub fn row_id(&mut self, row_number: u64) -> u128 {
         self.hasher.buffer.truncate(self.prefix_len);
         self.hasher.buffer.extend_from_slice(&row_number.to_le_bytes());
@@ -200,11 +207,13 @@ pub struct RandomFolds {
 
 impl RandomFolds {
     /// Creates an assignment to `folds` folds from a seed and a purpose.
+    #[inline]
     pub fn new(seed: u64, purpose: &str, folds: u32) -> Self {
         Self { stream: RandomStream::new(seed, purpose, 0, 0), folds }
     }
 
     /// Returns the fold of a row.
+    #[inline]
     pub fn fold_of(&self, row_id: u128) -> u32 {
         ((u128::from(self.stream.bits(row_id)) * u128::from(self.folds)) >> 64) as u32
     }
@@ -228,6 +237,7 @@ pub enum FoldAssignment {
 impl FoldAssignment {
     /// Creates one fold for each of the ascending timestamps `cuts`, plus one for the rows before the first. If `cuts`
     /// is empty, creates `folds` random folds.
+    #[inline]
     pub fn new(seed: u64, purpose: &str, folds: u32, cuts: &[i64]) -> Self {
         match cuts {
             [] => FoldAssignment::Random(RandomFolds::new(seed, purpose, folds)),
@@ -236,6 +246,7 @@ impl FoldAssignment {
     }
 
     /// Returns the fold of a row.
+    #[inline]
     pub fn fold_of(&self, row_id: u128) -> u32 {
         match self {
             FoldAssignment::Random(folds) => folds.fold_of(row_id),

@@ -25,6 +25,7 @@ impl SymmetricMatrix {
     }
 
     /// Returns the number of rows, which equals the number of columns.
+    #[inline]
     pub fn size(&self) -> usize {
         self.size
     }
@@ -37,11 +38,13 @@ impl SymmetricMatrix {
     }
 
     /// Returns element (i, j).
+    #[inline]
     pub fn get(&self, i: usize, j: usize) -> f64 {
         self.packed[self.index(i, j)]
     }
 
     /// Sets element (i, j).
+    #[inline]
     pub fn set(&mut self, i: usize, j: usize, value: f64) {
         let position = self.index(i, j);
         self.packed[position] = value;

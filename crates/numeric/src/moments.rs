@@ -18,6 +18,7 @@ pub struct WeightedMoments {
 
 impl WeightedMoments {
     /// Adds one value with its weight.
+    #[inline]
     pub fn add_value(&mut self, target: f64, weight: f64) {
         if weight > 0.0 {
             *self += WeightedMoments { weight, mean: target, squared_deviations: 0.0 };
@@ -27,6 +28,7 @@ impl WeightedMoments {
 
 impl AddAssign for WeightedMoments {
     /// Merges with the formula of Chan, Golub and LeVeque (1979).
+    #[inline]
     fn add_assign(&mut self, other: Self) {
         if self.weight == 0.0 {
             *self = other;
@@ -66,6 +68,7 @@ pub struct JointMoments {
 
 impl AddAssign for JointMoments {
     /// Merges with the formula of Chan, Golub and LeVeque (1979), extended to cross products.
+    #[inline]
     fn add_assign(&mut self, other: Self) {
         if self.rows == 0.0 {
             *self = other;

@@ -13,6 +13,7 @@ pub trait MergeablePartial {
 }
 
 impl<T: MergeablePartial> MergeablePartial for Option<T> {
+    #[inline]
     fn merge(&mut self, right: Self) {
         match (self.as_mut(), right) {
             (Some(left), Some(right)) => left.merge(right),
@@ -23,18 +24,21 @@ impl<T: MergeablePartial> MergeablePartial for Option<T> {
 }
 
 impl<T: MergeablePartial> MergeablePartial for [Option<T>; 3] {
+    #[inline]
     fn merge(&mut self, right: Self) {
         self.iter_mut().zip(right).for_each(|(l, r)| l.merge(r));
     }
 }
 
 impl<T: MergeablePartial> MergeablePartial for Vec<Option<T>> {
+    #[inline]
     fn merge(&mut self, right: Self) {
         self.iter_mut().zip(right).for_each(|(l, r)| l.merge(r));
     }
 }
 
 impl MergeablePartial for u64 {
+    #[inline]
     fn merge(&mut self, right: Self) {
         *self += right;
     }

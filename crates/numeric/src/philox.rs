@@ -41,6 +41,7 @@ impl RandomStream {
     ///
     /// The hashed bytes are the seed, the length of the purpose, the purpose, `step` and `substream`, with numbers as
     /// little-endian `u64`.
+    #[inline]
     pub fn new(seed: u64, purpose: &str, step: u64, substream: u64) -> Self {
         let mut bytes = Vec::with_capacity(32 + purpose.len());
         bytes.extend_from_slice(&seed.to_le_bytes());
@@ -59,6 +60,7 @@ impl RandomStream {
     }
 
     /// Returns 64 random bits for a row id or index: the two lowest words of [`RandomStream::block`].
+    #[inline]
     pub fn bits(self, index: u128) -> u64 {
         let block = self.block(index);
         u64::from(block[0]) | u64::from(block[1]) << 32
@@ -79,12 +81,14 @@ impl RandomStream {
     }
 
     /// Returns a uniform number in [0, 1) for a row id or index; see [`uniform`].
+    #[inline]
     pub fn uniform(self, index: u128) -> f64 {
         uniform(self.bits(index))
     }
 }
 
 /// Converts the 53 highest bits to a number in [0, 1). The result is a multiple of 2⁻⁵³, so the conversion is exact.
+#[inline]
 pub fn uniform(bits: u64) -> f64 {
     const STEP: f64 = 1.0 / (1u64 << 53) as f64;
     (bits >> 11) as f64 * STEP

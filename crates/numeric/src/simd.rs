@@ -48,6 +48,7 @@ impl SimdLevel {
 
     /// Returns whether AVX2 instructions may be used.
     #[cfg(target_arch = "x86_64")]
+    #[inline]
     pub fn has_avx2(self) -> bool {
         self.0 >= InstructionSet::Avx2
     }

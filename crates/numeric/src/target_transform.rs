@@ -33,6 +33,7 @@ impl TargetTransform {
     }
 
     /// Transforms a target value. The result is not finite if the value is outside the [domain](Self::domain).
+    #[inline]
     pub fn apply(self, target: f64) -> f64 {
         match self {
             Self::Log => math::ln(target),
@@ -42,6 +43,7 @@ impl TargetTransform {
     }
 
     /// Converts a prediction back to the unit of the target. NaN stays NaN.
+    #[inline]
     pub fn invert(self, prediction: f64) -> f64 {
         match self {
             _ if prediction.is_nan() => prediction,

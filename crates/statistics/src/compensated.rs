@@ -18,6 +18,7 @@ pub struct CompensatedSum {
 
 impl CompensatedSum {
     /// Adds a term.
+    #[inline]
     pub fn add(&mut self, term: f64) {
         let total = self.sum + term;
         let (large, small) = if self.sum.abs() >= term.abs() { (self.sum, term) } else { (term, self.sum) };
@@ -26,6 +27,7 @@ impl CompensatedSum {
     }
 
     /// Returns the sum, corrected by the rounding error.
+    #[inline]
     pub fn value(self) -> f64 {
         self.sum + self.compensation
     }
@@ -39,6 +41,7 @@ impl CompensatedSum {
 }
 
 impl MergeablePartial for CompensatedSum {
+    #[inline]
     fn merge(&mut self, right: Self) {
         self.add(right.sum);
         self.compensation += right.compensation;
@@ -46,6 +49,7 @@ impl MergeablePartial for CompensatedSum {
 }
 
 impl AddAssign for CompensatedSum {
+    #[inline]
     fn add_assign(&mut self, right: Self) {
         self.merge(right);
     }

@@ -26,12 +26,14 @@ pub struct MatrixView<'a> {
 
 impl<'a> MatrixView<'a> {
     /// Creates a view of a row-major matrix with `columns` columns.
+    #[inline]
     pub fn row_major(values: &'a [f32], columns: usize) -> Self {
         Self { values, row_stride: columns, column_stride: 1 }
     }
 
     /// Returns the transpose without copying.
     #[must_use]
+    #[inline]
     pub fn transposed(self) -> Self {
         Self { row_stride: self.column_stride, column_stride: self.row_stride, ..self }
     }

@@ -37,6 +37,7 @@ pub fn cosh(x: f64) -> f64 {
 }
 
 /// Returns the hyperbolic tangent.
+#[inline]
 pub fn tanh(x: f64) -> f64 {
     let a = x.abs();
     if a < TINY || x.is_nan() {

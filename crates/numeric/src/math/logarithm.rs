@@ -38,6 +38,7 @@ fn ln_of_double_double(v: DoubleDouble) -> DoubleDouble {
 }
 
 /// Returns the base-2 logarithm: −inf at 0, and NaN for negative arguments.
+#[inline]
 pub fn log2(x: f64) -> f64 {
     if !is_positive_finite(x) {
         return ln(x);
