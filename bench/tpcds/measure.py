@@ -53,7 +53,7 @@ def main():
     options = parser.parse_args()
     # The tests' helpers read the program's path when they are imported.
     os.environ["SHEAF_PROGRAM"] = str(options.program.resolve())
-    sys.path.insert(0, str(HERE.parents[1] / "python/tests"))
+    sys.path.insert(0, str(HERE.parents[1] / "tests/python"))
     import tpcds
     from query_cluster import start_cluster
 

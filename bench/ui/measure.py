@@ -55,7 +55,7 @@ def main():
     options = parser.parse_args()
     # The tests' helpers read the program's path when they are imported.
     os.environ["SHEAF_PROGRAM"] = str(options.program.resolve())
-    sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "python/tests"))
+    sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/python"))
     from ui_case import UiCluster
 
     *cluster_cores, browser_core = sorted(os.sched_getaffinity(0))

@@ -1,4 +1,4 @@
-"""Writes glm_penalized.jsonl: the coefficients that glum and Spark fit to glm.csv, for python/tests/test_glm*.py.
+"""Writes glm_penalized.jsonl: the coefficients that glum and Spark fit to glm.csv, for tests/python/test_glm*.py.
 
 pip install glum==3.4.1 pyspark==4.3.0 && python tests/reference/make_glm_penalized_reference.py
 """

@@ -1,4 +1,4 @@
-# Writes the synthetic table glm.csv, and R's summaries of it in glm.jsonl, for python/tests/test_glm*.py.
+# Writes the synthetic table glm.csv, and R's summaries of it in glm.jsonl, for tests/python/test_glm*.py.
 #
 #   apt-get install --no-install-recommends r-base-core r-cran-mass r-cran-sandwich r-cran-statmod
 #   cd tests/reference && Rscript make_glm_reference.R

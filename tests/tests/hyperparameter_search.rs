@@ -1,7 +1,7 @@
 //! Hyperparameter search and the analysis of its best model. The results must be the same on any cluster, after kills,
 //! and when reproduced from a model's record.
 //!
-//! The tests that compare the values with other libraries are in `python/tests`.
+//! The tests that compare the values with other libraries are in `tests/python`.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;

@@ -27,7 +27,7 @@ mod prediction_details;
 mod prepare_faults;
 mod prepare_reproducibility;
 mod production;
-mod python_package;
+mod python;
 mod query_regressions;
 mod random_queries;
 mod read_compatibility;

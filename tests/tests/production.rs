@@ -1,6 +1,6 @@
 //! End-to-end tests of models in production: promotion, serving, triggers, alerts and garbage collection.
 //!
-//! The tests that compare drift metrics and serving protocols with third-party libraries are in `python/tests`.
+//! The tests that compare drift metrics and serving protocols with third-party libraries are in `tests/python`.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod garbage_collection;

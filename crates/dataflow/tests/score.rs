@@ -212,8 +212,8 @@ fn scorer_of_kind(kind: &str, batch: &RecordBatch) -> ScorerSpec {
 #[test]
 fn no_kind_of_model_depends_on_the_batch() {
     let batch = batch();
-    // Factor models need a store, so python/tests/test_recommender.py compares their batch and online predictions.
-    // Modules also need PyTorch; see python/tests/test_torch_full.py.
+    // Factor models need a store, so tests/python/test_recommender.py compares their batch and online predictions.
+    // Modules also need PyTorch; see tests/python/test_torch_full.py.
     check_each(KINDS.iter().map(|(kind, _)| *kind).filter(|kind| !["Factors", "Module"].contains(kind)), |kind| {
         let scorer = scorer_of_kind(kind, &batch.slice(0, 1_000));
         assert_eq!(scorer.model.kind_name(), kind);

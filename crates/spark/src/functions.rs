@@ -1,6 +1,6 @@
 //! Spark's scalar functions of numbers, strings, binary values and times.
 //!
-//! A function is one entry in the table of its topic, and needs a case in `python/tests/spark_cases`.
+//! A function is one entry in the table of its topic, and needs a case in `tests/python/spark_cases`.
 
 mod bits;
 mod date_fields;

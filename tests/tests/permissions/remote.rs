@@ -1,6 +1,6 @@
 //! Remote access to a replicated cluster whose store is in S3, by users who have no credentials for that store.
 //!
-//! `python/tests/test_remote.py` compares the results of the same commands with those of local runs and of other tools.
+//! `tests/python/test_remote.py` compares the results of the same commands with those of local runs and of other tools.
 
 use std::process::Command;
 use std::sync::Arc;

@@ -19,7 +19,7 @@ use sheaf_learn_core::shard::EncodedColumn;
 use super::{batches, check_each};
 use crate::fitting::{fit, session};
 
-/// Returns the steps that need no interpreter. `python/tests/test_embeddings.py` covers the others.
+/// Returns the steps that need no interpreter. `tests/python/test_embeddings.py` covers the others.
 fn list_native_steps() -> impl Iterator<Item = &'static str> {
     let create_step = |name: &str| FeatureStep { id: String::new(), name: name.to_owned(), args: serde_json::Value::Null };
     STEPS.iter().map(|step| step.name).filter(move |name| !create_step(name).runs_python())

@@ -1,22 +1,31 @@
-//! Runs the Python package's tests in `python/tests` against the binary that was built here.
+//! Runs the tests that are written in Python against the binary that was built here: those of the product in
+//! `tests/python`, and those of the Python package in `python/tests`.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use sheaf_tests::python::{browser_python, notebook_python, spark_python};
+
+/// Returns the directories of the product's tests and of the package's tests.
+fn list_directories() -> [PathBuf; 2] {
+    ["tests/python", "python/tests"].map(|name| Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join(name))
+}
 
 fn passes(module: &str) {
     passes_with(notebook_python(), module);
 }
 
 fn passes_with(python: &Path, module: &str) {
-    let package = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("python");
+    let directories = list_directories();
+    let directory = directories.iter().find(|directory| directory.join(format!("{module}.py")).exists()).unwrap();
+    let search_path = [directories[1].parent().unwrap(), &directories[0], &directories[1]];
     let mut tests = Command::new(python);
-    tests.args(["-m", "unittest", module]).current_dir(package.join("tests"));
+    tests.args(["-m", "unittest", module]).current_dir(directory);
     // Bytecode is cached outside the source tree. Without a cache, every test would compile pandas and scikit-learn again.
     let bytecode = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pycache");
-    tests.env("PYTHONPATH", &package).env("PYTHONPYCACHEPREFIX", bytecode).env_remove("PYTHONDONTWRITEBYTECODE");
+    tests.env("PYTHONPATH", std::env::join_paths(search_path).unwrap());
+    tests.env("PYTHONPYCACHEPREFIX", bytecode).env_remove("PYTHONDONTWRITEBYTECODE");
     tests.env("SHEAF_PROGRAM", env!("CARGO_BIN_EXE_sheaf-under-test"));
     let output = tests.output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -571,12 +580,11 @@ fn web_ui_works_in_a_browser() {
 
 #[test]
 fn every_python_test_module_is_run() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/tests");
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in list_directories().iter().flat_map(|directory| std::fs::read_dir(directory).unwrap()) {
         let name = entry.unwrap().file_name().into_string().unwrap();
         if let Some(module) = name.strip_suffix(".py").filter(|module| module.starts_with("test_")) {
             let argument = format!("\"{module}\");");
-            assert!(include_str!("python_package.rs").contains(&argument), "add a test that runs {module}");
+            assert!(include_str!("python.rs").contains(&argument), "add a test that runs {module}");
         }
     }
 }
