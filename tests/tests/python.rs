@@ -1,5 +1,8 @@
 //! Runs the tests that are written in Python against the binary that was built here: those of the product in
 //! `tests/python`, and those of the Python package in `python/tests`.
+//!
+//! Each module is one test, because its cases share imports and fixtures. `SHEAF_CASE=NAME` selects cases within a module,
+//! and `--nocapture` shows the duration of each.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::{Path, PathBuf};
@@ -21,13 +24,14 @@ fn passes_with(python: &Path, module: &str) {
     let directory = directories.iter().find(|directory| directory.join(format!("{module}.py")).exists()).unwrap();
     let search_path = [directories[1].parent().unwrap(), &directories[0], &directories[1]];
     let mut tests = Command::new(python);
-    tests.args(["-m", "unittest", module]).current_dir(directory);
+    tests.args(["-m", "run_module", module]).current_dir(directory);
     // Bytecode is cached outside the source tree. Without a cache, every test would compile pandas and scikit-learn again.
     let bytecode = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pycache");
     tests.env("PYTHONPATH", std::env::join_paths(search_path).unwrap());
     tests.env("PYTHONPYCACHEPREFIX", bytecode).env_remove("PYTHONDONTWRITEBYTECODE");
     tests.env("SHEAF_PROGRAM", env!("CARGO_BIN_EXE_sheaf-under-test"));
     let output = tests.output().unwrap();
+    print!("{}", String::from_utf8_lossy(&output.stdout));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     assert!(stderr.contains("\nOK"), "{stderr}");
