@@ -4,25 +4,15 @@ import fcntl
 import functools
 import hashlib
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-TORCH_VERSION = "2.13.0"
-PACKAGES = [
-    "keras==3.16.0",
-    "onnx",
-    "onnxruntime",
-    "pandas",
-    "pillow",
-    "pyarrow",
-    "safetensors",
-    "sentence-transformers==6.3.0",
-    "tensorflow-cpu==2.22.1",
-    "transformers==5.27.1",
-]
+REQUIREMENTS = Path(__file__).resolve().parents[1] / "requirements-deep-learning.in"
+LOCK = REQUIREMENTS.with_suffix(".lock")
 SOURCES = Path(__file__).resolve().with_name("user_networks")
 
 
@@ -33,7 +23,7 @@ def find_interpreter():
         return interpreter
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "sheaf-tests")
     cache.mkdir(parents=True, exist_ok=True)
-    prefix = cache / hashlib.sha256(repr((TORCH_VERSION, PACKAGES)).encode()).hexdigest()[:16]
+    prefix = cache / hashlib.sha256(LOCK.read_bytes()).hexdigest()[:16]
     with (cache / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (prefix / "complete").exists():
@@ -46,12 +36,13 @@ def find_interpreter():
 def install(prefix):
     # PyPI's PyTorch depends on several gigabytes of CUDA libraries, so conda-forge's is preferred.
     if shutil.which("micromamba"):
+        torch_version = re.search(r"^torch==(\S+)", LOCK.read_text(), re.MULTILINE)[1]
         create = ["micromamba", "create", "--yes", "--override-channels", "--channel", "conda-forge", "--prefix"]
-        subprocess.run([*create, prefix, "python=3.12", "pip", f"pytorch-cpu={TORCH_VERSION}"], check=True)
+        subprocess.run([*create, prefix, "python=3.12", "pip", f"pytorch-cpu={torch_version}"], check=True)
     else:
         subprocess.run([sys.executable, "-m", "venv", prefix], check=True)
     pip = [prefix / "bin/python", "-m", "pip", "install", "--quiet", "--no-cache-dir"]
-    subprocess.run([*pip, f"torch=={TORCH_VERSION}", *PACKAGES], check=True)
+    subprocess.run([*pip, "--requirement", REQUIREMENTS, "--constraint", LOCK], check=True)
 
 
 def run_script(name, *arguments):
