@@ -17,6 +17,7 @@ pub mod event_loop;
 mod fencing;
 pub mod gc;
 pub mod health;
+pub mod hold;
 mod job_activity;
 pub mod job_events;
 pub mod job_log;

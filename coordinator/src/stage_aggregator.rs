@@ -29,6 +29,7 @@ use self::fallback::ExchangeFallback;
 use self::merging::{MergedValue, StepMerger};
 use crate::aggregator_handle::{AggregatorCommand, StageAggregator, StageOutput};
 use crate::event_loop::{KeyedPayload, LoopHandle, LoopInput, ReadyStep};
+use crate::hold;
 use crate::merge_pool::MergePool;
 use crate::stage_progress::CheckpointSchedule;
 
@@ -46,7 +47,7 @@ pub struct ResumePoint {
 /// Starts a stage's aggregator thread, which waits for [`AggregatorCommand::Begin`]. It serializes its state whenever
 /// `schedule` makes a checkpoint due.
 pub fn start_aggregator(
-    stage: StageId,
+    (stage, phase): (StageId, &str),
     (specification, stores): (&StageSpecification, &StoreRegistry),
     shards: u32,
     resume: ResumePoint,
@@ -67,6 +68,7 @@ pub fn start_aggregator(
     };
     let mut thread = AggregatorThread {
         stage,
+        phase: phase.to_owned(),
         merger: StepMerger::new(program.clone(), shards, merge_pool),
         program,
         state: None,
@@ -95,6 +97,7 @@ pub fn start_aggregator(
 
 struct AggregatorThread {
     stage: StageId,
+    phase: String,
     program: Option<Arc<dyn DistributedProgram>>,
     /// The algorithm's state. It is `None` in a stage of one-off tasks.
     state: Option<ProgramState>,
@@ -156,6 +159,7 @@ impl AggregatorThread {
     ///
     /// `report` is present if a step has just been completed.
     fn announce(&mut self, offer: ExchangeResources, report: Option<Vec<ProgressMetric>>) -> Result<(), ExecutionError> {
+        hold::wait_while_held(&self.phase, self.completed_steps)?;
         let (mut step_input, mut new_variables, mut state, mut plan) = (Vec::new(), Vec::new(), None, None);
         if let (Some(program), Some(program_state)) = (self.program.as_deref(), &mut self.state) {
             if let Some(reduce_scatter) = program.as_reduce_scatter() {

@@ -53,8 +53,10 @@ fn prepare_small_group(options: ClusterOptions) -> TestCluster {
 
 /// Waits until a job has trained for a few steps, and suspends the only worker, so that the job stays in its training.
 fn hold_in_training(cluster: &mut TestCluster, job: &FollowedJob) {
-    cluster.wait_step(job, 5);
+    cluster.hold_training_at(5);
+    cluster.wait_held(job);
     cluster.stop_worker(1);
+    cluster.release_training();
     assert_eq!(cluster.show_job(job)["phase"], "train", "training finished before the worker was suspended");
 }
 

@@ -287,12 +287,15 @@ fn cluster(more: &[&str]) -> TestCluster {
 fn a_worker_killed_and_another_that_joins() {
     let mut cluster = cluster(&[]);
     cluster.allow_warnings(&[" lost", "disconnected", "not connected to the coordinator", "gave", "shard failed"]);
+    cluster.hold_training_at(8);
     let job = cluster.submit("job.yaml", &[]);
-    cluster.wait_step(&job, 8);
+    cluster.wait_held(&job);
     cluster.start_worker(3);
     cluster.wait_joined(3);
+    cluster.hold_training_at(30);
     cluster.kill_worker(1);
     assert!(!job.has_finished_phase("train"), "training was over before the kill");
+    cluster.release_training();
     assert_eq!(cluster.wait_model(&job), undisturbed("job.yaml"));
     cluster.finish();
 }
@@ -309,11 +312,16 @@ fn a_killed_coordinator_resumes_from_its_checkpoint() {
         "shard failed",
         "is tried again",
     ]);
+    cluster.hold_training_at(12);
     let job = cluster.submit("job.yaml", &[]);
-    for step in [12, 30] {
-        cluster.wait_step(&job, step);
+    for next_step in [Some(30), None] {
+        cluster.wait_held(&job);
         cluster.kill_coordinator();
         assert!(!job.has_finished_phase("train"), "training was over before the kill");
+        match next_step {
+            Some(step) => cluster.hold_training_at(step),
+            None => cluster.release_training(),
+        }
         cluster.start_coordinator();
     }
     let hash = cluster.wait_model(&job);

@@ -170,16 +170,6 @@ fn dart_warm_start_with_median_leaves_survives_kills() {
     ]);
     let old = cluster.submit("old.yaml", &[]);
     cluster.wait_model(&old);
-    let job = cluster.submit("job.yaml", &[]);
-    cluster.wait_step(&job, 20);
-    cluster.start_worker(3);
-    cluster.wait_joined(3);
-    cluster.kill_worker(1);
-    assert!(!job.has_finished_phase("train"), "training was over before the kill");
-    cluster.wait_step(&job, 50);
-    cluster.kill_coordinator();
-    assert!(!job.has_finished_phase("train"), "training was over before the kill");
-    cluster.start_coordinator();
-    assert_eq!(cluster.wait_model(&job), expected);
+    assert_eq!(cluster.train_through_faults("job.yaml", [20, 50]), expected);
     cluster.finish();
 }

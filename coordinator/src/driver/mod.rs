@@ -477,7 +477,7 @@ impl JobDriver {
         let spec_hash = self.spec_writer.put(&self.context.documents, &spec).await?;
         let (reply, stage_result) = oneshot::channel();
         let aggregator = start_aggregator(
-            stage.clone(),
+            (stage.clone(), &phase),
             (&spec, &self.context.execution.stores),
             plan.shards,
             resume,

@@ -9,6 +9,7 @@
 
 mod failure;
 mod group;
+mod hold;
 pub mod job;
 pub mod node;
 mod options;
@@ -23,6 +24,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 use sheaf_client::connect::ClusterConnection;
+use sheaf_coordinator::hold::HOLD_VARIABLE;
 use sheaf_job::file::{self, JobOverrides, JobSource};
 use sheaf_requests::job_request::JobRequest;
 use sheaf_runtime::auth::PeerRole;
@@ -455,14 +457,17 @@ impl TestCluster {
             "shard failed",
             "is tried again",
         ]);
+        self.hold_training_at(steps[0]);
         let job = self.submit(file, &[]);
-        self.wait_step(&job, steps[0]);
+        self.wait_held(&job);
         self.start_worker(3);
         self.wait_joined(3);
+        // The worker is killed while training runs on to the second step.
+        self.hold_training_at(steps[1]);
         self.kill_worker(1);
-        self.wait_step(&job, steps[1]);
+        self.wait_held(&job);
         self.kill_coordinator();
-        assert!(!job.has_finished_phase("train"), "training finished before the coordinator was killed");
+        self.release_training();
         self.start_coordinator();
         self.wait_model(&job)
     }
@@ -575,6 +580,7 @@ impl TestCluster {
             command.env_remove(name);
         }
         command.env("SHEAF_CONFIG_DIR", self.folder().join("config"));
+        command.env(HOLD_VARIABLE, self.hold_file());
         command.env("SHEAF_LOG", LOG_FILTER).env("SHEAF_LOG_FORMAT", "json");
         command.env("NO_COLOR", "1").env(SECRET_VARIABLE, self.secret.expose());
         if let Some(server) = &self.setup.s3_store {

@@ -117,8 +117,10 @@ impl CrashSequence {
 
     /// Kills the coordinator once training has reached `step`, then restarts it with the crash point `next`.
     fn kill_during_training(&mut self, cluster: &mut TestCluster, job: &FollowedJob, step: u64, next: Option<&str>) {
-        cluster.wait_step(job, step);
+        cluster.hold_training_at(step);
+        cluster.wait_held(job);
         cluster.kill_coordinator();
+        cluster.release_training();
         let killed_at_step = job.step();
         assert!(!job.has_finished_phase("train"), "training finished before the coordinator was killed");
         self.measurements.push(format!("killed between steps {killed_at_step} and {} of training", killed_at_step + 1));

@@ -308,10 +308,12 @@ pub fn worker_joins_during_training(config: &ScenarioConfig) -> ScenarioMeasurem
     let baseline = workload.baseline(config);
     let mut cluster = TestCluster::start(&config.program, ClusterOptions::workers(2).with_slow_workers());
     workload.write(cluster.folder());
+    cluster.hold_training_at(5);
     let job = cluster.submit("job.yaml", &[]);
-    cluster.wait_step(&job, 5);
+    cluster.wait_held(&job);
     cluster.start_worker(3);
     let worker_id = cluster.wait_joined(3);
+    cluster.release_training();
     let status = cluster.wait_end(&job);
     assert_matches_baseline(&cluster, &status, &baseline);
     let (is_ready, takes) = (format!("worker {worker_id} is ready"), format!("worker {worker_id} takes"));

@@ -1,0 +1,43 @@
+//! Hold points for fault injection tests, which keep a job from finishing before the fault is in place.
+//!
+//! `SHEAF_HOLD_FILE` names a file that a test writes and removes while the coordinator runs. While it contains
+//! `PHASE STEP`, such as `train 5`, a stage of that phase starts no further step once it has completed that many. The
+//! stage then copies the point to the file with the extension `reached`. Everything else keeps running.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use sheaf_errors::ExecutionError;
+
+/// The environment variable that names the file.
+pub const HOLD_VARIABLE: &str = "SHEAF_HOLD_FILE";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+static HOLD_FILE: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::var_os(HOLD_VARIABLE).map(PathBuf::from));
+
+/// Blocks while a test holds stages of `phase` that have completed this many steps.
+pub(crate) fn wait_while_held(phase: &str, completed_steps: u64) -> Result<(), ExecutionError> {
+    let Some(file) = HOLD_FILE.as_ref() else { return Ok(()) };
+    let to_error = |error: std::io::Error| ExecutionError::internal(format!("{HOLD_VARIABLE}: {error}"));
+    let mut reported = None;
+    loop {
+        let point = match std::fs::read_to_string(file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            result => result.map_err(to_error)?,
+        };
+        let parsed = point.rsplit_once(' ').and_then(|(name, step)| Some((name, step.parse::<u64>().ok()?)));
+        let (held_phase, step) =
+            parsed.ok_or_else(|| ExecutionError::internal(format!("{HOLD_VARIABLE} contains `{point}`, not `PHASE STEP`")))?;
+        if held_phase != phase || completed_steps < step {
+            return Ok(());
+        }
+        if reported.as_ref() != Some(&point) {
+            std::fs::write(file.with_extension("reached"), &point).map_err(to_error)?;
+            reported = Some(point);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
