@@ -26,8 +26,6 @@ pub struct ProcessOutput {
     pub stdout: String,
     /// Standard error.
     pub stderr: String,
-    /// The time from start to exit.
-    pub elapsed: Duration,
 }
 
 impl ProcessOutput {
@@ -130,15 +128,14 @@ pub struct BackgroundProcess {
     child: Child,
     /// Standard output and standard error. They are files, because a full pipe would block the process.
     output: [File; 2],
-    began: Instant,
 }
 
 impl BackgroundProcess {
     /// Starts a command.
     pub fn start(mut command: Command) -> Self {
-        let (output, began) = ([(); 2].map(|()| tempfile::tempfile().unwrap()), Instant::now());
+        let output = [(); 2].map(|()| tempfile::tempfile().unwrap());
         command.stdin(Stdio::null()).stdout(output[0].try_clone().unwrap()).stderr(output[1].try_clone().unwrap());
-        Self { child: command.spawn().unwrap(), output, began }
+        Self { child: command.spawn().unwrap(), output }
     }
 
     /// Returns the output if the process has exited.
@@ -149,7 +146,7 @@ impl BackgroundProcess {
             file.rewind().and_then(|()| file.read_to_end(&mut bytes)).unwrap();
             String::from_utf8_lossy(&bytes).into_owned()
         });
-        Some(ProcessOutput { code, stdout, stderr, elapsed: self.began.elapsed() })
+        Some(ProcessOutput { code, stdout, stderr })
     }
 
     /// Waits for the output. If the process has not exited within `timeout`, kills it and returns `None`.
@@ -180,13 +177,12 @@ impl Drop for BackgroundProcess {
 
 /// Runs a command and waits for it to exit.
 pub fn run_to_completion(mut command: Command) -> ProcessOutput {
-    let began = Instant::now();
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    wait_for_output(child, began)
+    wait_for_output(child)
 }
 
 /// Waits for a child to exit and collects its output. Kills it and panics after two minutes.
-pub fn wait_for_output(child: Child, began: Instant) -> ProcessOutput {
+pub fn wait_for_output(child: Child) -> ProcessOutput {
     let pid = child.id();
     let (done, waiting) = std::sync::mpsc::channel();
     let waiter = std::thread::spawn(move || {
@@ -204,7 +200,6 @@ pub fn wait_for_output(child: Child, began: Instant) -> ProcessOutput {
         code: output.status.code().unwrap_or(-1),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-        elapsed: began.elapsed(),
     }
 }
 

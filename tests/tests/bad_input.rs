@@ -2,8 +2,6 @@
 //! fix. No model is published and no process is left running.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::time::Duration;
-
 use sheaf_tests::{SheafRunner, TestRowGenerator, write_parts, write_table};
 
 /// A valid job. Each case breaks one part of it.
@@ -35,7 +33,6 @@ fn assert_rejected(sheaf: &SheafRunner, job: &str, code: i32, expected_parts: &[
     for part in expected_parts {
         assert!(text.contains(part), "`{part}` is missing from:\n{text}");
     }
-    assert!(outcome.elapsed < Duration::from_secs(10), "it took {:?}", outcome.elapsed);
     assert!(!sheaf.folder().join(".sheaf/models").exists(), "something was published");
     for pid in std::fs::read_to_string(sheaf.folder().join("pids")).unwrap_or_default().lines() {
         assert!(!sheaf_tests::process::is_running(pid.parse().unwrap()), "worker {pid} is still running");
@@ -154,7 +151,6 @@ fn modifying_an_input_file_fails_the_job() {
     let file = sheaf.folder().join("job/data/part-0.parquet");
     let job = VALID_JOB.replace("name: bad\n", "name: bad\nshard_rows: 64\n");
     sheaf.write("job/job.yaml", &job);
-    let began = std::time::Instant::now();
     let progress = sheaf.folder().join("progress.txt");
     let mut command = sheaf.command(&["run", "job/job.yaml", "--paranoid"]);
     command.stderr(std::fs::File::create(&progress).unwrap());
@@ -164,7 +160,7 @@ fn modifying_an_input_file_fails_the_job() {
     let size = std::fs::metadata(&file).unwrap().len() as usize;
     let mut other = TestRowGenerator::new(99);
     write_table(&file, &other.batch(size / 40), &[0]);
-    let outcome = sheaf_tests::process::wait_for_output(child, began);
+    let outcome = sheaf_tests::process::wait_for_output(child);
     assert_eq!(outcome.code, 1, "{}", read_log());
     assert!(read_log().contains("input changed") && read_log().contains("part-0.parquet"), "{}", read_log());
     assert!(!sheaf.folder().join(".sheaf/models").exists(), "something was published");

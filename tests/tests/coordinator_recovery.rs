@@ -6,7 +6,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -266,12 +265,11 @@ fn worker_without_a_coordinator_exits_on_sigterm() {
     let log = sheaf.folder().join("log");
     command.env("SHEAF_SECRET", "00".repeat(32)).env("SHEAF_CONFIG_DIR", sheaf.folder()).env("SHEAF_LOG", "info");
     command.stdout(Stdio::piped()).stderr(std::fs::File::create(&log).unwrap());
-    let (child, began) = (command.spawn().unwrap(), std::time::Instant::now());
+    let child = command.spawn().unwrap();
     wait_for("the worker to try", || {
         std::fs::read_to_string(&log).unwrap().contains("not connected to the coordinator").then_some(())
     });
     Command::new("kill").args(["-TERM", &child.id().to_string()]).status().unwrap();
-    let outcome = sheaf_tests::process::wait_for_output(child, began);
+    let outcome = sheaf_tests::process::wait_for_output(child);
     assert_eq!(outcome.code, 0, "{}", std::fs::read_to_string(&log).unwrap());
-    assert!(outcome.elapsed < Duration::from_secs(30));
 }

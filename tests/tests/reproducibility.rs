@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::process::Command;
-use std::time::Instant;
 
 use serde_json::Value;
 use sheaf_tests::matrix::shards_per_worker;
@@ -203,7 +202,6 @@ fn a_worker_killed_while_training_changes_nothing() {
     let plain = hashes(&sheaf, "a", &sheaf.run_job("job.yaml", "a", &["--workers", "1"]));
     let arguments =
         ["run", "job.yaml", "--store", "b", "-o", "json", "--workers", "3", "--threads", "1", "--paranoid", "--pid-file", "pids"];
-    let began = Instant::now();
     let mut command = sheaf.command(&arguments);
     let log = sheaf.folder().join("progress.txt");
     command.stdout(std::process::Stdio::piped()).stderr(std::fs::File::create(&log).unwrap());
@@ -214,7 +212,7 @@ fn a_worker_killed_while_training_changes_nothing() {
     wait_for("training", || std::fs::read_to_string(&log).unwrap().contains("train").then_some(()));
     Command::new("kill").args(["-9", &victim.to_string()]).status().unwrap();
     wait_for("the worker to exit", || (!is_running(victim)).then_some(()));
-    let outcome = wait_for_output(child, began).succeeded();
+    let outcome = wait_for_output(child).succeeded();
     assert_eq!(hashes(&sheaf, "b", &outcome), plain);
     let log = std::fs::read_to_string(&log).unwrap();
     assert!(log.contains("worker lost"), "the coordinator saw the loss: {log}");

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
@@ -95,10 +95,9 @@ fn a_cluster_returns_results_in_every_format() {
 /// Checks statements from standard input, and parameters.
 fn check_statements(cluster: &TestCluster) {
     let mut command = cluster.command(&["sql", "--table", "t=data/parts/", "--set", "most=2", "-o", "csv"]);
-    let began = Instant::now();
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(b"SELECT id FROM t\nWHERE id < $most -- few\nORDER BY id;\n").unwrap();
-    assert_eq!(wait_for_output(child, began).succeeded().stdout, "id\n0\n1\n");
+    assert_eq!(wait_for_output(child).succeeded().stdout, "id\n0\n1\n");
     let found = cluster.run(&sql_args(
         "SELECT '$x' AS a, $x AS b, $now > $day AS c",
         &["--set", "x=O'Neill", "--set", "day=2020-01-01", "-o", "json"],
@@ -183,12 +182,12 @@ fn ctrl_c_stops_the_work() {
     let endless = vec![step; 90].join(" UNION ALL ");
     let nodes = [cluster.coordinator().pid(), cluster.worker(1).pid(), cluster.worker(2).pid()];
     let used = || nodes.iter().map(|pid| ticks(*pid)).sum::<u64>();
-    let (before, began) = (used(), Instant::now());
+    let before = used();
     let child = cluster.command(&["sql", &endless, "--table", "t=data/parts/"]);
     let child = { child }.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     wait_for("the query to run", || (used() > before + 50).then_some(()));
     Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-    assert_exit(&wait_for_output(child, began), 130, "interrupted; the query was cancelled");
+    assert_exit(&wait_for_output(child), 130, "interrupted; the query was cancelled");
     // Wait for a tenth of a second in which the cluster uses almost no CPU time.
     wait_for("the work to stop", || {
         let before = used();

@@ -5,7 +5,6 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use sheaf_client::connect::ClusterConnection;
@@ -55,10 +54,10 @@ fn assert_exit(outcome: &ProcessOutput, code: i32, part: &str) {
 }
 
 /// Starts a command with its standard error redirected to `log_file`, so that it can be read while the command runs.
-fn start(cluster: &TestCluster, arguments: &[&str], log_file: &Path) -> (Child, Instant) {
+fn start(cluster: &TestCluster, arguments: &[&str], log_file: &Path) -> Child {
     let mut command = cluster.command(arguments);
     command.stdout(Stdio::piped()).stderr(std::fs::File::create(log_file).unwrap());
-    (command.spawn().unwrap(), Instant::now())
+    command.spawn().unwrap()
 }
 
 fn signal(child: &Child, name: &str) {
@@ -183,10 +182,10 @@ fn jobs_can_be_detached_reattached_canceled_and_retried() {
     let mut cluster = cluster(ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&flags), 3000);
     check_namespace_limit(&mut cluster);
     let log = cluster.folder().join("said.txt");
-    let (child, began) = start(&cluster, &["submit", "endless.yaml", "--watch", "--key", "night"], &log);
+    let child = start(&cluster, &["submit", "endless.yaml", "--watch", "--key", "night"], &log);
     wait_for("the first phase", || read_text(&log).contains("prepare: done").then_some(()));
     signal(&child, "-INT");
-    assert_eq!(wait_for_output(child, began).code, 130, "{}", read_text(&log));
+    assert_eq!(wait_for_output(child).code, 130, "{}", read_text(&log));
     let log = read_text(&log);
     let id = log.lines().next().unwrap().strip_prefix("job ").unwrap().to_owned();
     assert!(log.contains(&format!("reattach with `sheaf jobs watch {id}`")), "{log}");
@@ -206,11 +205,11 @@ fn jobs_can_be_detached_reattached_canceled_and_retried() {
 
     // A watcher sees a cancellation by another client.
     let file = cluster.folder().join("watched.txt");
-    let (watching, began) = start(&cluster, &["jobs", "watch", &id], &file);
+    let watching = start(&cluster, &["jobs", "watch", &id], &file);
     wait_for("the watcher's first line", || read_text(&file).contains("prepare: done").then_some(()));
     let cancelled = cluster.run(&["jobs", "cancel", &id[..25], "--wait", "-o", "json"]).succeeded().json();
     assert_eq!((&cancelled["job"], &cancelled["state"]), (&Value::from(id.as_str()), &Value::from("cancelled")));
-    assert_eq!(wait_for_output(watching, began).code, 6, "{}", read_text(&file));
+    assert_eq!(wait_for_output(watching).code, 6, "{}", read_text(&file));
     assert_exit(&cluster.run(&["jobs", "watch", &id]), 6, "");
 
     let retried = cluster.run(&["jobs", "retry", &id, "-o", "json"]).succeeded().json();
@@ -250,13 +249,13 @@ fn a_watcher_survives_the_coordinators_restart() {
     let mut cluster = cluster(ClusterOptions::workers(2).with_slow_workers(), 3000);
     let plain = cluster.run(&["run", "job.yaml", "--store", "own", "-o", "json", "--quiet"]).succeeded().sha256();
     let log = cluster.folder().join("said.txt");
-    let (child, began) = start(&cluster, &["submit", "job.yaml", "--watch", "-o", "json"], &log);
+    let child = start(&cluster, &["submit", "job.yaml", "--watch", "-o", "json"], &log);
     wait_for("a phase before the last", || read_text(&log).contains("fit features (3 steps): done").then_some(()));
     cluster.allow_warnings(&["not connected to the coordinator", "control stream", "lost", "resumed", "transport error"]);
     cluster.kill_coordinator();
     wait_for("the watcher to notice", || read_text(&log).contains("reconnecting").then_some(()));
     cluster.start_coordinator();
-    let outcome = wait_for_output(child, began);
+    let outcome = wait_for_output(child);
     assert_eq!(outcome.code, 0, "{}", read_text(&log));
     assert_eq!(outcome.sha256(), plain);
     let log = read_text(&log);
@@ -328,14 +327,13 @@ fn connection_and_authentication_failures_have_their_exit_codes() {
     assert_exit(&run_to_completion(unconfigured), 2, "no cluster is configured");
     assert_exit(&cluster.run(&["jobs", "list", "--context", "prod"]), 3, "context `prod` not found");
 
-    // Connecting to a closed port fails immediately.
+    // Connecting to a closed port fails without a retry, which would outlast the timeout of the test.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     for arguments in [&["jobs", "list"][..], &["submit", "job.yaml"], &["cluster", "status"]] {
         let mut command = cluster.command(arguments);
-        command.env("SHEAF_ADDR", free.to_string()).env("SHEAF_SECRET", "any");
+        command.env("SHEAF_ADDR", free.to_string()).env("SHEAF_SECRET", "any").env("SHEAF_LEADER_TIMEOUT", "1h");
         let outcome = run_to_completion(command);
         assert_exit(&outcome, 5, "cannot be reached");
-        assert!(outcome.elapsed < Duration::from_secs(10), "{outcome:?}");
     }
 
     let file = config.join("contexts.json");

@@ -6,7 +6,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
 
 use sheaf_tests::process::{is_running, wait_for, wait_for_output};
 use sheaf_tests::{FEATURES, NONLINEAR_FEATURES, ProcessOutput, SheafRunner, job_text, write_parts};
@@ -24,12 +23,12 @@ fn sheaf() -> SheafRunner {
     sheaf
 }
 
-fn start(sheaf: &SheafRunner, more: &[&str]) -> (Child, Instant) {
+fn start(sheaf: &SheafRunner, more: &[&str]) -> Child {
     let mut arguments = vec!["run", "job.yaml", "--paranoid", "--pid-file", "pids"];
     arguments.extend(more);
     let mut command = sheaf.command(&arguments);
     command.stdout(Stdio::piped()).stderr(std::fs::File::create(sheaf.folder().join("log.txt")).unwrap());
-    (command.spawn().unwrap(), Instant::now())
+    command.spawn().unwrap()
 }
 
 fn read_log(sheaf: &SheafRunner) -> String {
@@ -55,18 +54,18 @@ fn assert_terminated(sheaf: &SheafRunner, outcome: &ProcessOutput, code: i32, pa
 #[test]
 fn deadline_fails_the_run() {
     let sheaf = sheaf();
-    let (child, began) = start(&sheaf, &["--deadline", "2"]);
-    let outcome = wait_for_output(child, began);
+    let child = start(&sheaf, &["--deadline", "2"]);
+    let outcome = wait_for_output(child);
     assert_terminated(&sheaf, &outcome, 1, "deadline");
 }
 
 #[test]
 fn interrupt_exits_with_130() {
     let sheaf = sheaf();
-    let (child, began) = start(&sheaf, &[]);
+    let child = start(&sheaf, &[]);
     wait_for("the first phase", || read_log(&sheaf).contains("prepare: done").then_some(()));
     Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-    let outcome = wait_for_output(child, began);
+    let outcome = wait_for_output(child);
     assert_terminated(&sheaf, &outcome, 130, "interrupted");
 }
 
@@ -78,7 +77,7 @@ fn all_workers_are_killed_twice_and_the_model_is_the_same() {
     let expected = sheaf.run(&["run", "short.yaml", "--store", "other", "-o", "json", "--quiet"]).succeeded().sha256();
     let mut command = sheaf.command(&["run", "short.yaml", "--paranoid", "--pid-file", "pids", "-o", "json"]);
     command.stdout(Stdio::piped()).stderr(std::fs::File::create(sheaf.folder().join("log.txt")).unwrap());
-    let (child, began) = (command.spawn().unwrap(), Instant::now());
+    let child = command.spawn().unwrap();
     wait_for("the first phase", || read_log(&sheaf).contains("prepare: done").then_some(()));
     for _ in 0..2 {
         let killed = workers(&sheaf);
@@ -90,7 +89,7 @@ fn all_workers_are_killed_twice_and_the_model_is_the_same() {
             now.iter().all(|pid| !killed.contains(pid) && is_running(*pid)).then_some(())
         });
     }
-    let outcome = wait_for_output(child, began);
+    let outcome = wait_for_output(child);
     assert_eq!(outcome.code, 0, "{}", read_log(&sheaf));
     assert_eq!(outcome.sha256(), expected);
     for pid in workers(&sheaf) {
@@ -101,21 +100,21 @@ fn all_workers_are_killed_twice_and_the_model_is_the_same() {
 #[test]
 fn workers_that_keep_crashing_fail_the_run() {
     let sheaf = sheaf();
-    let (child, began) = start(&sheaf, &["--kernel-levels", "abacus"]);
-    let outcome = wait_for_output(child, began);
+    let child = start(&sheaf, &["--kernel-levels", "abacus"]);
+    let outcome = wait_for_output(child);
     assert_terminated(&sheaf, &outcome, 1, "worker processes keep crashing");
 }
 
 #[test]
 fn workers_end_with_the_run_that_started_them() {
     let sheaf = sheaf();
-    let (child, began) = start(&sheaf, &[]);
+    let child = start(&sheaf, &[]);
     wait_for("the first phase", || read_log(&sheaf).contains("prepare: done").then_some(()));
     let left = workers(&sheaf);
     // A suspended worker cannot watch its parent, so the kernel has to kill it.
     Command::new("kill").args(["-STOP", &left[0].to_string()]).status().unwrap();
     Command::new("kill").args(["-9", &child.id().to_string()]).status().unwrap();
-    wait_for_output(child, began);
+    wait_for_output(child);
     wait_for("the workers to end", || left.iter().all(|pid| !is_running(*pid)).then_some(()));
 }
 
@@ -151,7 +150,7 @@ fn next_worker_removes_the_temporary_files_of_a_killed_one() {
     let next = waiting_worker(&sheaf, &temporary);
     let now = scratch(&temporary);
     Command::new("kill").args(["-TERM", &next.id().to_string()]).status().unwrap();
-    assert_eq!(wait_for_output(next, Instant::now()).code, 0, "{}", read_log(&sheaf));
+    assert_eq!(wait_for_output(next).code, 0, "{}", read_log(&sheaf));
     assert_eq!(now.len(), 2, "{now:?}");
     assert!(left.iter().all(|folder| !now.contains(folder)), "{left:?} and then {now:?}");
     assert_eq!(scratch(&temporary), Vec::<PathBuf>::new());

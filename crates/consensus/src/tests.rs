@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};
@@ -115,14 +115,14 @@ async fn entries_survive_a_restart_and_are_applied_once() {
 }
 
 #[tokio::test]
-async fn member_starts_quickly_and_term_increases_at_every_start() {
+async fn sole_member_leads_at_once_and_term_increases_at_every_start() {
     let dir = tempfile::tempdir().unwrap();
     let mut term = 0;
     for _ in 0..4 {
-        let start = Instant::now();
-        let log = open(dir.path()).await;
-        let ready = start.elapsed();
-        assert!(ready < Duration::from_secs(3), "ready after {ready:?}");
+        let mut options = options(dir.path());
+        options.group.election_timeout = crate::MAX_ELECTION_TIMEOUT;
+        let opened = tokio::time::timeout(crate::MAX_ELECTION_TIMEOUT, ConsensusLog::<StringCounter>::open(options)).await;
+        let log = opened.expect("a sole member should not wait for its election timeout").unwrap();
         assert!(log.term() > term, "term {} after {term}", log.term());
         let group = log.node().describe_group();
         let members: Vec<_> = group.members.iter().map(|member| (member.id, member.address.as_str(), member.is_voter)).collect();

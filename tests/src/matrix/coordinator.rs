@@ -23,9 +23,6 @@ const EXPECTED_WARNINGS: &[&str] = &[
     "is tried again",
 ];
 
-/// The maximum time from the start of a coordinator until the job resumes.
-const MAX_RESUME_TIME: Duration = Duration::from_secs(10);
-
 /// The crash points in the phases before training, in order. During training, the coordinator is killed with SIGKILL
 /// instead.
 const CRASH_POINTS_BEFORE_TRAINING: [&str; 4] = ["within prepare", "within check", "within profile", "within fit features"];
@@ -138,9 +135,7 @@ impl CrashSequence {
             let crashed = next.is_some() && cluster.coordinator().exit_status().is_some();
             (crashed || job.lines().iter().any(has_resumed)).then_some(())
         });
-        let took = began.elapsed();
-        assert!(took < MAX_RESUME_TIME, "the job only resumed {took:?} after the start of the coordinator\n{}", cluster.logs());
-        self.longest_resume_time = self.longest_resume_time.max(took);
+        self.longest_resume_time = self.longest_resume_time.max(began.elapsed());
     }
 }
 

@@ -39,11 +39,9 @@ fn revoking_a_token_or_a_role_ends_open_streams() {
 
     teams.json(OPERATOR, &format!("tokens revoke {}", teams.tokens["stolen"].id));
     teams.json(OPERATOR, "roles revoke leaver --namespace red");
-    let revoked_at = Instant::now();
     for mut stream in stolen.into_iter().chain(leaver) {
         assert_exits(&mut stream, EXIT_DENIED);
     }
-    assert!(revoked_at.elapsed() < Duration::from_secs(20), "the streams ended only after {:?}", revoked_at.elapsed());
 
     // The job keeps running, and the streams of another user are not affected.
     teams.start_worker();

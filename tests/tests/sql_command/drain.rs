@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 use sheaf_tests::process::wait_for_output;
@@ -84,10 +84,10 @@ fn draining_worker_finishes_query_tasks_and_serves_its_shuffle_data() {
     let baseline = TaskCounts::from_both_logs(&cluster, before);
     assert!(baseline.queries.len() == 1 && baseline.done >= 6, "{baseline:?}");
 
-    let (before, began) = (count_log_lines(&cluster), Instant::now());
+    let before = count_log_lines(&cluster);
     let child = cluster.command(&query).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drain_during_a_task(&mut cluster, before);
-    assert_eq!(wait_for_output(child, began).succeeded().stdout, expected);
+    assert_eq!(wait_for_output(child).succeeded().stdout, expected);
     let tasks = TaskCounts::from_both_logs(&cluster, before);
     assert_eq!(tasks.queries.len(), 1, "the query started over: {tasks:?}\n{}", cluster.logs());
     assert_eq!((tasks.started, tasks.done), (baseline.started, baseline.done), "tasks were run twice\n{}", cluster.logs());

@@ -4,7 +4,6 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Instant;
 
 use serde_json::{Value, json};
 use sheaf_tests::process::wait_for_output;
@@ -57,7 +56,7 @@ fn check_query_waits_runs_and_is_canceled(cluster: &mut TestCluster) {
         cancelled,
         json!({"job": id, "was": "running", "previous_state": "running", "state": "cancelled", "cancelling": true})
     );
-    assert_exit(&wait_for_output(client, Instant::now()), 6, &format!("query {id} was cancelled"));
+    assert_exit(&wait_for_output(client), 6, &format!("query {id} was cancelled"));
     assert_eq!(run_json(cluster, &["jobs", "show", id])["state"], "cancelled");
     wait_text(cluster, &["top", "--once"], &["idle", "no jobs"]);
 }
