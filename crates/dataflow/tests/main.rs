@@ -12,7 +12,6 @@ mod features_reference;
 mod formats;
 mod multiclass;
 mod planning;
-mod query;
 mod ranking_groups;
+mod s3_datasets;
 mod score;
-mod stores;

@@ -1,17 +1,18 @@
 //! Shared test helpers: small input files, jobs, and functions that read whole datasets.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
+#[path = "../../../storage/tests/directory.rs"]
+mod directory;
+#[path = "../../../storage/tests/s3_server.rs"]
+pub mod s3_server;
+#[path = "../../../dataset/tests/tables.rs"]
+mod tables;
+
 use std::sync::Arc;
 
-use arrow::array::{
-    ArrayRef, BooleanArray, Date32Array, Float64Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
-};
+use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use futures::TryStreamExt;
-use parquet::arrow::ArrowWriter;
-use parquet::file::properties::WriterProperties;
 use serde_json::{Value, json};
 use sheaf_dataflow::plan;
 use sheaf_dataflow::prepared::PreparedShard;
@@ -22,36 +23,12 @@ use sheaf_dataset::{Dataset, sink};
 use sheaf_job::Job;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_storage::stores::StoreRegistry;
 
-/// 2026-11-01T12:34:56Z.
-pub const NOW_NS: i64 = 1_793_536_496_000_000_000;
-
-/// A temporary directory, and stores that are confined to it.
-pub struct TestDirectory {
-    pub dir: tempfile::TempDir,
-    pub stores: StoreRegistry,
-}
+pub use self::directory::TestDirectory;
+pub use self::tables::{NOW_NS, rows, write_parquet, write_table};
 
 impl TestDirectory {
-    pub fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let options = StoreOptions { local_roots: vec![dir.path().to_owned()], ..StoreOptions::default() };
-        Self { stores: StoreRegistry::new(options).unwrap(), dir }
-    }
-
-    pub fn execution(&self) -> ExecutionContext {
-        ExecutionContext::new(self.stores.clone())
-    }
-
-    pub fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    pub fn location(&self, name: &str) -> String {
-        self.path(name).display().to_string()
-    }
-
     pub fn job(&self, table: &str, more: Value) -> Job {
         job(&self.location(table), more)
     }
@@ -64,45 +41,6 @@ pub fn job(location: &str, more: Value) -> Job {
         job[key] = value.clone();
     }
     serde_json::from_value(job).unwrap()
-}
-
-/// Returns rows `start..start + rows` of an unbounded synthetic table with the common column types.
-pub fn rows(start: i64, rows: i64) -> RecordBatch {
-    let ids = || start..start + rows;
-    let amount = |i: i64| (i % 11 != 0).then(|| (i * 37 % 1009) as f64 / 8.0 - 20.0);
-    let text = |i: i64| (i % 7 != 0).then(|| format!("c{}", i * i % 13));
-    let columns: Vec<(&str, ArrayRef)> = vec![
-        ("id", Arc::new(Int64Array::from_iter_values(ids()))),
-        ("amount", Arc::new(ids().map(amount).collect::<Float64Array>())),
-        ("category", Arc::new(ids().map(text).collect::<StringArray>())),
-        ("flag", Arc::new(ids().map(|i| Some(i % 3 == 0)).collect::<BooleanArray>())),
-        ("day", Arc::new(Date32Array::from_iter_values(ids().map(|i| 20_000 + (i % 400) as i32)))),
-        ("at", Arc::new(TimestampMicrosecondArray::from_iter_values(ids().map(|i| 1_700_000_000_000_000 + i * 977_000_000)))),
-    ];
-    RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(n, a)| (n, a, true))).unwrap()
-}
-
-pub fn write_parquet(path: &Path, batch: &RecordBatch, group_rows: usize) {
-    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(group_rows)).build();
-    let mut writer = ArrowWriter::try_new(File::create(path).unwrap(), batch.schema(), Some(properties)).unwrap();
-    // The writer recurses once per row group of a batch, so pass one row group at a time.
-    for start in (0..batch.num_rows()).step_by(group_rows) {
-        writer.write(&batch.slice(start, group_rows.min(batch.num_rows() - start))).unwrap();
-    }
-    writer.close().unwrap();
-}
-
-/// Writes a directory of seven files with uneven row groups, and returns the number of rows.
-pub fn write_table(folder: &TestDirectory, name: &str) -> i64 {
-    let files = [(700, 200), (1, 10), (1300, 333), (2048, 512), (97, 97), (3000, 1999), (10_000, 9000)];
-    let mut start = 0;
-    for (i, (count, group)) in files.into_iter().enumerate() {
-        let sub = if i % 2 == 0 { "b" } else { "a/deep" };
-        write_parquet(&folder.path(&format!("{name}/{sub}/part-{i}.parquet")), &rows(start, count), group);
-        start += count;
-    }
-    start
 }
 
 /// Plans a job and runs its required passes, so that shards can be read.

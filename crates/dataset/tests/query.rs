@@ -11,7 +11,8 @@ use sheaf_storage::error::DataError;
 use sheaf_table_spec::{JobParam, TableSpec};
 use tokio::sync::watch;
 
-use crate::support::{self, NOW_NS, TestDirectory, write_table};
+use crate::directory::TestDirectory;
+use crate::tables::{self, NOW_NS, write_table};
 
 struct Fixture {
     folder: TestDirectory,
@@ -137,7 +138,7 @@ async fn file_changed_during_a_query_is_an_error() {
     let local = world.local(2, None);
     let (progress, _) = watch::channel(QueryProgress::default());
     let found = local.run(world.request("SELECT sum(id) AS s FROM t"), progress).await.unwrap();
-    support::write_parquet(&world.folder.path("t/a/deep/part-1.parquet"), &support::rows(0, 3), 10);
+    tables::write_parquet(&world.folder.path("t/a/deep/part-1.parquet"), &tables::rows(0, 3), 10);
     let error = found.rows.try_collect::<Vec<_>>().await.unwrap_err();
     let DataError::InputChanged { file } = &error else { panic!("{error}") };
     assert!(file.ends_with("/t/a/deep/part-1.parquet"), "{file}");

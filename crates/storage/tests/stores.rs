@@ -1,48 +1,21 @@
 //! Object store conformance tests for the in-memory store, the local file system, and an in-process S3-compatible
 //! server.
 //!
-//! Further tests cover what Sheaf adds on top: helper methods, prefixes, and pinned reads from S3.
+//! Further tests cover what Sheaf adds on top: helper methods and prefixes.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto::Builder;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode};
-use s3s::auth::SimpleAuth;
-use s3s::service::S3ServiceBuilder;
-use serde_json::json;
-use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry};
+use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
-use crate::support::*;
-
-/// Starts an S3 server with the bucket `bucket`. It stops with the test's runtime.
-async fn start_s3_server(root: &std::path::Path) -> RemoteStoreConfig {
-    std::fs::create_dir_all(root.join("bucket")).unwrap();
-    let mut builder = S3ServiceBuilder::new(s3s_fs::FileSystem::new(root).unwrap());
-    builder.set_auth(SimpleAuth::from_single("access", "secret-canary"));
-    let service = builder.build();
-    let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-    let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(async move {
-        while let Ok((socket, _)) = listener.accept().await {
-            let service = service.clone();
-            tokio::spawn(async move {
-                let http = Builder::new(TokioExecutor::new());
-                // A client that hangs up ends its connection, not the server.
-                let _ = http.serve_connection(TokioIo::new(socket), service).await;
-            });
-        }
-    });
-    let access = json!({"access_key": "access", "secret_key": "secret-canary", "endpoint": endpoint, "allow_http": true});
-    RemoteStoreConfig { prefix: "s3://bucket/area".into(), settings: serde_json::from_value(access).unwrap() }
-}
+use crate::directory::TestDirectory;
+use crate::s3_server::start_s3_server;
 
 async fn bytes(store: &dyn ObjectStore, path: &Path) -> Bytes {
     store.get(path).await.unwrap().bytes().await.unwrap()
@@ -171,35 +144,6 @@ async fn only_one_of_many_writers_creates_an_object() {
     assert_eq!(wrote.iter().filter(|w| **w).count(), 1);
     let winner = wrote.iter().position(|w| *w).unwrap() as u8;
     assert!(folder.stores.get(&location).await.unwrap().iter().all(|b| *b == winner));
-}
-
-#[tokio::test]
-async fn s3_dataset_matches_the_local_one_and_is_pinned() {
-    let folder = TestDirectory::new();
-    write_table(&folder, "data");
-    let dir = tempfile::tempdir().unwrap();
-    let prefix = start_s3_server(dir.path()).await;
-    let stores = StoreRegistry::new(StoreOptions { remotes: vec![prefix], ..StoreOptions::default() }).unwrap();
-    for location in folder.stores.list(&folder.location("data")).await.unwrap() {
-        let name = location.split("/data/").last().unwrap();
-        let bytes = folder.stores.get(&location).await.unwrap();
-        stores.put_atomic(&format!("s3://bucket/area/data/{name}"), bytes).await.unwrap();
-    }
-    let more = json!({"shard_rows": 64, "prepare": "SELECT * FROM t WHERE amount > 0"});
-    let local = prepare_dataset(&folder, &folder.job("data", more.clone())).await;
-    let planned =
-        sheaf_dataflow::plan::plan(&job("s3://bucket/area/data/", more), &ExecutionContext::new(stores.clone()), NOW_NS)
-            .await
-            .unwrap();
-    let remote = run_required_pass(planned, &stores, "s3://bucket/area/out").await.unwrap();
-    assert_eq!(read_all(&remote, &stores).await, read_all(&local, &folder.stores).await);
-
-    let changed = &remote.files[3].location;
-    let mut bytes = stores.get(changed).await.unwrap().to_vec();
-    bytes[1000] ^= 1;
-    stores.put_atomic(changed, bytes.into()).await.unwrap();
-    let error = read(&remote, &stores, 0..remote.shard_count()).await.unwrap_err();
-    assert!(matches!(&error, DataError::InputChanged { file } if file == changed), "{error}");
 }
 
 #[tokio::test]
