@@ -13,14 +13,17 @@ import json
 import re
 import subprocess
 import sys
-import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-# Each manifest depends on the one before it.
-MANIFESTS = [HERE / "light/Cargo.toml", HERE / "rpc/Cargo.toml", HERE / "Cargo.toml"]
+# Each package depends on the one before it.
+MANIFESTS = {
+    "sheaf-workspace-hack-light": HERE / "light/Cargo.toml",
+    "sheaf-workspace-hack-rpc": HERE / "rpc/Cargo.toml",
+    "sheaf-workspace-hack": HERE / "Cargo.toml",
+}
 MARKER = "# The rest of this file is written by crates/workspace-hack/generate.py.\n"
 # A fixed target makes the output the same on every machine, and makes `cargo tree` tell host and target builds apart.
 TARGET = "x86_64-unknown-linux-gnu"
@@ -128,19 +131,19 @@ def write_manifest(manifest: Path, units: set[BuildUnit], workspace: FeatureGrap
 def find_manifest(package: str) -> Path:
     """Returns the manifest of the last workspace-hack crate that a package depends on, directly or not."""
     names = {unit.name for unit in resolve_features(["--package", package], "normal,build,dev").features}
-    for manifest in reversed(MANIFESTS):
-        if tomllib.loads(manifest.read_text())["package"]["name"] in names:
+    for name, manifest in reversed(MANIFESTS.items()):
+        if name in names:
             return manifest
     sys.exit(f"{package} must depend on a workspace-hack crate")
 
 
 def generate(packages: list[str]) -> None:
     """Empties the manifests, then adds dependencies until no package resolves different features."""
-    for manifest in MANIFESTS:
+    for manifest in MANIFESTS.values():
         write_manifest(manifest, set(), FeatureGraph())
     workspace = resolve_features(["--workspace"], "normal,build,dev")
     manifests = {package: find_manifest(package) for package in packages}
-    for manifest in MANIFESTS:
+    for manifest in MANIFESTS.values():
         users = [package for package in packages if manifests[package] == manifest]
         units: set[BuildUnit] = set()
         while differences := find_all_differences(users, workspace):
