@@ -24,4 +24,6 @@ jobs:
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       # The network partition tests drop packets with nftables.
       - run: sudo apt-get update && sudo apt-get install -y nftables
+      # The tests of output commits install SeaweedFS from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
       - run: cargo test --workspace --locked -- --include-ignored

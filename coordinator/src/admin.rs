@@ -69,6 +69,7 @@ impl AdminEndpoints for CoordinatorPages {
             tracing::warn!(reason, "metrics may be out of date");
         }
         self.metrics.set_raft_statistics(self.node.statistics());
+        self.metrics.set_store_available(self.health.store.find_outage().is_none());
         self.metrics.render()
     }
 
@@ -78,5 +79,9 @@ impl AdminEndpoints for CoordinatorPages {
 
     async fn check_readiness(&self) -> Result<(), String> {
         self.health.stop_reason().map_or_else(|| self.node.health(), |reason| Err(reason.to_owned()))
+    }
+
+    async fn check_store(&self) -> Result<(), String> {
+        self.health.store.find_outage().map_or(Ok(()), Err)
     }
 }

@@ -6,11 +6,15 @@
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use sheaf_cluster::id::Term;
+use sheaf_cluster::id::{JobId, Term};
 use sheaf_consensus::{ConsensusError, ReplicatedMachine as _, StateExport, seed_directory};
+use sheaf_errors::ExecutionError;
+use sheaf_storage::json_store::JsonStore;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::replicated_state::ReplicatedJobs;
+use crate::stored_outcome::find_stored_outcome;
+use crate::tenancy;
 
 /// The start of the header line of every format.
 const MAGIC: &[u8] = b"sheaf backup ";
@@ -46,6 +50,28 @@ pub struct BackupSummary {
     pub last_index: u64,
     /// The number of jobs, finished or not.
     pub jobs: usize,
+    /// The jobs that had not ended.
+    pub unfinished_jobs: Vec<UnfinishedJob>,
+}
+
+/// A job that was queued or running when the backup was taken.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnfinishedJob {
+    /// The job's ID.
+    pub job: JobId,
+    /// The job's namespace.
+    pub namespace: String,
+    /// Whether its files are in the directory of a created namespace.
+    is_scoped: bool,
+}
+
+impl UnfinishedJob {
+    /// Returns whether the cluster's store shows that the job has ended, so that it will not run again.
+    pub async fn has_ended_in(&self, store: &JsonStore) -> Result<bool, ExecutionError> {
+        let base =
+            if self.is_scoped { store.location(&tenancy::namespace_directory(&self.namespace)) } else { store.base.clone() };
+        Ok(find_stored_outcome(&JsonStore { base, stores: store.stores.clone() }, &self.job).await?.is_some())
+    }
 }
 
 /// Returns the backup file for an exported state.
@@ -85,10 +111,12 @@ fn decode_backup(file: &[u8]) -> Result<(BackupSummary, ReplicatedJobs), BackupE
     let (term, body) = body.split_first_chunk::<8>().ok_or(BackupError::Corrupt)?;
     let (last_index, snapshot) = body.split_first_chunk::<8>().ok_or(BackupError::Corrupt)?;
     let jobs = ReplicatedJobs::restore(snapshot).map_err(BackupError::Unsupported)?;
-    Ok((
-        BackupSummary { term: u64::from_le_bytes(*term), last_index: u64::from_le_bytes(*last_index), jobs: jobs.0.jobs.len() },
-        jobs,
-    ))
+    let unfinished = jobs.0.jobs.iter().filter(|(_, record)| !record.has_ended()).map(|(job, record)| {
+        let is_scoped = tenancy::parse_spec_hash(&record.spec) != record.spec;
+        UnfinishedJob { job: job.clone(), namespace: record.namespace.clone(), is_scoped }
+    });
+    let (term, last_index) = (u64::from_le_bytes(*term), u64::from_le_bytes(*last_index));
+    Ok((BackupSummary { term, last_index, jobs: jobs.0.jobs.len(), unfinished_jobs: unfinished.collect() }, jobs))
 }
 
 #[cfg(test)]
@@ -133,7 +161,7 @@ mod tests {
     #[test]
     fn every_flipped_bit_and_truncation_is_detected() {
         let file = encode_backup(&StateExport { term: 3, last_index: 9, data: ReplicatedJobs::default().snapshot() });
-        assert_eq!(verify_backup(&file).unwrap(), BackupSummary { term: 3, last_index: 9, jobs: 0 });
+        assert_eq!(verify_backup(&file).unwrap(), BackupSummary { term: 3, last_index: 9, jobs: 0, unfinished_jobs: Vec::new() });
         for bit in 0..file.len() * 8 {
             let mut damaged = file.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);

@@ -31,6 +31,7 @@ use crate::metrics::CoordinatorMetrics;
 use crate::plan_cache::JobPlanCache;
 use crate::query_registry::QueryRegistry;
 use crate::replicated_state::ReplicatedJobs;
+use crate::store_health::StoreHealth;
 
 /// The state shared by services and drivers during one leadership term. It is cheap to clone.
 ///
@@ -67,6 +68,8 @@ pub struct CoordinatorContext {
     pub feeds: JobFeeds,
     /// The Prometheus metrics.
     pub metrics: CoordinatorMetrics,
+    /// The outages of the stores.
+    pub(crate) store_health: StoreHealth,
     /// Time between checkpoints.
     pub checkpoint_interval: Duration,
     /// Whether the Raft log outlives the process. It does not in an embedded cluster.
@@ -106,6 +109,9 @@ pub struct AcceptedJobSpec {
     /// The id of the job that this one retries.
     #[serde(default)]
     pub retry_of: Option<String>,
+    /// The id of the first job in the chain of retries. Older releases did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_job: Option<String>,
     /// The size estimate made at submission.
     #[serde(default)]
     pub estimate: JobSizeEstimate,
@@ -135,6 +141,7 @@ impl AcceptedJobSpec {
             warm_start_model: None,
             scoring_fingerprint: None,
             retry_of: None,
+            first_job: None,
             estimate,
             cause: None,
             submitted_by: Some(submitted_by.to_owned()),

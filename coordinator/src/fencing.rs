@@ -55,8 +55,14 @@ mod tests {
         let options = StoreOptions { local_roots: vec![store.path().to_owned()], ..StoreOptions::default() };
         let stores = fence_stores(StoreRegistry::new(options).unwrap(), log.leadership());
         stores.put_atomic(&at("object"), "content".into()).await.unwrap();
-        let target =
-            OutputTarget { location: at("out"), mode: WriteMode::Overwrite, format: None, writer: "w".into(), token: "t".into() };
+        let target = OutputTarget {
+            location: at("out"),
+            mode: WriteMode::Overwrite,
+            format: None,
+            writer: "w".into(),
+            token: "t".into(),
+            first_job: None,
+        };
         let output = target.open_attempt(&stores, 1).await.unwrap();
         let staging = output.staging_directory();
 

@@ -15,6 +15,8 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
+use crate::store_health::StoreHealth;
+
 /// The service name that stands for the server as a whole.
 const MEMBER_SERVICE: &str = "";
 
@@ -36,12 +38,19 @@ pub struct CoordinatorHealth {
     /// The reported status of the member. Every update reaches the watchers, so only changes are reported.
     is_member_serving: Arc<AtomicBool>,
     stop_reason: Arc<OnceLock<String>>,
+    /// The state of the stores, which does not affect the serving status.
+    pub(crate) store: StoreHealth,
 }
 
 impl CoordinatorHealth {
     /// Creates the status.
     pub async fn start() -> Self {
-        let health = Self { reporter: HealthReporter::new(), is_member_serving: Arc::default(), stop_reason: Arc::default() };
+        let health = Self {
+            reporter: HealthReporter::new(),
+            is_member_serving: Arc::default(),
+            stop_reason: Arc::default(),
+            store: StoreHealth::default(),
+        };
         health.set_status(&[MEMBER_SERVICE], false).await;
         health.set_leader_status(false).await;
         health

@@ -31,6 +31,8 @@ pub mod service;
 pub mod stage_aggregator;
 pub mod stage_progress;
 mod stage_timings;
+mod store_health;
+mod stored_outcome;
 mod submit;
 mod tenancy;
 mod timeline;

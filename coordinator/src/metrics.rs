@@ -94,6 +94,7 @@ struct MetricHandles {
     log_index: GaugeMetric,
     term: GaugeMetric,
     raft: RaftRoleMetrics,
+    store_available: GaugeMetric,
     checkpoints: CounterMetric,
     checkpoint_bytes: CounterMetric,
     checkpoint_duration: DurationHistogram,
@@ -189,6 +190,7 @@ impl CoordinatorMetrics {
             log_index: registry.gauge("log_last_index", "Index of the last entry in the Raft log"),
             term: registry.gauge("term", "Number of leaders that have served, as of this one"),
             raft: RaftRoleMetrics::new(&mut registry),
+            store_available: registry.gauge("store_available", "1 while the store answers this coordinator"),
             checkpoints: registry.counter("checkpoints", "Number of committed training checkpoints"),
             checkpoint_bytes: registry.counter("checkpoint_bytes", "Bytes of committed training checkpoints"),
             checkpoint_duration: registry.duration_histogram("checkpoint_seconds", "Time to store and commit a checkpoint"),
@@ -372,6 +374,11 @@ impl CoordinatorMetrics {
     pub fn set_raft_statistics(&self, statistics: RaftStatistics) {
         self.inner.log_index.set(statistics.last_index as i64);
         self.inner.raft.set(statistics);
+    }
+
+    /// Records whether the store answers.
+    pub fn set_store_available(&self, is_available: bool) {
+        self.inner.store_available.set(is_available.into());
     }
 
     fn lock_submission_times(&self) -> std::sync::MutexGuard<'_, BTreeMap<JobId, Millis>> {

@@ -45,6 +45,15 @@ pub enum QueryEndState {
     Cancelled,
 }
 
+/// The reason why an ad-hoc query has no slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum QueryWait {
+    /// All slots of its namespace are in use.
+    Slot,
+    /// Its client is not reading the rows.
+    Client,
+}
+
 /// A handle to a registered query. Dropping it before [`Self::end`] marks the query as cancelled.
 pub struct QueryRegistration {
     /// The query id.
@@ -62,6 +71,7 @@ struct QueryEntry {
     progress: QueryProgressTracker,
     cancel: CancellationToken,
     started_ms: u64,
+    wait: Option<QueryWait>,
     /// The end time in milliseconds and the final state, once the query has finished.
     end: Option<(u64, QueryEndState)>,
 }
@@ -94,7 +104,7 @@ impl QueryRegistry {
         let registration =
             QueryRegistration { id: id.clone(), progress: progress.clone(), cancel: cancel.clone(), registry: self.clone() };
         self.metrics.record_start(owner.kind());
-        self.lock_entries().push(QueryEntry { id, owner, progress, cancel, started_ms: now().0, end: None });
+        self.lock_entries().push(QueryEntry { id, owner, progress, cancel, started_ms: now().0, wait: None, end: None });
         registration
     }
 
@@ -189,6 +199,13 @@ impl QueryRegistry {
 }
 
 impl QueryRegistration {
+    /// Records why the query has no slot, or that it has one.
+    pub fn set_wait(&self, wait: Option<QueryWait>) {
+        if let Some(entry) = self.registry.lock_entries().iter_mut().find(|entry| entry.id == self.id) {
+            entry.wait = wait;
+        }
+    }
+
     /// Records the final state of the query.
     pub fn end(self, outcome: QueryEndState) {
         self.registry.end(&self.id, outcome);
@@ -203,7 +220,8 @@ impl Drop for QueryRegistration {
 
 impl QueryEntry {
     fn state(&self) -> &'static str {
-        self.end.as_ref().map_or("running", |(_, outcome)| outcome.name())
+        let active_state = if self.wait == Some(QueryWait::Slot) { "queued" } else { "running" };
+        self.end.as_ref().map_or(active_state, |(_, outcome)| outcome.name())
     }
 }
 

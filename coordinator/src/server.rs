@@ -6,9 +6,11 @@
 //! |---|---|
 //! | `server/roles.rs` | switches between following and leading |
 //! | `server/term.rs` | builds the leader of one term, and tears it down |
+//! | `server/reachability.rs` | watches the store and the workers, and makes a leader without them resign |
 //! | `server/grpc.rs` | the gRPC server of a role, which redirects calls to the leader |
 
 mod grpc;
+mod reachability;
 mod roles;
 mod term;
 
@@ -35,6 +37,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 use self::grpc::GrpcEndpoint;
+use self::reachability::{LastWorkerCall, ReachabilityMonitor};
 use self::roles::RoleSupervisor;
 use crate::admin::{CoordinatorPages, TermHandles};
 use crate::background_tasks::BackgroundTaskOptions;
@@ -102,6 +105,7 @@ pub struct Coordinator {
     pub admin: Option<SocketAddr>,
     _admin: Option<AdminServer>,
     _certificate_renewal: Option<AbortOnDropHandle<()>>,
+    _reachability: Option<AbortOnDropHandle<()>>,
     node: RaftNode<ReplicatedJobs>,
     metrics: CoordinatorMetrics,
     /// The current term, while this coordinator leads.
@@ -136,7 +140,20 @@ impl Coordinator {
             Some(listen) => Some(AdminServer::start(listen, Arc::new(pages)).await?),
             None => None,
         };
-        let endpoint = GrpcEndpoint { listener, tls, authentication, node: node.clone(), health };
+        let last_worker_call = LastWorkerCall::default();
+        let monitor = match options.state_is_scratch {
+            true => None,
+            // It has its own clients, because the connections of a term end with that term.
+            false => Some(ReachabilityMonitor {
+                node: node.clone(),
+                stores: StoreRegistry::new(options.stores.clone())?,
+                store: options.store.clone(),
+                health: health.store.clone(),
+                last_worker_call: last_worker_call.clone(),
+                term: term.clone(),
+            }),
+        };
+        let endpoint = GrpcEndpoint { listener, tls, authentication, node: node.clone(), health, last_worker_call };
         let supervisor = RoleSupervisor::new(endpoint, options, stores, metrics.clone(), term_sender);
         let (stop, (failure_sender, failure)) = (CancellationToken::new(), watch::channel(None));
         let coordinator = Self {
@@ -144,6 +161,7 @@ impl Coordinator {
             admin: admin.as_ref().map(|admin| admin.address),
             _admin: admin,
             _certificate_renewal: renewer.map(|renewer| AbortOnDropHandle::new(tokio::spawn(renewer.run()))),
+            _reachability: monitor.map(|monitor| AbortOnDropHandle::new(tokio::spawn(monitor.run()))),
             node,
             metrics,
             term,

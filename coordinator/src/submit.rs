@@ -173,6 +173,7 @@ async fn validate_request(
         scoring_fingerprint,
         estimate,
         retry_of: spec.retry_of,
+        first_job: spec.first_job,
         cause: spec.cause,
         submitted_by: spec.submitted_by,
         accepted_epoch: context.epoch,

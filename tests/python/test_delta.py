@@ -27,6 +27,38 @@ class RandomHistories(DeltaCase):
                 RandomHistory(self, seed).run(steps=6)
 
 
+class DirectoriesWithALog(DeltaCase):
+    def count(self, path, codes=(0,)):
+        done = self.sheaf(f"sql SELECT(count(*))FROM(t) --table t={path} --workers 1 -o csv", codes)
+        return done.stdout.decode().split()[-1:], done.stderr.decode()
+
+    def test_a_path_inside_or_above_a_table_is_rejected(self):
+        orders = self.folder / "lake/orders"
+        write_deltalake(orders, pa.table({"day": [1, 1, 2], "x": [1, 2, 3]}), partition_by=["day"])
+        DeltaTable(orders).update({"x": "x + 10"}, predicate="day = 1")
+        self.assertEqual(self.count("lake/orders")[0], ["3"])
+        for path in ["lake/orders/day=1", "lake"]:
+            self.assertRegex(self.count(path, [2])[1], "the Delta table .*lake/orders.*without its log")
+        # A glob or a file is a deliberate choice of files.
+        for path in ["lake/orders/day=1/*.parquet", next(orders.glob("day=1/*.parquet"))]:
+            self.assertRegex(self.count(path)[1], "warning.*the Delta table .*lake/orders without its log")
+
+    def test_spark_streams_and_hive_tables_are_rejected(self):
+        for file in ["stream/day=1/a.parquet", "hive/base_0000002/a.parquet"]:
+            (self.folder / file).parent.mkdir(parents=True)
+            pq.write_table(pa.table({"x": [1]}), self.folder / file)
+        (self.folder / "stream/_spark_metadata").mkdir()
+        (self.folder / "stream/_spark_metadata/0").write_text("v1")
+        for path, name in [("stream", "Spark stream"), ("stream/day=1", "Spark stream"), ("hive", "Hive")]:
+            self.assertIn(name, self.count(path, [2])[1])
+
+    def test_an_empty_commit_is_damage(self):
+        for _ in range(2):
+            write_deltalake(self.folder / "cut", pa.table({"x": [1]}), mode="append")
+        (self.folder / f"cut/_delta_log/{1:020}.json").write_text("")
+        self.assertRegex(self.count("cut", [1, 2])[1], "log is damaged: .*01.json is empty")
+
+
 class Ownership(DeltaCase):
     def test_the_default_mode_replaces_only_rows_of_the_same_job(self):
         self.sheaf_writes("own", {"id": [1, 2]}, format="delta")

@@ -61,6 +61,8 @@ struct ServerState {
     /// A part of the paths of the objects that are served with a flipped bit, and the position of that bit.
     corruption: Option<(String, OffsetChooser)>,
     corrupt_responses: usize,
+    /// The start of the access keys whose requests all get a 503 error.
+    outage: Option<String>,
 }
 
 /// Lets `s3s-fs` start a multipart upload with a long key.
@@ -116,7 +118,10 @@ impl MockS3Server {
                     let number = calls.fetch_add(1, Ordering::Relaxed);
                     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
                     record_write(&state, &request);
+                    let is_down = lock(&state).outage.as_ref().is_some_and(|key| find_access_key(&request).starts_with(key));
                     let response = handle_request(service.clone(), behavior, number, request.map(Body::from));
+                    let response =
+                        async move { if is_down { Ok(error_response(503, "ServiceUnavailable")) } else { response.await } };
                     alter_response(Arc::clone(&state), method, root.join(path.trim_start_matches('/')), response)
                 });
                 tokio::spawn(async move {
@@ -163,6 +168,16 @@ impl MockS3Server {
         lock(&self.state).writes.iter().filter(|(author, _)| *author == key).map(|(_, request)| request.clone()).collect()
     }
 
+    /// Answers all requests with 503, or only those of one user, until [`Self::end_outage`].
+    pub fn begin_outage(&self, user: Option<u64>) {
+        lock(&self.state).outage = Some(user.map(access_key).unwrap_or_default());
+    }
+
+    /// Serves requests again.
+    pub fn end_outage(&self) {
+        lock(&self.state).outage = None;
+    }
+
     /// Holds back the response to the next upload whose path contains `pattern`. The object itself is stored.
     pub fn hold_next_upload(&self, pattern: &str) {
         lock(&self.state).hold_pattern = Some(pattern.to_owned());
@@ -199,12 +214,15 @@ fn lock(state: &Mutex<ServerState>) -> MutexGuard<'_, ServerState> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+fn find_access_key<B>(request: &http::Request<B>) -> &str {
+    let authorization = request.headers().get("authorization").and_then(|value| value.to_str().ok()).unwrap_or_default();
+    authorization.split_once("Credential=").and_then(|(_, rest)| rest.split('/').next()).unwrap_or_default()
+}
+
 /// Records a request unless it only reads.
 fn record_write<B>(state: &Mutex<ServerState>, request: &http::Request<B>) {
     if !request.method().is_safe() {
-        let authorization = request.headers().get("authorization").and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let key = authorization.split_once("Credential=").and_then(|(_, rest)| rest.split('/').next()).unwrap_or_default();
-        lock(state).writes.push((key.to_owned(), format!("{} {}", request.method(), request.uri())));
+        lock(state).writes.push((find_access_key(request).to_owned(), format!("{} {}", request.method(), request.uri())));
     }
 }
 

@@ -75,7 +75,7 @@ async fn check_store_operations(stores: &StoreRegistry, prefix: &str) {
         let (part, size) = stores.get_range(&at("again"), from as u64..from as u64 + 1000).await.unwrap();
         assert!((&part[..], size) == (&large[from..from + 1000], large.len() as u64), "part {i}");
     }
-    stores.copy(&at("again"), &at("one")).await.unwrap();
+    stores.put_file(&at("one"), file.path()).await.unwrap();
     assert_eq!(stores.size(&at("one")).await.unwrap(), Some(large.len() as u64));
     assert_eq!(stores.list(prefix).await.unwrap(), [at("again"), at("deep/large one"), at("one")]);
     assert_eq!(stores.delete_directory(&at("deep")).await.unwrap(), 1);

@@ -583,6 +583,12 @@ fn web_ui_works_in_a_browser() {
 }
 
 #[test]
+#[ignore = "full tier"]
+fn successful_jobs_survive_a_power_failure() {
+    passes("test_power_failure_full");
+}
+
+#[test]
 fn every_python_test_module_is_run() {
     for entry in list_directories().iter().flat_map(|directory| std::fs::read_dir(directory).unwrap()) {
         let name = entry.unwrap().file_name().into_string().unwrap();

@@ -114,13 +114,13 @@ impl StageRunner {
                     StageKind::Iterative(Arc::new(IterativeStage::open(dataset, *view, program, calls, &resources).await?)),
                 )
             }
-            StageSpecification::Write { dataset, rows, chunk_bounds: chunks, output_dir: to, blobs } => {
+            StageSpecification::Write { dataset, rows, chunk_bounds: chunks, output_dir: to, upload_prefix, blobs } => {
                 if let Some((model, blobs)) = rows.model().zip(blobs) {
                     model.kind().attach_blob_store(&open_blobs(blobs));
                 }
                 let (leaf_count, now_ns) = (chunks.len().saturating_sub(1) as u32, dataset.now_ns.unwrap_or_default());
                 // The worker applies its own store restrictions, whatever the coordinator requests.
-                let to = to.map(|to| ChunkDestination::open(&resources.execution.stores, &to)).transpose()?;
+                let to = to.map(|to| ChunkDestination::open(&resources.execution.stores, &to, upload_prefix)).transpose()?;
                 let reader = ShardReader::open(pages.attach(dataset)?, resources.execution.stores.clone(), rows.inputs()).await?;
                 let rows = rows.compile(reader.schema(), &resources.execution.create_session(now_ns))?;
                 (leaf_count, StageKind::Write { reader, rows, chunks, to })

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use sheaf_coordinator::access::NamespaceRole;
 
-use super::{ClusterRequestArgs, duration};
+use super::{ClusterRequestArgs, duration, parse_size};
 
 /// Subcommands of `sheaf tokens`.
 #[derive(Debug, Subcommand)]
@@ -70,6 +70,12 @@ pub struct NamespaceArgs {
     /// Maximum number of queued jobs, or `unlimited`, which is the default of a new namespace
     #[arg(long, value_name = "N", value_parser = parse_job_limit)]
     pub max_queued_jobs: Option<u32>,
+    /// Maximum number of ad-hoc queries that run at once; further ones are queued [default of a new namespace: 16]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub max_running_queries: Option<u32>,
+    /// Maximum total size of the tables that clients have uploaded [default of a new namespace: 100GiB]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    pub max_upload_size: Option<u64>,
     /// Lets the namespace's editors run Python code on workers that allow it too, with all rights of those workers;
     /// `--allow-python=false` withdraws this
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]

@@ -11,4 +11,7 @@ pub struct HealthArgs {
     /// Checks liveness (the process responds) instead of readiness (it is in a cluster and accepts work)
     #[arg(long)]
     pub live: bool,
+    /// Checks that a coordinator reaches its store instead
+    #[arg(long, conflicts_with = "live")]
+    pub store: bool,
 }

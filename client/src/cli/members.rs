@@ -30,6 +30,9 @@ pub struct GroupArgs {
     /// Time without a leader after which an election may start. Heartbeats are sent ten times as often [default: 1500ms]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub election_timeout: Option<Duration>,
+    /// Lets a group whose majority has lost its state continue from the log entry INDEX, which the coordinator's log names
+    #[arg(long, value_name = "INDEX")]
+    pub accept_data_loss: Option<u64>,
 }
 
 impl GroupArgs {
@@ -41,6 +44,7 @@ impl GroupArgs {
             peers: self.peers.clone().filter(|_| !self.join_existing).unwrap_or_default(),
             join_existing: self.join_existing,
             election_timeout: self.election_timeout.unwrap_or(DEFAULT_ELECTION_TIMEOUT),
+            accept_data_loss: self.accept_data_loss,
         }
     }
 }
@@ -76,6 +80,15 @@ pub enum MembersCommand {
         #[command(flatten)]
         request: ClusterRequestArgs,
     },
+    /// Makes another member the leader, and waits until it is elected; running jobs resume there
+    #[command(after_help = "Example:\n  sheaf cluster members transfer 2")]
+    Transfer {
+        /// Node ID of the new leader [default: the most up-to-date follower]
+        id: Option<u64>,
+        /// Output format and cluster connection.
+        #[command(flatten)]
+        request: ClusterRequestArgs,
+    },
 }
 
 /// Arguments of `sheaf cluster backup`.
@@ -96,6 +109,9 @@ pub struct RestoreArgs {
     /// State directory to create; it must be new or empty
     #[arg(long, value_name = "DIR")]
     pub state: PathBuf,
+    /// Store of the cluster, to find out which of the unfinished jobs have ended since the backup
+    #[arg(long, value_name = "LOCATION")]
+    pub store: Option<String>,
     /// ID of the coordinator that will use the directory
     #[arg(long, env = "SHEAF_NODE_ID", default_value_t = 1, value_name = "N")]
     pub node_id: u64,

@@ -15,7 +15,15 @@ use crate::render::access::{describe_object, list_objects};
 use crate::render::escape::escape_message;
 
 const TOKEN_COLUMNS: &[&str] = &["id", "user", "state", "created", "expires"];
-const NAMESPACE_COLUMNS: &[&str] = &["name", "allowed_locations", "max_running_jobs", "max_queued_jobs", "allow_python"];
+const NAMESPACE_COLUMNS: &[&str] = &[
+    "name",
+    "allowed_locations",
+    "max_running_jobs",
+    "max_queued_jobs",
+    "max_running_queries",
+    "max_upload_bytes",
+    "allow_python",
+];
 const ROLE_COLUMNS: &[&str] = &["user", "namespace", "role"];
 const AUDIT_COLUMNS: &[&str] = &["time", "user", "action", "namespace", "object", "detail"];
 
@@ -80,7 +88,16 @@ pub async fn namespaces(command: NamespacesCommand) -> Result<ExitReason, Comman
             let hint = "no namespaces; a cluster administrator can create one with `sheaf namespaces create`";
             return print_list(&request, response.namespaces.iter().map(namespace_json).collect(), NAMESPACE_COLUMNS, hint);
         }
-        NamespacesCommand::Create(NamespaceArgs { name, allow, max_running_jobs, max_queued_jobs, allow_python, request }) => {
+        NamespacesCommand::Create(NamespaceArgs {
+            name,
+            allow,
+            max_running_jobs,
+            max_queued_jobs,
+            max_running_queries,
+            max_upload_size,
+            allow_python,
+            request,
+        }) => {
             let (max_running_jobs, max_queued_jobs) = (max_running_jobs.unwrap_or(0), max_queued_jobs.unwrap_or(0));
             let allowed_locations = resolve_locations(&allow)?;
             let namespace = Some(v1::NamespaceSummary {
@@ -89,13 +106,32 @@ pub async fn namespaces(command: NamespacesCommand) -> Result<ExitReason, Comman
                 max_running_jobs,
                 max_queued_jobs,
                 allow_python: allow_python.unwrap_or(false),
+                max_running_queries: max_running_queries.unwrap_or(0),
+                max_upload_bytes: max_upload_size.map_or(0, |bytes| bytes.max(1)),
             });
             let response = connect(&request).await?.create_namespace(v1::CreateNamespaceRequest { namespace }).await?;
             (request, response.into_inner().namespace)
         }
-        NamespacesCommand::Update(NamespaceArgs { name, allow, max_running_jobs, max_queued_jobs, allow_python, request }) => {
+        NamespacesCommand::Update(NamespaceArgs {
+            name,
+            allow,
+            max_running_jobs,
+            max_queued_jobs,
+            max_running_queries,
+            max_upload_size,
+            allow_python,
+            request,
+        }) => {
             let allowed_locations = resolve_locations(&allow)?;
-            let update = v1::UpdateNamespaceRequest { name, allowed_locations, max_running_jobs, max_queued_jobs, allow_python };
+            let update = v1::UpdateNamespaceRequest {
+                name,
+                allowed_locations,
+                max_running_jobs,
+                max_queued_jobs,
+                allow_python,
+                max_running_queries,
+                max_upload_bytes: max_upload_size.map(|bytes| bytes.max(1)),
+            };
             let response = connect(&request).await?.update_namespace(update).await?;
             (request, response.into_inner().namespace)
         }
@@ -194,6 +230,8 @@ fn namespace_json(namespace: &v1::NamespaceSummary) -> Value {
         "allowed_locations": namespace.allowed_locations,
         "max_running_jobs": limit(namespace.max_running_jobs),
         "max_queued_jobs": limit(namespace.max_queued_jobs),
+        "max_running_queries": namespace.max_running_queries,
+        "max_upload_bytes": namespace.max_upload_bytes,
         "allow_python": namespace.allow_python,
     })
 }

@@ -83,6 +83,7 @@ async fn move_alias(
                 author: current_user(),
                 message: args.reason.clone(),
                 job: None,
+                first_job: None,
                 rollback: is_rollback,
                 expected_version: Some(current),
                 is_resumed: false,

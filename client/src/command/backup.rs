@@ -2,15 +2,15 @@
 
 use serde_json::json;
 use sheaf_consensus::ConsensusError;
-use sheaf_coordinator::backup::{BackupError, restore_backup, verify_backup};
+use sheaf_coordinator::backup::{BackupError, UnfinishedJob, restore_backup, verify_backup};
 use sheaf_errors::ExitReason;
 use sheaf_proto::v1;
 use sheaf_proto::v1::member_service_client::MemberServiceClient;
 use sheaf_report::format;
 
 use super::coordinator::create_state_directory;
-use super::{print, print_json};
-use crate::cli::{BackupArgs, OutputFormat, RestoreArgs};
+use super::{print, print_json, setup};
+use crate::cli::{BackupArgs, OutputFormat, RestoreArgs, StoreArgs};
 use crate::connect::{connect_channel, resolve_connection};
 use crate::context::write_private;
 use crate::error::CommandError;
@@ -52,7 +52,26 @@ pub async fn restore(args: RestoreArgs) -> Result<ExitReason, CommandError> {
         )
     };
     // A bad file must not leave a directory behind, from which a coordinator would start empty.
-    verify_backup(&bytes).map_err(to_command_error)?;
+    let mut will_run = verify_backup(&bytes).map_err(to_command_error)?.unfinished_jobs;
+    let mut ended = Vec::new();
+    if args.store.is_some() {
+        let registry = setup::open_registry(&StoreArgs { store: args.store.clone() })?;
+        for job in std::mem::take(&mut will_run) {
+            if job.has_ended_in(registry.json_store()).await? { ended.push(job) } else { will_run.push(job) }
+        }
+    }
+    let to_json =
+        |jobs: &[UnfinishedJob]| jobs.iter().map(|job| json!({"job": job.job.0, "namespace": job.namespace})).collect::<Vec<_>>();
+    let describe = |heading: &str, jobs: &[UnfinishedJob]| match jobs {
+        [] => String::new(),
+        _ => {
+            jobs.iter().fold(format!("\n{heading}:"), |text, job| format!("{text}\n  {} in namespace {}", job.job, job.namespace))
+        }
+    };
+    let heading = match args.store {
+        Some(_) => "these jobs will run",
+        None => "these jobs will run, unless the store shows that they have ended (--store checks that now)",
+    };
     create_state_directory(&args.state)?;
     let (cluster_id, summary) = restore_backup(&bytes, &args.state, args.node_id).await.map_err(to_command_error)?;
     match args.output {
@@ -62,11 +81,16 @@ pub async fn restore(args: RestoreArgs) -> Result<ExitReason, CommandError> {
             "cluster_id": cluster_id,
             "term": summary.term,
             "jobs": summary.jobs,
+            "jobs_to_run": to_json(&will_run),
+            "jobs_ended_since": to_json(&ended),
         })),
         OutputFormat::Table => print(&format!(
             "restored {} jobs as the new cluster {cluster_id}; start it with `sheaf coordinator --state {state} --node-id {}` \
-             and the old --store",
-            summary.jobs, args.node_id
+             and the old --store, and with --peers if the group is to grow{}{}",
+            summary.jobs,
+            args.node_id,
+            describe("these jobs have ended since the backup, and keep their outcome", &ended),
+            describe(heading, &will_run),
         )),
     }
 }

@@ -1,6 +1,6 @@
-//! Membership of the coordinators' Raft group: `sheaf cluster members list`, `add` and `remove`.
+//! Membership of the coordinators' Raft group: `sheaf cluster members list`, `add`, `remove` and `transfer`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use sheaf_errors::ExitReason;
@@ -27,6 +27,7 @@ pub async fn members(command: MembersCommand) -> Result<ExitReason, CommandError
         MembersCommand::List(request) => list(&request).await,
         MembersCommand::Add { member: (id, address), request } => add(id, address, &request).await,
         MembersCommand::Remove { id, request } => remove(id, &request).await,
+        MembersCommand::Transfer { id, request } => transfer(id, &request).await,
     }
 }
 
@@ -59,6 +60,30 @@ async fn remove(id: u64, request: &ClusterRequestArgs) -> Result<ExitReason, Com
     match request.output {
         OutputFormat::Json => print_json(&json!({"id": id, "state": "removed"})),
         OutputFormat::Table => print(&format!("node {id} is no longer a member; stop its coordinator if it is still running")),
+    }
+}
+
+async fn transfer(id: Option<u64>, request: &ClusterRequestArgs) -> Result<ExitReason, CommandError> {
+    let connection = resolve_connection(&request.connect)?;
+    let mut client = MemberServiceClient::new(connect_channel(&connection).await?);
+    // The client chooses, so that a repeated request cannot move the leadership twice.
+    let group = ask_members(&connection.target).await?;
+    let is_candidate =
+        |member: &&v1::MemberSummary| member.is_voter && member.is_reachable != Some(false) && Some(member.id) != group.leader;
+    let id = id.or_else(|| Some(group.members.iter().filter(is_candidate).min_by_key(|member| member.lag)?.id));
+    let id = id.ok_or_else(|| CommandError::new(ExitReason::Failed, "the group has no other reachable voter"))?;
+    client.move_leader(v1::MoveLeaderRequest { id }).await?;
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    while !ask_members(&connection.target).await.is_ok_and(|group| group.leader == Some(id)) {
+        if Instant::now() >= deadline {
+            let message = format!("node {id} was not elected; `sheaf cluster members list` shows the leader");
+            return Err(CommandError::new(ExitReason::Failed, message));
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    match request.output {
+        OutputFormat::Json => print_json(&json!({"id": id, "state": "leader"})),
+        OutputFormat::Table => print(&format!("node {id} is the leader")),
     }
 }
 

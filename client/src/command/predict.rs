@@ -288,7 +288,7 @@ async fn predict_in_process(
             Some(layout) => compiled.into_delta(layout)?,
             None => compiled,
         };
-        let destination = ChunkDestination::open(&execution.stores, &output.staging_directory())?;
+        let destination = ChunkDestination::open(&execution.stores, &output.staging_directory(), output.upload_prefix())?;
         let mut files = Vec::new();
         for (index, bounds) in chunk_boundaries.windows(2).enumerate() {
             let (staged_files, (row_count, drift_counts)) =

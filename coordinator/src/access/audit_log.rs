@@ -71,6 +71,8 @@ pub enum AuditAction {
     MemberAdded,
     /// A coordinator was removed from the Raft group. The object is its node ID.
     MemberRemoved,
+    /// The leader was told to hand over. The object is its successor's node ID.
+    LeaderMoved,
     /// A backup was taken. The object is the index of the last log entry in it.
     BackupCreated,
 }

@@ -19,6 +19,10 @@ const MAX_NAME_BYTES: usize = 63;
 /// The maximum size of the stored settings, which keeps an update well below the limit of a log entry.
 const MAX_SETTINGS_BYTES: usize = 16 << 10;
 
+/// The default limits of a created namespace. All other namespaces together have the same limit on queries.
+const DEFAULT_RUNNING_QUERIES: usize = 16;
+const DEFAULT_UPLOAD_BYTES: u64 = 100 << 30;
+
 /// The settings of a namespace that has been created.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceSettings {
@@ -31,6 +35,24 @@ pub struct NamespaceSettings {
     /// Whether its jobs and previews may run Python code on the workers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_python: bool,
+    /// The maximum number of its ad-hoc queries that run concurrently, if that is not the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_running_queries: Option<usize>,
+    /// The maximum total size of its uploaded tables in bytes, if that is not the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_upload_bytes: Option<u64>,
+}
+
+impl NamespaceSettings {
+    /// Returns the maximum number of concurrently running ad-hoc queries.
+    pub fn query_limit(&self) -> usize {
+        self.max_running_queries.unwrap_or(DEFAULT_RUNNING_QUERIES)
+    }
+
+    /// Returns the maximum total size of the uploaded tables in bytes.
+    pub fn upload_limit(&self) -> u64 {
+        self.max_upload_bytes.unwrap_or(DEFAULT_UPLOAD_BYTES)
+    }
 }
 
 /// Returns the settings of a namespace, or `None` if it was never created. It sends no message to other members.

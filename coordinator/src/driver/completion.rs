@@ -26,18 +26,12 @@ use crate::{crash, job_activity, tenancy};
 
 /// Completes a job with the given result. If the term ends before the job's end is committed, the next leader resumes
 /// the job.
-pub async fn complete_job(context: &CoordinatorContext, job: &JobId, result: Result<DriverOutput, DriverStopReason>) {
-    let (outcome, end_event) = match store_result(context, result).await {
-        Ok(stored) => stored,
-        Err(failure) => {
-            if context.has_term_ended().await {
-                return;
-            }
-            error!(%job, error = %failure, "the job's result could not be stored");
-            failure_outcome(failure)
-        }
-    };
-    job_log::store_log(context, job).await;
+pub(super) async fn complete_job(context: &CoordinatorContext, job: &JobId, end: JobEnd) {
+    let JobEnd { outcome, event: end_event } = end;
+    // A job must be able to end during an outage, for example if it is cancelled.
+    if context.store_health.find_outage().is_none() {
+        job_log::store_log(context, job).await;
+    }
     crash::crash_point("before-end");
     let scheduler_event = LoopInput::Event(SchedulerEvent::JobEnded { job: job.clone() });
     if let Err(failure) = context.propose(ClusterLogEntry::JobEnded { job: job.clone(), outcome, now: now() }).await {
@@ -47,7 +41,10 @@ pub async fn complete_job(context: &CoordinatorContext, job: &JobId, result: Res
             error!(%job, error = %failure, "could not record the job's end in the log");
             context.feeds.timelines.remove(job);
             context.events.send(scheduler_event);
-            context.feeds.for_job(job).send(WatchEvent::Ended(failure_outcome(failure.context("record the job's end")).1));
+            context
+                .feeds
+                .for_job(job)
+                .send(WatchEvent::Ended(JobEnd::from_failure(failure.context("record the job's end")).event));
         }
         return;
     }
@@ -144,56 +141,76 @@ async fn clean_up_store(context: &CoordinatorContext, ended_jobs: &BTreeSet<JobI
 async fn finalize_log(context: &CoordinatorContext, job: &JobId) -> Result<(), ExecutionError> {
     let record = context.read(|jobs| jobs.0.jobs.get(job).cloned()).await?;
     let Some(JobRecord { state: JobState::Ended(outcome), ended: Some(ended_at), .. }) = record else { return Ok(()) };
-    let (state, message) = match outcome {
-        JobOutcome::Succeeded { .. } => ("succeeded", String::new()),
-        JobOutcome::Failed { message, .. } => ("failed", message),
-        JobOutcome::Cancelled => ("cancelled", String::new()),
-    };
-    let last_line = describe_end(&v1::JobEnded { state: state.to_owned(), message, ..Default::default() }, ended_at.0);
+    let last_line = describe_end(&JobEnd::new(outcome, String::new()).event, ended_at.0);
     let _guard = context.feeds.lock_for_storing().await;
     job_log::finalize_stored_log(context.registry.json_store(), job, last_line).await
 }
 
-/// Stores the job's result, and returns its outcome for the log and its final event for watchers.
-async fn store_result(
-    context: &CoordinatorContext,
-    result: Result<DriverOutput, DriverStopReason>,
-) -> Result<(JobOutcome, v1::JobEnded), ExecutionError> {
-    let mut end_event = v1::JobEnded::default();
-    match result {
-        Ok(DriverOutput { result, violation: None }) => {
-            let document = context.documents.put(&result).await?;
-            end_event.state = "succeeded".into();
-            end_event.result = crate::wire::serialize_result(context, result);
-            Ok((JobOutcome::Succeeded { result: document }, end_event))
-        }
-        Ok(DriverOutput { result, violation: Some(message) }) => {
-            let message = truncate_message(message);
-            let document = context.documents.put(&result).await?;
-            end_event.state = "failed".into();
-            end_event.kind = v1::FailKind::Limit.into();
-            end_event.message = message.clone();
-            end_event.result = crate::wire::serialize_result(context, result);
-            Ok((JobOutcome::Failed { kind: FailKind::Limit, message, result: Some(document) }, end_event))
-        }
-        Err(DriverStopReason::Cancel) => {
-            end_event.state = "cancelled".into();
-            Ok((JobOutcome::Cancelled, end_event))
-        }
-        Err(DriverStopReason::Fail(error)) => Ok(failure_outcome(error)),
-    }
+/// The end of a job: its outcome for the log, and its final event for watchers.
+pub(super) struct JobEnd {
+    pub(super) outcome: JobOutcome,
+    pub(super) event: v1::JobEnded,
 }
 
-fn failure_outcome(failure: ExecutionError) -> (JobOutcome, v1::JobEnded) {
-    let kind = to_fail_kind(failure.kind);
-    let end_event = v1::JobEnded {
-        state: "failed".into(),
-        kind: crate::wire::fail_kind_to_proto(kind).into(),
-        message: failure.message.clone(),
-        error: failure.errors.first().map(crate::wire::job_error_to_proto),
-        result: String::new(),
-    };
-    (JobOutcome::Failed { kind, message: failure.message, result: None }, end_event)
+impl JobEnd {
+    /// Stores the result of a driver, if it has one.
+    pub(super) async fn store_result(
+        context: &CoordinatorContext,
+        result: Result<DriverOutput, DriverStopReason>,
+    ) -> Result<Self, ExecutionError> {
+        let DriverOutput { result, violation } = match result {
+            Ok(output) => output,
+            Err(DriverStopReason::Cancel) => return Ok(Self::new(JobOutcome::Cancelled, String::new())),
+            Err(DriverStopReason::Fail(error)) => return Err(error),
+        };
+        let document = context.documents.put(&result).await.map_err(|error| error.context("store the job's result"))?;
+        let outcome = match violation {
+            None => JobOutcome::Succeeded { result: document },
+            Some(message) => {
+                JobOutcome::Failed { kind: FailKind::Limit, message: truncate_message(message), result: Some(document) }
+            }
+        };
+        Ok(Self::new(outcome, crate::wire::serialize_result(context, result)))
+    }
+
+    /// Loads the result of an outcome, if it has one.
+    pub(super) async fn from_outcome(context: &CoordinatorContext, outcome: JobOutcome) -> Result<Self, ExecutionError> {
+        let result = match &outcome {
+            JobOutcome::Succeeded { result } | JobOutcome::Failed { result: Some(result), .. } => {
+                crate::wire::serialize_result(context, context.documents.get(result).await?)
+            }
+            JobOutcome::Failed { result: None, .. } | JobOutcome::Cancelled => String::new(),
+        };
+        Ok(Self::new(outcome, result))
+    }
+
+    pub(super) fn from_failure(failure: ExecutionError) -> Self {
+        let outcome = JobOutcome::Failed { kind: to_fail_kind(failure.kind), message: failure.message, result: None };
+        let mut end = Self::new(outcome, String::new());
+        end.event.error = failure.errors.first().map(crate::wire::job_error_to_proto);
+        end
+    }
+
+    /// Appends text to the error message, if the job has failed.
+    pub(super) fn extend_error(mut self, text: &str) -> Self {
+        if let JobOutcome::Failed { message, .. } = &mut self.outcome {
+            message.push_str(text);
+            self.event.message.push_str(text);
+            // Clients show a structured error instead of the message.
+            self.event.error.iter_mut().for_each(|error| error.message.push_str(text));
+        }
+        self
+    }
+
+    /// `result` is the job's result as JSON, or empty.
+    fn new(outcome: JobOutcome, result: String) -> Self {
+        let (state, kind, message) = match &outcome {
+            JobOutcome::Succeeded { .. } => ("succeeded", v1::FailKind::Unspecified, String::new()),
+            JobOutcome::Failed { kind, message, .. } => ("failed", crate::wire::fail_kind_to_proto(*kind), message.clone()),
+            JobOutcome::Cancelled => ("cancelled", v1::FailKind::Unspecified, String::new()),
+        };
+        Self { event: v1::JobEnded { state: state.to_owned(), kind: kind.into(), message, error: None, result }, outcome }
+    }
 }
 
 fn to_fail_kind(kind: ExecutionErrorKind) -> FailKind {

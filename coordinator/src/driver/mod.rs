@@ -9,6 +9,7 @@ pub mod checkpoint;
 mod checks;
 mod commit_decision;
 mod completion;
+mod effects;
 mod evaluation;
 mod evaluation_requests;
 mod existing_model;
@@ -20,6 +21,7 @@ mod journal;
 mod leakage;
 mod model_analysis;
 mod monitor;
+mod outage;
 mod phases;
 mod predict;
 mod profile;
@@ -27,6 +29,7 @@ mod promote;
 mod run;
 mod split;
 mod stage_runner;
+mod supervisor;
 mod threshold_search;
 mod thresholds;
 pub mod timing_report;
@@ -36,11 +39,9 @@ mod write_output;
 mod write_section;
 
 use std::collections::BTreeMap;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures::FutureExt as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sheaf_cluster::SchedulerEvent;
@@ -57,106 +58,27 @@ use sheaf_registry::job_result::JobResult;
 use sheaf_registry::models::ModelId;
 use sheaf_requests::job_request::JobRequest;
 use sheaf_storage::gc_roots::{RUNNING_FILE, RunningMarker};
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinSet;
-use tracing::{Instrument as _, debug, error_span, info, warn};
+use tokio::sync::{oneshot, watch};
+use tracing::{info, warn};
 
 use self::checkpoint::CheckpointWriter;
 use self::commit_decision::StopGate;
+use self::effects::JobEffects;
 use self::journal::{JournaledPhase, PhaseJournal};
-use self::write_output::StagedOutput;
+use self::outage::OutageWatch;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
-use crate::event_loop::{DriverCommand, DriverStopReason, FinishedStage, LoopInput, StageLaunch};
+use crate::event_loop::{FinishedStage, LoopInput, StageLaunch};
 use crate::stage_aggregator::{ResumePoint, start_aggregator};
 use crate::stage_progress::{CheckpointSchedule, StagePosition};
 use crate::stage_timings::StageTimings;
 use crate::{crash, tenancy};
 pub use completion::clean_up_ended_jobs;
+pub use supervisor::{queue_job, supervise};
 pub use write_output::file_boundaries;
 
 /// The number of stage numbers reserved for each phase.
 const STAGES_PER_PHASE: u32 = 10_000;
-
-/// Starts and stops drivers as the event loop commands, until the event loop ends.
-///
-/// Dropping this future aborts all drivers. Their jobs resume from the log under the next leader.
-pub async fn supervise(context: CoordinatorContext, mut commands: mpsc::UnboundedReceiver<DriverCommand>) {
-    let mut drivers = JoinSet::new();
-    let mut stop_senders: BTreeMap<JobId, oneshot::Sender<DriverStopReason>> = BTreeMap::new();
-    loop {
-        let command = tokio::select! {
-            command = commands.recv() => command,
-            Some(_) = drivers.join_next() => continue,
-        };
-        let (stop, stop_receiver) = oneshot::channel();
-        let job = match command {
-            None => return,
-            Some(DriverCommand::Start(job)) => {
-                stop_senders.insert(job.clone(), stop);
-                job
-            }
-            Some(DriverCommand::Stop(job, reason)) => match stop_senders.remove(&job) {
-                Some(stop) => {
-                    // A driver that has just finished no longer receives the signal, which is harmless.
-                    drop(stop.send(reason));
-                    continue;
-                }
-                // A job that is stopped in the queue still gets a driver, because it may have a commit to complete.
-                None => {
-                    drop(stop.send(reason));
-                    job
-                }
-            },
-        };
-        let span = error_span!("job", %job, phase = tracing::field::Empty);
-        drivers.spawn(drive_job(context.clone(), job, stop_receiver).instrument(span).boxed());
-    }
-}
-
-/// Runs a job. Then discards any uncommitted output and records the outcome, unless the term has ended.
-async fn drive_job(context: CoordinatorContext, job: JobId, stop_receiver: oneshot::Receiver<DriverStopReason>) {
-    let staged_output = StagedOutput::default();
-    let (context, result) = match load_job(&context, &job).await {
-        Ok((job_context, record)) => {
-            let result = run_until_stopped(&job_context, (&job, record), &staged_output, stop_receiver).await;
-            (job_context, result)
-        }
-        Err(error) => (context, Err(DriverStopReason::Fail(error))),
-    };
-    if context.has_term_ended().await {
-        return debug!("the job is left to the next leader");
-    }
-    staged_output.discard().await;
-    completion::complete_job(&context, &job, result).await;
-}
-
-/// Returns the context in which a job runs, and its record.
-async fn load_job(context: &CoordinatorContext, job: &JobId) -> Result<(CoordinatorContext, JobRecord), ExecutionError> {
-    let record = context.read(|jobs| jobs.0.jobs.get(job).cloned()).await?;
-    let record = record.ok_or_else(|| ExecutionError::internal(format!("job {job} not found in the log")))?;
-    Ok((tenancy::enter_job_namespace(context, &record).await?, record))
-}
-
-/// Runs a job until it finishes, panics or is stopped.
-async fn run_until_stopped(
-    context: &CoordinatorContext,
-    (job, record): (&JobId, JobRecord),
-    staged_output: &StagedOutput,
-    stop_receiver: oneshot::Receiver<DriverStopReason>,
-) -> Result<DriverOutput, DriverStopReason> {
-    let _documents = tenancy::share_documents(context, job);
-    let stop_gate = StopGate::new(record.is_committing());
-    let run = JobDriver::run(context.clone(), (job.clone(), record), staged_output.clone(), stop_gate.clone());
-    tokio::select! {
-        // A job that is already stopped must not start.
-        biased;
-        Some(reason) = stop_gate.wait_for_stop(stop_receiver) => Err(reason),
-        result = AssertUnwindSafe(Box::pin(run)).catch_unwind() => {
-            result.unwrap_or_else(|_| Err(ExecutionError::internal("the job's driver panicked"))).map_err(DriverStopReason::Fail)
-        }
-    }
-}
 
 /// The output of a driver that completed its phases.
 pub struct DriverOutput {
@@ -183,6 +105,10 @@ enum DatasetRole {
 struct JobDriver {
     context: CoordinatorContext,
     job: JobId,
+    /// The first job in the chain of retries, if this is a retry.
+    first_job: Option<String>,
+    /// Whether an earlier driver or job may have done some of the work, even if the journal does not show it.
+    may_be_repeated: bool,
     /// The job's namespace, whether or not it has been created.
     namespace: String,
     /// The user to whom the audit log attributes the job's actions.
@@ -216,8 +142,7 @@ struct JobDriver {
     /// The stage timings, each with the name of its phase.
     timings: Vec<(String, StageTimings)>,
     warnings: Vec<String>,
-    /// The output that workers are writing and that has not been committed yet.
-    staged_output: StagedOutput,
+    effects: JobEffects,
     spec_writer: StageSpecWriter,
     /// The scope of the job's Python calls as JSON, if it may make any.
     user_code_scope: Option<String>,
@@ -245,10 +170,12 @@ impl JobDriver {
     async fn run(
         context: CoordinatorContext,
         (job, record): (JobId, JobRecord),
-        staged: StagedOutput,
+        effects: JobEffects,
         stop_gate: StopGate,
+        outages: &OutageWatch,
     ) -> Result<DriverOutput, ExecutionError> {
         let spec = tenancy::load_spec(&context, &record).await?;
+        outages.add_request(&context, &spec.request);
         tenancy::recover_submission_record(&context, &job, &record, &spec).await?;
         // The permission may have been withdrawn while the job was queued.
         if spec.python_device.is_some() && record.started.is_none() {
@@ -261,8 +188,10 @@ impl JobDriver {
             .await?;
         context.propose(ClusterLogEntry::JobStarted { job: job.clone(), now: now() }).await?;
         let mut driver = JobDriver {
+            may_be_repeated: spec.accepted_epoch != context.epoch || spec.first_job.is_some() || record.started.is_some(),
             context,
             job,
+            first_job: spec.first_job,
             namespace: record.namespace,
             submitted_by: spec.submitted_by,
             now_ns: spec.now_ns,
@@ -281,13 +210,15 @@ impl JobDriver {
             phase_seconds: Vec::new(),
             timings: Vec::new(),
             warnings: Vec::new(),
-            staged_output: staged,
+            effects,
             spec_writer: StageSpecWriter::default(),
             user_code_scope: None,
         };
         if record.started.is_some() {
             let finished = driver.journal.count_finished();
-            driver.log("info", None, format!("the coordinator was restarted; resuming the job after {finished} finished phases"));
+            let cause =
+                if record.term.0 == driver.context.epoch { "the store was unavailable" } else { "the coordinator was restarted" };
+            driver.log("info", None, format!("{cause}; resuming the job after {finished} finished phases"));
         }
         if let Some(device) = spec.python_device {
             let job: &Job = spec.existing.as_ref().map_or(spec.request.job(), |existing| &existing.job);

@@ -162,12 +162,20 @@ async fn run_prepare_query(
             driver.log("info", None, line);
         }
     };
+    let mut logged_events = 0;
+    let mut log_task_events = || {
+        for event in registration.progress.list_events(logged_events) {
+            driver.log("info", None, event);
+            logged_events += 1;
+        }
+    };
     let mut last_progress = QueryProgress::default();
     let prepared = queries.prepare(planned, &options, |progress: QueryProgress| {
         if progress == QueryProgress::default() && !logged_waiting {
             driver.log("info", None, "waiting for a worker to run the query".to_owned());
             logged_waiting = true;
         }
+        log_task_events();
         if progress != last_progress {
             last_progress = progress;
             log_ended_stages();
@@ -177,6 +185,7 @@ async fn run_prepare_query(
         }
     });
     let prepared = prepared.await;
+    log_task_events();
     log_ended_stages();
     registration.end(
         prepared

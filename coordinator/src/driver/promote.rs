@@ -28,8 +28,8 @@ pub async fn update_aliases(
         author: format!("job {}", job.name),
         message: driver.cause.as_ref().map_or_else(|| explanation.to_owned(), |cause| format!("{explanation}; trigger {cause}")),
         job: Some(driver.job.0.clone()),
-        // The journal has only the phases that a previous leader entered.
-        is_resumed: driver.journal.entered_at(driver.phase_number).is_some(),
+        first_job: driver.first_job.clone(),
+        is_resumed: driver.may_be_repeated,
         ..AliasChangeReason::default()
     };
     if let Some(alias) = job.publish.as_ref().and_then(|publish| publish.alias.as_ref()) {
@@ -70,8 +70,9 @@ pub async fn update_aliases(
     }))
 }
 
-/// Writes the audit record of an alias change, under the user who submitted the job. A resumed job repeats this.
+/// Records an alias change, in the audit log under the user who submitted the job. A resumed job repeats this.
 async fn record_promotion(driver: &JobDriver, (name, version, alias): (&str, u32, &str)) -> Result<(), ExecutionError> {
+    driver.effects.record_published(format!("the alias {name}@{alias}"));
     let Some(user) = &driver.submitted_by else { return Ok(()) };
     let object = format!("{name}@{version} as {alias} by job {}", driver.job);
     tenancy::record_action(&driver.context, user, &driver.namespace, AuditAction::ModelPromoted, &object).await

@@ -344,6 +344,9 @@ async fn publish(
 ) -> Result<DriverOutput, ExecutionError> {
     let state = if violation.is_some() { ResultState::Failed } else { ResultState::Succeeded };
     if let Some(result) = driver.enter_phase::<JobResult>("publish", "").await? {
+        if let Some(reference) = result.model.get().and_then(ModelIdentity::published_reference) {
+            driver.effects.record_published(format!("the model {reference}"));
+        }
         return Ok(DriverOutput { result, violation });
     }
     let artifact_hash = driver.context.documents.put(artifact).await?;
@@ -397,6 +400,7 @@ async fn publish(
         driver.decide_commit(Some(training_profile)).await?;
         let exports = export_model(driver, publish_spec, &name, artifact).await?;
         let published = registry.publish(&name, ModelRecord { exports, ..record }).await.map_err(ExecutionError::internal)?;
+        driver.effects.record_published(format!("the model {name}@{}", published.version.unwrap_or_default()));
         crash::crash_point("after-publish");
         report.model = Some(ModelIdentity {
             name: NullableField::Present(name.clone()),

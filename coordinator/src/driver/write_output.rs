@@ -3,7 +3,7 @@
 //! Each task writes a contiguous range of shards to one Parquet file, in the order of the prepared rows. The output is
 //! committed exactly once, even across failures.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow_schema::SchemaRef;
 use serde::{Deserialize, Serialize};
@@ -51,26 +51,6 @@ pub struct WrittenOutput {
     pub drift_counts: Option<DriftCounts>,
 }
 
-/// The output that workers are writing, until its commit begins.
-///
-/// A job's driver is dropped when a shard fails or the job is cancelled, so it cannot remove the files itself. Its supervisor
-/// holds a clone of this value and does it.
-#[derive(Debug, Clone, Default)]
-pub(super) struct StagedOutput(Arc<Mutex<Option<output::OutputCommitter>>>);
-
-impl StagedOutput {
-    fn replace(&self, output: Option<output::OutputCommitter>) -> Option<output::OutputCommitter> {
-        std::mem::replace(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner), output)
-    }
-
-    /// Removes the files of an output that was not committed.
-    pub(super) async fn discard(&self) {
-        if let Some(output) = self.replace(None) {
-            output.discard().await;
-        }
-    }
-}
-
 /// Writes an output as a separate phase.
 pub async fn write(
     driver: &mut JobDriver,
@@ -78,7 +58,9 @@ pub async fn write(
     row_count: OutputRows,
     destination_spec: &OutputDestination<'_>,
 ) -> Result<WrittenOutput, ExecutionError> {
+    let describe = |written: &WrittenOutput| format!("{} rows to {}", written.rows, written.path);
     if let Some(written) = driver.enter_phase(destination_spec.phase, destination_spec.detail).await? {
+        driver.effects.record_published(describe(&written));
         return Ok(written);
     }
     let stores = driver.context.execution.stores.clone();
@@ -88,20 +70,25 @@ pub async fn write(
         format: destination_spec.format,
         writer: destination_spec.writer.clone(),
         token: driver.job.0.clone(),
+        first_job: driver.first_job.clone(),
     };
     let committed = match driver.decided_document() {
         Some(document) => {
             let commit: output::StagedCommit = driver.context.documents.get(document).await?;
-            let rows: u64 = commit.files.iter().map(|file| file.rows).sum();
-            destination.resume_commit(&stores, commit, driver.context.epoch).await?.map(|path| (path, rows))
+            destination.resume_commit(&stores, commit, driver.context.epoch).await?
         }
-        // An older release logged no decision, and may have committed the output without journaling the phase.
-        None => destination.find_committed(&stores).await?,
+        // The log has no decision if it was restored, or if the job that this one retries made the commit.
+        None if driver.may_be_repeated => destination.find_committed(&stores).await?,
+        None => None,
     };
     let written = match committed {
-        Some((path, row_count)) => WrittenOutput { path, rows: row_count, drift_counts: None },
+        Some(path) => {
+            driver.log("info", None, format!("this run has committed its rows to {path}, so they are not written again"));
+            WrittenOutput { path, rows: dataset.rows(), drift_counts: None }
+        }
         None => write_and_commit(driver, dataset, row_count, &destination).await?,
     };
+    driver.effects.record_published(describe(&written));
     crash::crash_point("after-output");
     driver.finish_phase(&written).await?;
     Ok(written)
@@ -136,15 +123,17 @@ async fn write_and_commit(
     };
     // There is one task per output file. `chunks` holds the boundaries of the files, so it has one more entry.
     let chunks = file_boundaries(dataset.boundaries(), dataset.shard_count());
-    let plan = StagePlan::tasks(chunks.len() as u32 - 1);
+    // Each attempt of a task reports its own uploads.
+    let plan = StagePlan { is_deterministic: output.upload_prefix().is_none(), ..StagePlan::tasks(chunks.len() as u32 - 1) };
     let spec = StageSpecification::Write {
         dataset: dataset.clone(),
         rows,
         chunk_bounds: chunks,
         output_dir: Some(output.staging_directory()),
+        upload_prefix: output.upload_prefix(),
         blobs: None,
     };
-    driver.staged_output.replace(Some(output));
+    driver.effects.replace_staged(Some(output));
     let finished_stage = driver.run_next_stage(plan, spec, /* use_checkpoints */ false).await?;
     let files: Vec<_> = phases::task_outputs::<Vec<output::StagedFile>>(&finished_stage)?.into_iter().flatten().collect();
     let rows: u64 = files.iter().map(|file| file.rows).sum();
@@ -156,8 +145,8 @@ async fn write_and_commit(
     // If the term ends here, the decision may be logged nevertheless. The supervisor then leaves the files alone.
     driver.decide_commit(Some(document)).await?;
     let output = driver
-        .staged_output
-        .replace(None)
+        .effects
+        .replace_staged(None)
         .ok_or_else(|| ExecutionError::internal("the output was discarded before its commit"))?;
     Ok(WrittenOutput {
         path: output.commit(commit.files).await?,
@@ -177,7 +166,14 @@ pub async fn collect_monitoring_counts(
     let finished_stage = driver
         .run_next_stage(
             plan,
-            StageSpecification::Write { dataset: dataset.clone(), rows, chunk_bounds: chunks, output_dir: None, blobs: None },
+            StageSpecification::Write {
+                dataset: dataset.clone(),
+                rows,
+                chunk_bounds: chunks,
+                output_dir: None,
+                upload_prefix: None,
+                blobs: None,
+            },
             /* use_checkpoints */ false,
         )
         .await?;

@@ -8,7 +8,7 @@ use sheaf_query::{QueryProgressSnapshot, QueryStageProgress, TaskMetricSummary};
 use sheaf_runtime::auth::ConnectionOrigin;
 use tonic::Request;
 
-use super::{QueryEndState, QueryEntry, QueryOwner};
+use super::{QueryEndState, QueryEntry, QueryOwner, QueryWait};
 
 /// The maximum number of characters shown of a SQL statement or an error.
 const MAX_TEXT_CHARS: usize = 4_000;
@@ -50,6 +50,13 @@ pub(super) fn summarize_query(entry: &QueryEntry) -> Option<v1::QuestionSummary>
         Some((_, QueryEndState::Failed(error))) => (None, sanitize_for_display(error, MAX_TEXT_CHARS)),
         Some((_, QueryEndState::Cancelled)) | None => (None, String::new()),
     };
+    let waiting = match entry.wait {
+        _ if entry.end.is_some() => "",
+        Some(QueryWait::Slot) => "waiting for a query slot of its namespace",
+        Some(QueryWait::Client) => "waiting for its client to read the rows",
+        None if progress.waits_for_worker => "waiting for a worker",
+        None => "",
+    };
     Some(v1::QuestionSummary {
         question: entry.id.clone(),
         asker: peer_name,
@@ -58,7 +65,7 @@ pub(super) fn summarize_query(entry: &QueryEntry) -> Option<v1::QuestionSummary>
         address,
         sql,
         state: entry.state().to_owned(),
-        waiting: if progress.waits_for_worker && entry.end.is_none() { "waiting for a worker" } else { "" }.to_owned(),
+        waiting: waiting.to_owned(),
         started_ms: entry.started_ms,
         ended_ms: entry.end.as_ref().map_or(0, |(ended_ms, _)| *ended_ms),
         rows,

@@ -13,7 +13,7 @@ use sheaf_errors::format_error_chain;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::member_service_server::MemberServiceServer;
 use sheaf_proto::v1::raft_service_server::RaftServiceServer;
-use sheaf_runtime::auth::{AuthLayer, AuthMethod};
+use sheaf_runtime::auth::{AuthLayer, AuthMethod, AuthenticatedPeer, PeerRole};
 use sheaf_runtime::connect::server_builder;
 use sheaf_runtime::leader::not_leader_status;
 use sheaf_runtime::listen::accept_until;
@@ -27,6 +27,7 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::service::Routes;
 use tracing::{debug, error};
 
+use super::reachability::LastWorkerCall;
 use crate::access::ReplicatedTokenVerifier;
 use crate::context::CoordinatorContext;
 use crate::health::CoordinatorHealth;
@@ -46,6 +47,7 @@ pub(super) struct GrpcEndpoint {
     pub(super) authentication: AuthMethod,
     pub(super) node: RaftNode<ReplicatedJobs>,
     pub(super) health: CoordinatorHealth,
+    pub(super) last_worker_call: LastWorkerCall,
 }
 
 impl GrpcEndpoint {
@@ -68,14 +70,17 @@ impl GrpcEndpoint {
         let authentication = AuthLayer::new(self.authentication.clone()).with_tokens(Arc::new(tokens));
         let closing = CancellationToken::new();
         let closed = closing.clone();
+        let last_worker_call = self.last_worker_call.clone();
         let task = runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).map_err(|error| error.to_string())?;
             let routes = build_routes()
                 .add_service(RaftServiceServer::new(node.service()).max_decoding_message_size(MAX_MESSAGE_BYTES))
                 .add_service(MemberServiceServer::new(MemberServiceImpl { node: node.clone(), context }))
                 .add_service(health.service());
-            let (gate, connections) =
-                (LeaderGate { routes: routes.prepare(), node, log }, accept_until(listener, tls, closed.clone()));
+            let (gate, connections) = (
+                LeaderGate { routes: routes.prepare(), node, log, last_worker_call },
+                accept_until(listener, tls, closed.clone()),
+            );
             let server =
                 server_builder().layer(authentication).serve_with_incoming_shutdown(gate, connections, closed.cancelled_owned());
             server.await.map_err(|error| format_error_chain(&error))
@@ -125,6 +130,7 @@ struct LeaderGate {
     node: RaftNode<ReplicatedJobs>,
     /// The log of the term, or `None` on a follower.
     log: Option<ConsensusLog<ReplicatedJobs>>,
+    last_worker_call: LastWorkerCall,
 }
 
 impl Service<http::Request<Body>> for LeaderGate {
@@ -137,6 +143,9 @@ impl Service<http::Request<Body>> for LeaderGate {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        if request.extensions().get::<AuthenticatedPeer>().is_some_and(|peer| peer.roles == [PeerRole::Worker]) {
+            self.last_worker_call.record();
+        }
         if MEMBER_METHODS.iter().any(|prefix| request.uri().path().starts_with(prefix)) {
             return Box::pin(self.routes.call(request));
         }

@@ -115,7 +115,7 @@ impl RoleSupervisor {
         let error = tokio::select! {
             biased;
             error = leadership.wait_for_end() => error,
-            prepared = PreparedTerm::start(log, stores, Arc::clone(&self.options), self.metrics.clone()) => match prepared {
+            prepared = PreparedTerm::start(log, stores, Arc::clone(&self.options), self.metrics.clone(), self.endpoint.health.store.clone()) => match prepared {
                 Ok(prepared) => return Ok(Some(prepared)),
                 // The end of the term can surface as any error.
                 Err(error) => leadership.ensure_lease().await.err().ok_or(error)?,

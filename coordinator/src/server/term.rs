@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use sheaf_cluster::id::{Millis, Term};
 use sheaf_cluster::replicated_state::{ClusterLogEntry, JobState};
-use sheaf_cluster::{SchedulerEvent, SchedulerStateMachine, SchedulingOptions};
+use sheaf_cluster::{SchedulerStateMachine, SchedulingOptions};
 use sheaf_consensus::{ConsensusError, ConsensusLog};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::access_service_server::AccessServiceServer;
@@ -58,6 +58,7 @@ use crate::service::schema_pool::SchemaPool;
 use crate::service::transfers::UploadSlots;
 use crate::service::triggers::TriggerServiceImpl;
 use crate::service::workers::WorkerServiceImpl;
+use crate::store_health::StoreHealth;
 use crate::{driver, job_activity, job_log};
 
 /// The maximum size of a request to the node service.
@@ -94,10 +95,11 @@ impl PreparedTerm {
         stores: StoreRegistry,
         options: Arc<CoordinatorOptions>,
         metrics: CoordinatorMetrics,
+        store_health: StoreHealth,
     ) -> anyhow::Result<Self> {
         let runtime = TermRuntime::start().context("start the threads of the leader")?;
         let (services, tasks) =
-            runtime.handle.spawn(async move { start_leading(log, stores, &options, metrics).await }).await??;
+            runtime.handle.spawn(async move { start_leading(log, stores, &options, metrics, store_health).await }).await??;
         Ok(Self { services, tasks, runtime })
     }
 
@@ -244,6 +246,7 @@ async fn start_leading(
     stores: StoreRegistry,
     options: &CoordinatorOptions,
     metrics: CoordinatorMetrics,
+    store_health: StoreHealth,
 ) -> anyhow::Result<(LeaderServices, [JoinHandle<()>; 2])> {
     // Use the log directly rather than through the context, which would hang on a stopped log instead of reporting it.
     log.propose(ClusterLogEntry::LeaderStarted { now: now() }).await.context("write to the Raft log")?;
@@ -264,6 +267,9 @@ async fn start_leading(
     let queries = DistributedQueryRunner::start(execution.clone(), connect_to_peer).await?;
     // Tests set this variable to check sort-merge joins on small tables.
     let queries = if std::env::var_os("SHEAF_TEST_NO_HASH_JOINS").is_some() { queries.without_hash_joins() } else { queries };
+    if !options.speculation {
+        queries.disable_speculation();
+    }
     let (events, inbox) = channel();
     let context = CoordinatorContext {
         leadership: log.leadership(),
@@ -280,6 +286,7 @@ async fn start_leading(
         merge_pool: MergePool::start().context("start the threads that merge partials")?,
         feeds: JobFeeds::default(),
         metrics,
+        store_health,
         checkpoint_interval: options.checkpoint_interval,
         is_durable: !options.state_is_scratch,
         ui_url: options.ui_url.clone(),
@@ -323,24 +330,15 @@ async fn resume_jobs(
     // Requeue the jobs that were running first, and then the others, each in submission order.
     unfinished_jobs.sort_by_key(|(_, record)| (!matches!(record.state, JobState::Running), record.submitted));
     for (job, record) in unfinished_jobs {
-        let (namespace, priority, deadline, submitted) = (record.namespace, record.priority, record.deadline, record.submitted);
-        context.events.send(LoopInput::Event(SchedulerEvent::JobQueued {
-            job: job.clone(),
-            namespace,
-            priority,
-            deadline,
-            submitted,
-        }));
-        if record.cancel_requested {
-            context.events.send(LoopInput::Event(SchedulerEvent::CancelRequested { job }));
-        }
+        driver::queue_job(context, job, record);
     }
     // Workers send four heartbeats per timeout, so that a late one does not mark a worker as lost. More would only add
     // to the coordinator's load, since the stream does not drop messages.
     let heartbeat = options.worker_timeout / 4;
     let event_loop = EventLoop::new(scheduler, context.feeds.clone(), heartbeat, options.reduce_scatter, context.metrics.clone());
     let event_loop = tokio::spawn(event_loop.run(inbox));
-    let (context, supervisor) = (context.clone(), driver::supervise(context.clone(), driver_inbox));
+    let (context, supervisor) =
+        (context.clone(), driver::supervise(context.clone(), driver_inbox, unfinished_ids.into_iter().collect()));
     let background = options.background.clone();
     // None of these futures completes during normal operation, so the end of this task is treated as a failure.
     let drivers = tokio::spawn(async move {

@@ -92,12 +92,28 @@ impl AccessService for AccessServiceImpl {
     ) -> Result<Response<v1::CreateNamespaceResponse>, Status> {
         let (caller, context) = (Caller::from_request(&request)?, self.0.clone());
         caller.require_cluster_admin()?;
-        let v1::NamespaceSummary { name, mut allowed_locations, max_running_jobs, max_queued_jobs, allow_python } =
-            request.into_inner().namespace.unwrap_or_default();
+        let v1::NamespaceSummary {
+            name,
+            mut allowed_locations,
+            max_running_jobs,
+            max_queued_jobs,
+            allow_python,
+            max_running_queries,
+            max_upload_bytes,
+        } = request.into_inner().namespace.unwrap_or_default();
         let create = async move {
             check_locations(&context, &mut allowed_locations)?;
             let (max_running_jobs, max_queued_jobs) = (decode_limit(max_running_jobs), decode_limit(max_queued_jobs));
-            let settings = NamespaceSettings { allowed_locations, max_running_jobs, max_queued_jobs, allow_python };
+            let (max_running_queries, max_upload_bytes) =
+                (decode_limit(max_running_queries), Some(max_upload_bytes).filter(|bytes| *bytes > 0));
+            let settings = NamespaceSettings {
+                allowed_locations,
+                max_running_jobs,
+                max_queued_jobs,
+                allow_python,
+                max_running_queries,
+                max_upload_bytes,
+            };
             namespaces::create_namespace(&context, caller.name(), &name, &settings).await?;
             Ok(encode_namespace(name, settings))
         };
@@ -110,8 +126,15 @@ impl AccessService for AccessServiceImpl {
     ) -> Result<Response<v1::UpdateNamespaceResponse>, Status> {
         let (caller, context) = (Caller::from_request(&request)?, self.0.clone());
         caller.require_cluster_admin()?;
-        let v1::UpdateNamespaceRequest { name, mut allowed_locations, max_running_jobs, max_queued_jobs, allow_python } =
-            request.into_inner();
+        let v1::UpdateNamespaceRequest {
+            name,
+            mut allowed_locations,
+            max_running_jobs,
+            max_queued_jobs,
+            allow_python,
+            max_running_queries,
+            max_upload_bytes,
+        } = request.into_inner();
         let update = async move {
             if !allowed_locations.is_empty() {
                 check_locations(&context, &mut allowed_locations)?;
@@ -122,6 +145,8 @@ impl AccessService for AccessServiceImpl {
                 }
                 settings.max_running_jobs = max_running_jobs.map_or(settings.max_running_jobs, decode_limit);
                 settings.max_queued_jobs = max_queued_jobs.map_or(settings.max_queued_jobs, decode_limit);
+                settings.max_running_queries = max_running_queries.map_or(settings.max_running_queries, decode_limit);
+                settings.max_upload_bytes = max_upload_bytes.or(settings.max_upload_bytes).filter(|bytes| *bytes > 0);
                 settings.allow_python = allow_python.unwrap_or(settings.allow_python);
             };
             let settings = namespaces::update_namespace(&context, caller.name(), &name, change).await?;
@@ -209,8 +234,17 @@ fn decode_limit(limit: u32) -> Option<usize> {
 fn encode_namespace(name: String, settings: NamespaceSettings) -> v1::NamespaceSummary {
     let encode_limit = |limit: Option<usize>| limit.map_or(0, |limit| u32::try_from(limit).unwrap_or(u32::MAX));
     let (max_running_jobs, max_queued_jobs) = (encode_limit(settings.max_running_jobs), encode_limit(settings.max_queued_jobs));
+    let (max_running_queries, max_upload_bytes) = (encode_limit(Some(settings.query_limit())), settings.upload_limit());
     let NamespaceSettings { allowed_locations, allow_python, .. } = settings;
-    v1::NamespaceSummary { name, allowed_locations, max_running_jobs, max_queued_jobs, allow_python }
+    v1::NamespaceSummary {
+        name,
+        allowed_locations,
+        max_running_jobs,
+        max_queued_jobs,
+        allow_python,
+        max_running_queries,
+        max_upload_bytes,
+    }
 }
 
 fn encode_token(record: &TokenRecord) -> v1::TokenSummary {

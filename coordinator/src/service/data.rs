@@ -103,6 +103,7 @@ impl DataService for DataServiceImpl {
         serve_in_namespace(&self.context, &caller, &first.namespace.clone(), Editor, |context| async move {
             let _slot = self.upload_slots.acquire().await?;
             let upload = receive_table(first, &mut messages).await?;
+            tenancy::check_upload_quota(&context, upload.0.values().map(|file| file.len() as u64).sum()).await?;
             Ok(v1::UploadTableResponse { location: upload.save(context.registry.json_store()).await.map_err(request_status)? })
         })
         .await

@@ -150,8 +150,9 @@ impl JobServiceImpl {
         let original_spec = tenancy::load_spec(&self.context, &record).await.map_err(internal_status)?;
         // Keep the job's fixed current time (`now_ns`), so that the retry produces the same model as the first attempt
         // would have.
-        let spec =
-            AcceptedJobSpec { retry_of: Some(job.0.clone()), submitted_by: Some(caller.name().to_owned()), ..original_spec };
+        let first_job = original_spec.first_job.clone().or_else(|| Some(job.0.clone()));
+        let submitted_by = Some(caller.name().to_owned());
+        let spec = AcceptedJobSpec { retry_of: Some(job.0.clone()), first_job, submitted_by, ..original_spec };
         let deadline_ms = record.deadline.map(|deadline| deadline.since(record.submitted).0);
         let options = SubmitOptions::new(request.idempotency_key, record.namespace, record.priority, deadline_ms)?;
         let outcome = submit::submit(&self.context, &self.submit_locks, spec, options).await?;
@@ -261,7 +262,7 @@ impl JobServiceImpl {
         // A query outside the created namespaces has no namespace, and needs a role in all of them.
         let namespace = if query.namespace.is_empty() { ALL_NAMESPACES } else { query.namespace.as_str() };
         caller.require(namespace, NamespaceRole::Editor)?;
-        if query.state == "running" {
+        if query.ended_ms == 0 {
             let audit =
                 tenancy::record_action(&self.context, caller.name(), namespace, AuditAction::JobCancelled, &query.question);
             audit.await.map_err(internal_status)?;
@@ -395,6 +396,9 @@ async fn forward_lines(
 
 /// Returns the reason why a job is waiting, or an empty string if it is not.
 async fn waiting_reason(context: &CoordinatorContext, job: &JobId) -> Result<String, Status> {
+    if let Some(reason) = context.store_health.describe_wait(job) {
+        return Ok(reason);
+    }
     let (reply, waiting) = oneshot::channel();
     context.events.send(LoopInput::GetWaitReason(job.clone(), reply));
     Ok(waiting.await.map_err(|_| stopping_status())?.unwrap_or_default())

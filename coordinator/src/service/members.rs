@@ -91,6 +91,17 @@ impl MemberService for MemberServiceImpl {
         Ok(Response::new(v1::RemoveMemberResponse {}))
     }
 
+    async fn move_leader(&self, request: Request<v1::MoveLeaderRequest>) -> Result<Response<v1::MoveLeaderResponse>, Status> {
+        let ((context, client), id) = (self.authorize(&request)?, request.get_ref().id);
+        if id != self.node.describe_group().node_id {
+            info!(client, node = id, "transferring the leadership");
+            // The record comes first, because the term ends with the transfer.
+            record_action(&context, client, AuditAction::LeaderMoved, id.to_string()).await?;
+            self.node.transfer_leadership(id).map_err(|error| to_status(&context, &error))?;
+        }
+        Ok(Response::new(v1::MoveLeaderResponse {}))
+    }
+
     type CreateBackupStream = tokio_stream::Iter<std::vec::IntoIter<Result<v1::CreateBackupResponse, Status>>>;
 
     async fn create_backup(

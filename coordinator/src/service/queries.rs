@@ -2,7 +2,6 @@
 //! client disconnects.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sheaf_dataset::query::wire::{QueryResultEncoder, split_batch};
@@ -15,23 +14,24 @@ use sheaf_registry::models::ModelRegistry;
 use sheaf_score::sql_models::pin_models;
 use sheaf_storage::error::DataError;
 use sheaf_table_spec::sql_models::{ModelCallScope, SqlModels};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use super::query_slots::{QuerySlots, QueryTicket};
 use crate::access::{Caller, NamespaceRole};
 use crate::clock::now;
 use crate::context::CoordinatorContext;
-use crate::query_registry::{AdHocQueryInfo, QueryEndState, QueryOwner, QueryRegistration};
+use crate::query_registry::{AdHocQueryInfo, QueryEndState, QueryOwner, QueryRegistration, QueryWait};
 use crate::tenancy;
 use crate::wire::{internal_status, job_error_to_proto};
 
 /// The maximum number of partitions that a client may request.
 const MAX_PARTITIONS: usize = 1024;
 
-/// The maximum number of concurrent queries.
-const MAX_CONCURRENT_QUERIES: usize = 16;
+/// The time after which a query whose client is not reading gives up its slot.
+const IDLE_READER_TIME: Duration = Duration::from_secs(5);
 
 /// The number of messages buffered for a slow client before backpressure applies.
 const RESPONSE_BUFFER: usize = 4;
@@ -45,16 +45,44 @@ const MAX_ROW_BYTES: usize = MAX_MESSAGE_BYTES - 4096;
 /// Implements [`QueryService`] using the query engine.
 pub struct QueryServiceImpl {
     context: CoordinatorContext,
-    /// Holds one permit for each query that may run concurrently.
-    permits: Arc<Semaphore>,
+    slots: QuerySlots,
 }
 
-type ResponseSender = mpsc::Sender<Result<v1::RunQueryResponse, Status>>;
+/// An admitted query and the stream to its client.
+struct QueryStream {
+    responses: mpsc::Sender<Result<v1::RunQueryResponse, Status>>,
+    ticket: QueryTicket,
+    registration: QueryRegistration,
+}
+
+impl QueryStream {
+    async fn wait_for_slot(&self) {
+        self.registration.set_wait(Some(QueryWait::Slot));
+        self.ticket.acquire().await;
+        self.registration.set_wait(None);
+    }
+
+    /// Sends one part of the response. A disconnected client is detected by [`serve_query`].
+    async fn send(&self, part: Part) {
+        let _ = self.responses.send(Ok(v1::RunQueryResponse { part: Some(part) })).await;
+    }
+
+    /// Sends rows. While the client does not read them, other queries may use the slot.
+    async fn send_rows(&self, rows: Vec<u8>) {
+        let mut send = std::pin::pin!(self.send(Part::Rows(rows)));
+        if tokio::time::timeout(IDLE_READER_TIME, &mut send).await.is_err() {
+            self.ticket.release();
+            self.registration.set_wait(Some(QueryWait::Client));
+            send.await;
+            self.wait_for_slot().await;
+        }
+    }
+}
 
 impl QueryServiceImpl {
     /// Creates the service for a leader that has just started.
     pub fn new(context: CoordinatorContext) -> Self {
-        Self { context, permits: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)) }
+        Self { context, slots: QuerySlots::default() }
     }
 }
 
@@ -69,15 +97,11 @@ impl QueryService for QueryServiceImpl {
         let context = self.context.serve_as_leader(enter_namespace).await?;
         let info = AdHocQueryInfo::from_request(&request, caller.name(), context.namespace());
         let query = DecodedQuery::decode(request.into_inner())?;
-        let limit_error = |_| {
-            Status::resource_exhausted(format!(
-                "the limit of {MAX_CONCURRENT_QUERIES} concurrent queries has been reached; try again later"
-            ))
-        };
-        let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(limit_error)?;
+        let limit = self.context.serve_as_leader(tenancy::find_settings(&context)).await?.query_limit();
+        let ticket = self.slots.admit(context.namespace().unwrap_or_default(), limit)?;
         let (responses, stream) = mpsc::channel(RESPONSE_BUFFER);
         let registration = self.context.query_registry.register(QueryOwner::AdHoc(info));
-        tokio::spawn(serve_query(context, caller, query, registration, responses, permit));
+        tokio::spawn(serve_query(context, caller, query, QueryStream { responses, ticket, registration }));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 }
@@ -112,14 +136,8 @@ impl DecodedQuery {
 
 /// Runs a query until it completes, the client disconnects, it is cancelled, the caller loses access, or the term
 /// ends.
-async fn serve_query(
-    context: CoordinatorContext,
-    caller: Caller,
-    query: DecodedQuery,
-    registration: QueryRegistration,
-    responses: ResponseSender,
-    permit: OwnedSemaphorePermit,
-) {
+async fn serve_query(context: CoordinatorContext, caller: Caller, query: DecodedQuery, stream: QueryStream) {
+    let QueryStream { responses, registration, .. } = &stream;
     let runner = context.queries.with_progress_tracker(&registration.progress);
     let outcome = tokio::select! {
         biased;
@@ -129,15 +147,16 @@ async fn serve_query(
         () = registration.cancel.cancelled() => {
             Err(Status::cancelled(format!("query {} was cancelled with `sheaf jobs cancel` or in `sheaf top`", registration.id)))
         }
-        outcome = execute_query(&runner, &context.registry, query, &responses) => match outcome {
+        outcome = execute_query(&runner, &context.registry, query, &stream) => match outcome {
             // Workers leave a deposed leader, which can fail the query before the term is closed.
             Err(status) => Err(if context.has_term_ended().await { context.step_down_status() } else { status }),
             Ok(end_state) => Ok(end_state),
         },
     };
+    let QueryStream { responses, registration, ticket } = stream;
     registration.end(outcome.clone().unwrap_or_else(|status| QueryEndState::Failed(status.message().to_owned())));
-    // Release the permit first, because a client that is not reading may never receive the last message.
-    drop(permit);
+    // Release the slot first, because a client that is not reading may never receive the last message.
+    drop(ticket);
     if let Err(status) = outcome {
         // The client may already have disconnected.
         let _ = responses.send(Err(status)).await;
@@ -151,8 +170,9 @@ async fn execute_query(
     runner: &dyn QueryRunner,
     registry: &ModelRegistry,
     mut query: DecodedQuery,
-    responses: &ResponseSender,
+    responses: &QueryStream,
 ) -> Result<QueryEndState, Status> {
+    responses.wait_for_slot().await;
     let start_time = Instant::now();
     let end = match expand_model_calls(registry, &mut query.request).await {
         Err(error) => Err(error),
@@ -166,12 +186,13 @@ async fn execute_query(
         Err(DataError::Job(error)) => (None, error_end_message(&error)),
         Err(error) => return Err(to_status(error)),
     };
+    responses.ticket.release();
     if let Some(plan) = plan {
-        send(responses, plan).await;
+        responses.send(plan).await;
     }
     let outcome =
         end.error.as_ref().map_or(QueryEndState::Succeeded(end.rows), |error| QueryEndState::Failed(error.message.clone()));
-    send(responses, Part::End(v1::QueryEnd { seconds: start_time.elapsed().as_secs_f64(), ..end })).await;
+    responses.send(Part::End(v1::QueryEnd { seconds: start_time.elapsed().as_secs_f64(), ..end })).await;
     Ok(outcome)
 }
 
@@ -197,16 +218,11 @@ fn error_end_message(error: &JobError) -> v1::QueryEnd {
     v1::QueryEnd { error: Some(job_error_to_proto(error)), ..v1::QueryEnd::default() }
 }
 
-/// Sends one part of the response. A disconnected client is detected by [`serve_query`].
-async fn send(responses: &ResponseSender, part: Part) {
-    let _ = responses.send(Ok(v1::RunQueryResponse { part: Some(part) })).await;
-}
-
 /// Runs the query, and sends its rows and progress updates.
 async fn send_rows_and_progress(
     runner: &dyn QueryRunner,
     query: DecodedQuery,
-    responses: &ResponseSender,
+    responses: &QueryStream,
 ) -> Result<v1::QueryEnd, DataError> {
     let (progress, updates) = watch::channel(QueryProgress::default());
     let DecodedQuery { request, max_rows, max_bytes, .. } = query;
@@ -222,10 +238,10 @@ async fn send_rows_and_progress(
 }
 
 /// Sends progress updates as they occur, until the future is dropped.
-async fn send_progress(mut updates: watch::Receiver<QueryProgress>, responses: &ResponseSender) -> std::convert::Infallible {
+async fn send_progress(mut updates: watch::Receiver<QueryProgress>, responses: &QueryStream) -> std::convert::Infallible {
     while updates.changed().await.is_ok() {
         let QueryProgress { stages, stages_done, tasks, tasks_done } = *updates.borrow_and_update();
-        send(responses, Part::Progress(v1::QueryProgress { stages, stages_done, tasks, tasks_done })).await;
+        responses.send(Part::Progress(v1::QueryProgress { stages, stages_done, tasks, tasks_done })).await;
         tokio::time::sleep(PROGRESS_INTERVAL).await;
     }
     std::future::pending().await
@@ -238,7 +254,7 @@ async fn stream_rows(
     mut result: QueryRows,
     max_rows: u64,
     max_bytes: u64,
-    responses: &ResponseSender,
+    responses: &QueryStream,
 ) -> Result<v1::QueryEnd, DataError> {
     let mut encoder = QueryResultEncoder::new(&result)?;
     let mut end = v1::QueryEnd { warnings: std::mem::take(&mut result.warnings), ..v1::QueryEnd::default() };
@@ -267,13 +283,13 @@ async fn stream_rows(
             }
             end.rows += slice.num_rows() as u64;
             end.bytes += encoded_rows.len() as u64;
-            send(responses, Part::Rows(encoded_rows)).await;
+            responses.send_rows(encoded_rows).await;
         }
         if end.cut() == v1::QueryCut::Rows {
             break;
         }
     }
-    send(responses, Part::Rows(encoder.finish()?)).await;
+    responses.send_rows(encoder.finish()?).await;
     Ok(end)
 }
 

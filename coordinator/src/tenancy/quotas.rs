@@ -1,13 +1,15 @@
-//! Resource quotas of created namespaces. The scheduler limits their running jobs, and submission their queued jobs.
+//! Resource quotas of created namespaces. The scheduler limits their running jobs, submission their queued jobs, and the
+//! services their queries and uploads.
 
 use std::sync::Arc;
 
 use sheaf_cluster::SchedulerEvent;
 use sheaf_errors::ExecutionError;
+use sheaf_requests::transfer::UPLOADS_DIR;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tonic::Status;
 
-use crate::access;
+use crate::access::{self, NamespaceSettings};
 use crate::context::{CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
 use crate::wire::internal_status;
@@ -25,9 +27,9 @@ pub async fn apply_quotas(context: &CoordinatorContext) -> Result<(), ExecutionE
 /// Fails if the namespace of a scoped context may not queue another job. The caller must keep the result until it has
 /// sent the job to the scheduler.
 pub async fn reserve_queue_slot(context: &CoordinatorContext) -> Result<Option<OwnedMutexGuard<()>>, Status> {
-    let Some(namespace) = context.namespace() else { return Ok(None) };
-    let settings = access::find_namespace(context.unscoped(), namespace).await.map_err(internal_status)?;
-    let Some(limit) = settings.and_then(|settings| settings.max_queued_jobs) else { return Ok(None) };
+    let Some((namespace, limit)) = context.namespace().zip(find_settings(context).await?.max_queued_jobs) else {
+        return Ok(None);
+    };
     let guard = Arc::clone(&context.scopes.quota_lock).lock_owned().await;
     // Ask the scheduler, because the log still lists a job as queued for a moment after it has been started.
     let (reply, queued_jobs) = oneshot::channel();
@@ -39,4 +41,26 @@ pub async fn reserve_queue_slot(context: &CoordinatorContext) -> Result<Option<O
         )));
     }
     Ok(Some(guard))
+}
+
+/// Returns the settings of the namespace of a scoped context, and the defaults for the cluster-wide one.
+pub async fn find_settings(context: &CoordinatorContext) -> Result<NamespaceSettings, Status> {
+    let Some(namespace) = context.namespace() else { return Ok(NamespaceSettings::default()) };
+    Ok(access::find_namespace(context.unscoped(), namespace).await.map_err(internal_status)?.unwrap_or_default())
+}
+
+/// Fails if the namespace of a scoped context may not upload a table of `bytes`. Concurrent uploads do not see each other.
+pub async fn check_upload_quota(context: &CoordinatorContext, bytes: u64) -> Result<(), Status> {
+    let Some(namespace) = context.namespace() else { return Ok(()) };
+    let limit = find_settings(context).await?.upload_limit();
+    let files = context.registry.json_store().list(UPLOADS_DIR).await.map_err(internal_status)?;
+    let used: u64 = files.iter().map(|file| file.bytes).sum();
+    if used + bytes > limit {
+        return Err(Status::resource_exhausted(format!(
+            "namespace {namespace} has uploaded {used} bytes, and {bytes} more would exceed its limit of {limit}; put the table in \
+             a location that the cluster can read, or ask a cluster administrator to remove old uploads with `sheaf store clean` or to \
+             raise --max-upload-size with `sheaf namespaces update`"
+        )));
+    }
+    Ok(())
 }

@@ -32,8 +32,13 @@ pub async fn check_output_directories(stores: &StoreRegistry, job: &Job) -> Vec<
     for (section, path, output) in outputs {
         let Some((location, mode, format)) = output else { continue };
         // Only the same section of the same job may replace an output.
-        let target =
-            OutputTarget { location: location.clone(), mode, format, writer: output_owner(job, section), token: String::new() };
+        let target = OutputTarget {
+            location: location.clone(),
+            mode,
+            format,
+            writer: output_owner(job, section),
+            ..OutputTarget::default()
+        };
         if let Err(failure) = target.check(stores).await {
             errors.push(match failure.errors.into_iter().next() {
                 Some(error) => JobError { path: path.to_owned(), ..error },

@@ -30,7 +30,7 @@ pub async fn check(
         mode: job.write.mode,
         format: job.write.format,
         writer: output_owner(job, section),
-        token: String::new(),
+        ..OutputTarget::default()
     };
     // Each entry is `(job-file path, target, (known columns, whether that list is complete))`.
     let mut outputs = Vec::new();

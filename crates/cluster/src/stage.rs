@@ -25,6 +25,8 @@ pub struct StagePlan {
     pub can_divide_units: bool,
     /// Maximum number of workers, or `None` to use all of them.
     pub max_workers: Option<u32>,
+    /// Whether two attempts of a shard must give the same result, so that a difference fails the job.
+    pub is_deterministic: bool,
     /// The name of the phase that the stage belongs to. If it is empty, messages refer to the stage by its number.
     pub phase: String,
 }
@@ -56,7 +58,15 @@ pub enum PlanError {
 impl StagePlan {
     /// Creates a plan for the shards of a dataset whose load units start at `boundaries`.
     pub fn shards(shards: u32, boundaries: Vec<u32>, affinity_key: Option<u64>) -> Self {
-        Self { shards, boundaries, affinity_key, can_divide_units: false, max_workers: None, phase: String::new() }
+        Self {
+            shards,
+            boundaries,
+            affinity_key,
+            can_divide_units: false,
+            max_workers: None,
+            is_deterministic: true,
+            phase: String::new(),
+        }
     }
 
     /// Creates a plan for `count` one-off tasks, each of which can run on any worker.

@@ -67,6 +67,7 @@ pub(crate) struct StageRun {
     cuts: Vec<u32>,
     affinity_key: Option<u64>,
     max_workers: Option<u32>,
+    pub is_deterministic: bool,
     members: BTreeMap<WorkerId, StageMember>,
     /// The current owner of each load unit. It may name a worker that has left.
     unit_owners: Vec<Option<WorkerId>>,
@@ -109,6 +110,7 @@ impl StageRun {
             cuts,
             affinity_key: plan.affinity_key,
             max_workers: plan.max_workers,
+            is_deterministic: plan.is_deterministic,
             members: BTreeMap::new(),
             unit_owners,
             promised_units: BTreeMap::new(),

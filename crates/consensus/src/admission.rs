@@ -25,6 +25,9 @@ use crate::{Result, stopped_error};
 /// The number of election timeouts for which a member whose state looks intact waits to catch up before it votes anyway.
 const CATCH_UP_TIMEOUTS: u32 = 4;
 
+/// The start of the reason for waiting until the operator accepts a possible loss of data.
+const DATA_LOSS_REASON: &str = "most members have an empty or a copied state directory";
+
 /// The conclusion from the answers of the other members.
 #[derive(Debug, PartialEq, Eq)]
 enum AdmissionDecision {
@@ -92,7 +95,7 @@ pub(super) async fn check_caught_up(core: &MemberCore) -> Result<()> {
 /// Asks the other members until their answers allow a decision. Also returns the cluster id that they report.
 async fn ask_members(core: &MemberCore) -> (AdmissionDecision, Option<String>) {
     let (began, mut answers) = (Instant::now(), BTreeMap::<u64, MemberStatus>::new());
-    let (mut store, mut logged) = (None::<Option<String>>, String::new());
+    let (mut store, mut logged) = (None::<Option<String>>, (String::new(), false));
     loop {
         let own = core.status();
         let (addresses, mut problems) = (list_addresses(core, &own, &answers), BTreeMap::new());
@@ -110,7 +113,7 @@ async fn ask_members(core: &MemberCore) -> (AdmissionDecision, Option<String>) {
         let may_be_alone = began.elapsed() >= core.timers.quorum_timeout;
         let reason = loop {
             let has_callers = core.lock().callers.keys().any(|id| !answers.contains_key(id));
-            let reason = match decide(core.id(), &own, &answers, may_be_alone && !has_callers) {
+            let reason = match decide(core.id(), &own, &answers, may_be_alone && !has_callers, core.group.accept_data_loss) {
                 Ok(decision) => return (decision, answers.into_values().find_map(|status| status.cluster_id)),
                 Err(reason) => reason,
             };
@@ -129,12 +132,14 @@ async fn ask_members(core: &MemberCore) -> (AdmissionDecision, Option<String>) {
             return (AdmissionDecision::Join { vote: own.vote, log_id }, None);
         }
         let reason = problems.iter().fold(reason, |reason, (id, problem)| format!("{reason}; node {id}: {problem}"));
-        if reason != logged {
-            match is_rejected {
+        let needs_operator = reason.starts_with(DATA_LOSS_REASON) && began.elapsed() >= core.timers.quorum_timeout;
+        if (&reason, needs_operator) != (&logged.0, logged.1) {
+            // Members that are catching up count as stale for a moment, which is not worth a warning.
+            match is_rejected || needs_operator {
                 true => warn!(reason, "this coordinator cannot join its Raft group"),
                 false => info!(reason, "this coordinator is waiting for its Raft group"),
             }
-            logged.clone_from(&reason);
+            logged = (reason.clone(), needs_operator);
         }
         core.lock().waiting_for = Some(reason);
         tokio::time::sleep(core.timers.heartbeat).await;
@@ -175,7 +180,13 @@ fn find_newest<'a>(own: &'a MemberStatus, answers: &'a BTreeMap<u64, MemberStatu
 }
 
 /// Decides whether the member `id` has heard enough. Unless `may_be_alone`, it does not become a group of one.
-fn decide(id: u64, own: &MemberStatus, answers: &BTreeMap<u64, MemberStatus>, may_be_alone: bool) -> DecisionResult {
+fn decide(
+    id: u64,
+    own: &MemberStatus,
+    answers: &BTreeMap<u64, MemberStatus>,
+    may_be_alone: bool,
+    accept_data_loss: Option<u64>,
+) -> DecisionResult {
     let wait = |reason: &str| Err(reason.to_owned());
     let cluster_ids: BTreeSet<&String> = answers.values().filter_map(|status| status.cluster_id.as_ref()).collect();
     if cluster_ids.len() > 1 {
@@ -198,12 +209,20 @@ fn decide(id: u64, own: &MemberStatus, answers: &BTreeMap<u64, MemberStatus>, ma
     });
     // The leader may still commit an entry on the strength of an acknowledgment that this member has forgotten.
     let has_leader_answered = !others.contains(&vote.leader_id.node_id) || answers.contains_key(&vote.leader_id.node_id);
-    // If too many members are stale, nothing better than the answers of all of them can ever be known.
-    if (overlaps_every_quorum && has_leader_answered) || others.iter().all(|voter| answers.contains_key(voter)) {
-        let log_id = others.iter().filter_map(|voter| answers.get(voter)?.last_log_id).max();
-        return Ok(AdmissionDecision::Join { vote, log_id });
+    let is_safe = overlaps_every_quorum && has_leader_answered;
+    if !is_safe && !others.iter().all(|voter| answers.contains_key(voter)) {
+        return wait("it must hear from more members before it can vote safely");
     }
-    wait("it must hear from more members before it can vote safely")
+    // If too many members are stale, nothing better than the answers of all of them can ever be known. A group that is
+    // being formed has only the entry with its membership, and so has nothing to lose.
+    let index = newest.last_log_id.map_or(0, |log_id| log_id.index);
+    if !is_safe && own.may_be_stale && !others.is_empty() && index > 0 && accept_data_loss != Some(index) {
+        return Err(format!(
+            "{DATA_LOSS_REASON}, so acknowledged changes after log entry {index} may be lost; put the members' disks back, \
+             restore a backup, or accept the loss by starting this coordinator with --accept-data-loss {index}"
+        ));
+    }
+    Ok(AdmissionDecision::Join { vote, log_id: others.iter().filter_map(|voter| answers.get(voter)?.last_log_id).max() })
 }
 
 fn decide_on_new_group(id: u64, own: &MemberStatus, answers: &BTreeMap<u64, MemberStatus>) -> DecisionResult {
@@ -250,28 +269,35 @@ mod tests {
     }
 
     fn waits<const N: usize>(id: u64, own: &MemberStatus, answers: [(u64, MemberStatus); N]) -> bool {
-        decide(id, own, &answers.into(), true).is_err()
+        decide(id, own, &answers.into(), true, None).is_err()
     }
 
     #[test]
     fn only_the_lowest_id_forms_a_group_and_only_if_all_are_empty() {
-        assert_eq!(decide(1, &empty(3), &[(2, empty(3)), (3, empty(3))].into(), false), Ok(AdmissionDecision::Form));
+        assert_eq!(decide(1, &empty(3), &[(2, empty(3)), (3, empty(3))].into(), false, None), Ok(AdmissionDecision::Form));
         assert!(waits(2, &empty(3), [(1, empty(3)), (3, empty(3))]));
         assert!(waits(1, &empty(3), [(2, empty(3))]), "node 3 may hold the state of an existing group");
         assert!(waits(1, &empty(3), [(2, empty(3)), (3, empty(4))]), "the lists differ");
         assert!(waits(1, &empty(0), []), "--join-existing");
-        assert_eq!(decide(1, &empty(1), &BTreeMap::new(), true), Ok(AdmissionDecision::Form));
-        assert_ne!(decide(1, &empty(1), &BTreeMap::new(), false), Ok(AdmissionDecision::Form));
+        assert_eq!(decide(1, &empty(1), &BTreeMap::new(), true, None), Ok(AdmissionDecision::Form));
+        assert_ne!(decide(1, &empty(1), &BTreeMap::new(), false, None), Ok(AdmissionDecision::Form));
     }
 
     #[test]
     fn an_empty_member_needs_answers_that_overlap_with_every_quorum() {
         let join = |index| Ok(AdmissionDecision::Join { vote: Vote::new_committed(4, 2), log_id: log_id(index) });
         assert!(waits(1, &empty(3), [(3, running(3, 7))]), "nodes 1 and 2 may have committed more");
-        assert_eq!(decide(1, &empty(3), &[(2, running(3, 9)), (3, running(3, 7))].into(), false), join(9));
-        assert_eq!(decide(1, &empty(3), &[(2, running(3, 9)), (3, empty(3))].into(), false), join(9));
+        assert_eq!(decide(1, &empty(3), &[(2, running(3, 9)), (3, running(3, 7))].into(), false, None), join(9));
+        let lost_majority = [(2, running(3, 9)), (3, empty(3))].into();
+        for accepted in [None, Some(8)] {
+            assert!(
+                decide(1, &empty(3), &lost_majority, false, accepted)
+                    .is_err_and(|reason| reason.ends_with("--accept-data-loss 9"))
+            );
+        }
+        assert_eq!(decide(1, &empty(3), &lost_majority, false, Some(9)), join(9));
         let five = |ids: [u64; 3]| ids.map(|id| (id, running(5, id)));
-        assert_eq!(decide(1, &empty(5), &five([2, 3, 4]).into(), false), join(4));
+        assert_eq!(decide(1, &empty(5), &five([2, 3, 4]).into(), false, None), join(4));
         assert!(waits(1, &empty(5), five([3, 4, 5])), "the leader has not answered");
         assert!(waits(1, &empty(5), [(2, running(5, 9)), (3, running(5, 9)), (4, empty(5))]), "node 4 is stale too");
         let foreign = MemberStatus { cluster_id: Some("other".to_owned()), ..running(3, 7) };

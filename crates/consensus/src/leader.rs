@@ -126,7 +126,8 @@ async fn wait_for_resignation(Leadership { core, term }: &Leadership) -> TermEnd
         let lag_of = |id: &u64| lags.get(id).copied().unwrap_or(u64::MAX);
         // Among equals, prefer the member that has answered last, because the others may have just failed.
         let silence_of = |id: &u64| term.lock_acknowledged().get(id).map(Instant::elapsed);
-        let successor = voters.into_iter().filter(is_candidate).min_by_key(|id| (lag_of(id), silence_of(id)));
+        let is_preferred = |id: &u64| term.successor.get() == Some(id);
+        let successor = voters.into_iter().filter(is_candidate).min_by_key(|id| (!is_preferred(id), lag_of(id), silence_of(id)));
         if successor.is_none_or(|id| lag_of(&id) == 0) || Instant::now() >= deadline {
             return TermEnd::Resigned(successor);
         }

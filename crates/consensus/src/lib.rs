@@ -26,6 +26,7 @@
 mod admission;
 mod election;
 pub mod executor;
+mod handover;
 mod leader;
 mod leadership;
 mod log;
@@ -57,6 +58,7 @@ use sheaf_storage::stores::StoreOptions;
 
 pub use leadership::Leadership;
 pub use node::{RaftNode, RaftStatistics};
+pub use protocol::Reachability;
 pub use seed::seed_directory;
 pub use service::RaftServiceImpl;
 pub use term_log::ConsensusLog;
@@ -130,11 +132,19 @@ pub struct GroupOptions {
     pub join_existing: bool,
     /// The time without a leader after which an election may start. The other Raft timers derive from it.
     pub election_timeout: Duration,
+    /// The log index from which the operator allows a group to continue after most of its members have lost their state.
+    pub accept_data_loss: Option<u64>,
 }
 
 impl Default for GroupOptions {
     fn default() -> Self {
-        Self { node_id: 1, peers: BTreeMap::new(), join_existing: false, election_timeout: DEFAULT_ELECTION_TIMEOUT }
+        Self {
+            node_id: 1,
+            peers: BTreeMap::new(),
+            join_existing: false,
+            election_timeout: DEFAULT_ELECTION_TIMEOUT,
+            accept_data_loss: None,
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::network::PeerNetwork;
-use crate::protocol::{MemberIdentity, MemberStatus};
+use crate::protocol::{MemberIdentity, MemberStatus, Reachability};
 use crate::shared_store::SharedStoreCheck;
 use crate::store::RaftDatabase;
 use crate::term_state::TermState;
@@ -105,6 +105,7 @@ pub(super) struct MemberState {
     pub(super) is_removed: bool,
     /// Whether the process is shutting down, so that it must not become the leader.
     pub(super) is_retiring: bool,
+    pub(super) reachability: Reachability,
 }
 
 impl MemberState {
@@ -127,6 +128,7 @@ impl MemberState {
             term: None,
             is_removed: false,
             is_retiring: false,
+            reachability: Reachability::default(),
         }
     }
 

@@ -22,7 +22,9 @@ use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarge
 use tokio::sync::{Notify, watch};
 use tonic::{Code, Status};
 
-use crate::protocol::{MemberIdentity, MemberStatus, StatusRequest, TransferRequest, decode_payload, encode_payload};
+use crate::protocol::{
+    MemberIdentity, MemberStatus, Reachability, StatusRequest, TransferRequest, decode_payload, encode_payload,
+};
 use crate::types::{RaftLogId, RaftVote, Types};
 
 type RpcFailure<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
@@ -54,6 +56,7 @@ enum RaftCall {
     Vote,
     Status { checks_store: bool },
     Transfer,
+    Reachability,
     Append,
     SnapshotChunk { is_last: bool },
 }
@@ -149,6 +152,11 @@ impl PeerClient {
         self.call(RaftCall::Transfer, &TransferRequest { vote, successor }).await
     }
 
+    /// Asks whether the peer reaches the store and the workers.
+    pub(super) async fn get_reachability(&self) -> Result<Reachability, PeerError> {
+        self.call(RaftCall::Reachability, &()).await
+    }
+
     /// Sends one chunk of a snapshot.
     pub(super) async fn send_snapshot_chunk(
         &self,
@@ -211,7 +219,9 @@ impl PeerClient {
         let transfer = 2 * base + Duration::from_secs_f64(payload.data.len() as f64 / MIN_BYTES_PER_SECOND);
         let (connection, timeout) = match call {
             RaftCall::Status { checks_store: true } => (&self.control, base.max(MIN_STORE_CHECK_TIMEOUT)),
-            RaftCall::Heartbeat | RaftCall::Vote | RaftCall::Status { .. } | RaftCall::Transfer => (&self.control, base),
+            RaftCall::Heartbeat | RaftCall::Vote | RaftCall::Status { .. } | RaftCall::Transfer | RaftCall::Reachability => {
+                (&self.control, base)
+            }
             RaftCall::SnapshotChunk { is_last: true } => (&self.bulk, transfer + INSTALL_TIMEOUT),
             RaftCall::Append | RaftCall::SnapshotChunk { .. } => (&self.bulk, transfer),
         };
@@ -246,6 +256,7 @@ impl PeerClient {
             RaftCall::Vote => client.request_vote(request).await,
             RaftCall::Status { .. } => client.get_status(request).await,
             RaftCall::Transfer => client.transfer_leadership(request).await,
+            RaftCall::Reachability => client.get_reachability(request).await,
             RaftCall::SnapshotChunk { .. } => client.install_snapshot(request).await,
         };
         response.map(tonic::Response::into_inner).map_err(|status| classify_status(&status))

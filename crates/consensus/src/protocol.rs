@@ -122,6 +122,15 @@ pub(super) struct MemberStatus {
     pub(super) store_mismatch: Option<String>,
 }
 
+/// What a member can reach besides the other members. It is the payload of a `GetReachability` response.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reachability {
+    /// Whether the store answers.
+    pub store: bool,
+    /// Whether a worker is connected or has called recently.
+    pub workers: bool,
+}
+
 /// The payload of a `TransferLeadership` request.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct TransferRequest {

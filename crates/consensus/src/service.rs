@@ -95,6 +95,10 @@ impl RaftService for RaftServiceImpl {
     async fn transfer_leadership(&self, request: Request<v1::RaftRequest>) -> RaftResult {
         self.handle(request, transfer_leadership).await
     }
+
+    async fn get_reachability(&self, request: Request<v1::RaftRequest>) -> RaftResult {
+        self.handle(request, |request: PeerRequest<()>| std::future::ready(Ok(request.core.lock().reachability))).await
+    }
 }
 
 async fn append_entries(request: PeerRequest<AppendEntriesRequest<Types>>) -> Result<AppendEntriesResponse<u64>, Status> {

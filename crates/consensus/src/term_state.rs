@@ -19,6 +19,8 @@ pub(super) struct TermState {
     pub(super) ended: CancellationToken,
     /// Cancelled to make the leader hand over to another member.
     pub(super) resignation: CancellationToken,
+    /// The member that a resignation should hand over to, if it is not just the most up-to-date one.
+    pub(super) successor: std::sync::OnceLock<u64>,
     /// The latest instant such that a quorum has acknowledged heartbeats that were sent at or after it.
     pub(super) confirmed: watch::Sender<Option<Instant>>,
     /// The latest instant for which a caller needs a confirmation.
@@ -35,6 +37,7 @@ impl TermState {
             vote,
             ended: CancellationToken::new(),
             resignation: CancellationToken::new(),
+            successor: Default::default(),
             confirmed: watch::Sender::new(None),
             requested: watch::Sender::new(Instant::now()),
             is_sole_voter: AtomicBool::new(false),

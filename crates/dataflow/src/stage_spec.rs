@@ -84,6 +84,9 @@ pub enum StageSpecification {
         /// The output directory, which gets one file per chunk. If `None`, the rows are only monitored.
         #[serde(rename = "to")]
         output_dir: Option<String>,
+        /// The start of the files' final locations, if their uploads stay pending until the commit.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        upload_prefix: Option<String>,
         /// The locations of blobs. Coordinators of older releases send none.
         #[serde(default)]
         blobs: Option<BlobLocations>,

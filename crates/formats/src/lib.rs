@@ -19,6 +19,7 @@ pub mod schema_tasks;
 pub mod schema_workers;
 pub mod source;
 pub mod table;
+pub mod table_logs;
 pub mod task_dispatch;
 pub mod text;
 pub mod types;

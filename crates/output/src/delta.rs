@@ -10,11 +10,12 @@ use arrow::datatypes::SchemaRef;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_formats::delta::commit::{DeltaWriteOptions, NewDataFile};
 use sheaf_formats::delta::{DeltaLayout, write};
+use sheaf_storage::json_store::join;
 use sheaf_storage::retry;
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_storage::stores::{StoreRegistry, is_remote};
 
-use super::objects::{has_staged_files, remove_earlier_attempts, remove_empty_directories};
-use super::{OutputTarget, SOLE_ATTEMPT, StagedCommit, StagedFile, cannot_overwrite, denied_to_job_error};
+use crate::staging::{StagedCommit, StagedFile, remove_earlier_attempts, remove_empty_directories};
+use crate::target::{NOTHING_PUBLISHED, OutputTarget, SOLE_ATTEMPT, cannot_overwrite, check_no_table_log, with_outcome};
 
 /// A table version that is being written.
 #[derive(Debug)]
@@ -27,21 +28,26 @@ pub struct DeltaCommitter {
     layout: Option<Box<DeltaLayout>>,
 }
 
-/// The prefix of the subdirectory of the table to which an attempt of a run (one execution of a job) writes its files.
+/// The prefix of the subdirectory of the table to which an attempt of a job writes its files.
 const RUN_PREFIX: &str = "run-";
 
 fn write_options(target: &OutputTarget) -> DeltaWriteOptions {
-    DeltaWriteOptions { run: target.token.clone(), writer: target.writer.clone(), mode: target.mode }
+    DeltaWriteOptions { run: target.run().to_owned(), writer: target.writer.clone(), mode: target.mode }
 }
 
 /// Checks that an existing table may be written, or that the directory of a new table holds only the files of killed
 /// runs.
 pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
-    let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
+    let location = target.canonical_location(stores)?;
     if write::is_table(stores, &location).await? {
         return Ok(write::check_write(stores, &location, write_options(target)).await?);
     }
-    let existing = stores.list(&location).await?;
+    let existing = retry::with_store_retries(|| stores.list(&location)).await?;
+    // Another run may have created the table just now.
+    if existing.iter().any(|file| file.starts_with(&join(&location, "_delta_log/"))) {
+        return Ok(write::check_write(stores, &location, write_options(target)).await?);
+    }
+    check_no_table_log(stores, &location, &existing).await?;
     let mut names = existing.iter().filter_map(|file| file.strip_prefix(&location)).map(|name| name.trim_start_matches('/'));
     match names.all(|name| name.starts_with(RUN_PREFIX) && name.contains('/')) {
         true => Ok(()),
@@ -56,20 +62,17 @@ pub(super) async fn check_columns(
     columns: SchemaRef,
     is_complete: bool,
 ) -> Result<(), ExecutionError> {
-    let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
+    let location = target.canonical_location(stores)?;
     match is_complete {
         true => Ok(write::plan_layout(stores, &location, columns).await.map(drop)?),
         false => Ok(write::check_columns(stores, &location, columns).await?),
     }
 }
 
-/// Returns the location and row count of the output if this run has already committed it.
-pub(super) async fn find_committed(
-    stores: &StoreRegistry,
-    target: &OutputTarget,
-) -> Result<Option<(String, u64)>, ExecutionError> {
-    let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
-    Ok(write::find_committed_rows(stores, &location, &target.token).await?.map(|rows| (location, rows)))
+/// Returns the location of the output if this run has already committed it.
+pub(super) async fn find_committed(stores: &StoreRegistry, target: &OutputTarget) -> Result<Option<String>, ExecutionError> {
+    let location = target.canonical_location(stores)?;
+    Ok(write::find_committed_rows(stores, &location, target.run()).await?.map(|_| location))
 }
 
 /// Completes the commit of an earlier attempt. Returns `None` if its files are gone.
@@ -78,12 +81,13 @@ pub(super) async fn resume_commit(
     target: &OutputTarget,
     commit: StagedCommit,
 ) -> Result<Option<String>, ExecutionError> {
-    if let Some((location, _)) = find_committed(stores, target).await? {
+    if let Some(location) = find_committed(stores, target).await? {
         return Ok(Some(location));
     }
     let committer =
         DeltaCommitter { layout: commit.layout.map(Box::new), ..DeltaCommitter::new(stores, target, commit.attempt)? };
-    match has_staged_files(stores, &committer.staging_directory(), &commit.files).await? {
+    let names = committer.list_staged_names().await?;
+    match commit.files.iter().all(|file| names.contains(&file.name)) {
         true => committer.commit(commit.files).await.map(Some),
         false => Ok(None),
     }
@@ -91,13 +95,22 @@ pub(super) async fn resume_commit(
 
 impl DeltaCommitter {
     fn new(stores: &StoreRegistry, target: &OutputTarget, attempt: u64) -> Result<Self, ExecutionError> {
-        let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
+        let location = target.canonical_location(stores)?;
         Ok(Self { stores: stores.clone(), location, target: target.clone(), attempt, layout: None })
     }
 
     pub(super) async fn open(stores: &StoreRegistry, target: &OutputTarget, attempt: u64) -> Result<Self, ExecutionError> {
         check(stores, target).await?;
         let committer = Self::new(stores, target, attempt)?;
+        if is_remote(&committer.location) {
+            // The probe goes into the attempt's directory, because the table has no other place for it.
+            let probe = join(&committer.staging_directory(), "_probe");
+            let result = retry::with_store_retries(|| stores.check_conditional_writes(&probe)).await;
+            if let Err(error) = stores.delete_directory(&probe).await {
+                tracing::info!(probe, %error, "the probe of conditional writes is left to VACUUM");
+            }
+            result?;
+        }
         // The table refers to the files of a run that has committed.
         if attempt != SOLE_ATTEMPT && find_committed(stores, target).await?.is_none() {
             remove_earlier_attempts(stores, target, (&committer.location, RUN_PREFIX), attempt).await?;
@@ -121,12 +134,17 @@ impl DeltaCommitter {
         format!("{}/{}", self.location, self.run_directory())
     }
 
+    async fn list_staged_names(&self) -> Result<HashSet<String>, ExecutionError> {
+        let staging = self.staging_directory();
+        let listing = retry::with_store_retries(|| self.stores.list(&staging)).await?;
+        Ok(listing.iter().filter_map(|location| Some(location.rsplit('/').next()?.to_owned())).collect())
+    }
+
     /// Returns the log entries of the files, after checking with one listing that they exist in the run's directory.
     async fn describe_staged_files(&self, files: Vec<StagedFile>) -> Result<Vec<NewDataFile>, ExecutionError> {
         let (run_directory, staging) = (self.run_directory(), self.staging_directory());
-        let listing = retry::with_store_retries(|| self.stores.list(&staging)).await?;
-        let names: HashSet<&str> = listing.iter().filter_map(|location| location.rsplit('/').next()).collect();
-        let convert = |StagedFile { name, rows, delta }| {
+        let names = self.list_staged_names().await?;
+        let convert = |StagedFile { name, rows, delta, .. }| {
             if !names.contains(name.as_str()) {
                 let remedy = "the table must be on storage that the coordinator and all workers share";
                 return Err(ExecutionError::new(
@@ -147,22 +165,34 @@ impl DeltaCommitter {
             Ok(files) => files,
             Err(staging_error) => {
                 self.discard().await;
-                return Err(staging_error);
+                return Err(with_outcome(staging_error, NOTHING_PUBLISHED));
             }
         };
         let layout = self
             .layout
             .take()
             .ok_or_else(|| ExecutionError::internal("the files of a Delta table were written without a layout"))?;
-        match write::commit_files(&self.stores, &self.location, write_options(&self.target), *layout, files).await {
-            Ok(()) => Ok(self.location),
-            Err(error) => {
-                // A job error means that the commit was rejected. After any other error the commit may have succeeded,
-                // and then the table needs the files.
-                if error.is_job_error() {
-                    self.discard().await;
-                }
-                Err(error.into())
+        let result = write::commit_files(&self.stores, &self.location, write_options(&self.target), *layout, files).await;
+        let Err(error) = result else { return Ok(self.location) };
+        // A job error means that the commit was rejected. After any other error, only the log tells the outcome.
+        let committed_rows = match error.is_job_error() {
+            true => Ok(None),
+            false => write::find_committed_rows(&self.stores, &self.location, self.target.run()).await,
+        };
+        match committed_rows {
+            Ok(Some(_)) => Ok(self.location),
+            Ok(None) if !error.is_retryable() => {
+                self.discard().await;
+                Err(with_outcome(error.into(), NOTHING_PUBLISHED))
+            }
+            // A request that got no reply may still take effect, and then the table needs the files.
+            Ok(None) | Err(_) => {
+                let outcome = format!(
+                    "the rows may have been committed: they were if the table's log has the transaction `sheaf-{}`; `sheaf jobs \
+                     retry` never writes them twice",
+                    self.target.run()
+                );
+                Err(with_outcome(error.into(), &outcome))
             }
         }
     }
@@ -171,7 +201,7 @@ impl DeltaCommitter {
     /// get here after its successor has committed the same run.
     pub(super) async fn discard(self) {
         let staging = self.staging_directory();
-        match write::find_committed_rows(&self.stores, &self.location, &self.target.token).await {
+        match write::find_committed_rows(&self.stores, &self.location, self.target.run()).await {
             Ok(None) => {}
             Ok(Some(_)) => return,
             Err(error) => {

@@ -1,24 +1,32 @@
 //! Commits output to a local directory by atomic rename.
 //!
-//! Files are staged next to the destination, and their directory is then renamed to it. A directory that Sheaf did not
-//! write is never replaced.
+//! Files are staged next to the destination, and the two directories are then exchanged under the location's lock. A
+//! file system without that operation needs two renames. A directory that Sheaf did not write is never replaced.
 //!
 //! ```text
-//! .NAME.TOKEN.tmp/ATTEMPT/files   the staged files
+//! .NAME.TOKEN.tmp/ATTEMPT/files   the staged files, and after the exchange the previous output
 //! .NAME.TOKEN.tmp/ATTEMPT/old     the previous output, between the two renames of a commit
 //! ```
 //!
 //! Every step of a commit has a path inside the attempt's directory. A new leader renames that directory before it
 //! completes the commit, so any step that a deposed leader still takes fails.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_storage::durable;
 use sheaf_storage::stores::StoreRegistry;
 
-use super::{
-    MARKER, OutputMarker, OutputTarget, SOLE_ATTEMPT, StagedCommit, StagedFile, cannot_overwrite, denied_to_job_error, is_marker,
+use crate::contents::CommitPlan;
+use crate::lock::with_lock;
+use crate::marker::{MARKER, OutputMarker, is_marker};
+use crate::staging::{PLAN_FILE, StagedCommit, StagedFile, TEMPORARY};
+use crate::target::{
+    NOTHING_PUBLISHED, OutputTarget, SOLE_ATTEMPT, cannot_overwrite, check_no_table_log, denied_to_job_error, with_outcome,
 };
 
 /// A local directory that is being written.
@@ -29,26 +37,27 @@ pub struct DirectoryCommitter {
     /// The directory that holds the directories of the run's attempts.
     run_directory: PathBuf,
     attempt: u64,
-    /// The owner of the output. Only the same owner may replace it.
-    writer: String,
-    /// The ID of the run that is writing.
-    token: String,
+    output: OutputTarget,
 }
 
 /// Checks that the destination is allowed and may be replaced, without creating anything.
-pub(super) fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
+pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
     let directory = stores.resolve_local_path(&target.location).map_err(denied_to_job_error)?;
     // Only the validation of the path matters here, so the token is a placeholder.
     staging_path(stores, &directory, "check")?;
-    check_replaceable(&directory, &target.writer)
+    let location = directory.to_string_lossy();
+    check_no_table_log(stores, &location, &stores.list_table_files(&location).await?.files).await?;
+    check_replaceable(&directory, &target.writer).map(drop)
 }
 
-/// Returns the location and row count of the output if this run has already committed it.
-pub(super) fn find_committed(stores: &StoreRegistry, target: &OutputTarget) -> Result<Option<(String, u64)>, ExecutionError> {
+/// Returns the location of the output if this run has already committed it.
+pub(super) fn find_committed(stores: &StoreRegistry, target: &OutputTarget) -> Result<Option<String>, ExecutionError> {
     let directory = stores.resolve_local_path(&target.location).map_err(denied_to_job_error)?;
-    let marker =
-        read_marker(&directory.join(MARKER)).filter(|marker| marker.writer == target.writer && marker.token == target.token);
-    Ok(marker.map(|marker| (directory.to_string_lossy().into_owned(), marker.rows)))
+    Ok(has_run(&directory, target).then(|| directory.to_string_lossy().into_owned()))
+}
+
+fn has_run(directory: &Path, target: &OutputTarget) -> bool {
+    read_marker(&directory.join(MARKER)).is_some_and(|marker| marker.covers_run(target.run()))
 }
 
 /// Takes over the directory of an earlier attempt and completes its commit. Returns `None` if its files are gone.
@@ -61,12 +70,14 @@ pub(super) async fn resume_commit(
     let committer = DirectoryCommitter::new(stores, target, attempt)?;
     committer.check_fence().await?;
     committer.take_over(commit.attempt)?;
-    if let Some((location, _)) = find_committed(stores, target)? {
+    if let Some(location) = find_committed(stores, target)? {
         committer.remove_attempts()?;
         return Ok(Some(location));
     }
     let staging = committer.staging_directory();
-    match staging.is_dir() && commit.files.iter().all(|file| staging.join(&file.name).is_file()) {
+    // After an exchange, the directory holds the previous output, whose files have the same names.
+    let is_exchanged = read_marker(&staging.join(MARKER)).is_some_and(|marker| marker.token != target.run());
+    match !is_exchanged && staging.is_dir() && commit.files.iter().all(|file| staging.join(&file.name).is_file()) {
         true => committer.commit(&commit.files).await.map(Some),
         false => Ok(None),
     }
@@ -76,17 +87,16 @@ impl DirectoryCommitter {
     fn new(stores: &StoreRegistry, target: &OutputTarget, attempt: u64) -> Result<Self, ExecutionError> {
         let directory = stores.resolve_local_path(&target.location).map_err(denied_to_job_error)?;
         let run_directory = staging_path(stores, &directory, &target.token)?;
-        let (writer, token) = (target.writer.clone(), target.token.clone());
-        Ok(Self { stores: stores.clone(), target: directory, run_directory, attempt, writer, token })
+        Ok(Self { stores: stores.clone(), target: directory, run_directory, attempt, output: target.clone() })
     }
 
     pub(super) async fn open(stores: &StoreRegistry, target: &OutputTarget, attempt: u64) -> Result<Self, ExecutionError> {
+        check(stores, target).await?;
         let committer = Self::new(stores, target, attempt)?;
-        check_replaceable(&committer.target, &target.writer)?;
         committer.check_fence().await?;
         committer.remove_attempts()?;
         let staging = committer.staging_directory();
-        std::fs::create_dir_all(&staging)
+        durable::create_directories(&staging)
             .map_err(|e| ExecutionError::new(ExecutionErrorKind::Job, format!("failed to create {}: {e}", staging.display())))?;
         Ok(committer)
     }
@@ -164,39 +174,54 @@ impl DirectoryCommitter {
         }
     }
 
-    /// Renames the staging directory to the destination, and returns its location. The previous output is deleted only
-    /// after that succeeds.
+    /// Moves the staging directory to the destination, and returns its location. The previous output is deleted only
+    /// once the new one is on the disk.
     pub(super) async fn commit(self, files: &[StagedFile]) -> Result<String, ExecutionError> {
-        self.check_fence().await?;
-        if let Err(error) = self.move_into_place(files) {
+        let (location, is_new) = (self.target.to_string_lossy().into_owned(), !self.target.exists());
+        let commit = || async { self.check_fence().await.and_then(|()| self.move_into_place(files)) };
+        if let Err(error) = with_lock(&self.stores, &location, (&self.output, self.attempt), commit).await.flatten()
+            && !has_run(&self.target, &self.output)
+        {
+            if is_new && self.check_fence().await.is_ok() {
+                // The lock has created the directory. This fails, as intended, if another run has filled it.
+                let _ = std::fs::remove_dir(&self.target);
+            }
             self.discard().await;
-            return Err(error);
+            return Err(with_outcome(error, NOTHING_PUBLISHED));
         }
-        self.remove_attempts()?;
-        // An older release that was killed between the two renames left the previous output here.
-        remove_if_exists(&self.run_directory.with_extension("old"))?;
-        Ok(self.target.to_string_lossy().into_owned())
+        let not_synced =
+            |e| with_outcome(io_error("sync", &self.target, &e), "all new files are in place, but may not be on the disk");
+        durable::sync_parent(&self.target).map_err(not_synced)?;
+        // An older release that was killed between its two renames left the previous output in the `old` directory.
+        if let Err(error) = self.remove_attempts().and_then(|()| remove_if_exists(&self.run_directory.with_extension("old"))) {
+            tracing::warn!(directory = %self.run_directory.display(), %error, "failed to remove the previous output");
+        }
+        Ok(location)
     }
 
     fn move_into_place(&self, files: &[StagedFile]) -> Result<(), ExecutionError> {
-        let (staging, backup) = (self.staging_directory(), self.backup_directory());
-        let (rows, files): (u64, Vec<String>) =
-            (files.iter().map(|file| file.rows).sum(), files.iter().map(|file| file.name.clone()).collect());
-        remove_stray_files(&staging, &files)?;
-        let marker = OutputMarker { writer: self.writer.clone(), token: self.token.clone(), rows, files };
-        let marker_json = serde_json::to_vec_pretty(&marker).map_err(ExecutionError::internal)?;
-        std::fs::write(staging.join(MARKER), marker_json).map_err(|e| io_error("write", &staging, &e))?;
-        // Check again, because the destination may have changed since the committer was opened.
-        check_replaceable(&self.target, &self.writer)?;
-        let has_previous_output = self.target.exists();
-        if has_previous_output {
-            remove_if_exists(&backup)?;
-            std::fs::rename(&self.target, &backup).map_err(|e| io_error("write", &backup, &e))?;
+        if has_run(&self.target, &self.output) {
+            return Ok(());
         }
+        // Check again, because the destination may have changed since the committer was opened.
+        let replaced = check_replaceable(&self.target, &self.output.writer)?;
+        let (staging, backup) = (self.staging_directory(), self.backup_directory());
+        let names: Vec<String> = files.iter().map(|file| file.name.clone()).collect();
+        remove_stray_files(&staging, &names)?;
+        let marker = serde_json::to_vec_pretty(&OutputMarker::new(&self.output, (files, names), replaced));
+        let temporary = staging.join(MARKER).with_extension("tmp");
+        std::fs::write(&temporary, marker.map_err(ExecutionError::internal)?)
+            .and_then(|()| durable::rename_file(&temporary, &staging.join(MARKER)))
+            .map_err(|e| io_error("write", &staging, &e))?;
+        // The destination exists, because it holds the lock.
+        match renameat_with(CWD, &staging, CWD, &self.target, RenameFlags::EXCHANGE) {
+            Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => {}
+            result => return result.map_err(|e| io_error("write", &self.target, &e.into())),
+        }
+        remove_if_exists(&backup)?;
+        std::fs::rename(&self.target, &backup).map_err(|e| io_error("write", &backup, &e))?;
         if let Err(error) = std::fs::rename(&staging, &self.target) {
-            if has_previous_output {
-                std::fs::rename(&backup, &self.target).map_err(|e| io_error("write", &self.target, &e))?;
-            }
+            std::fs::rename(&backup, &self.target).map_err(|e| io_error("restore the previous output from", &backup, &e))?;
             return Err(io_error("write", &self.target, &error));
         }
         Ok(())
@@ -212,7 +237,7 @@ impl DirectoryCommitter {
 
     fn remove_staged_files(&self) {
         let backup = self.backup_directory();
-        if backup.exists() && !self.target.exists() {
+        if backup.exists() && !has_run(&self.target, &self.output) {
             tracing::warn!(directory = %backup.display(), "a commit failed, and the previous output remains in this directory");
         } else if let Err(error) = self.remove_attempts() {
             tracing::warn!(directory = %self.run_directory.display(), %error, "failed to remove the staging directory");
@@ -233,15 +258,22 @@ fn io_error(action: &str, path: &Path, error: &std::io::Error) -> ExecutionError
     ExecutionError::internal(format!("failed to {action} {}: {error}", path.display()))
 }
 
-/// Removes everything except `files` from the staging directory, such as the partial files of a killed worker.
+/// Removes everything except `files` from the staging directory, such as the partial files of a killed worker. Fails if
+/// one of them is missing.
 fn remove_stray_files(staging: &Path, files: &[String]) -> Result<(), ExecutionError> {
+    let mut missing: BTreeSet<&str> = files.iter().map(String::as_str).collect();
     for entry in std::fs::read_dir(staging).map_err(|e| io_error("clean up", staging, &e))? {
         let entry = entry.map_err(|e| io_error("clean up", staging, &e))?;
-        if !files.iter().any(|file| entry.file_name() == file.as_str()) {
+        if !missing.remove(entry.file_name().to_string_lossy().as_ref()) {
             remove_if_exists(&entry.path())?;
         }
     }
-    Ok(())
+    let Some(name) = missing.first() else { return Ok(()) };
+    let remedy = "the directory must be on storage that the coordinator and all workers share";
+    Err(ExecutionError::new(
+        ExecutionErrorKind::Data,
+        format!("{}/{name} not found, though a worker wrote it; {remedy}", staging.display()),
+    ))
 }
 
 /// Returns the run's directory, which is a sibling of the destination so that both are on one file system.
@@ -271,19 +303,29 @@ fn remove_if_exists(path: &Path) -> Result<(), ExecutionError> {
     }
 }
 
-/// Fails unless the directory is absent, is empty, or has commit markers that all name `writer` as the owner.
-fn check_replaceable(target: &Path, writer: &str) -> Result<(), ExecutionError> {
+/// Returns the commit markers of a directory. Fails unless it is absent, is empty, or has markers that all name `writer`
+/// as the owner.
+fn check_replaceable(target: &Path, writer: &str) -> Result<Vec<OutputMarker>, ExecutionError> {
     let reject = |reason: String| Err(cannot_overwrite(&target.display().to_string(), &reason));
     let names: Vec<_> = match std::fs::read_dir(target) {
-        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
+        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         Err(e) => return reject(e.to_string()),
         Ok(entries) => entries.filter_map(|entry| Some(entry.ok()?.file_name())).collect(),
     };
-    let markers = names.iter().filter(|name| is_marker(&name.to_string_lossy()));
-    let writers: Vec<_> = markers.filter_map(|name| Some(read_marker(&target.join(name))?.writer)).collect();
-    match writers.iter().find(|other| *other != writer) {
-        Some(other) => reject(format!("it was written by `{other}`")),
-        None if writers.is_empty() && !names.is_empty() => reject("it contains files that this job did not write".to_owned()),
-        None => Ok(()),
+    let marker_names = names.iter().filter(|name| is_marker(&name.to_string_lossy()));
+    let mut markers: Vec<_> = marker_names.filter_map(|name| read_marker(&target.join(name))).collect();
+    // An interrupted append owns the files that it has put in place, but its run does not count as replaced.
+    for staging in std::fs::read_dir(target.join(TEMPORARY)).into_iter().flatten().flatten() {
+        let plan = std::fs::read(staging.path().join(PLAN_FILE))
+            .ok()
+            .and_then(|bytes| serde_json::from_slice::<CommitPlan>(&bytes).ok());
+        markers.extend(plan.map(|plan| OutputMarker { token: String::new(), ..plan.written }));
+    }
+    // Spark and Hadoop stage their files in `_temporary/0`.
+    let has_files = names.iter().any(|name| name != TEMPORARY) || target.join(TEMPORARY).join("0").exists();
+    match markers.iter().find(|marker| marker.writer != writer) {
+        Some(other) => reject(format!("it was written by `{}`", other.writer)),
+        None if markers.is_empty() && has_files => reject("it contains files that this job did not write".to_owned()),
+        None => Ok(markers),
     }
 }

@@ -1,101 +1,46 @@
 //! Output commit protocols, which make the files that a job writes visible to readers.
 //!
-//! Workers write result files to a staging directory, and the driver then commits them together. A *commit marker*
-//! ([`OutputMarker`]) records the files and their owner. Existing output is replaced only if the same job wrote it. In
-//! append mode it is retained.
+//! Workers stage the files, and the driver then commits them together. A *commit marker* ([`OutputMarker`]) records the
+//! files and their owner. Existing output is replaced only if the same job wrote it. In append mode it is retained.
 //!
-//! A *run* is one execution of a job, and is identified by its `token`. Each leader that works on a run makes its own
+//! A *run* is a job together with its retries, and commits at most once. Each leader that works on a job makes its own
 //! *attempt*, numbered by its epoch, with its own staging directory. A leader records a [`StagedCommit`] in the Raft log
 //! before it commits, and a later leader completes that commit instead of making another attempt. Whatever a deposed
 //! leader still does therefore either concerns files that nobody needs, or is a step of the commit that its successor
 //! makes too.
+//!
+//! The commits of different runs to one location are serialized: by the log of a Delta table, and otherwise by `lock`.
 
+mod contents;
 mod delta;
 mod directory;
+mod lock;
+mod marker;
 mod objects;
+mod staging;
+mod target;
 
 use arrow::datatypes::SchemaRef;
-use serde::{Deserialize, Serialize};
-use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
+use sheaf_errors::ExecutionError;
+use sheaf_formats::delta::DeltaLayout;
 use sheaf_formats::delta::write::is_table;
-use sheaf_formats::delta::{DeltaLayout, FileDescription};
-use sheaf_storage::error::DataError;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 use sheaf_table_spec::{TableFormat, WriteMode};
 
 use self::delta::DeltaCommitter;
 use self::directory::DirectoryCommitter;
+pub use self::marker::{MARKER, OutputMarker};
 use self::objects::ObjectCommitter;
-
-/// The name of the commit marker, which lists the files of an output.
-pub const MARKER: &str = "_sheaf.json";
-
-/// The number of the attempt of a run that is never resumed, and of the attempts of older releases.
-const SOLE_ATTEMPT: u64 = 0;
-
-/// Returns whether a file is a commit marker: `_sheaf.json` from an overwrite, or `_sheaf-TOKEN.json` from an append.
-fn is_marker(name: &str) -> bool {
-    name.starts_with("_sheaf") && name.ends_with(".json") && !name.contains('/')
-}
-
-/// The content of a commit marker.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct OutputMarker {
-    /// The owner of the output. Only the same owner may replace it.
-    pub writer: String,
-    /// The ID of the run that wrote the output.
-    #[serde(default)]
-    pub token: String,
-    /// The number of rows written.
-    pub rows: u64,
-    /// The names of the files, in order.
-    pub files: Vec<String>,
-}
-
-/// A file that was written to the staging directory of an [`OutputCommitter`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct StagedFile {
-    /// The file's name in the staging directory.
-    pub name: String,
-    /// The number of rows.
-    pub rows: u64,
-    /// The file's entry in the Delta log, if the output is a Delta table.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub delta: Option<FileDescription>,
-}
-
-/// Everything that another process needs to commit the files of an attempt.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct StagedCommit {
-    /// The number of the attempt that staged the files.
-    pub attempt: u64,
-    /// The staged files, in order.
-    pub files: Vec<StagedFile>,
-    /// The layout of the files, if the output is a Delta table.
-    pub layout: Option<DeltaLayout>,
-}
-
-/// The destination of an output, and its owner.
-#[derive(Debug, Clone)]
-pub struct OutputTarget {
-    /// The output directory, which is local or in an object store.
-    pub location: String,
-    /// The write mode, which determines what happens to existing rows.
-    pub mode: WriteMode,
-    /// The format of an output that does not exist yet. The default is a directory of Parquet files.
-    pub format: Option<TableFormat>,
-    /// The owner of the output, such as `predict of job NAME`.
-    pub writer: String,
-    /// The ID of this run.
-    pub token: String,
-}
+pub use self::staging::{StagedCommit, StagedFile, stage_upload};
+pub use self::target::OutputTarget;
+use self::target::{SOLE_ATTEMPT, denied_to_job_error};
 
 /// An output that is being written and has not been committed yet.
 #[derive(Debug)]
 pub enum OutputCommitter {
     /// A local directory that is replaced by a rename.
     Directory(DirectoryCommitter),
-    /// Files that are copied one by one into a directory or an object store.
+    /// Files that are put in place one by one, in an object store or for an append.
     Objects(ObjectCommitter),
     /// A new version of a Delta table.
     Delta(DeltaCommitter),
@@ -114,9 +59,7 @@ impl OutputTarget {
         stores.check_writable(&self.location).map_err(denied_to_job_error)?;
         Ok(match (self.mode, is_remote(&self.location)) {
             _ if self.format == Some(TableFormat::Delta) => CommitProtocol::Delta,
-            _ if is_table(stores, &stores.canonical(&self.location).map_err(denied_to_job_error)?).await? => {
-                CommitProtocol::Delta
-            }
+            _ if is_table(stores, &self.canonical_location(stores)?).await? => CommitProtocol::Delta,
             (WriteMode::Append, _) | (_, true) => CommitProtocol::Objects,
             (_, false) => CommitProtocol::Directory,
         })
@@ -125,8 +68,8 @@ impl OutputTarget {
     /// Returns the error that [`OutputTarget::open`] would return, without creating anything.
     pub async fn check(&self, stores: &StoreRegistry) -> Result<(), ExecutionError> {
         match self.commit_protocol(stores).await? {
-            CommitProtocol::Directory => directory::check(stores, self),
-            CommitProtocol::Objects => objects::check(stores, self).await,
+            CommitProtocol::Directory => directory::check(stores, self).await,
+            CommitProtocol::Objects => objects::check(stores, self).await.map(drop),
             CommitProtocol::Delta => delta::check(stores, self).await,
         }
     }
@@ -157,7 +100,7 @@ impl OutputTarget {
         self.open_attempt(stores, SOLE_ATTEMPT).await
     }
 
-    /// Like [`Self::open`], for a run that can be resumed. Attempts are numbered from 1 in ascending order.
+    /// Like [`Self::open`], for a job that can be resumed. Attempts are numbered from 1 in ascending order.
     ///
     /// The files of earlier attempts are removed, so none of them may have a commit that can still be completed.
     pub async fn open_attempt(&self, stores: &StoreRegistry, attempt: u64) -> Result<OutputCommitter, ExecutionError> {
@@ -180,26 +123,13 @@ impl OutputTarget {
     ) -> Result<Option<String>, ExecutionError> {
         match self.commit_protocol(stores).await? {
             CommitProtocol::Directory => directory::resume_commit(stores, self, commit, attempt).await,
-            CommitProtocol::Objects => objects::resume_commit(stores, self, commit).await,
+            CommitProtocol::Objects => objects::resume_commit(stores, self, commit, attempt).await,
             CommitProtocol::Delta => delta::resume_commit(stores, self, commit).await,
         }
     }
 
-    /// Returns the name of an attempt's staging directory.
-    fn attempt_name(&self, attempt: u64) -> String {
-        if attempt == SOLE_ATTEMPT { self.token.clone() } else { format!("{}-{attempt}", self.token) }
-    }
-
-    /// Returns the number of the attempt of this run whose staging directory is called `name`.
-    fn parse_attempt(&self, name: &str) -> Option<u64> {
-        match name.strip_prefix(&self.token)? {
-            "" => Some(SOLE_ATTEMPT),
-            suffix => suffix.strip_prefix('-')?.parse().ok(),
-        }
-    }
-
-    /// Returns the location and row count of the output if this run committed it before it was interrupted.
-    pub async fn find_committed(&self, stores: &StoreRegistry) -> Result<Option<(String, u64)>, ExecutionError> {
+    /// Returns the location of the output if this run has committed it, even if a later run has replaced it since.
+    pub async fn find_committed(&self, stores: &StoreRegistry) -> Result<Option<String>, ExecutionError> {
         match self.commit_protocol(stores).await? {
             CommitProtocol::Directory => directory::find_committed(stores, self),
             CommitProtocol::Objects => objects::find_committed(stores, self).await,
@@ -227,7 +157,15 @@ impl OutputCommitter {
         }
     }
 
-    /// Commits the files and returns their location.
+    /// Returns the start of the files' final locations, if workers must stage them with [`stage_upload`].
+    pub fn upload_prefix(&self) -> Option<String> {
+        match self {
+            Self::Objects(objects) => objects.upload_prefix(),
+            Self::Directory(_) | Self::Delta(_) => None,
+        }
+    }
+
+    /// Commits the files and returns their location. An error says what has been published.
     pub async fn commit(self, files: Vec<StagedFile>) -> Result<String, ExecutionError> {
         match self {
             Self::Directory(directory) => directory.commit(&files).await,
@@ -244,22 +182,6 @@ impl OutputCommitter {
             Self::Delta(committer) => committer.discard().await,
         }
     }
-}
-
-/// Converts a denied location to an error in the job file. Other errors keep their kind.
-fn denied_to_job_error(error: DataError) -> ExecutionError {
-    match error {
-        DataError::Denied { location, reason, remedy } => {
-            let error = JobError::at("", format!("{location}: {reason}"));
-            ExecutionError::job(vec![JobError { hint: remedy, ..error }])
-        }
-        other => other.into(),
-    }
-}
-
-/// Returns the error for an existing output that must not be replaced.
-fn cannot_overwrite(target: &str, reason: &str) -> ExecutionError {
-    ExecutionError::new(ExecutionErrorKind::Job, format!("cannot overwrite {target}: {reason}; choose another output directory"))
 }
 
 #[cfg(test)]

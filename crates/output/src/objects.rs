@@ -1,47 +1,28 @@
 //! Commits output file by file, for object stores, which cannot rename a directory, and for appends.
 //!
-//! Workers write to `_temporary/TOKEN-ATTEMPT/` under the destination, which readers ignore. The token identifies the
-//! run, which is one execution of a job. When every file is staged, the run writes a commit plan. From then on the
-//! commit will complete: if the run is killed, the next run finishes it. A run always uses the same file names, so
-//! replaying a plan is idempotent.
+//! Under the location's lock, a commit writes its plan, puts each file in place, deletes the replaced files, and writes
+//! the marker. Putting a file in place completes its upload, or renames it on a local disk, so no byte is copied.
+//!
+//! A plan that another job finds under the lock belongs to a commit that was interrupted. Only its own job ever completes
+//! it. Another job rolls it back, or replaces all of its files if it is an overwrite that has already changed some.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::future::try_join_all;
-use serde::{Deserialize, Serialize};
-use sheaf_errors::ExecutionError;
+use futures::future::join_all;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_storage::durable;
 use sheaf_storage::error::DataError;
 use sheaf_storage::json_store::join;
-use sheaf_storage::retry;
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_storage::retry::with_store_retries;
+use sheaf_storage::stores::{ObjectVersion, StagedUpload, StoreRegistry, is_remote};
 use sheaf_table_spec::WriteMode;
 
-use super::{
-    MARKER, OutputMarker, OutputTarget, SOLE_ATTEMPT, StagedCommit, StagedFile, cannot_overwrite, denied_to_job_error, is_marker,
-};
-
-/// The name of the staging directory, as in Spark and Hadoop.
-const TEMPORARY: &str = "_temporary";
-
-/// The file name of the commit plan.
-const PLAN_FILE: &str = "commit.json";
-
-/// Maximum number of files that are copied concurrently.
-const CONCURRENT_COPIES: usize = 8;
-
-/// The steps of a commit, recorded before any of them is taken.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct CommitPlan {
-    /// The file name of the commit marker.
-    marker: String,
-    /// The content of the commit marker.
-    #[serde(rename = "written")]
-    marker_content: OutputMarker,
-    /// Pairs of a staged file name and its final name.
-    moves: Vec<(String, String)>,
-    /// The existing files that the commit deletes.
-    replaced: Vec<String>,
-}
+use crate::contents::{CommitPlan, OutputContents};
+use crate::lock::with_lock;
+use crate::marker::{MARKER, OutputMarker, marker_name};
+use crate::staging::{self, CONCURRENT_REQUESTS, PLAN_FILE, StagedCommit, StagedFile, TEMPORARY, write_json};
+use crate::target::{NOTHING_PUBLISHED, OutputTarget, check_no_table_log, with_outcome};
 
 /// An output that is committed file by file.
 #[derive(Debug)]
@@ -49,239 +30,338 @@ pub struct ObjectCommitter {
     stores: StoreRegistry,
     location: String,
     target: OutputTarget,
+    /// The attempt that staged the files.
     attempt: u64,
+    /// The files that existed before any was staged, if changing them discards the staged uploads.
+    initial_files: Option<BTreeMap<String, ObjectVersion>>,
+    /// Whether the plan may have been written, and with it some files.
+    has_begun: AtomicBool,
 }
 
-/// Checks that the destination is allowed and, unless rows are appended, may be replaced.
-pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
-    let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
-    if target.mode == WriteMode::Append {
-        return Ok(());
+/// What a failed commit has left in the output.
+enum Remainder {
+    Nothing,
+    /// An overwrite that cannot be undone has put this many files in place.
+    Files(usize),
+    /// The store does not answer.
+    Unknown,
+}
+
+/// Checks that rows may be written to the destination, and returns its contents.
+pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<OutputContents, ExecutionError> {
+    let location = target.canonical_location(stores)?;
+    let contents = OutputContents::read(stores, &location).await?;
+    check_no_table_log(stores, &location, &contents.list_locations()).await?;
+    if target.mode != WriteMode::Append {
+        contents.find_replaceable(stores, &target.writer).await?;
     }
-    replaceable_files(stores, &location, &target.writer).await.map(drop)
+    Ok(contents)
 }
 
-/// Completes interrupted commits, and returns the location and row count of the output if this run committed it.
-pub(super) async fn find_committed(
-    stores: &StoreRegistry,
-    target: &OutputTarget,
-) -> Result<Option<(String, u64)>, ExecutionError> {
-    let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
-    recover_commits(stores, &location).await?;
-    let marker: Option<OutputMarker> = read_json(stores, &join(&location, &marker_name(target))).await?;
-    let marker = marker.filter(|marker| marker.writer == target.writer && marker.token == target.token);
-    Ok(marker.map(|marker| (location, marker.rows)))
+/// Returns the location of the output if this run has committed it.
+pub(super) async fn find_committed(stores: &StoreRegistry, target: &OutputTarget) -> Result<Option<String>, ExecutionError> {
+    let location = target.canonical_location(stores)?;
+    Ok(OutputContents::read(stores, &location).await?.has_run(stores, target).await?.then_some(location))
 }
 
-/// Completes the commit of an earlier attempt. Returns `None` if its files are gone.
+/// Completes the commit of an earlier attempt. Returns `None` if its files must be written again.
 pub(super) async fn resume_commit(
     stores: &StoreRegistry,
     target: &OutputTarget,
     commit: StagedCommit,
-) -> Result<Option<String>, ExecutionError> {
-    if let Some((location, _)) = find_committed(stores, target).await? {
-        return Ok(Some(location));
-    }
-    let committer = ObjectCommitter::new(stores, target, commit.attempt)?;
-    match has_staged_files(stores, &committer.staging_directory(), &commit.files).await? {
-        true => committer.commit(&commit.files).await.map(Some),
-        false => Ok(None),
-    }
-}
-
-/// Returns whether all `files` exist in a staging directory.
-pub(super) async fn has_staged_files(
-    stores: &StoreRegistry,
-    staging: &str,
-    files: &[StagedFile],
-) -> Result<bool, ExecutionError> {
-    let existing = retry::with_store_retries(|| stores.list(staging)).await?;
-    let names: BTreeSet<&str> = existing.iter().filter_map(|location| location.rsplit('/').next()).collect();
-    Ok(files.iter().all(|file| names.contains(file.name.as_str())))
-}
-
-/// Removes the staging directories of the attempts before `attempt`. They are in `parent`, and their names start with
-/// `prefix`.
-pub(super) async fn remove_earlier_attempts(
-    stores: &StoreRegistry,
-    target: &OutputTarget,
-    (parent, prefix): (&str, &str),
     attempt: u64,
-) -> Result<(), ExecutionError> {
-    if attempt == SOLE_ATTEMPT {
-        return Ok(());
-    }
-    for name in retry::with_store_retries(|| stores.list_subdirectories(parent)).await? {
-        if name.strip_prefix(prefix).and_then(|name| target.parse_attempt(name)).is_some_and(|earlier| earlier < attempt) {
-            let staging = join(parent, &name);
-            retry::with_store_retries(|| stores.delete_directory(&staging)).await?;
-            remove_empty_directories(stores, &staging).await;
+) -> Result<Option<String>, ExecutionError> {
+    let committer = ObjectCommitter { has_begun: true.into(), ..ObjectCommitter::new(stores, target, commit.attempt)? };
+    match committer.try_commit(&commit.files, attempt).await {
+        Ok(()) => Ok(Some(committer.location)),
+        Err((error, Remainder::Unknown)) => Err(committer.describe_failure(error, &Remainder::Unknown, commit.files.len())),
+        Err((error, Remainder::Nothing | Remainder::Files(_))) => {
+            tracing::info!(%error, "an interrupted commit cannot be completed; writing its files again");
+            Ok(None)
         }
     }
-    Ok(())
 }
 
 impl ObjectCommitter {
     fn new(stores: &StoreRegistry, target: &OutputTarget, attempt: u64) -> Result<Self, ExecutionError> {
-        let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
-        Ok(Self { stores: stores.clone(), location, target: target.clone(), attempt })
+        let location = target.canonical_location(stores)?;
+        Ok(Self {
+            stores: stores.clone(),
+            location,
+            target: target.clone(),
+            attempt,
+            initial_files: None,
+            has_begun: false.into(),
+        })
     }
 
     pub(super) async fn open(stores: &StoreRegistry, target: &OutputTarget, attempt: u64) -> Result<Self, ExecutionError> {
-        check(stores, target).await?;
-        let committer = Self::new(stores, target, attempt)?;
-        remove_earlier_attempts(stores, target, (&join(&committer.location, TEMPORARY), ""), attempt).await?;
+        let contents = check(stores, target).await?;
+        let mut committer = Self::new(stores, target, attempt)?;
+        if target.mode != WriteMode::Append && StoreRegistry::writes_discard_uploads(&committer.location) {
+            committer.initial_files = Some(contents.files);
+        }
+        staging::remove_earlier_attempts(stores, target, (&join(&committer.location, TEMPORARY), ""), attempt).await?;
         Ok(committer)
     }
 
     pub(super) fn staging_directory(&self) -> String {
-        format!("{}/{TEMPORARY}/{}", self.location, self.target.attempt_name(self.attempt))
+        join(&self.location, &self.staging_path())
     }
 
-    /// Writes the commit plan, applies it, and returns the location of the output.
+    fn staging_path(&self) -> String {
+        format!("{TEMPORARY}/{}", self.target.attempt_name(self.attempt))
+    }
+
+    /// Returns the start of the files' final names. Those of an append have the job's ID, to keep them unique.
+    fn name_prefix(&self) -> String {
+        if self.target.mode == WriteMode::Append { format!("part-{}-", self.target.token) } else { "part-".to_owned() }
+    }
+
+    pub(super) fn upload_prefix(&self) -> Option<String> {
+        is_remote(&self.location).then(|| join(&self.location, &self.name_prefix()))
+    }
+
+    /// Commits the files, and returns the location of the output.
     pub(super) async fn commit(self, files: &[StagedFile]) -> Result<String, ExecutionError> {
-        let rows = files.iter().map(|file| file.rows).sum();
-        recover_commits(&self.stores, &self.location).await?;
-        let final_name = |file: &String| match self.target.mode {
-            // Add the run's token, so that names do not collide with those of other runs.
-            WriteMode::Append => file.replacen("part-", &format!("part-{}-", self.target.token), 1),
-            _ => file.clone(),
+        match self.try_commit(files, self.attempt).await {
+            Ok(()) => Ok(self.location),
+            Err((error, remainder)) => Err(self.describe_failure(error, &remainder, files.len())),
+        }
+    }
+
+    fn describe_failure(&self, error: ExecutionError, remainder: &Remainder, file_count: usize) -> ExecutionError {
+        let (location, prefix) = (&self.location, self.name_prefix());
+        let outcome = match (remainder, self.target.mode) {
+            (Remainder::Nothing, _) => NOTHING_PUBLISHED.to_owned(),
+            (Remainder::Files(count), _) => format!(
+                "{count} of the {file_count} new files are in {location}, which may also have files of an earlier run; run the \
+                 job again to replace them all"
+            ),
+            (Remainder::Unknown, WriteMode::Append) => format!(
+                "the rows may have been committed: they were if {location} has {}, and otherwise the next commit removes the \
+                 files {prefix}*; `sheaf jobs retry` never appends them twice",
+                marker_name(&self.target)
+            ),
+            (Remainder::Unknown, _) => {
+                format!("some or all of the files may have been committed to {location}; run the job again to replace them all")
+            }
         };
-        let moves: Vec<_> = files.iter().map(|file| (file.name.clone(), final_name(&file.name))).collect();
-        let files: Vec<String> = moves.iter().map(|(_, name)| name.clone()).collect();
-        let replaced = match self.target.mode {
-            WriteMode::Append => Vec::new(),
-            _ => replaceable_files(&self.stores, &self.location, &self.target.writer).await?,
+        with_outcome(error, &outcome)
+    }
+
+    /// Publishes the files under the lock, for which `attempt` is the caller's own number. Undoes a failure if it can.
+    async fn try_commit(&self, files: &[StagedFile], attempt: u64) -> Result<(), (ExecutionError, Remainder)> {
+        let commit = || async {
+            let error = match self.publish(files).await {
+                Ok(completed) => {
+                    self.clean_up(&self.staging_directory(), completed).await;
+                    return Ok(());
+                }
+                Err(error) => error,
+            };
+            match self.undo().await {
+                Ok(None) => Ok(()),
+                Ok(Some(remainder)) => Err((error, remainder)),
+                Err(cause) => {
+                    tracing::info!(error = %cause, "a failed commit could not be rolled back");
+                    Err((error, self.describe_unknown_state()))
+                }
+            }
+        };
+        match with_lock(&self.stores, &self.location, (&self.target, attempt), commit).await {
+            Ok(result) => result,
+            Err(error) => {
+                self.discard().await;
+                Err((error, self.describe_unknown_state()))
+            }
+        }
+    }
+
+    fn describe_unknown_state(&self) -> Remainder {
+        if self.has_begun.load(Ordering::Relaxed) { Remainder::Unknown } else { Remainder::Nothing }
+    }
+
+    /// Takes the steps of the commit that remain, and returns the files that it has put in place.
+    async fn publish<'a>(&self, files: &'a [StagedFile]) -> Result<&'a [StagedFile], ExecutionError> {
+        let names: Vec<String> = files.iter().map(|file| staging::replace_prefix(&self.name_prefix(), &file.name)).collect();
+        let (stores, staging) = (&self.stores, self.staging_directory());
+        let contents = self.recover(&names).await?;
+        if contents.has_run(stores, &self.target).await? {
+            return Ok(&[]);
+        }
+        let plan = match contents.plans.get(&staging).filter(|plan| plan.written.files == names) {
+            Some(plan) => plan.clone(),
+            None => self.plan(&contents, files, names).await?,
+        };
+        self.has_begun.store(true, Ordering::Relaxed);
+        write_json(stores, &join(&staging, PLAN_FILE), &plan).await?;
+        // The new plan covers the files of the interrupted overwrites, whose jobs must no longer complete them.
+        for (other, _) in contents.plans.iter().filter(|(other, plan)| **other != staging && !contents.is_complete(plan)) {
+            staging::remove_staging(stores, other, &[]).await?;
+        }
+        // The first file goes alone, so that a missing permission fails the commit before it has changed anything.
+        let moves: Vec<_> = files.iter().zip(&plan.written.files).collect();
+        let (first, rest) = moves.split_at(moves.len().min(1));
+        for batch in [first].into_iter().chain(rest.chunks(CONCURRENT_REQUESTS)).collect::<Vec<_>>() {
+            let requests: Vec<_> = batch.iter().map(|(file, name)| self.publish_file(file, name, &plan)).collect();
+            // Wait for all of them even if one fails, so that none is in flight during a rollback.
+            join_all(requests).await.into_iter().collect::<Result<(), _>>()?;
+        }
+        if let Ok(directory) = stores.resolve_local_path(&self.location) {
+            durable::sync_directory(&directory)
+                .map_err(|e| ExecutionError::internal(format!("failed to sync {}: {e}", self.location)))?;
+        }
+        self.delete_files(&plan.replaced).await?;
+        write_json(stores, &join(&self.location, &plan.marker), &plan.written).await?;
+        Ok(files)
+    }
+
+    /// Cleans up or rolls back the interrupted commits, except this one's own, and returns the contents after that.
+    async fn recover(&self, own_names: &[String]) -> Result<OutputContents, ExecutionError> {
+        let contents = OutputContents::read(&self.stores, &self.location).await?;
+        for (staging, plan) in &contents.plans {
+            let is_own = *staging == self.staging_directory() && plan.written.files == own_names;
+            if contents.is_complete(plan) {
+                self.clean_up(staging, &[]).await;
+            } else if !is_own && contents.can_roll_back(plan) {
+                tracing::info!(location = self.location, run = plan.written.token, "rolling back an interrupted commit");
+                self.roll_back(staging, plan).await?;
+            }
+        }
+        if contents.plans.is_empty() { Ok(contents) } else { OutputContents::read(&self.stores, &self.location).await }
+    }
+
+    /// Checks that the commit can succeed, and returns its plan.
+    async fn plan(
+        &self,
+        contents: &OutputContents,
+        files: &[StagedFile],
+        names: Vec<String>,
+    ) -> Result<CommitPlan, ExecutionError> {
+        let location = &self.location;
+        let conflict =
+            |reason: &str| Err(ExecutionError::new(ExecutionErrorKind::Data, format!("cannot commit to {location}: {reason}")));
+        let is_staged = |file: &StagedFile| {
+            contents.files.contains_key(&join(&self.staging_path(), &file.entry_name()))
+                && file.upload.is_some() == is_remote(location)
+        };
+        if !files.iter().all(is_staged) {
+            return conflict(
+                "the staged files are gone; either another run has replaced the directory, or it is not on storage that the \
+                 coordinator and all workers share",
+            );
+        }
+        let has_changed = |initial: &BTreeMap<String, ObjectVersion>| {
+            names.iter().map(String::as_str).chain([MARKER]).any(|name| initial.get(name) != contents.files.get(name))
+        };
+        if self.initial_files.as_ref().is_some_and(has_changed) {
+            return conflict("another run has replaced it meanwhile, which discards this one's uploads; run the job again");
+        }
+        let interrupted = contents.plans.values().find(|plan| !contents.is_complete(plan));
+        let (mut replaced, markers) = match (self.target.mode, interrupted) {
+            (WriteMode::Append, None) => Default::default(),
+            (WriteMode::Append, Some(CommitPlan { written: OutputMarker { writer, token, .. }, .. })) => {
+                return conflict(&format!("an overwrite by `{writer}` (job {token}) was interrupted; run that job again first"));
+            }
+            _ => contents.find_replaceable(&self.stores, &self.target.writer).await?,
         };
         // A file that is overwritten under the same name must not be deleted afterward.
-        let replaced = replaced.into_iter().filter(|old| !files.contains(old)).collect();
-        let marker_content = OutputMarker { writer: self.target.writer.clone(), token: self.target.token.clone(), rows, files };
-        let plan = CommitPlan { marker: marker_name(&self.target), marker_content, moves, replaced };
-        write_json(&self.stores, &format!("{}/{PLAN_FILE}", self.staging_directory()), &plan).await?;
-        apply_plan(&self.stores, &self.location, &self.staging_directory(), &plan).await?;
-        Ok(self.location)
+        let overwritten =
+            names.iter().filter_map(|name| Some((replaced.take(name)?, contents.files.get(name)?.clone()))).collect();
+        Ok(CommitPlan {
+            marker: marker_name(&self.target),
+            written: OutputMarker::new(&self.target, (files, names), markers),
+            replaced: replaced.into_iter().collect(),
+            overwritten,
+            began_intact: interrupted.is_none(),
+        })
     }
 
-    pub(super) async fn discard(self) {
+    /// Gives a staged file its final name, unless it has that already.
+    async fn publish_file(&self, file: &StagedFile, name: &str, plan: &CommitPlan) -> Result<(), ExecutionError> {
+        let location = join(&self.location, name);
+        let Some(upload) = &file.upload else {
+            let staged = self.stores.resolve_local_path(&join(&self.staging_directory(), &file.name))?;
+            let target = self.stores.resolve_local_path(&location)?;
+            self.stores.check_write_fence(&location).await?;
+            return match std::fs::rename(&staged, &target) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound && target.is_file() => Ok(()),
+                result => {
+                    result.map_err(|e| ExecutionError::internal(format!("failed to move {} into place: {e}", staged.display())))
+                }
+            };
+        };
+        let complete = || async {
+            let Err(error) = self.stores.complete_upload(&location, upload).await else { return Ok(()) };
+            // An upload can be completed only once, so a request that is repeated after a lost reply fails.
+            if self.is_completed(&location, upload, plan.overwritten.get(name)).await? { Ok(()) } else { Err(error) }
+        };
+        Ok(with_store_retries(complete).await?)
+    }
+
+    /// Returns whether an upload has become the object at `location`, which had the version `previous` before the commit.
+    async fn is_completed(
+        &self,
+        location: &str,
+        upload: &StagedUpload,
+        previous: Option<&ObjectVersion>,
+    ) -> Result<bool, DataError> {
+        let Some(current) = self.stores.find_version(location).await?.filter(|current| current.bytes == upload.bytes) else {
+            return Ok(false);
+        };
+        // Only this commit changes files under the lock, so the object is read only if its metadata leaves any doubt.
+        let is_new = |old: &ObjectVersion| {
+            old.bytes != current.bytes || (old.etag != current.etag && old.modified_s != current.modified_s)
+        };
+        Ok(previous.is_none_or(is_new) || self.stores.has_content(location, upload).await?)
+    }
+
+    /// Reads the store after a failure, and rolls the commit back if possible. Returns `None` if it has succeeded after all.
+    async fn undo(&self) -> Result<Option<Remainder>, ExecutionError> {
         let staging = self.staging_directory();
-        if let Err(error) = self.stores.delete_directory(&staging).await {
+        // Abort first, so that no delayed request can put a file in place after the listing.
+        staging::abort_uploads(&self.stores, &staging, &[]).await?;
+        let contents = OutputContents::read(&self.stores, &self.location).await?;
+        let is_committed = contents.has_run(&self.stores, &self.target).await?;
+        match contents.plans.get(&staging).filter(|_| !is_committed) {
+            Some(plan) if contents.can_roll_back(plan) => self.roll_back(&staging, plan).await?,
+            Some(plan) => return Ok(Some(Remainder::Files(contents.count_published(plan)))),
+            None => self.clean_up(&staging, &[]).await,
+        }
+        Ok((!is_committed).then_some(Remainder::Nothing))
+    }
+
+    /// Removes the files that an append has put in place, and then the staging directory with the plan.
+    async fn roll_back(&self, staging: &str, plan: &CommitPlan) -> Result<(), ExecutionError> {
+        if plan.is_append() {
+            staging::abort_uploads(&self.stores, staging, &[]).await?;
+            self.delete_files(std::slice::from_ref(&plan.marker)).await?;
+            self.delete_files(&plan.written.files).await?;
+        }
+        staging::remove_staging(&self.stores, staging, &[]).await
+    }
+
+    async fn delete_files(&self, names: &[String]) -> Result<(), DataError> {
+        with_store_retries(|| self.stores.delete_all(names.iter().map(|name| join(&self.location, name)).collect())).await
+    }
+
+    /// Removes a staging directory that has no effect on the output. A failure is therefore only logged.
+    async fn clean_up(&self, staging: &str, completed: &[StagedFile]) {
+        if let Err(error) = staging::remove_staging(&self.stores, staging, completed).await
+            && self.stores.check_write_fence(staging).await.is_ok()
+        {
             tracing::warn!(directory = staging, %error, "failed to remove the staging directory");
         }
-        remove_empty_directories(&self.stores, &staging).await;
     }
-}
 
-fn marker_name(target: &OutputTarget) -> String {
-    match target.mode {
-        WriteMode::Append => format!("_sheaf-{}.json", target.token),
-        _ => MARKER.to_owned(),
-    }
-}
-
-/// Returns the existing files that `writer` owns and may replace. Fails if the location holds any other data.
-async fn replaceable_files(stores: &StoreRegistry, location: &str, writer: &str) -> Result<Vec<String>, ExecutionError> {
-    let existing = retry::with_store_retries(|| stores.list(location)).await?;
-    let names =
-        existing.iter().filter_map(|file| file.strip_prefix(location)).map(|name| name.trim_start_matches('/').to_owned());
-    let (staged, names): (Vec<_>, Vec<_>) = names.partition(|name| name.starts_with(&format!("{TEMPORARY}/")));
-    let (markers, data_files): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| is_marker(name));
-    let (mut owned_files, mut marker_contents) = (BTreeSet::new(), Vec::new());
-    for name in markers {
-        marker_contents.extend(read_json::<OutputMarker>(stores, &join(location, &name)).await?);
-        // The markers of appends are deleted with their files. The main marker is overwritten instead.
-        owned_files.extend((name != MARKER).then_some(name));
-    }
-    // A run that was killed during its commit has a plan but no marker yet.
-    for name in staged.iter().filter(|name| name.ends_with(&format!("/{PLAN_FILE}"))) {
-        let Some(plan) = read_json::<CommitPlan>(stores, &join(location, name)).await? else { continue };
-        owned_files.extend(plan.replaced);
-        marker_contents.push(plan.marker_content);
-    }
-    for marker in marker_contents {
-        if marker.writer != writer {
-            return Err(cannot_overwrite(location, &format!("it was written by `{}`", marker.writer)));
-        }
-        owned_files.extend(marker.files);
-    }
-    // Hidden files of other tools, such as `_SUCCESS`, hold no rows and are ignored.
-    let is_unowned = |name: &&String| !owned_files.contains(*name) && !name.starts_with(['_', '.']);
-    match data_files.iter().find(is_unowned) {
-        Some(_) => Err(cannot_overwrite(location, "it contains files that this job did not write")),
-        None => Ok(owned_files.into_iter().collect()),
-    }
-}
-
-/// Completes the commits of runs that were killed after writing their plan.
-async fn recover_commits(stores: &StoreRegistry, location: &str) -> Result<(), ExecutionError> {
-    let temporary = format!("{location}/{TEMPORARY}");
-    let files = retry::with_store_retries(|| stores.list(&temporary)).await?;
-    for file in &files {
-        let Some(staging) = file.strip_suffix(&format!("/{PLAN_FILE}")) else { continue };
-        let Some(plan) = read_json::<CommitPlan>(stores, file).await? else { continue };
-        // Staged files are deleted only after the marker is written. A plan without any of them is therefore complete,
-        // even if a deposed leader has written it again, and applying it could undo a later commit.
-        if plan.moves.is_empty() || plan.moves.iter().any(|(name, _)| files.binary_search(&join(staging, name)).is_ok()) {
-            apply_plan(stores, location, staging, &plan).await?;
-        } else {
-            retry::with_store_retries(|| stores.delete(file)).await?;
-            remove_empty_directories(stores, staging).await;
+    /// Removes the staged files, unless their commit has begun and must be undone under the lock.
+    pub(super) async fn discard(&self) {
+        let staging = self.staging_directory();
+        match staging::has_plan(&self.stores, &staging).await {
+            Ok(false) => self.clean_up(&staging, &[]).await,
+            Ok(true) => {}
+            Err(error) => tracing::warn!(directory = staging, %error, "failed to remove the staging directory"),
         }
     }
-    Ok(())
-}
-
-/// Copies the staged files, deletes the replaced ones, writes the marker and removes the staging directory.
-async fn apply_plan(stores: &StoreRegistry, location: &str, staging: &str, plan: &CommitPlan) -> Result<(), ExecutionError> {
-    for batch in plan.moves.chunks(CONCURRENT_COPIES) {
-        try_join_all(batch.iter().map(|(from, to)| copy_staged_file(stores, join(staging, from), join(location, to)))).await?;
-    }
-    for old in &plan.replaced {
-        let old = join(location, old);
-        retry::with_store_retries(|| stores.delete(&old)).await?;
-    }
-    write_json(stores, &join(location, &plan.marker), &plan.marker_content).await?;
-    // Delete the plan last, so that an interrupted cleanup is resumed by the next run.
-    let mut remaining = retry::with_store_retries(|| stores.list(staging)).await?;
-    remaining.sort_by_key(|file| file.ends_with(&format!("/{PLAN_FILE}")));
-    for file in &remaining {
-        retry::with_store_retries(|| stores.delete(file)).await?;
-    }
-    remove_empty_directories(stores, staging).await;
-    Ok(())
-}
-
-async fn copy_staged_file(stores: &StoreRegistry, from: String, to: String) -> Result<(), DataError> {
-    match retry::with_store_retries(|| stores.copy(&from, &to)).await {
-        // Another process is applying the same plan and has already moved this file.
-        Err(DataError::NotFound { .. }) if stores.size(&to).await?.is_some() => Ok(()),
-        result => result,
-    }
-}
-
-/// Removes a local staging directory and its parent if they are empty. Object stores have no directories.
-pub(super) async fn remove_empty_directories(stores: &StoreRegistry, staging: &str) {
-    let Ok(directory) = stores.resolve_local_path(staging) else { return };
-    if let Err(error) = stores.check_write_fence(staging).await {
-        return tracing::debug!(%error, "an empty staging directory is left to the next leader");
-    }
-    for directory in directory.ancestors().take(2) {
-        // Ignore errors, because another run may be using the directory or may have removed it.
-        let _ = std::fs::remove_dir(directory);
-    }
-}
-
-/// Reads a JSON file. Returns `None` if it does not exist.
-async fn read_json<T: serde::de::DeserializeOwned>(stores: &StoreRegistry, location: &str) -> Result<Option<T>, ExecutionError> {
-    match retry::with_store_retries(|| stores.get(location)).await {
-        Ok(bytes) => serde_json::from_slice(&bytes)
-            .map(Some)
-            .map_err(|e| ExecutionError::internal(format!("failed to parse {location}: {e}"))),
-        Err(DataError::NotFound { .. }) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
-}
-
-async fn write_json<T: Serialize>(stores: &StoreRegistry, location: &str, value: &T) -> Result<(), ExecutionError> {
-    let bytes = bytes::Bytes::from(serde_json::to_vec_pretty(value).map_err(ExecutionError::internal)?);
-    Ok(retry::with_store_retries(|| stores.put_atomic(location, bytes.clone())).await?)
 }

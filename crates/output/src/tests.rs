@@ -1,5 +1,9 @@
 //! Tests of the output commit protocols: overwrite, append, and recovery after a crash.
 
+mod mock_store;
+mod model;
+mod real_servers;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,7 +18,14 @@ fn stores(folder: &Path) -> StoreRegistry {
 }
 
 fn target(to: &Path, mode: WriteMode, writer: &str, token: &str) -> OutputTarget {
-    OutputTarget { location: to.to_str().unwrap().into(), mode, format: None, writer: writer.into(), token: token.into() }
+    OutputTarget {
+        location: to.to_str().unwrap().into(),
+        mode,
+        format: None,
+        writer: writer.into(),
+        token: token.into(),
+        first_job: None,
+    }
 }
 
 /// Stages and commits files that contain `text`, as the workers and the driver do.
@@ -26,7 +37,7 @@ async fn write(target: &OutputTarget, output: OutputCommitter, text: &str, files
         std::fs::write(Path::new(&staging).join(name), text).unwrap();
     }
     assert!(staging.contains(&target.token));
-    output.commit(names.into_iter().map(|name| StagedFile { name, rows: 1, delta: None }).collect()).await
+    output.commit(names.into_iter().map(|name| StagedFile { name, rows: 1, ..StagedFile::default() }).collect()).await
 }
 
 async fn write_to(folder: &Path, target: &OutputTarget, text: &str, files: usize) -> Result<String, ExecutionError> {
@@ -51,10 +62,10 @@ async fn resumed_run_finds_its_committed_output() {
     let folder = tempfile::tempdir().unwrap();
     let to = folder.path().join("out");
     for mode in [WriteMode::Overwrite, WriteMode::Append] {
-        let (first, stores) = (target(&to, mode, "a", "t"), stores(folder.path()));
+        let (first, stores) = (target(&to, mode, "a", &format!("{mode:?}")), stores(folder.path()));
         assert!(first.find_committed(&stores).await.unwrap().is_none());
         write_to(folder.path(), &first, "one", 1).await.unwrap();
-        assert_eq!(first.find_committed(&stores).await.unwrap().unwrap(), (to.to_str().unwrap().to_owned(), 1));
+        assert_eq!(first.find_committed(&stores).await.unwrap().unwrap(), to.to_str().unwrap());
         assert!(target(&to, mode, "a", "later").find_committed(&stores).await.unwrap().is_none());
     }
     // Simulate a kill between the two renames. The old output has been moved away, and is deleted after the new commit.
@@ -111,9 +122,9 @@ async fn append_keeps_existing_files_and_overwrite_removes_appended_ones() {
     assert_eq!(rows(&own), [("part-00000.parquet".to_owned(), "new".to_owned())]);
 }
 
-/// If a run is killed at any point after writing its commit plan, the next run completes the commit.
+/// The plan has the form that older releases wrote.
 #[tokio::test]
-async fn next_run_completes_an_interrupted_commit() {
+async fn an_interrupted_append_is_completed_by_its_own_job_and_rolled_back_by_any_other() {
     for moved in 0..3 {
         let folder = tempfile::tempdir().unwrap();
         let to = folder.path().join("out");
@@ -133,16 +144,19 @@ async fn next_run_completes_an_interrupted_commit() {
         let note = serde_json::json!({"marker": "_sheaf-1.json", "written": marker, "moves": moves, "replaced": []});
         std::fs::write(staging.join("commit.json"), note.to_string()).unwrap();
         if moved == 1 {
-            assert_eq!(
-                first.find_committed(&stores(folder.path())).await.unwrap().unwrap().1,
-                3,
-                "the resumed run completes its own commit"
-            );
+            let files =
+                moves.iter().map(|(name, _)| StagedFile { name: name.clone(), rows: 1, ..StagedFile::default() }).collect();
+            let commit = StagedCommit { attempt: SOLE_ATTEMPT, files, layout: None };
+            assert!(first.resume_commit(&stores(folder.path()), commit, 1).await.unwrap().is_some());
         } else {
             write_to(folder.path(), &target(&to, WriteMode::Append, "b", "2"), "two", 1).await.unwrap();
         }
         let found = rows(&to).into_iter().filter(|(_, text)| text == "one").count();
-        assert_eq!((found, to.join("_temporary").exists()), (3, false), "{moved} files had been moved");
+        assert_eq!(
+            (found, to.join("_temporary").exists()),
+            (if moved == 1 { 3 } else { 0 }, false),
+            "{moved} files had been moved"
+        );
     }
 }
 
@@ -199,7 +213,7 @@ async fn a_former_leader_does_not_remove_the_files_that_its_successor_committed(
     writer.write(&rows).unwrap();
     let (footer, size) = (writer.close().unwrap(), file.metadata().unwrap().len());
     let delta = Some(layout.describe_file(rows.schema_ref(), &footer, &Default::default(), size).unwrap());
-    let staged = StagedFile { name: "part-00000.parquet".to_owned(), rows: 1, delta };
+    let staged = StagedFile { name: "part-00000.parquet".to_owned(), rows: 1, delta, upload: None };
     successor.commit(vec![staged.clone()]).await.unwrap();
     former.discard().await;
     assert!(file.exists());
@@ -215,7 +229,7 @@ async fn stage(stores: &StoreRegistry, target: &OutputTarget, attempt: u64, text
     let output = target.open_attempt(stores, attempt).await.unwrap();
     std::fs::create_dir_all(output.staging_directory()).unwrap();
     std::fs::write(Path::new(&output.staging_directory()).join("part-00000.parquet"), text).unwrap();
-    let files = vec![StagedFile { name: "part-00000.parquet".to_owned(), rows: 1, delta: None }];
+    let files = vec![StagedFile { name: "part-00000.parquet".to_owned(), rows: 1, ..StagedFile::default() }];
     (output, StagedCommit { attempt, files, layout: None })
 }
 
@@ -233,8 +247,8 @@ async fn a_successor_completes_a_decided_commit_and_former_leaders_cannot_distur
         for attempt in [3, 4] {
             assert!(run.resume_commit(&stores, commit.clone(), attempt).await.unwrap().is_some(), "{mode:?}");
         }
-        // The directory protocol fails, and the other one finds its files in place.
-        assert_eq!(decided.commit(commit.files).await.is_ok(), mode == WriteMode::Append);
+        // The former leader finds that its run has committed.
+        decided.commit(commit.files).await.unwrap();
         assert_eq!(rows(&to).into_iter().map(|(_, text)| text).collect::<Vec<_>>(), ["decided"], "{mode:?}");
         assert_eq!((std::fs::read_dir(folder.path()).unwrap().count(), to.join("_temporary").exists()), (1, false), "{mode:?}");
     }
@@ -266,7 +280,44 @@ async fn a_plan_that_is_written_again_after_its_commit_is_not_applied() {
     std::fs::create_dir_all(to.join("_temporary/1-1")).unwrap();
     std::fs::write(to.join("_temporary/1-1/commit.json"), plan.to_string()).unwrap();
     assert!(objects::find_committed(&stores(folder.path()), &later).await.unwrap().is_some());
-    assert_eq!((rows(&to).len(), to.join("_temporary").exists()), (2, false));
+    assert_eq!(rows(&to).into_iter().map(|(_, text)| text).collect::<Vec<_>>(), ["two", "two"]);
+}
+
+#[tokio::test]
+async fn an_append_to_a_partly_overwritten_directory_names_the_interrupted_job() {
+    let folder = tempfile::tempdir().unwrap();
+    let to = folder.path().join("out");
+    std::fs::create_dir_all(to.join("_temporary/J")).unwrap();
+    let written = serde_json::json!({"writer": "a", "token": "J", "rows": 1, "files": ["part-00000.parquet"]});
+    let plan = serde_json::json!({"marker": "_sheaf.json", "written": written, "replaced": []});
+    std::fs::write(to.join("_temporary/J/commit.json"), plan.to_string()).unwrap();
+    let error = write_to(folder.path(), &target(&to, WriteMode::Append, "a", "2"), "two", 1).await.unwrap_err();
+    assert!(error.message.contains("(job J) was interrupted") && error.message.ends_with("nothing was published"), "{error}");
+    assert_eq!(rows(&to), []);
+}
+
+#[tokio::test]
+async fn nothing_is_written_in_or_above_a_directory_with_a_log() {
+    let folder = tempfile::tempdir().unwrap();
+    for file in ["lake/orders/_delta_log/0.json", "stream/_spark_metadata/0", "hive/day=1/delta_0000001_0000001_0000/000000_0"] {
+        std::fs::create_dir_all(folder.path().join(file).parent().unwrap()).unwrap();
+        std::fs::write(folder.path().join(file), "x").unwrap();
+    }
+    for (to, expected) in [
+        ("lake/orders/day=2", "the Delta table"),
+        ("lake", "the Delta table"),
+        ("stream", "Spark stream"),
+        ("stream/day=2", "Spark stream"),
+        ("hive", "Hive transactional"),
+    ] {
+        for (mode, format) in
+            [(WriteMode::Append, None), (WriteMode::Overwrite, None), (WriteMode::Append, Some(TableFormat::Delta))]
+        {
+            let target = OutputTarget { format, ..target(&folder.path().join(to), mode, "a", "1") };
+            let error = target.check(&stores(folder.path())).await.unwrap_err();
+            assert!(error.message.contains(expected), "{to}: {error}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -289,7 +340,7 @@ async fn a_successor_commits_the_files_of_a_decided_delta_version_once() {
     let stored = serde_json::from_str(&serde_json::to_string(&commit).unwrap()).unwrap();
     assert!(table.resume_commit(&stores, stored, 3).await.unwrap().is_some());
     former.commit(commit.files).await.unwrap();
-    assert_eq!(table.find_committed(&stores).await.unwrap().unwrap().1, 1);
+    assert!(table.find_committed(&stores).await.unwrap().is_some());
     assert_eq!(std::fs::read_dir(folder.path().join("out/_delta_log")).unwrap().count(), 1);
     assert!(file.exists());
 }

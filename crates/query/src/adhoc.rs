@@ -95,6 +95,7 @@ impl DistributedQueryRunner {
         mode: MemoryMode,
         progress: &watch::Sender<QueryProgress>,
     ) -> Result<Option<QueryRows>, DataError> {
+        self.tracker.lock().losses.check()?;
         let mut report = |current: QueryProgress| _ = progress.send_replace(current);
         let mut losses = self.scheduler.subscribe_losses();
         let (context, query_plan, physical) = self.plan_adhoc(request, mode, &mut report).await?;

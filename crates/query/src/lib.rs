@@ -16,6 +16,7 @@
 //! * `scheduler` and `scheduler_auth` are the coordinator's side: membership, query submission and worker loss.
 //! * `executor`, `task_runner` and `task_memory` are a worker's side: polling, retries, cancellation and memory.
 //! * `placement` keeps the tasks of a job with Python code on workers that may run it.
+//! * `task_attempts` runs stragglers a second time, and limits the retries of tasks that crash their workers.
 //! * `spare_slots` lets other queries run while Python code hangs.
 //! * `idle_polling` slows down the polling while no query runs.
 //! * `shuffle` partitions, serves, fetches, replicates and removes shuffle data.
@@ -60,6 +61,7 @@ mod small_broadcasts;
 mod spare_slots;
 mod spill_file;
 mod stage_reuse;
+mod task_attempts;
 mod task_memory;
 mod task_runner;
 mod tuning;
@@ -123,6 +125,11 @@ impl DistributedQueryRunner {
     /// Runs every query like the last retry of one that ran out of memory, with sort-merge joins even for small tables.
     pub fn without_hash_joins(self) -> Self {
         Self { initial_mode: MemoryMode::Exclusive, ..self }
+    }
+
+    /// Disables speculative execution for all queries.
+    pub fn disable_speculation(&self) {
+        self.scheduler.placement.disable_speculation();
     }
 
     /// Returns a handle to the same scheduler that reports the progress of one query to `tracker`.

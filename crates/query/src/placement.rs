@@ -1,9 +1,11 @@
 //! Task placement constraints: the tasks of a job with Python code go only to workers that may run it.
 //!
 //! A query's requirement is an extension of its session configuration, so it exists before the first task does. The
-//! policy also keeps a query out of the [spare slot](crate::spare_slots) that its long-running tasks cause.
+//! policy also keeps a query out of the [spare slot](crate::spare_slots) that its long-running tasks cause, keeps
+//! queries that may crash workers apart, and gives stragglers to idle workers.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
@@ -22,14 +24,22 @@ use datafusion::common::{DataFusionError, Result};
 use sheaf_cluster::{WorkerCapabilities, WorkerRequirement};
 
 use crate::spare_slots::LONG_TASK_TIME;
+use crate::task_attempts::TaskAttempts;
 
 /// The capabilities of the workers by executor ID, as a task distribution policy.
 #[derive(Debug, Default)]
-pub(crate) struct TaskPlacement(Mutex<HashMap<String, WorkerCapabilities>>);
+pub(crate) struct TaskPlacement {
+    capabilities: Mutex<HashMap<String, WorkerCapabilities>>,
+    is_speculation_disabled: AtomicBool,
+}
 
 impl TaskPlacement {
     pub(crate) fn lock(&self) -> MutexGuard<'_, HashMap<String, WorkerCapabilities>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.capabilities.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn disable_speculation(&self) {
+        self.is_speculation_disabled.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn satisfies(&self, executor_id: &str, requirement: &WorkerRequirement) -> bool {
@@ -55,7 +65,8 @@ impl DistributionPolicy for TaskPlacement {
                 continue;
             }
             let (mut queries, mut slow_queries) = (HashMap::new(), HashMap::new());
-            for (id, query) in running_jobs.iter() {
+            let assigned_before = tasks.len();
+            for (id, query) in select_harmless_queries(&running_jobs, &budget.executor_id).await {
                 let group = match find_requirement(query).await {
                     Some(requirement) if !self.satisfies(&budget.executor_id, &requirement) => continue,
                     Some(_) if has_long_task(query, &budget.executor_id).await => &mut slow_queries,
@@ -72,6 +83,9 @@ impl DistributionPolicy for TaskPlacement {
                 budget.vcores -= bound.iter().map(|(_, task)| task.vcores_consumed).sum::<u32>();
                 tasks.extend(bound);
             }
+            if tasks.len() == assigned_before && !self.is_speculation_disabled.load(Ordering::Relaxed) {
+                tasks.extend(bind_straggler(budget, &running_jobs).await);
+            }
         }
         Ok(tasks)
     }
@@ -79,6 +93,57 @@ impl DistributionPolicy for TaskPlacement {
     fn name(&self) -> &str {
         "worker_capabilities"
     }
+}
+
+async fn has_task_on(query: &JobInfoCache, executor_id: &str) -> bool {
+    query.execution_graph.read().await.running_tasks().iter().any(|task| task.executor_id == executor_id)
+}
+
+/// Returns the queries that may get tasks on a worker. At most one of them is suspected of crashing workers.
+async fn select_harmless_queries<'a>(
+    queries: &'a HashMap<JobId, JobInfoCache>,
+    executor_id: &str,
+) -> Vec<(&'a JobId, &'a JobInfoCache)> {
+    let (mut selected, mut suspect) = (Vec::new(), None);
+    for (id, query) in queries {
+        let attempts = TaskAttempts::of(&*query.execution_graph.read().await);
+        match attempts {
+            Some(attempts) if attempts.has_failed() => {}
+            Some(attempts) if attempts.is_suspect() => {
+                let has_pending_tasks = {
+                    let graph = query.execution_graph.read().await;
+                    graph.available_tasks() > 0 || graph.running_tasks().is_empty()
+                };
+                if has_task_on(query, executor_id).await || (suspect.is_none() && has_pending_tasks) {
+                    suspect = Some((id, query));
+                }
+            }
+            _ => selected.push((id, query)),
+        }
+    }
+    selected.extend(suspect);
+    selected
+}
+
+/// Gives an idle worker a second attempt of a straggler. Python code is left out, because it has its own timeouts.
+async fn bind_straggler(budget: &mut AvailableVcores, queries: &HashMap<JobId, JobInfoCache>) -> Option<BoundTask> {
+    for query in queries.values() {
+        if has_task_on(query, &budget.executor_id).await {
+            return None;
+        }
+    }
+    for query in queries.values() {
+        if find_requirement(query).await.is_some() {
+            continue;
+        }
+        let mut graph = query.execution_graph.write().await;
+        let attempts = TaskAttempts::of(&graph).filter(|attempts| !attempts.is_suspect());
+        if let Some(task) = attempts.and_then(|attempts| attempts.speculate(&mut graph, &budget.executor_id, budget.vcores)) {
+            budget.vcores -= task.vcores_consumed;
+            return Some((budget.executor_id.clone(), task));
+        }
+    }
+    None
 }
 
 /// Returns whether a query has a long-running task on a worker. The time counts from scheduling, so this is true before

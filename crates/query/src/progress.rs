@@ -1,6 +1,6 @@
 //! Query progress tracking: the stages of a query, their tasks, and the skew of rows and time across tasks.
 //!
-//! This information is only displayed and does not affect execution.
+//! The tracker also counts the workers that a query has lost, because it outlives the restarts of the query.
 
 mod describe;
 pub(crate) mod graph;
@@ -10,6 +10,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(crate) use graph::collect_stage_progress;
+use sheaf_storage::error::DataError;
 
 /// A shared handle to the progress of one query, across all of its attempts. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -22,6 +23,38 @@ pub struct QueryProgressSnapshot {
     pub waits_for_worker: bool,
     /// The stages of the latest attempt. Each comes after the stages that it reads from.
     pub stages: Vec<QueryStageProgress>,
+    /// A line for each lost or speculative task, in order.
+    pub(crate) events: Vec<String>,
+    pub(crate) losses: WorkerLosses,
+}
+
+/// The workers that were lost while a query ran.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct WorkerLosses {
+    /// The number of lost workers that were running a partition, by stage and partition.
+    by_partition: BTreeMap<(usize, usize), u32>,
+    /// The number of lost workers that ran no task of the query.
+    pub(crate) unrelated: u32,
+    /// The error, once a task has lost too many.
+    pub(crate) failure: Option<String>,
+}
+
+impl WorkerLosses {
+    /// Counts a loss, and returns the total of that partition.
+    pub(crate) fn add(&mut self, stage: usize, partition: usize) -> u32 {
+        let count = self.by_partition.entry((stage, partition)).or_default();
+        *count += 1;
+        *count
+    }
+
+    /// Fails if a task has lost too many workers.
+    pub(crate) fn check(&self) -> Result<(), DataError> {
+        self.failure.as_ref().map_or(Ok(()), |message| Err(DataError::input("query", message)))
+    }
+
+    pub(crate) fn most_of_one_partition(&self) -> u32 {
+        self.by_partition.values().copied().max().unwrap_or(0)
+    }
 }
 
 /// The progress and statistics of one query stage.
@@ -93,6 +126,11 @@ impl QueryProgressTracker {
     /// Returns the latest snapshot, which is refreshed every 200 ms while the query runs.
     pub fn snapshot(&self) -> QueryProgressSnapshot {
         self.lock().clone()
+    }
+
+    /// Returns a line for each lost or speculative task, without the first `skipped` ones.
+    pub fn list_events(&self, skipped: usize) -> Vec<String> {
+        self.lock().events.iter().skip(skipped).cloned().collect()
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, QueryProgressSnapshot> {

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use ballista_core::JobId;
 use ballista_core::config::TaskSchedulingPolicy;
 use ballista_core::serde::protobuf::scheduler_grpc_server::SchedulerGrpcServer;
-use ballista_core::serde::protobuf::{FailedTask, JobStatus, ResultLost, TaskStatus, failed_task, job_status, task_status};
+use ballista_core::serde::protobuf::{JobStatus, job_status, task_status};
 use ballista_core::serde::scheduler::PartitionLocation;
 use ballista_scheduler::SessionBuilder;
 use ballista_scheduler::cluster::BallistaCluster;
@@ -37,10 +37,11 @@ use super::config;
 use super::progress::{self, QueryProgressTracker, StageState};
 use super::scheduler_auth::{ExcludedExecutors, GuardedScheduler, QueryWorker, QueryWorkerRegistry, RegisteredWorker};
 use crate::message_limit::MAX_MESSAGE_BYTES;
-use crate::placement::{TaskPlacement, placeholder_metadata};
+use crate::placement::TaskPlacement;
 use crate::progress::graph::task_rows;
 use crate::scheduler_handle::SchedulerHandle;
 use crate::stage_reuse::ReusingStagePlanner;
+use crate::task_attempts::TaskAttempts;
 use crate::workarounds::graph_submission::{SharedExecutionGraph, submit_graph};
 
 /// Capacity of the broadcast channels. A worker that lags behind still finds its tasks by polling.
@@ -70,7 +71,7 @@ pub enum QuerySignal {
 pub struct QueryScheduler {
     pub(super) server: SchedulerHandle,
     workers: QueryWorkerRegistry,
-    placement: Arc<TaskPlacement>,
+    pub(super) placement: Arc<TaskPlacement>,
     query_ids: Arc<QueryIdGenerator>,
     /// The workers that get no tasks for a while after a worker-local failure.
     excluded: Arc<ExcludedExecutors>,
@@ -239,19 +240,10 @@ impl QueryScheduler {
     ///
     /// Its finished tasks are not repeated: their output is read from the replica, or the whole query restarts.
     async fn requeue_running_tasks(&self, executor_id: &str) {
-        for (job, job_info) in self.server.state.task_manager.get_running_job_cache().iter() {
-            let mut graph = job_info.execution_graph.write().await;
-            let tasks = graph.running_tasks();
-            let lost_tasks: Vec<TaskStatus> =
-                tasks.iter().filter(|t| t.executor_id == executor_id).map(|t| lost_task_status(job, t, &graph)).collect();
-            if lost_tasks.is_empty() {
-                continue;
-            }
-            // These failures do not count toward the retry limits, so the limits passed here have no effect.
-            if let Err(error) =
-                graph.update_task_status(&placeholder_metadata(executor_id), lost_tasks, MAX_TASK_ATTEMPTS, MAX_TASK_ATTEMPTS)
-            {
-                tracing::error!(%error, query = %job, "failed to reassign the tasks of a lost worker");
+        for query in self.server.state.task_manager.get_running_job_cache().values() {
+            let mut graph = query.execution_graph.write().await;
+            if let Some(attempts) = TaskAttempts::of(&graph) {
+                attempts.handle_lost_worker(&mut graph, executor_id);
             }
         }
     }
@@ -276,7 +268,8 @@ impl QueryScheduler {
         plan: Arc<dyn ExecutionPlan>,
         tracker: &QueryProgressTracker,
     ) -> Result<RunningQuery, DataError> {
-        let (id, config) = (JobId::from(self.query_ids.next_id().await), Arc::new(context.copied_config()));
+        let id = JobId::from(self.query_ids.next_id().await);
+        let config = Arc::new(context.copied_config().with_extension(Arc::new(TaskAttempts::new(tracker.clone()))));
         let graph = run_blocking(|| {
             let (scheduler, session, planner) = (&self.server.scheduler_id, context.session_id(), &mut ReusingStagePlanner);
             StaticExecutionGraph::new(scheduler, &id, name, &session, plan, /* queued_at */ 0, config, planner, None)
@@ -338,34 +331,6 @@ fn all_stages_succeeded(graph: &ExecutionGraphBox) -> bool {
     graph.stages().values().all(|stage| matches!(stage, ExecutionStage::Successful(_)))
 }
 
-/// Returns a retryable failure status for a task whose worker was lost. It does not count toward the retry limit.
-fn lost_task_status(
-    job: &JobId,
-    task: &ballista_scheduler::state::execution_graph::RunningTaskInfo,
-    graph: &ExecutionGraphBox,
-) -> TaskStatus {
-    let attempt = match graph.stages().get(&task.stage_id) {
-        Some(ExecutionStage::Running(stage)) => stage.stage_attempt_num,
-        _ => 0,
-    };
-    TaskStatus {
-        task_id: task.task_id as u32,
-        job_id: job.to_string(),
-        stage_id: task.stage_id as u32,
-        stage_attempt_num: attempt as u32,
-        launch_time: 0,
-        start_exec_time: 0,
-        end_exec_time: 0,
-        metrics: Vec::new(),
-        status: Some(task_status::Status::Failed(FailedTask {
-            error: format!("worker {} was lost", task.executor_id),
-            retryable: true,
-            count_to_failures: false,
-            failed_reason: Some(failed_task::FailedReason::ResultLost(ResultLost {})),
-        })),
-    }
-}
-
 /// A handle to a submitted query. Dropping it cancels the query and removes its shuffle data.
 pub(super) struct RunningQuery {
     /// Ballista's job ID for the query.
@@ -411,7 +376,10 @@ impl RunningQuery {
                     Some(_) => {}
                     None => return Err(DataError::internal("query engine", "the scheduler dropped the query without reporting a result")),
                 },
-                _ = ticks.tick() => progress(self.update_progress().await),
+                _ = ticks.tick() => {
+                    progress(self.update_progress().await);
+                    self.tracker.lock().losses.check()?;
+                }
             }
         }
     }

@@ -27,6 +27,7 @@ use super::{WORKER_LOCAL_ERROR_PREFIX, parse_task_error};
 use crate::idle_polling::IDLE_HEADER;
 use crate::placement::{TaskPlacement, find_requirement};
 use crate::scheduler_handle::SchedulerHandle;
+use crate::task_attempts::TaskAttempts;
 
 /// Time for which a worker gets no tasks after a worker-local failure.
 const EXCLUSION_PERIOD: Duration = Duration::from_secs(60);
@@ -71,6 +72,22 @@ pub(super) struct GuardedScheduler {
 }
 
 impl GuardedScheduler {
+    /// Drops the reports of tasks whose speculative twins count instead.
+    async fn admit_reports(&self, reports: Vec<TaskStatus>) -> Vec<TaskStatus> {
+        let mut admitted = Vec::new();
+        for report in reports {
+            let queries = self.server.state.task_manager.get_running_job_cache();
+            if let Some((_, query)) = queries.iter().find(|(id, _)| id.as_str() == report.job_id) {
+                let mut graph = query.execution_graph.write().await;
+                if TaskAttempts::of(&graph).is_some_and(|attempts| !attempts.admit_report(&mut graph, &report)) {
+                    continue;
+                }
+            }
+            admitted.push(report);
+        }
+        admitted
+    }
+
     /// Returns the workers that may repeat the failed tasks among `statuses`, or `None` if all may.
     async fn find_substitutes(
         &self,
@@ -164,6 +181,7 @@ impl SchedulerGrpc for GuardedScheduler {
                 "worker `{executor_id}` is not a member of this cluster; it must join again"
             )));
         };
+        request.get_mut().task_status = self.admit_reports(std::mem::take(&mut request.get_mut().task_status)).await;
         let substitutes = self.find_substitutes(&workers, &request.get_ref().task_status).await;
         let candidates = substitutes.as_ref().unwrap_or(&*workers);
         let is_eligible = self.excluded.process_task_statuses(&executor_id, candidates, &mut request.get_mut().task_status);

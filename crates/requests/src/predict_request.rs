@@ -69,6 +69,13 @@ impl PredictRequest {
 
     /// Returns the output target of the run that `token` identifies.
     pub fn output_target(&self, token: String) -> OutputTarget {
-        OutputTarget { location: self.destination.clone(), mode: self.mode, format: self.format, writer: self.writer(), token }
+        OutputTarget {
+            location: self.destination.clone(),
+            mode: self.mode,
+            format: self.format,
+            writer: self.writer(),
+            token,
+            first_job: None,
+        }
     }
 }

@@ -43,6 +43,10 @@ pub trait AdminEndpoints: Send + Sync + 'static {
     async fn check_liveness(&self) -> Result<(), String>;
     /// Checks readiness, that is, whether the process can accept work.
     async fn check_readiness(&self) -> Result<(), String>;
+    /// Succeeds while the store answers. This is apart from readiness, so that users can still reach their waiting jobs.
+    async fn check_store(&self) -> Result<(), String> {
+        Err("only a coordinator watches the store".to_owned())
+    }
 }
 
 /// A running admin server. It stops when dropped.
@@ -77,7 +81,10 @@ impl AdminServer {
             .route("/metrics", get(metrics))
             .route("/livez", get(live))
             .route("/readyz", get(ready))
-            .fallback(async || text_response(StatusCode::NOT_FOUND, "not found; the endpoints are /metrics, /livez and /readyz"))
+            .route("/storez", get(store))
+            .fallback(async || {
+                text_response(StatusCode::NOT_FOUND, "not found; the endpoints are /metrics, /livez, /readyz and /storez")
+            })
             .with_state(state)
             .layer(middleware::from_fn(require_local_host));
         let server = async move {
@@ -160,6 +167,10 @@ async fn live(State(state): State<AdminState>) -> Response {
 
 async fn ready(State(state): State<AdminState>) -> Response {
     probe_response(state.run_with_limits(state.pages.check_readiness()).await)
+}
+
+async fn store(State(state): State<AdminState>) -> Response {
+    probe_response(state.run_with_limits(state.pages.check_store()).await)
 }
 
 fn probe_response(result: Result<(), String>) -> Response {

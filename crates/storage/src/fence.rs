@@ -155,11 +155,11 @@ mod tests {
             stores.put_atomic(&at("a"), Bytes::new()).await,
             stores.put_if_absent(&at("b"), Bytes::new()).await.map(drop),
             stores.put_file(&at("b"), &root.join("a")).await,
-            stores.copy(&at("a"), &at("b")).await,
             stores.delete(&at("a")).await,
             stores.delete_directory(&at("interrupted")).await.map(drop),
             stores.check_write_fence(&at("a")).await,
             upload.complete().await.map(drop).map_err(to_data_error),
+            by_url.copy(&source, &path).await.map_err(to_data_error),
             by_url.rename(&source, &path).await.map_err(to_data_error),
         ];
         for (index, result) in results.into_iter().enumerate() {

@@ -6,6 +6,7 @@
 
 pub mod checksum;
 pub mod documents;
+pub mod durable;
 pub mod error;
 pub mod fence;
 pub mod gc_roots;

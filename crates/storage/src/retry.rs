@@ -1,14 +1,21 @@
 //! Retries with exponential backoff and jitter.
 //!
-//! Jitter keeps clients that failed together from retrying together. Calls to a store are retried a bounded number of
-//! times.
+//! Jitter keeps clients that failed together from retrying together. The client of an object store repeats a throttled
+//! or failed request until [`RETRY_DEADLINE`]. This module adds a few attempts for the errors that the client does not
+//! retry, such as a connection that breaks during a response.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use sheaf_errors::ExponentialBackoff;
 use tracing::{debug, warn};
 
 use crate::error::DataError;
+
+/// The time for which a request to an object store is retried.
+pub(crate) const RETRY_DEADLINE: Duration = Duration::from_secs(60);
+
+/// The environment variable that replaces [`RETRY_DEADLINE`] for the clients of object stores.
+pub(crate) const RETRY_DEADLINE_VARIABLE: &str = "SHEAF_STORE_RETRY_SECONDS";
 
 /// Maximum number of attempts for a store call. The delays between them add up to at most about three seconds.
 const MAX_STORE_ATTEMPTS: u32 = 6;
@@ -25,9 +32,15 @@ async fn retry_with_backoff<T, F>(mut backoff: ExponentialBackoff, mut call: imp
 where
     F: Future<Output = Result<T, DataError>>,
 {
+    // The first attempt does not count, because a large transfer may take longer than the deadline before it fails.
+    let mut first_failure = None;
     loop {
         match call().await {
-            Err(error) if error.is_retryable() && backoff.attempts() + 1 < MAX_STORE_ATTEMPTS => {
+            Err(error)
+                if error.is_retryable()
+                    && backoff.attempts() + 1 < MAX_STORE_ATTEMPTS
+                    && first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_DEADLINE =>
+            {
                 let delay = backoff.next_delay();
                 let is_shutdown = is_cancelled(&error);
                 let error = sheaf_errors::format_error_chain(&error);

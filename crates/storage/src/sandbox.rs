@@ -4,6 +4,7 @@
 //! matter how the caller obtained the path.
 
 use std::fmt;
+use std::io::Write as _;
 use std::path::{Path as FsPath, PathBuf};
 use std::sync::Arc;
 
@@ -12,9 +13,11 @@ use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
+
+use crate::durable;
 
 /// The locations that a [`SandboxedStore`] may access.
 #[derive(Debug, Clone)]
@@ -197,7 +200,7 @@ fn symlink_escape_error(path: &FsPath) -> Error {
     Error::PermissionDenied { path: path.display().to_string(), source }
 }
 
-fn local_store_error(source: std::io::Error) -> Error {
+pub(crate) fn local_store_error(source: std::io::Error) -> Error {
     Error::Generic { store: "LocalFileSystem", source: Box::new(source) }
 }
 
@@ -205,7 +208,20 @@ fn local_store_error(source: std::io::Error) -> Error {
 impl ObjectStore for SandboxedStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, opts: PutOptions) -> Result<PutResult> {
         self.check_allowed(location)?;
-        self.inner.put_opts(location, payload, opts).await
+        // `LocalFileSystem` never syncs. It still gets the updates, which it rejects.
+        if matches!(self.roots, AllowedRoots::Prefixes(_)) || matches!(opts.mode, PutMode::Update(_)) {
+            return self.inner.put_opts(location, payload, opts).await;
+        }
+        let (path, may_replace) = (local_path(location)?, opts.mode == PutMode::Overwrite);
+        let write =
+            move || durable::write_file(&path, may_replace, |file| payload.iter().try_for_each(|bytes| file.write_all(bytes)));
+        match tokio::task::spawn_blocking(write).await? {
+            Ok(()) => Ok(PutResult { e_tag: None, version: None }),
+            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists && local_path(location)?.exists() => {
+                Err(Error::AlreadyExists { path: location.to_string(), source: error.into() })
+            }
+            Err(error) => Err(local_store_error(error)),
+        }
     }
 
     async fn put_multipart_opts(&self, location: &Path, opts: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {

@@ -6,6 +6,7 @@
 //! *Pinned input* means the input files of a job, which are read through [`crate::pin`] at the version that the job
 //! first saw.
 
+mod ancestors;
 mod aws_profile;
 mod azure;
 mod backends;
@@ -19,6 +20,7 @@ mod narrowing;
 mod object_entries;
 mod s3;
 mod unsigned;
+mod uploads;
 mod web;
 
 use std::any::Any;
@@ -29,14 +31,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use futures::TryStreamExt;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt};
 use object_store::path::Path;
-use object_store::{
-    CopyMode, CopyOptions, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, WriteMultipart,
-};
+use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use url::Position;
 
 use crate::error::DataError;
@@ -45,12 +45,11 @@ use crate::sandbox::{self, SandboxedStore};
 pub use backends::StoreSettings;
 pub use location::{bucket_root, canonical_location, is_remote};
 use metadata_cache::{EncodedFooter, MetadataCache};
-pub use object_entries::ObjectEntry;
+pub use object_entries::{ObjectEntry, ObjectVersion};
+pub use uploads::StagedUpload;
 
-/// The part size of a multipart upload.
-const UPLOAD_PART_BYTES: usize = 8 << 20;
-/// The number of parts of one upload that are in flight at the same time.
-const MAX_CONCURRENT_PARTS: usize = 4;
+/// The number of deletions that are in flight at the same time.
+const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// The initial backoff after a conditional write conflicts with another writer. It doubles until it exceeds
 /// [`MAX_CONFLICT_BACKOFF`].
@@ -148,6 +147,7 @@ struct RegistryState {
 struct RemoteBucket {
     store: Arc<dyn ObjectStore>,
     prefixes: Vec<Path>,
+    client: backends::BucketClient,
 }
 
 impl StoreRegistry {
@@ -175,8 +175,8 @@ impl StoreRegistry {
             let bucket = root.split_once("://").map_or(root.as_str(), |(_, bucket)| bucket);
             let client = (parsed.backend.open)(bucket, &entry.settings, &environment);
             let client = client.map_err(|reason| option_error(&entry.prefix, &reason))?;
-            let store: Arc<dyn ObjectStore> = Arc::new(SandboxedStore::bucket(client, prefixes.clone()));
-            remotes.insert(root, RemoteBucket { store, prefixes });
+            let store: Arc<dyn ObjectStore> = Arc::new(SandboxedStore::bucket(Arc::clone(&client.objects), prefixes.clone()));
+            remotes.insert(root, RemoteBucket { store, prefixes, client });
         }
         let local: Arc<dyn ObjectStore> = Arc::new(SandboxedStore::local(roots.clone()));
         let (footer_cache, summary_cache) =
@@ -341,12 +341,7 @@ impl StoreRegistry {
 
     /// Returns the size of an object in bytes, or `None` if it does not exist.
     pub async fn size(&self, location: &str) -> Result<Option<u64>, DataError> {
-        let (store, path) = self.resolve(location)?;
-        match store.head(&path).await {
-            Ok(meta) => Ok(Some(meta.size)),
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(e) => Err(DataError::store("read", location, e)),
-        }
+        Ok(self.find_version(location).await?.map(|version| version.bytes))
     }
 
     /// Atomically creates an object unless it exists, and returns whether it was created.
@@ -379,8 +374,8 @@ impl StoreRegistry {
             && self.put_if_absent(&probe, contents.clone()).await?
             && self.put_if_absent(&probe, contents).await?
         {
-            let message = "this object store does not support conditional writes (it ignores If-None-Match), so two jobs could \
-                 publish the same model version; use a store that supports them, or upgrade its server";
+            let message = "this object store does not support conditional writes (it ignores If-None-Match), so two writers \
+                 could commit the same version of a model or a Delta table; use a store that supports them, or upgrade its server";
             return Err(option_error(directory, message));
         }
         Ok(())
@@ -394,70 +389,6 @@ impl StoreRegistry {
             .await
             .map_err(|e| DataError::store("write", location, e))?;
         Ok(())
-    }
-
-    /// Uploads a local file as an object, replacing any existing one.
-    pub async fn put_file(&self, location: &str, file: &FsPath) -> Result<(), DataError> {
-        let reader = tokio::fs::File::open(file).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
-        self.upload_multipart(location, reader).await
-    }
-
-    /// Writes a content-addressed object unless it exists. A large remote object uses a multipart upload, whose parts
-    /// are retried individually.
-    pub async fn put_content_addressed(&self, location: &str, bytes: Bytes) -> Result<(), DataError> {
-        if !is_remote(location) || bytes.len() <= UPLOAD_PART_BYTES {
-            self.put_if_absent(location, bytes).await?;
-        } else if self.size(location).await?.is_none() {
-            self.upload_multipart(location, std::io::Cursor::new(bytes)).await?;
-        }
-        Ok(())
-    }
-
-    /// Uploads the contents of `reader` in parts of [`UPLOAD_PART_BYTES`].
-    async fn upload_multipart(&self, location: &str, mut reader: impl AsyncRead + Unpin) -> Result<(), DataError> {
-        let (store, path) = self.resolve(location)?;
-        let to_write_error = |e| DataError::store("write", location, e);
-        let mut upload =
-            WriteMultipart::new_with_chunk_size(store.put_multipart(&path).await.map_err(to_write_error)?, UPLOAD_PART_BYTES);
-        let upload_result: Result<(), DataError> = async {
-            let mut buffer = BytesMut::with_capacity(UPLOAD_PART_BYTES);
-            loop {
-                // A read returns less than a part. Use up the allocation before making another.
-                if buffer.capacity() == 0 {
-                    buffer.reserve(UPLOAD_PART_BYTES);
-                }
-                let bytes_read =
-                    reader.read_buf(&mut buffer).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
-                if bytes_read == 0 {
-                    return upload.wait_for_capacity(0).await.map_err(to_write_error);
-                }
-                upload.wait_for_capacity(MAX_CONCURRENT_PARTS).await.map_err(to_write_error)?;
-                upload.put(buffer.split().freeze());
-            }
-        }
-        .await;
-        if let Err(error) = upload_result {
-            // Abort the upload, because its parts would stay in the object store, invisible but billed. A local staging
-            // file is removed with its directory.
-            if let Err(abort_error) = upload.abort().await
-                && is_remote(location)
-            {
-                tracing::warn!(location, error = %abort_error, "failed to abort a multipart upload; its parts remain in the object store");
-            }
-            return Err(error);
-        }
-        upload.finish().await.map_err(to_write_error)?;
-        Ok(())
-    }
-
-    /// Copies an object within its store, replacing any existing one.
-    pub async fn copy(&self, from: &str, to: &str) -> Result<(), DataError> {
-        let ((store, source), (_, target)) = (self.resolve(from)?, self.resolve(to)?);
-        if bucket_root(from) != bucket_root(to) {
-            return Err(DataError::internal(to, format!("cannot copy from {from}, which is in a different object store")));
-        }
-        let options = CopyOptions { mode: CopyMode::Overwrite, ..CopyOptions::default() };
-        store.copy_opts(&source, &target, options).await.map_err(|e| DataError::store("write", to, e))
     }
 
     /// Downloads an object to a local file, which appears atomically.
@@ -566,10 +497,14 @@ impl StoreRegistry {
             }
         }
         let locations = self.list(directory).await?;
-        for location in &locations {
-            self.delete(location).await?;
-        }
-        Ok(locations.len())
+        let count = locations.len();
+        self.delete_all(locations).await.map(|()| count)
+    }
+
+    /// Deletes objects in any order.
+    pub async fn delete_all(&self, locations: Vec<String>) -> Result<(), DataError> {
+        let delete = |location: String| async move { self.delete(&location).await };
+        futures::stream::iter(locations).map(Ok).try_for_each_concurrent(MAX_CONCURRENT_DELETES, delete).await
     }
 }
 

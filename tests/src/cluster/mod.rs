@@ -67,7 +67,6 @@ pub struct TestCluster {
 struct WorkerSlot {
     node: Option<NodeProcess>,
     launch: WorkerLaunchOptions,
-    starts: usize,
     /// Descriptions of how the earlier processes of this worker exited.
     exits: Vec<String>,
 }
@@ -261,19 +260,20 @@ impl TestCluster {
             command.env("TMPDIR", private_tmp);
         }
         self.set_environment(&mut command, "worker");
+        if let Some((server, user)) = self.setup.s3_store.as_ref().zip(options.s3_user) {
+            command.env("SHEAF_STORES", server.stores_config_for(user).to_string());
+        }
         let log = self.log_path(&name);
         let node = NodeProcess::start(&name, command, &log);
         let slot = self.workers.entry(number).or_insert_with(|| WorkerSlot {
             node: None,
             launch: WorkerLaunchOptions::default(),
-            starts: 0,
             exits: Vec::new(),
         });
         if let Some(mut earlier) = slot.node.take() {
             slot.exits.push(earlier.describe_exit());
         }
         (slot.node, slot.launch) = (Some(node), options);
-        slot.starts += 1;
     }
 
     /// Returns the process of a worker.
@@ -303,11 +303,6 @@ impl TestCluster {
         let limit = Duration::from_secs(60) + self.setup.drain_timeout.unwrap_or_default();
         self.worker(number).signal(Signal::TERM);
         self.worker(number).wait(limit)
-    }
-
-    /// Returns the number of times that a worker has been started.
-    pub fn start_count(&self, number: usize) -> usize {
-        self.workers.get(&number).map_or(0, |slot| slot.starts)
     }
 
     /// Describes how each process of a worker has exited so far.
@@ -586,6 +581,7 @@ impl TestCluster {
         if let Some(server) = &self.setup.s3_store {
             command.env("SHEAF_STORES", server.stores_config().to_string());
         }
+        command.envs(self.setup.store_retry_seconds.map(|seconds| ("SHEAF_STORE_RETRY_SECONDS", seconds.to_string())));
         if let Some(group) = &self.group {
             group.set_environment(command, identity);
         }

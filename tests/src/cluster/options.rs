@@ -36,6 +36,8 @@ pub struct ClusterOptions {
     pub s3_store: Option<Arc<MockS3Server>>,
     /// Makes the coordinators and workers log at the trace level.
     pub trace_logging: bool,
+    /// The time for which all processes retry a request to an object store, instead of the default.
+    pub store_retry_seconds: Option<u32>,
 }
 
 impl Default for ClusterOptions {
@@ -53,6 +55,7 @@ impl Default for ClusterOptions {
             group: None,
             s3_store: None,
             trace_logging: false,
+            store_retry_seconds: None,
         }
     }
 }
@@ -148,6 +151,8 @@ pub struct WorkerLaunchOptions {
     pub join_address: Option<SocketAddr>,
     /// A small disk that is visible to the worker.
     pub disk: Option<Arc<SmallDisk>>,
+    /// The user whose access key the worker has for the S3 store.
+    pub s3_user: Option<u64>,
     /// The spill directory.
     pub spill: Option<PathBuf>,
     /// The value of the `--memory` flag.

@@ -91,6 +91,7 @@ const CASES: &[(&str, Requirement)] = &[
     ("/sheaf.v1.MemberService/ListMembers", AnyRole),
     ("/sheaf.v1.MemberService/AddMember", ClusterAdmin),
     ("/sheaf.v1.MemberService/RemoveMember", ClusterAdmin),
+    ("/sheaf.v1.MemberService/MoveLeader", ClusterAdmin),
     ("/sheaf.v1.MemberService/CreateBackup", ClusterAdmin),
     ("/sheaf.v1.AccessService/WhoAmI", ValidToken),
     // The request is for another user's token.
@@ -108,6 +109,7 @@ const CASES: &[(&str, Requirement)] = &[
     ("/sheaf.v1.RaftService/RequestVote", NodeCertificate),
     ("/sheaf.v1.RaftService/InstallSnapshot", NodeCertificate),
     ("/sheaf.v1.RaftService/GetStatus", NodeCertificate),
+    ("/sheaf.v1.RaftService/GetReachability", NodeCertificate),
     ("/sheaf.v1.RaftService/TransferLeadership", NodeCertificate),
     ("/sheaf.v1.WorkerService/JoinCluster", NodeCertificate),
     ("/sheaf.v1.WorkerService/FetchDocument", NodeCertificate),
@@ -353,6 +355,7 @@ impl RequestFixture {
             // Adding a present member and removing an absent one succeed without a change.
             "AddMember" => client.add_member(v1::AddMemberRequest { id: 1, address: self.address.clone() }).await.map(drop),
             "RemoveMember" => client.remove_member(v1::RemoveMemberRequest { id: 9 }).await.map(drop),
+            "MoveLeader" => client.move_leader(v1::MoveLeaderRequest { id: 1 }).await.map(drop),
             "CreateBackup" => client.create_backup(v1::CreateBackupRequest {}).await.map(drop),
             _ => panic!("add a request for {method}"),
         }

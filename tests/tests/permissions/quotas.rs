@@ -1,6 +1,9 @@
-//! Quotas: the limits on a namespace's running and queued jobs.
+//! Quotas: the limits on a namespace's jobs, queries and uploads.
+
+use std::process::Stdio;
 
 use serde_json::json;
+use sheaf_tests::process::{wait_for, wait_for_output};
 
 use super::harness::{EXIT_DENIED, OPERATOR, TeamCluster, cluster_options, text_of};
 
@@ -43,5 +46,66 @@ fn a_quota_limits_only_its_own_namespace() {
     teams.wait_running(&queued);
     let waiting = teams.wait_reason("ben", &teams.submit("ben", "blue"), "wait");
     assert!(["red-job", running.as_str(), queued.as_str()].iter().all(|name| !waiting.contains(name)), "{waiting}");
+    teams.finish();
+}
+
+#[test]
+fn queries_queue_per_namespace_and_an_idle_reader_gives_up_its_slot() {
+    // Without a worker, a query keeps its slot.
+    let mut teams = TeamCluster::start(cluster_options(1));
+    teams.add_user("rita", "editor", "red");
+    teams.add_user("ben", "editor", "blue");
+    teams.json(OPERATOR, "namespaces update red --max-running-queries 1");
+    let start_query = |teams: &TeamCluster, user: &str, namespace: &str, rows: u32| {
+        let mut command = teams.command(user, &format!("sql --namespace {namespace} -o csv"));
+        command.arg(format!("SELECT repeat('x', 10000) AS x FROM generate_series(1, {rows})"));
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    };
+    let wait_for_query = |teams: &TeamCluster, user: &str, waiting: &str| {
+        wait_for(waiting, || {
+            let queries = teams.json(user, "jobs list --queries");
+            queries
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|query| query["waiting"].as_str().is_some_and(|text| text.contains(waiting)))
+                .cloned()
+        })
+    };
+    let idle = start_query(&teams, "rita", "red", 5000);
+    wait_for_query(&teams, "rita", "for a worker");
+    let cancelled = start_query(&teams, "rita", "red", 1);
+    let queued = wait_for_query(&teams, "rita", "for a query slot");
+    assert_eq!(queued["state"], "queued");
+    teams.json("rita", &format!("jobs cancel {}", text_of(&queued["query"])));
+    assert!(wait_for_output(cancelled).stderr.contains("was cancelled"));
+    let other_team = start_query(&teams, "ben", "blue", 1);
+    wait_for_query(&teams, "ben", "for a worker");
+
+    teams.start_worker();
+    wait_for_output(other_team).succeeded();
+    wait_for_output(start_query(&teams, "rita", "red", 1)).succeeded();
+    wait_for_query(&teams, "rita", "for its client");
+    assert_eq!(idle.wait_with_output().unwrap().stdout.iter().filter(|byte| **byte == b'\n').count(), 5001);
+    teams.finish();
+}
+
+#[test]
+fn uploads_count_against_the_quota_of_their_namespace() {
+    let mut teams = TeamCluster::start(cluster_options(1));
+    teams.add_user("rita", "editor", "red");
+    teams.start_worker();
+    teams.json(OPERATOR, "namespaces update red --max-upload-size 1KiB");
+    let folder = tempfile::tempdir().unwrap();
+    let upload = |value: u32| {
+        let file = folder.path().join(format!("{value}.csv"));
+        std::fs::write(&file, format!("x\n{}", format!("{value}\n").repeat(300))).unwrap();
+        teams.count_rows("rita", "red", file.to_str().unwrap())
+    };
+    upload(1).succeeded();
+    let rejected = upload(2);
+    assert!(rejected.code != 0 && rejected.stderr.contains("exceed its limit of 1024"), "{rejected:?}");
+    // A table that is already there is not uploaded again.
+    upload(1).succeeded();
     teams.finish();
 }

@@ -96,16 +96,17 @@ impl RemoteCluster {
         let mut marker = Vec::new();
         self.copy_download(id, MARKER, &mut marker).await?;
         let marker: OutputMarker = parse_response(marker)?;
-        std::fs::create_dir_all(staging).map_err(|e| failed(&e))?;
+        sheaf_storage::durable::create_directories(staging).map_err(|e| failed(&e))?;
         let (phase, mut staged) = (progress.phase("download", Some(marker.rows), "rows"), Vec::new());
         for name in marker.files {
             check_relative_path(&name)?;
             let mut file = File::create_new(staging.join(&name)).map_err(|e| failed(&e))?;
             self.copy_download(id, &name, &mut file).await?;
+            file.sync_all().map_err(|e| failed(&e))?;
             let footer = ParquetMetaDataReader::new().parse_and_finish(&file).map_err(|e| failed(&e))?;
             let rows = footer.file_metadata().num_rows() as u64;
             phase.advance(rows);
-            staged.push(StagedFile { name, rows, delta: None });
+            staged.push(StagedFile { name, rows, ..StagedFile::default() });
         }
         phase.finish();
         Ok(staged)

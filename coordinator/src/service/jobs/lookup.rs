@@ -93,7 +93,9 @@ pub fn list_queries(context: &CoordinatorContext, caller: &Caller, request: &v1:
     // Finished queries are listed only on request.
     let mut queries = match request.state.as_str() {
         state if request.ended_questions => context.query_registry.list_queries(state),
-        "" | "running" => context.query_registry.list_queries("running"),
+        state @ ("" | "queued" | "running") => {
+            context.query_registry.list_queries(state).into_iter().filter(|query| query.ended_ms == 0).collect()
+        }
         _ => Vec::new(),
     };
     // Only the queries of created namespaces have a namespace.

@@ -36,6 +36,10 @@ impl JobSummarizer {
         if let Some(request_info) = cached {
             return Ok(request_info);
         }
+        // The state of a job is in the log, and must be visible during an outage.
+        if context.store_health.find_outage().is_some() {
+            return Ok(Arc::new(RequestInfo { name: "(the store is unavailable)".into(), ..RequestInfo::default() }));
+        }
         let accepted_spec = tenancy::load_spec(context, record).await.map_err(internal_status)?;
         let request_info = Arc::new(RequestInfo {
             name: accepted_spec.request.job().name.clone(),

@@ -87,6 +87,7 @@ impl SchedulerStateMachine {
                 run.reassign(missing, None, context!(self, &mut *out));
                 self.finish_drains(out);
             }
+            PartialVerdict::Nondeterministic(_) if !run.is_deterministic => out.push(reject(RejectionReason::Repeated)),
             PartialVerdict::Nondeterministic(shards) => {
                 let message = format!(
                     "nondeterministic partial: shards {}..{} of {} step {step} produced two different results, the second \

@@ -187,6 +187,19 @@ fn duplicate_blocks_are_compared_by_digest() {
 }
 
 #[test]
+fn the_first_result_counts_if_the_attempts_of_a_stage_may_differ() {
+    let mut script = Script::with(SchedulingOptions::default());
+    script.check(join(1), &[]);
+    script.check(queue("a"), &["start a"]);
+    script.check(open(0, StagePlan { is_deterministic: false, ..plan(8) }), &["open 1 a/0 1.1"]);
+    script.check(ready(0, 0), &["compute 1 a/0#0 1.2 [0..8]"]);
+    script.check(block(1, 0, 2, 2, 0), &["accept a/0#0 2.0"]);
+    let SchedulerEvent::BlockArrived { worker, stage, step, token, block, .. } = block(1, 0, 2, 2, 0) else { unreachable!() };
+    let differs = SchedulerEvent::BlockArrived { worker, stage, step, token, block, digest: 6 };
+    script.check(differs, &["refuse 1 2.0: the block is a duplicate"]);
+}
+
+#[test]
 fn a_failed_shard_is_retried_on_other_workers_up_to_three_attempts() {
     let mut script = Script::running(2);
     script.check(ready(0, 0), &["compute 1 a/0#0 1.2 [0..4]", "compute 2 a/0#0 1.2 [4..8]"]);

@@ -73,6 +73,10 @@ impl RaftService for TestPort {
     async fn transfer_leadership(&self, request: Request<RaftRequest>) -> RaftResult {
         self.route(&request)?.transfer_leadership(request).await
     }
+
+    async fn get_reachability(&self, request: Request<RaftRequest>) -> RaftResult {
+        self.route(&request)?.get_reachability(request).await
+    }
 }
 
 /// Three addresses, and the members that run at them.
@@ -121,7 +125,7 @@ impl TestGroup {
     /// Returns the options of a member with these peers, or with `--join-existing` if there are none.
     fn options(&self, node_id: u64, peers: &[u64]) -> ConsensusOptions {
         let (join_existing, peers) = (peers.is_empty(), peers.iter().map(|id| (*id, self.addresses[id].clone())).collect());
-        let group = GroupOptions { node_id, peers, join_existing, election_timeout: ELECTION_TIMEOUT };
+        let group = GroupOptions { node_id, peers, join_existing, election_timeout: ELECTION_TIMEOUT, accept_data_loss: None };
         ConsensusOptions { dir: self.state(node_id), snapshot_after: 1000, group, transport: self.transport("store") }
     }
 
@@ -320,4 +324,49 @@ async fn a_group_of_one_grows_to_three_and_removes_its_leader() {
     assert_eq!(members, [(2, true), (3, true)]);
     group.wait_until("node 1 to notice its removal", |group| group.node(1).health().is_err()).await;
     assert_eq!(log.read(|counts| counts.0.len()).await.unwrap(), 3);
+}
+
+#[tokio::test]
+async fn a_leader_hands_over_to_a_member_that_reaches_more() {
+    let group = TestGroup::form().await;
+    let (leader, log) = group.leader().await;
+    let [other, successor] = list_followers(leader);
+    let set = |id, store, workers| group.node(id).set_reachability(crate::Reachability { store, workers });
+    set(leader, true, false);
+    set(other, false, true);
+    set(successor, true, false);
+    assert_eq!(group.node(leader).find_better_leader().await, None);
+    set(leader, false, true);
+    assert_eq!(group.node(leader).find_better_leader().await, Some(successor));
+    assert!(matches!(group.node(leader).transfer_leadership(9), Err(ConsensusError::Membership { .. })));
+    group.node(leader).transfer_leadership(successor).unwrap();
+    group.wait_until("the successor leads", |group| group.find_leader().is_some_and(|(id, _)| id == successor)).await;
+    assert_not_leader(log.propose(add("late")).await);
+}
+
+#[tokio::test]
+async fn a_group_that_lost_most_of_its_disks_waits_for_the_operator() {
+    let group = TestGroup::form().await;
+    let (leader, log) = group.leader().await;
+    let [wiped, behind] = list_followers(leader);
+    log.propose(add("a")).await.unwrap();
+    group.wait_until("the entry is replicated", |group| group.count_applied(behind) == Some(1)).await;
+    group.isolate(&[behind]);
+    log.propose(add("a")).await.unwrap();
+    for id in [leader, wiped] {
+        group.stop(id).await;
+        fs::remove_dir_all(group.state(id)).unwrap();
+    }
+    for id in [leader, wiped] {
+        group.start(group.options(id, &[1, 2, 3])).await;
+    }
+    group.isolate(&[]);
+    let find_index = |group: &TestGroup| group.node(wiped).health().err()?.split_once("--accept-data-loss ")?.1.parse().ok();
+    group.wait_until("the member asks for a confirmation", |group| find_index(group).is_some()).await;
+    group.assert_no_election().await;
+    let mut options = group.options(wiped, &[1, 2, 3]);
+    options.group.accept_data_loss = find_index(&group);
+    group.stop(wiped).await;
+    group.start(options).await;
+    assert_eq!(group.leader().await.1.propose(add("a")).await.unwrap(), 2, "the second entry is lost");
 }

@@ -156,6 +156,13 @@ impl JsonHandler for KernelEngine {
         _: Option<PredicateRef>,
     ) -> KernelResult<FileDataReadResultIterator> {
         self.read_batches(files, move |bytes, location| {
+            // A power failure leaves an empty file if its writer did not sync it. Skipping it would lose that version's rows.
+            if bytes.trim_ascii().is_empty() {
+                return Err(KernelError::generic(format!(
+                    "its log is damaged: {location} is empty; restore that file, or delete it and all later versions and \
+                     write their rows again"
+                )));
+            }
             let (columns, reorder_indices) = (Arc::new(json_arrow_schema(&schema)?), build_json_reorder_indices(&schema)?);
             let rows = ReaderBuilder::new(columns).with_coerce_primitive(true).build(Cursor::new(bytes))?;
             let location = location.to_owned();

@@ -40,7 +40,7 @@ pub(crate) async fn read_log(stores: &StoreRegistry, table_dir: &str) -> Result<
     let (kernel_engine, table) = open_table(stores, table_dir)?;
     let result = tokio::task::spawn_blocking(move || log::read_table_state(&kernel_engine, &table));
     let result = result.await.map_err(|e| DataError::internal(table_dir, e))?;
-    result.map_err(|error| table_error(table_dir, "readable as", &error))
+    result.map_err(|error| table_error(table_dir, "readable as", error))
 }
 
 /// Returns a Delta kernel engine for the table's store, and the URL of the table.
@@ -52,9 +52,18 @@ fn open_table(stores: &StoreRegistry, table_dir: &str) -> Result<(KernelEngine, 
     Ok((KernelEngine { store, root, runtime: Handle::current() }, table))
 }
 
-/// Returns the input error "not `phrase` a Delta table", for a phrase such as "readable as".
-fn table_error(table_dir: &str, phrase: &str, error: &KernelError) -> DataError {
-    DataError::input(table_dir, format!("not {phrase} a Delta table: {}", error_text(error)))
+/// Returns the store's error if that is the cause. Otherwise returns the input error "not `phrase` a Delta table", for a
+/// phrase such as "readable as".
+fn table_error(table_dir: &str, phrase: &str, error: KernelError) -> DataError {
+    let message = format!("not {phrase} a Delta table: {}", error_text(&error));
+    match error {
+        KernelError::Backtraced { source, .. } => table_error(table_dir, phrase, *source),
+        KernelError::GenericError { source } => match source.downcast::<object_store::Error>() {
+            Ok(source) => DataError::store("read", table_dir, *source),
+            Err(_) => DataError::input(table_dir, message),
+        },
+        _ => DataError::input(table_dir, message),
+    }
 }
 
 /// Returns the whole message of a kernel error on one line.

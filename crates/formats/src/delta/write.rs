@@ -11,6 +11,7 @@ use delta_kernel::table_features::TableFeature;
 use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
 use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
+use sheaf_storage::retry;
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::WriteMode;
 
@@ -35,7 +36,8 @@ enum WriteError {
 
 /// Returns whether a directory holds a Delta table.
 pub async fn is_table(stores: &StoreRegistry, table_dir: &str) -> Result<bool, DataError> {
-    Ok(!stores.list(&format!("{}/_delta_log", table_dir.trim_end_matches('/'))).await?.is_empty())
+    let log = format!("{}/_delta_log", table_dir.trim_end_matches('/'));
+    Ok(!retry::with_store_retries(|| stores.list(&log)).await?.is_empty())
 }
 
 /// Returns the number of rows that a run has committed to a table, if it has committed.
@@ -79,6 +81,8 @@ pub async fn check_columns(stores: &StoreRegistry, table_dir: &str, known_column
 }
 
 /// Commits files that were written with `layout` as one version. A run commits once, however often this is called.
+///
+/// After a retryable error, the version may exist nevertheless.
 pub async fn commit_files(
     stores: &StoreRegistry,
     table_dir: &str,
@@ -86,7 +90,9 @@ pub async fn commit_files(
     layout: DeltaLayout,
     files: Vec<NewDataFile>,
 ) -> Result<(), DataError> {
-    commit(stores, table_dir.trim_end_matches('/'), Arc::new(PendingCommit { options, layout, files })).await
+    let pending = Arc::new(PendingCommit { options, layout, files });
+    // Each attempt reads the log first, and so finds the version of an attempt whose reply was lost.
+    retry::with_store_retries(|| commit(stores, table_dir.trim_end_matches('/'), Arc::clone(&pending))).await
 }
 
 /// The next version of a table, ready to be written.
@@ -202,7 +208,7 @@ async fn with_table<T: Send + 'static>(
         operation(table, &engine)
     });
     task.await.map_err(|error| DataError::internal(table_dir, error))?.map_err(|error| match error {
-        WriteError::Kernel(error) => table_error(table_dir, "writable as", &error),
+        WriteError::Kernel(error) => table_error(table_dir, "writable as", error),
         WriteError::Rejected(error) => JobError { message: format!("{table_dir}: {}", error.message), ..error }.into(),
     })
 }

@@ -11,6 +11,7 @@ use sheaf_table_spec::read_rules::ReadRules;
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::listing::ListedObjects;
+use crate::table_logs::{self, LoggedTable};
 use unsupported::find_unsupported;
 
 /// The files of a table.
@@ -84,7 +85,9 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     if listed_files.is_empty() && matcher.is_none() && stores.size(&root).await.map_err(to_job_error)?.is_some() {
         let name = single_file_name(base, &root);
         let format = detect_format(&[&name], table, job_path)?;
-        return Ok(TableFiles { format, files: vec![(root.clone(), name)], root, pattern: None, objects, warning: None });
+        let logged_table = find_enclosing_table(stores, &root, format).await?;
+        let warning = logged_table.map(|logged| format!("{}; {}", describe_bypassed_log(&logged), logged.reading_hint()));
+        return Ok(TableFiles { format, files: vec![(root.clone(), name)], root, pattern: None, objects, warning });
     }
     let lakehouse_format = match table.format {
         Some(TableFormat::Files) => None,
@@ -124,6 +127,8 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     if let Some((link, _)) = escaping_links.iter().find(is_relevant) {
         return Err(to_job_error(DataError::not_allowed(link, "a symlink leads out of the allowed folders", stores.remedy())));
     }
+    let listed_tables = table_logs::find_listed_tables(&listed_files);
+    let commit_warning = find_unfinished_commit(&listed_files);
     // Select the table's files, each as (location, path relative to the root).
     let (files, mut excluded_files): (Vec<_>, Vec<_>) =
         listed_files.into_iter().filter_map(|l| relative_path(&l).map(|p| (l, p))).partition(|(_, path)| is_selected(path));
@@ -152,10 +157,55 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     let format = detect_format(&names, table, job_path)?;
     let excluded_files: Vec<&str> =
         excluded_files.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules)).collect();
-    let warning = (matcher.is_none() && !excluded_files.is_empty())
-        .then(|| ignored_files_warning(&excluded_files))
-        .or_else(|| lakehouse_format.map(bypassed_log_warning));
+    let logged_table = match listed_tables
+        .into_iter()
+        .find(|logged| logged.location.len() >= root.trim_end_matches('/').len() && has_file_in(&files, logged))
+    {
+        Some(logged) if format != TableFormat::Files => Some(logged),
+        _ => find_enclosing_table(stores, &root, format).await?,
+    };
+    let bypass_warning = match (logged_table, lakehouse_format) {
+        (_, Some(lakehouse_format)) => Some(bypassed_log_warning(lakehouse_format)),
+        (Some(logged), None) if matcher.is_none() => {
+            let message = format!("{} has files of {logged}, which cannot be read correctly without its log", table.path);
+            return Err(JobError::at(job_path, message).hint(logged.reading_hint()).into());
+        }
+        (logged, None) => logged.map(|logged| format!("{}; {}", describe_bypassed_log(&logged), logged.reading_hint())),
+    };
+    let ignored_warning = (matcher.is_none() && !excluded_files.is_empty()).then(|| ignored_files_warning(&excluded_files));
+    let warning = commit_warning.or(bypass_warning).or(ignored_warning);
     Ok(TableFiles { format, root, pattern: pattern.map(str::to_owned), files, objects, warning })
+}
+
+/// Returns the table with a log that contains `root`, if files of this format can belong to one.
+async fn find_enclosing_table(stores: &StoreRegistry, root: &str, format: TableFormat) -> Result<Option<LoggedTable>, DataError> {
+    let logged_table = match format {
+        TableFormat::Files | TableFormat::Excel => None,
+        _ => table_logs::find_enclosing_table(stores, root).await?,
+    };
+    Ok(logged_table.filter(|logged| logged.kind != table_logs::TableLogKind::Delta || format == TableFormat::Parquet))
+}
+
+/// Returns whether one of the files, which are sorted by location, is in the directory of a table.
+fn has_file_in(files: &[(String, String)], logged: &LoggedTable) -> bool {
+    let prefix = format!("{}/", logged.location);
+    files
+        .get(files.partition_point(|(location, _)| *location < prefix))
+        .is_some_and(|(location, _)| location.starts_with(&prefix))
+}
+
+fn describe_bypassed_log(logged: &LoggedTable) -> String {
+    format!("the path reads files of {logged} without its log, so deleted, replaced and uncommitted rows are included")
+}
+
+/// Returns a warning if the listing has the plan of an output commit, which exists until all files are in place.
+fn find_unfinished_commit(files: &[String]) -> Option<String> {
+    let (output, _) =
+        files.iter().filter(|file| file.ends_with("/commit.json")).find_map(|file| file.rsplit_once("/_temporary/"))?;
+    Some(format!(
+        "a commit to {output} is in progress or was interrupted, so the rows may be incomplete or come from two runs; wait for \
+         the job that writes it, or run that job again"
+    ))
 }
 
 /// Table formats whose directories also hold files that are no longer part of the table.

@@ -26,6 +26,9 @@ pub struct AliasChangeReason {
     pub message: String,
     /// The ID of the job that makes the change.
     pub job: Option<String>,
+    /// The ID of the first job of the run, if that job is a retry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_job: Option<String>,
     /// Whether the alias returns to a version that it pointed to before.
     pub rollback: bool,
     /// A compare-and-swap precondition: the version that the alias must point to, or `Some(None)` if it must not exist
@@ -91,7 +94,7 @@ pub fn rollback_stack(history: &[AliasChange], alias: &str) -> Vec<u32> {
 }
 
 impl ModelRegistry {
-    /// Points an alias to a version. A job's update is applied at most once.
+    /// Points an alias to a version. The update of a job and its retries is applied at most once.
     ///
     /// Returns `false` if the precondition [`AliasChangeReason::expected_version`] does not hold.
     pub async fn set_alias(
@@ -149,13 +152,14 @@ impl ModelRegistry {
         reason: &AliasChangeReason,
         last: u32,
     ) -> Result<bool, RegistryError> {
+        let run = |reason: &AliasChangeReason| reason.first_job.clone().or_else(|| reason.job.clone());
         if reason.job.is_none() {
             return Ok(false);
         }
         let skipped = if reason.is_resumed { 0 } else { last.saturating_sub(LOOKBACK) };
         for number in (skipped + 1..=last).rev() {
             let change = self.read_alias_file(name, number).await?.change.map(|change| change.record);
-            if change.is_some_and(|change| change.reason.job == reason.job && change.alias == alias) {
+            if change.is_some_and(|change| run(&change.reason) == run(reason) && change.alias == alias) {
                 return Ok(true);
             }
         }

@@ -20,6 +20,8 @@ pub enum HealthProbe {
     Liveness,
     /// Checks that the process can accept work.
     Readiness,
+    /// Checks that a coordinator reaches its store.
+    Store,
 }
 
 /// A health check that did not pass.
@@ -30,7 +32,7 @@ pub enum HealthCheckError {
     Unhealthy {
         /// The admin address.
         address: String,
-        /// Either `alive` or `ready`.
+        /// The state that was checked, such as `ready`.
         expected: &'static str,
         /// The server's explanation.
         reason: String,
@@ -50,6 +52,7 @@ pub async fn check_health(address: &str, probe: HealthProbe) -> Result<(), Healt
     let (path, expected) = match probe {
         HealthProbe::Liveness => ("/livez", "alive"),
         HealthProbe::Readiness => ("/readyz", "ready"),
+        HealthProbe::Store => ("/storez", "connected to the store"),
     };
     let no_answer = |reason: String| HealthCheckError::NoAnswer { address: address.to_owned(), reason };
     let response = tokio::time::timeout(PROBE_TIMEOUT, fetch_page(address, path)).await;

@@ -62,6 +62,7 @@ const TABLE: &[(&str, MethodAccess)] = &[
     ("/sheaf.v1.MemberService/ListMembers", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.MemberService/AddMember", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.MemberService/RemoveMember", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.MemberService/MoveLeader", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.MemberService/CreateBackup", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.AccessService/WhoAmI", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.AccessService/CreateToken", MethodAccess::Roles(&[Client])),
@@ -78,6 +79,7 @@ const TABLE: &[(&str, MethodAccess)] = &[
     ("/sheaf.v1.RaftService/RequestVote", MethodAccess::Roles(&[Coordinator])),
     ("/sheaf.v1.RaftService/InstallSnapshot", MethodAccess::Roles(&[Coordinator])),
     ("/sheaf.v1.RaftService/GetStatus", MethodAccess::Roles(&[Coordinator])),
+    ("/sheaf.v1.RaftService/GetReachability", MethodAccess::Roles(&[Coordinator])),
     ("/sheaf.v1.RaftService/TransferLeadership", MethodAccess::Roles(&[Coordinator])),
     ("/sheaf.v1.WorkerService/JoinCluster", MethodAccess::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/FetchDocument", MethodAccess::Roles(&[Worker])),
@@ -142,6 +144,7 @@ const TOKEN_TABLE: &[(&str, TokenAccess)] = &[
     ("/sheaf.v1.MemberService/ListMembers", TokenAccess::AnyRole),
     ("/sheaf.v1.MemberService/AddMember", TokenAccess::ClusterAdmin),
     ("/sheaf.v1.MemberService/RemoveMember", TokenAccess::ClusterAdmin),
+    ("/sheaf.v1.MemberService/MoveLeader", TokenAccess::ClusterAdmin),
     ("/sheaf.v1.MemberService/CreateBackup", TokenAccess::ClusterAdmin),
     ("/sheaf.v1.AccessService/WhoAmI", TokenAccess::AnyUser),
     ("/sheaf.v1.AccessService/CreateToken", TokenAccess::AnyUser),
@@ -211,7 +214,7 @@ mod tests {
     fn only_coordinators_may_call_raft_methods() {
         let methods = listed_methods().filter(|method| method.starts_with("/sheaf.v1.RaftService/"));
         let rules: Vec<Option<MethodAccess>> = methods.map(find_access).collect();
-        assert_eq!(rules, [Some(MethodAccess::Roles(&[Coordinator])); 5]);
+        assert_eq!(rules, [Some(MethodAccess::Roles(&[Coordinator])); 6]);
     }
 
     #[test]

@@ -56,7 +56,7 @@ async fn flush(
     let mut uploads = FuturesUnordered::new();
     while let Some(file) = buffer.pop_file().map_err(encoding_error)? {
         let name = format!("part-{chunk_index:05}-{:05}.parquet", files.len());
-        files.push(StagedFile { name: name.clone(), rows: file.rows, delta: Some(file.description.clone()) });
+        files.push(StagedFile { name: name.clone(), rows: file.rows, delta: Some(file.description.clone()), upload: None });
         uploads.push(store_file(destination, name, file));
         if uploads.len() >= CONCURRENT_UPLOADS {
             uploads.try_next().await?;

@@ -7,7 +7,9 @@ use object_store::StaticCredentialProvider;
 use object_store::azure::{AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
 use serde::Deserialize;
 
-use super::backends::{CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config};
+use super::backends::{
+    BucketClient, CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config,
+};
 use super::idle_timeout::IdleTimeoutConnector;
 use super::unsigned::UnsignedConnector;
 
@@ -78,7 +80,7 @@ fn open(authority: &str, store_settings: &StoreSettings, environment: EnvLookup<
     let mut builder = MicrosoftAzureBuilder::new()
         .with_container_name(container)
         .with_account(account)
-        .with_retry(retry_config())
+        .with_retry(retry_config(environment)?)
         .with_client_options(client_options(settings.allow_http))
         .with_http_connector(IdleTimeoutConnector);
     if let Some(endpoint) = settings.endpoint {
@@ -110,7 +112,7 @@ fn open(authority: &str, store_settings: &StoreSettings, environment: EnvLookup<
         }
         _ => return Err("`access_key`, `sas_token` and `credentials` are mutually exclusive; set only one".to_owned()),
     };
-    Ok(Arc::new(builder.build().map_err(|e| e.to_string())?))
+    Ok(BucketClient::new(builder.build().map_err(|e| e.to_string())?))
 }
 
 #[cfg(test)]
@@ -124,7 +126,7 @@ mod tests {
     fn open_store(settings: Value) -> Result<String, String> {
         let environment = |name: &str| (name == "AZURE_STORAGE_ACCOUNT").then(|| "theirs".to_owned());
         let store_settings: StoreSettings = serde_json::from_value(settings).unwrap();
-        open("box", &store_settings, &environment).map(|store| store.to_string())
+        open("box", &store_settings, &environment).map(|client| client.objects.to_string())
     }
 
     #[test]

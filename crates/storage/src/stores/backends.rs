@@ -5,10 +5,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use object_store::multipart::MultipartStore;
+use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use crate::retry::{RETRY_DEADLINE, RETRY_DEADLINE_VARIABLE};
 
 /// An object store backend, which is selected by the URL scheme of a location.
 pub(super) struct StoreBackend {
@@ -23,8 +26,29 @@ pub(super) struct StoreBackend {
     pub(super) open: fn(bucket: &str, settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult,
 }
 
-/// A store, or a message that explains why its settings are invalid.
-pub(super) type OpenStoreResult = Result<Arc<dyn ObjectStore>, String>;
+/// A client, or a message that explains why its settings are invalid.
+pub(super) type OpenStoreResult = Result<BucketClient, String>;
+
+/// The client of a bucket, container or server. It is not confined to the allowed prefixes.
+#[derive(Clone)]
+pub(super) struct BucketClient {
+    pub(super) objects: Arc<dyn ObjectStore>,
+    /// The same client, for multipart uploads that another process completes. A web server has none.
+    pub(super) uploads: Option<Arc<dyn MultipartStore>>,
+}
+
+impl BucketClient {
+    pub(super) fn new(store: impl ObjectStore + MultipartStore) -> Self {
+        let store = Arc::new(store);
+        Self { objects: store.clone(), uploads: Some(store) }
+    }
+}
+
+impl fmt::Debug for BucketClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.objects, f)
+    }
+}
 
 /// A function that looks up an environment variable.
 pub(super) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -64,9 +88,14 @@ pub(super) enum CredentialSource {
     Role,
 }
 
-/// Returns the retry policy for transient failures.
-pub(super) fn retry_config() -> RetryConfig {
-    RetryConfig { max_retries: 8, retry_timeout: Duration::from_secs(180), ..RetryConfig::default() }
+/// Returns the retry policy for transient failures, which is limited only by time.
+pub(super) fn retry_config(environment: EnvLookup<'_>) -> Result<RetryConfig, String> {
+    let invalid = |text: &str| format!("{RETRY_DEADLINE_VARIABLE} is `{text}`; set it to a whole number of seconds");
+    let seconds = environment(RETRY_DEADLINE_VARIABLE).map(|text| text.parse().map_err(|_| invalid(&text))).transpose()?;
+    // Each delay is uniformly distributed up to `base` times the previous one. With a base of 2, the typical delay would
+    // not grow.
+    let backoff = BackoffConfig { init_backoff: Duration::from_millis(50), max_backoff: Duration::from_secs(4), base: 4.0 };
+    Ok(RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: seconds.map_or(RETRY_DEADLINE, Duration::from_secs) })
 }
 
 /// Returns the HTTP options of all backends. The request timeout is disabled because [`super::idle_timeout`] replaces

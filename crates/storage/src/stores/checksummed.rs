@@ -5,7 +5,8 @@ use std::path::Path as FsPath;
 use bytes::Bytes;
 use tokio::io::AsyncReadExt as _;
 
-use super::{StoreRegistry, UPLOAD_PART_BYTES};
+use super::StoreRegistry;
+use super::uploads::UPLOAD_PART_BYTES;
 use crate::checksum::{self, BlockChecksums, SIDECAR_SUFFIX};
 use crate::error::DataError;
 
@@ -30,7 +31,7 @@ impl StoreRegistry {
         let (name, path) = (location.to_owned(), file.to_owned());
         let seal = run_blocking(move || checksum::compute_seal(&name, std::fs::File::open(path)?)).await.map_err(read_error)?;
         let content = tokio::fs::File::open(file).await.map_err(read_error)?;
-        self.upload_multipart(location, content.chain(std::io::Cursor::new(seal))).await
+        self.put_in_parts(location, content.chain(std::io::Cursor::new(seal))).await
     }
 
     /// Downloads a sealed object to a local file, which appears only if the content matches its checksum.

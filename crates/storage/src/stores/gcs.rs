@@ -7,7 +7,9 @@ use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 use serde::Deserialize;
 
-use super::backends::{CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config};
+use super::backends::{
+    BucketClient, CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config,
+};
 use super::federation::FederatedCredentials;
 use super::idle_timeout::IdleTimeoutConnector;
 use super::unsigned::UnsignedConnector;
@@ -31,7 +33,7 @@ fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>
     let settings: GcsSettings = store_settings.parse_as()?;
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(bucket)
-        .with_retry(retry_config())
+        .with_retry(retry_config(environment)?)
         .with_client_options(client_options(settings.allow_http))
         .with_http_connector(IdleTimeoutConnector);
     if let Some(endpoint) = &settings.endpoint {
@@ -60,7 +62,7 @@ fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>
                 .with_http_connector(UnsignedConnector { remedy })
         }
     };
-    Ok(Arc::new(builder.build().map_err(|e| e.to_string())?))
+    Ok(BucketClient::new(builder.build().map_err(|e| e.to_string())?))
 }
 
 /// Returns the file of the Application Default Credentials: the one in `GOOGLE_APPLICATION_CREDENTIALS`, or else the

@@ -33,8 +33,9 @@ impl StoreRegistry {
             }
         }
         let narrow_bucket = |(root, prefixes): (String, Vec<Path>)| {
-            let client = Arc::clone(&self.inner.remotes.get(&root)?.store);
-            Some((root, RemoteBucket { store: Arc::new(SandboxedStore::bucket(client, prefixes.clone())), prefixes }))
+            let bucket = self.inner.remotes.get(&root)?;
+            let store = Arc::new(SandboxedStore::bucket(Arc::clone(&bucket.store), prefixes.clone()));
+            Some((root, RemoteBucket { store, prefixes, client: bucket.client.clone() }))
         };
         let state = RegistryState {
             local: Arc::new(SandboxedStore::local(roots.clone())),

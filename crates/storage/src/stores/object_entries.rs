@@ -1,7 +1,8 @@
 //! Object listings with sizes and modification times, for detecting new objects and removing old ones.
 
 use futures::TryStreamExt as _;
-use object_store::ObjectStoreExt as _;
+use object_store::{ObjectMeta, ObjectStoreExt as _};
+use serde::{Deserialize, Serialize};
 
 use super::{StoreRegistry, canonical_location};
 use crate::error::DataError;
@@ -17,7 +18,35 @@ pub struct ObjectEntry {
     pub modified_ms: i64,
 }
 
+/// Identifies the content of an object, in a form that is the same for a listing and for a HEAD request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectVersion {
+    /// The size in bytes.
+    pub bytes: u64,
+    /// The ETag without quotes.
+    pub etag: String,
+    /// The modification time in seconds since the Unix epoch.
+    pub modified_s: i64,
+}
+
+impl From<&ObjectMeta> for ObjectVersion {
+    fn from(meta: &ObjectMeta) -> Self {
+        let etag = meta.e_tag.as_deref().unwrap_or_default().trim_matches('"').to_owned();
+        Self { bytes: meta.size, etag, modified_s: meta.last_modified.timestamp() }
+    }
+}
+
 impl StoreRegistry {
+    /// Returns the current version of an object, or `None` if it does not exist.
+    pub async fn find_version(&self, location: &str) -> Result<Option<ObjectVersion>, DataError> {
+        let (store, path) = self.resolve(location)?;
+        match store.head(&path).await {
+            Ok(meta) => Ok(Some((&meta).into())),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(e) => Err(DataError::store("read", location, e)),
+        }
+    }
+
     /// Lists all objects under a directory, sorted by name. A missing directory is empty.
     pub async fn list_entries(&self, directory: &str) -> Result<Vec<ObjectEntry>, DataError> {
         let (store, path) = self.resolve(directory)?;

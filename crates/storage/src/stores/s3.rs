@@ -8,7 +8,9 @@ use object_store::{Certificate, ClientOptions};
 use serde::Deserialize;
 
 use super::aws_profile;
-use super::backends::{CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config};
+use super::backends::{
+    BucketClient, CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config,
+};
 use super::idle_timeout::IdleTimeoutConnector;
 use super::unsigned::UnsignedConnector;
 
@@ -50,13 +52,15 @@ const ROLE_ENV_VARS: [&str; 9] = [
 
 fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
     let store = configure_builder(bucket, store_settings.parse_as()?, environment)?.build().map_err(|e| e.to_string())?;
-    Ok(Arc::new(store))
+    Ok(BucketClient::new(store))
 }
 
 /// Returns a client builder with the credentials, region and endpoint that the settings select.
 fn configure_builder(bucket: &str, settings: S3Settings, environment: EnvLookup<'_>) -> Result<AmazonS3Builder, String> {
-    let mut builder =
-        AmazonS3Builder::new().with_bucket_name(bucket).with_retry(retry_config()).with_http_connector(IdleTimeoutConnector);
+    let mut builder = AmazonS3Builder::new()
+        .with_bucket_name(bucket)
+        .with_retry(retry_config(environment)?)
+        .with_http_connector(IdleTimeoutConnector);
     let (mut region, mut endpoint, mut allow_http) = (settings.region, settings.endpoint, settings.allow_http);
     builder = match (settings.access_key, settings.secret_key, settings.credentials, settings.profile) {
         (Some(key), Some(secret), None, None) => with_static_keys(builder, key, secret, settings.session_token),

@@ -16,7 +16,7 @@ use object_store::{
 };
 use serde::Deserialize;
 
-use super::backends::{EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config};
+use super::backends::{BucketClient, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config};
 use super::idle_timeout::{IDLE_TIMEOUT, IdleTimeoutClient};
 
 pub(super) static HTTPS: StoreBackend = StoreBackend { scheme: "https", scheme_aliases: &[], is_web: true, open: open_https };
@@ -30,15 +30,15 @@ struct WebSettings {
     token: Option<String>,
 }
 
-fn open_https(server: &str, store_settings: &StoreSettings, _: EnvLookup<'_>) -> OpenStoreResult {
-    open("https", server, store_settings)
+fn open_https(server: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
+    open("https", server, store_settings, environment)
 }
 
-fn open_http(server: &str, store_settings: &StoreSettings, _: EnvLookup<'_>) -> OpenStoreResult {
-    open("http", server, store_settings)
+fn open_http(server: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
+    open("http", server, store_settings, environment)
 }
 
-fn open(scheme: &str, server: &str, store_settings: &StoreSettings) -> OpenStoreResult {
+fn open(scheme: &str, server: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
     let settings: WebSettings = store_settings.parse_as()?;
     let mut options = client_options(scheme == "http");
     if let Some(token) = settings.token {
@@ -48,11 +48,11 @@ fn open(scheme: &str, server: &str, store_settings: &StoreSettings) -> OpenStore
     }
     let store = HttpBuilder::new()
         .with_url(format!("{scheme}://{server}/"))
-        .with_retry(retry_config())
+        .with_retry(retry_config(environment)?)
         .with_client_options(options)
         .with_http_connector(SameOriginConnector)
         .build();
-    Ok(Arc::new(WebStore(store.map_err(|e| e.to_string())?)))
+    Ok(BucketClient { objects: Arc::new(WebStore(store.map_err(|e| e.to_string())?)), uploads: None })
 }
 
 /// An HTTP connector whose clients follow only same-origin redirects, because the allow list covers only the configured
@@ -78,7 +78,7 @@ impl HttpConnector for SameOriginConnector {
             .build()
             .map_err(to_store_error)?;
         let client = HttpClient::new(RedirectReporter(HttpClient::new(client)));
-        Ok(HttpClient::new(IdleTimeoutClient { client, idle_timeout: IDLE_TIMEOUT }))
+        Ok(HttpClient::new(IdleTimeoutClient::new(client, IDLE_TIMEOUT)))
     }
 }
 
