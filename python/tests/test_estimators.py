@@ -68,7 +68,7 @@ class Estimators(Case):
         np.testing.assert_allclose([ours.intercept_, *ours.coef_], [theirs.intercept_, *theirs.coef_], rtol=1e-6)
         np.testing.assert_allclose(ours.predict(rows), theirs.predict(rows), rtol=1e-6)
 
-    def test_estimators_work_in_pipelines_and_grid_searches(self) -> None:
+    def test_estimators_work_in_pipelines_and_grid_searches_in_full_tier(self) -> None:
         rows, target = load_iris(return_X_y=True)
         names = np.array(["setosa", "versicolor", "virginica"])[target]
         model = make_pipeline(StandardScaler(), estimators.LogisticRegression(l2=0.01))
@@ -123,7 +123,7 @@ class Classifiers(Case):
         with self.assertRaisesRegex(ValueError, r"the key 0, but the classes of y are \[1, 2\]"):
             estimators.LogisticRegression(class_weight={0: 2}).fit(rows, codes + 1)
 
-    def test_coefficients_and_decision_function(self) -> None:
+    def test_coefficients_and_decision_function_in_full_tier(self) -> None:
         for classes in (2, 3):
             rows, codes = blobs(classes)
             frame = pd.DataFrame(rows, columns=["z", "intercept", "a", "m"])
@@ -137,7 +137,7 @@ class Classifiers(Case):
             np.testing.assert_array_equal(ours.predict(rows), theirs.predict(frame))
             np.testing.assert_array_equal(ours.predict(frame[["a", "m", "z", "intercept"]]), theirs.predict(frame))
 
-    def test_a_pickle_needs_neither_the_store_nor_the_session(self) -> None:
+    def test_a_pickle_needs_neither_the_store_nor_the_session_in_full_tier(self) -> None:
         rows, codes = blobs(3)
         fitted = make_pipeline(StandardScaler(), estimators.RandomForestClassifier(trees=3)).fit(rows, codes)
         expected = fitted.predict_proba(rows)

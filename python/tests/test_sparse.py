@@ -99,7 +99,7 @@ class SameAsPeers(Case):
         silhouette = metrics.silhouette_score(rows.toarray().astype(np.float64), ours.labels_, metric="sqeuclidean")
         self.assertAlmostEqual(ours.run_.metrics["train"]["silhouette"], silhouette, places=6)
 
-    def test_forest_with_column_sampling(self) -> None:
+    def test_forest_with_column_sampling_in_full_tier(self) -> None:
         (rows, topic), (new, truth) = documents(9, 400, 3_000, 3), documents(10, 500, 3_000, 3)
         ours = estimators.RandomForestClassifier(trees=10).fit(rows, topic)
         theirs = ensemble.RandomForestClassifier(10, random_state=0).fit(rows, topic)

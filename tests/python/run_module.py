@@ -1,9 +1,11 @@
 """Runs one test module, and reports the duration of each case.
 
-`SHEAF_CASE` selects the cases whose names contain its value. The durations go to standard output, and are also appended
-to the file in `SHEAF_CASE_TIMES` if that is set.
+A case whose name ends in `_in_full_tier` runs only with `--full-tier`, and the others only without it. `SHEAF_CASE`
+instead selects the cases of both tiers whose names contain its value. The durations go to standard output, and are also
+appended to the file in `SHEAF_CASE_TIMES` if that is set.
 """
 
+import gc
 import os
 import sys
 import time
@@ -26,10 +28,25 @@ class TimedResult(unittest.TextTestResult):
                 print(line, file=times)
 
 
-def main(module):
-    selection = ["-k", pattern] if (pattern := os.environ.get("SHEAF_CASE")) else []
-    runner = unittest.TextTestRunner(resultclass=TimedResult, warnings="default")
-    result = unittest.main(module=None, argv=["unittest", *selection, module], testRunner=runner, exit=False).result
+class TierLoader(unittest.TestLoader):
+    def __init__(self, is_full_tier):
+        super().__init__()
+        self.is_full_tier = is_full_tier
+
+    def getTestCaseNames(self, case_class):
+        names = super().getTestCaseNames(case_class)
+        if pattern := os.environ.get("SHEAF_CASE"):
+            return [name for name in names if pattern in f"{case_class.__name__}.{name}"]
+        return [name for name in names if name.endswith("_in_full_tier") == self.is_full_tier]
+
+
+def main(module, *options):
+    # Importing the peers creates millions of objects that stay alive, which the collector would keep traversing.
+    gc.disable()
+    cases = TierLoader("--full-tier" in options).loadTestsFromName(module)
+    gc.freeze()
+    gc.enable()
+    result = unittest.TextTestRunner(resultclass=TimedResult, warnings="default").run(cases)
     if not result.wasSuccessful():
         sys.exit(1)
     if result.testsRun == 0:
@@ -37,4 +54,4 @@ def main(module):
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(*sys.argv[1:])

@@ -28,7 +28,7 @@ class Stacking(AutoMLCase):
     def test_a_binary_ensemble_matches_scipy(self):
         self.assert_is_super_learner("stack", self.result, "binary")
 
-    def test_weighted_regression_and_multiclass_ensembles_match_scipy(self):
+    def test_weighted_regression_and_multiclass_ensembles_match_scipy_in_full_tier(self):
         for task in ("regression", "multiclass"):
             with self.subTest(task):
                 result = self.train(task, ROWS, **stacking_job(task, weighted=True))
@@ -84,7 +84,7 @@ class Stacking(AutoMLCase):
 
 
 class Auto(AutoMLCase):
-    def test_the_task_is_inferred_from_the_target(self):
+    def test_the_task_is_inferred_from_the_target_in_full_tier(self):
         labels = np.where(ROWS["bad"], "yes", "no")
         cases = {
             "floats": (ROWS["amount"], {}, []),

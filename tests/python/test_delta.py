@@ -21,7 +21,7 @@ FIXTURES = Path(__file__).parents[2] / "tests/slt/files/kept"
 class RandomHistories(DeltaCase):
     maxDiff = None
 
-    def test_both_read_the_same_rows_after_every_step(self):
+    def test_both_read_the_same_rows_after_every_step_in_full_tier(self):
         for seed in range(3):
             with self.subTest(seed=seed):
                 RandomHistory(self, seed).run(steps=6)

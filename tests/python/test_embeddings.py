@@ -120,7 +120,7 @@ class PythonStep(StepCase):
         self.assertFalse(self.log.exists())
         self.assert_fails("run long.yaml --workers 1", "has 2 elements; expected 3")
 
-    def test_each_row_is_computed_once_across_folds_and_trials(self):
+    def test_each_row_is_computed_once_across_folds_and_trials_in_full_tier(self):
         self.train(
             "once",
             self.rows,

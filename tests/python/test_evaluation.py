@@ -111,7 +111,7 @@ class Metrics(Case):
 
 
 class Decisions(Case):
-    def test_no_threshold_is_better_than_the_chosen_one(self):
+    def test_no_threshold_is_better_than_the_chosen_one_in_full_tier(self):
         y = VALIDATION["bad"].to_numpy()
         for rule, worth in (
             ({"maximize": "f1"}, lambda flagged: 2 * y[flagged].sum() / (y.sum() + flagged.sum())),
@@ -235,7 +235,7 @@ class Certainty(Case):
         )
         return found.confidence_interval, found.standard_error
 
-    def test_intervals(self):
+    def test_intervals_in_full_tier(self):
         found = run(evaluate={"metrics": ["auc", "brier"], "confidence": {"replicates": 2000}})
         rows = scored(found)
         for name, of in (("auc", metrics.roc_auc_score), ("brier", lambda y, p: np.mean((y - p) ** 2))):

@@ -122,7 +122,7 @@ def one_event_each(keys, at=dt.datetime(2026, 5, 1)):
 class History(HistoryCase):
     LATER = dt.datetime(2026, 5, 2)
 
-    def test_random_histories_match_polars(self):
+    def test_random_histories_match_polars_in_full_tier(self):
         for seed in range(5):
             with self.subTest(seed=seed):
                 self.compare_with_polars(seed)

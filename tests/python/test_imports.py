@@ -46,7 +46,7 @@ SMALL_LIGHTGBM = {"n_estimators": 5, "n_jobs": 1, "verbose": -1}
 
 
 class GridSample(ImportCase):
-    def test_imports_predict_what_their_libraries_predict(self):
+    def test_imports_predict_what_their_libraries_predict_in_full_tier(self):
         cases = {case.name: case for case in list_cases()}
         self.check_cases(cases[name] for name in SAMPLE)
 

@@ -72,8 +72,14 @@ class JoinStrategy(Case):
         return peer, flags
 
     def test_small_build_sides_are_hashed(self):
+        self.check_small_build_sides([(3, 1, "64MiB")])
+
+    def test_small_build_sides_are_hashed_in_full_tier(self):
+        self.check_small_build_sides([(1, 1, "256MiB"), (2, 2, "256MiB")])
+
+    def check_small_build_sides(self, shapes):
         peer, flags = self.write_tables(shops=30, facts=2000, large=3_000_000)
-        for workers, threads, memory in [(1, 1, "256MiB"), (2, 2, "256MiB"), (3, 1, "64MiB")]:
+        for workers, threads, memory in shapes:
             with start_cluster(self.folder, workers, threads, memory) as cluster:
                 for query in SMALL_JOINS:
                     with self.subTest(query, workers=workers):

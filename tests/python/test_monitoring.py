@@ -119,7 +119,7 @@ class Figures(Case):
         self.assertAlmostEqual(late["figures"]["sex"]["equal_opportunity"], gap, 12)
         self.assertIn(b"id, bad", self.sheaf("monitor late --table rows=new.parquet --labels new.parquet", [2]).stderr)
 
-    def test_false_alarm_rate_over_100_runs_without_drift(self):
+    def test_false_alarm_rate_over_100_runs_without_drift_in_full_tier(self):
         # Every distance exceeds a limit of 0, so only `false_alarms` keeps sampling noise from raising an alarm.
         monitor = {"drift": [{"max": 0}, {"metric": "null_shift", "max": 0}], "false_alarms": 0.05}
         look = lambda name, rows: self.sheaf(f"predict {name} --table rows=- --to - --monitor on", [0, 8], stream(rows))  # noqa: E731

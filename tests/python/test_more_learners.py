@@ -373,7 +373,7 @@ def list_jobs():
 
 
 class Usage(LearnerCase):
-    def test_serve_matches_predict(self):
+    def test_serve_matches_predict_in_full_tier(self):
         self.assert_serves_like_predict(list_jobs())
 
     def test_invalid_parameters_and_data_are_rejected(self):

@@ -8,6 +8,9 @@ from standing_cluster import StandingCluster, list_descendants
 
 class Faults(FunctionCase):
     def test_a_feature_step_gives_one_model(self):
+        self.assert_same_model_through_faults(self.write_step_job(), scenarios=("one_worker", "killed_worker"))
+
+    def test_a_feature_step_gives_one_model_in_full_tier(self):
         self.assert_same_model_through_faults(self.write_step_job())
 
 
@@ -44,7 +47,7 @@ class Operations(FunctionCase):
             self.assertIn("ValueError: no such customer", error)
             self.assertNotRegex(error, r"failed \d+ times")
 
-    def test_a_hang_or_a_crash_harms_no_other_job(self):
+    def test_a_hang_or_a_crash_harms_no_other_job_in_full_tier(self):
         self.cluster.add_worker()
         with self.cluster.blocked_job(self.write_step_job()) as (job, _, pid):
             self.assertIn("crashed", self.run_job(self.write_step_job("crash"), state="failed")["error"])
@@ -63,7 +66,7 @@ class Operations(FunctionCase):
             self.cluster.wait_for_exit({pid})
             self.run_job(self.write_sql_job("report_device"))
 
-    def test_jobs_wait_for_a_worker_that_allows_their_namespace(self):
+    def test_jobs_wait_for_a_worker_that_allows_their_namespace_in_full_tier(self):
         others = [self.cluster.add_worker(""), self.cluster.add_worker("--allow-python=blue")]
         jobs = [self.cluster.submit(path, "--namespace red") for path in (self.write_step_job(), self.write_sql_job())]
         for job in jobs:
@@ -73,7 +76,7 @@ class Operations(FunctionCase):
             self.cluster.finish(job)
         self.assert_unused(others)
 
-    def test_cuda_jobs_run_only_on_workers_with_gpus(self):
+    def test_cuda_jobs_run_only_on_workers_with_gpus_in_full_tier(self):
         without_gpu = self.cluster.add_worker()
         jobs = [
             self.cluster.submit(write("report_device", "cuda")) for write in (self.write_step_job, self.write_sql_job)

@@ -50,7 +50,7 @@ class Functions(RowsCase):
         expected = rows[["id"]].assign(s=rows.x**2, nine=9.0, r=np.sqrt(rows.x.where(rows.x > 0)), big=rows.x > 1)
         pd.testing.assert_frame_equal(one.sort_values("id", ignore_index=True), expected)
 
-    def test_files_streams_and_requests_are_scored_as_in_training(self):
+    def test_files_streams_and_requests_are_scored_as_in_training_in_full_tier(self):
         query = "SELECT id, square(z) AS s, y FROM t"
         name = self.write_job(functions=declare(square="float64"), prepare=query, **REGRESSION)
         self.sheaf(f"run {name}.yaml --workers 1")
@@ -99,13 +99,13 @@ class Tables(RowsCase):
     def test_groups_without_order_are_sorted_by_their_columns(self):
         self.assert_equals_groupby(self.prepare(tables={"t": "small", "g": group_table()}), self.small, "id")
 
-    def test_batches_do_not_depend_on_the_cluster(self):
+    def test_batches_do_not_depend_on_the_cluster_in_full_tier(self):
         table = {"python": "udfs:describe_batch", "from": "t", "returns": {"id": "int64", "head": "int64"}}
         one, three = (self.prepare(shape, tables={"t": "t", "b": table}) for shape in SHAPES)
         pd.testing.assert_frame_equal(one, three)
         self.assertEqual(sorted(one.id), sorted(self.rows.id))
 
-    def test_scoring_computes_the_groups_of_the_new_rows(self):
+    def test_scoring_computes_the_groups_of_the_new_rows_in_full_tier(self):
         tables = {
             "t": "t",
             "v": {"sql": "SELECT id, id % 7 AS k, 'a' AS tag, x FROM t"},
@@ -141,7 +141,7 @@ class Files(PythonSqlCase):
             (cls.folder / "photos" / path).write_bytes(content)
         cls.tables = {"t": {"path": "photos", "format": "files"}}
 
-    def test_contents_survive_shuffles_and_shards(self):
+    def test_contents_survive_shuffles_and_shards_in_full_tier(self):
         query = "SELECT *, checksum(bytes) AS crc FROM t"
         job = {"tables": self.tables, "functions": declare(checksum="int64"), "prepare": query}
         one, three = (self.prepare(shape, **job) for shape in SHAPES)
@@ -154,7 +154,7 @@ class Files(PythonSqlCase):
             found = self.prepare(tables=self.tables, prepare=f"SELECT count(*) AS n FROM t WHERE {predicate}")
             self.assertEqual(list(found.n), [count])
 
-    def test_requests_pass_bytes_as_base64(self):
+    def test_requests_pass_bytes_as_base64_in_full_tier(self):
         query = "SELECT path AS id, checksum(bytes) % 100 AS f, checksum(bytes) % 100 + 0.5 AS y FROM t"
         name = self.write_job(tables=self.tables, functions=declare(checksum="int64"), prepare=query, **REGRESSION)
         self.sheaf(f"run {name}.yaml --workers 1")

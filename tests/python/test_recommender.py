@@ -244,7 +244,7 @@ class Queries(RecommenderCase):
         process = subprocess.Popen([program.PROGRAM, *line.split()], env=environment, stdout=subprocess.DEVNULL)
         self.addCleanup(self.enterContext(process).terminate)
 
-    def test_a_remote_cluster_without_reduce_scatter_trains_the_same_model(self):
+    def test_a_remote_cluster_without_reduce_scatter_trains_the_same_model_in_full_tier(self):
         self.start(
             "coordinator --listen 127.0.0.1:0 --state state --store remote --address-file at --reduce-scatter never"
         )

@@ -34,7 +34,7 @@ class ReduceScatter(Case):
         # The first step has two vectors. Four workers that sent their own partials would send at least four per step.
         self.assertLess(training["bytes_sent"], 1.1 * 8 * slots * (training["steps"]["count"] + 1))
 
-    def test_the_coordinator_receives_splits_instead_of_histograms(self):
+    def test_the_coordinator_receives_splits_instead_of_histograms_in_full_tier(self):
         rng = np.random.default_rng(2)
         rows = pd.DataFrame(rng.normal(size=(48_000, 90)).astype("float32")).add_prefix("x")
         rows["y"] = (rows.x0 * rows.x1 + rows.x77 + rng.normal(size=len(rows)) > 0).astype("int8")
@@ -43,7 +43,7 @@ class ReduceScatter(Case):
         # The sample for the bins alone has more than one byte per value.
         self.assertLess(training["bytes_sent"], rows.size / 4)
 
-    def test_the_coordinator_receives_profiles_instead_of_sampled_rows(self):
+    def test_the_coordinator_receives_profiles_instead_of_sampled_rows_in_full_tier(self):
         # The columns make two steps, and both are large enough for the exchange.
         rng = np.random.default_rng(3)
         rows = pd.DataFrame(rng.normal(size=(8_000, 125))).add_prefix("x")

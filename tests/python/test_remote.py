@@ -324,7 +324,7 @@ class Remote(unittest.TestCase):
         actions = ["model_imported", "model_promoted", "model_promoted", "model_rolled_back"]
         self.assertEqual([(one["user"], one["action"]) for one in records], [("rita", action) for action in actions])
 
-    def test_estimators_and_searches_use_the_default_cluster(self):
+    def test_estimators_and_searches_use_the_default_cluster_in_full_tier(self):
         sheaf.set_default_cluster(self.cluster)
         self.addCleanup(sheaf.set_default_cluster, None)
         fitted = LogisticRegression(l2=0).fit(self.rows[["a", "b"]], self.rows.y)

@@ -101,7 +101,7 @@ class Serving(Case):
             self.assertEqual(answer.json(), {"id": "7", "model_name": "m", "model_version": "2", "outputs": [output]})
             self.assertEqual(self.post(f"{url}/invocations", []).json(), {"predictions": []})
 
-    def test_other_kinds_of_model(self):
+    def test_other_kinds_of_model_in_full_tier(self):
         query = "SELECT id, income, years, grade FROM rows"
         for name, target, train in [
             ("many", "grade", "logistic_regression"),
@@ -206,7 +206,7 @@ class Serving(Case):
             tokens.write_text("b" * 32)
             until(lambda: (status("/metrics", "a"), status("/metrics", "b")) == (401, 200))
 
-    def test_a_million_rows_while_the_alias_moves(self):
+    def test_a_million_rows_while_the_alias_moves_in_full_tier(self):
         self.sheaf("models promote m@1 busy")
         body, answered = stream(NEW), []
 

@@ -73,7 +73,7 @@ class ShippedCodeCase(Case):
 
 
 class ShippedCode(ShippedCodeCase):
-    def test_hash_depends_only_on_the_names_and_contents_of_the_code(self):
+    def test_hash_depends_only_on_the_names_and_contents_of_the_code_in_full_tier(self):
         original = self.run_job()
         shutil.copytree(self.folder / "src", self.folder / "moved", copy_function=shutil.copyfile)
         for name in [".env", ".git/HEAD", "__pycache__/a.pyc", "env/pyvenv.cfg", "env/lib/a.py", "notes.ipynb"]:
@@ -144,7 +144,7 @@ class ShippedCode(ShippedCodeCase):
             file.truncate(65 << 20)
         self.assert_fails("run m.yaml", "large.bin")
 
-    def test_server_switches_only_to_code_that_loads(self):
+    def test_server_switches_only_to_code_that_loads_in_full_tier(self):
         def find_served_version():
             answer = requests.post(f"{url}/invocations", json={"dataframe_records": [{"x": 2.0}]}, timeout=120)
             self.assertEqual(answer.status_code, 200, answer.text)
@@ -162,7 +162,7 @@ class ShippedCode(ShippedCodeCase):
             (self.folder / "broken").unlink()
             wait_for(lambda: find_served_version() == "m@2", "the new version", 120)
 
-    def test_waiting_jobs_retries_and_triggers_keep_their_snapshots(self):
+    def test_waiting_jobs_retries_and_triggers_keep_their_snapshots_in_full_tier(self):
         with StandingCluster(self.folder) as cluster:
             self.write_file("jobs/m.yaml", (self.folder / "m.yaml").read_text())
             self.assertIn("--allow-root", cluster.run("submit jobs/m.yaml --set python.code=../src", code=2).stderr)
@@ -178,7 +178,7 @@ class ShippedCode(ShippedCodeCase):
             cluster.finish(cluster.ask(f"jobs retry {job}")["job"])
             cluster.wait_until(lambda: len(cluster.ask("models list --remote")) == 2, "the triggered job")
 
-    def test_hub_models_are_cached_and_hashed_by_content(self):
+    def test_hub_models_are_cached_and_hashed_by_content_in_full_tier(self):
         pixels = helper.make_tensor_value_info("pixels", TensorProto.FLOAT, [1, 3, 8, 8])
         features = helper.make_tensor_value_info("features", TensorProto.FLOAT, [1, 3])
         mean = helper.make_node("ReduceMean", ["pixels"], ["features"], axes=[2, 3], keepdims=0)

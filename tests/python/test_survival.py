@@ -183,7 +183,7 @@ class Fits(SurvivalCase):
 
 
 class Usage(SurvivalCase):
-    def test_tuning_trials_match_lifelines(self):
+    def test_tuning_trials_match_lifelines_in_full_tier(self):
         rows, held, found = self.tune(generate(8), AFT, "concordance", "train.distribution", ["weibull", "lognormal"])
         for distribution, concordance in found.items():
             log_times = to_arrays(held)[0] @ fit_aft(rows.drop(columns="part"), distribution)[0][:-2]

@@ -54,7 +54,7 @@ class Searches(Case):
             self.assertTrue(len(board) == 9 and board["log_loss"].is_monotonic_increasing)
             self.assertEqual(found.model.record["parameters"]["l2"], board["train.l2"][0])
 
-    def test_folds_large_enough_to_warm_start_from_a_subset(self):
+    def test_folds_large_enough_to_warm_start_from_a_subset_in_full_tier(self):
         rows, tune = loans(45_000), {"folds": 3, "metric": "log_loss", "space": {"train.l2": [1e-7, 1e-4, 0.01, 1]}}
         found = run(rows=rows, split=BY_BRANCH, tune=tune, evaluate={"metrics": [BRANCHES]})
         for trial in found.result.tune.trials:
@@ -106,7 +106,7 @@ class Searches(Case):
         assert_allclose(found.metrics.validation.log_loss, alone.metrics.validation.log_loss, atol=1e-6)
         self.assertEqual(sheaf.model("loans@stiff").record["sha256"], other.record["sha256"])
 
-    def test_splits_of_every_kind_keep_their_test_rows(self):
+    def test_splits_of_every_kind_keep_their_test_rows_in_full_tier(self):
         rows = ROWS.assign(day=pd.Timestamp("2026-01-01") + pd.to_timedelta(ROWS["id"] // 30, unit="D"))
         evaluate, space = {"metrics": [{"ids": "sum(id)"}]}, {"train.l2": [0.01, 1]}
         for kind in ({"by": "random"}, {"by": "stratified"}, {"by": "time", "column": "day"}):
@@ -135,7 +135,7 @@ class Searches(Case):
         self.assertNotIn(0.5, areas, "a constant model would show no leak")
         assert_allclose(areas, 0.5, atol=0.07)
 
-    def test_the_examples_in_the_guides_run(self):
+    def test_the_examples_in_the_guides_run_in_full_tier(self):
         docs = pathlib.Path(__file__).resolve().parents[2] / "docs/guides"
         pages = [(docs / page).read_text() for page in ("tuning.md", "evaluation.md")]
         ROWS[[*X, "bad", "sex", "region"]].assign(shop=ROWS["branch"].astype(str)).to_parquet("rows.parquet")
@@ -146,7 +146,7 @@ class Searches(Case):
         self.assertEqual(len(found.leaderboard), 12)
         self.assertLess(found.result.decision.threshold, 0.3, "a false negative costs eight false positives")
 
-    def test_halving_gives_more_trees_to_fewer_trials(self):
+    def test_halving_gives_more_trees_to_fewer_trials_in_full_tier(self):
         found = run(train=BOOSTED, tune={"search": "halving", "trials": 10, "space": {"train.eta": {"log": [0.01, 1]}}})
         trials = [(trial["state"], *trial["iterations"]) for trial in found.result.tune.trials]
         self.assertEqual(trials, 2 * [("done", 18)] + 2 * [("stopped", 6)] + 6 * [("stopped", 2)])

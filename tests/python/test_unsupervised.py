@@ -80,7 +80,7 @@ class Mixtures(UnsupervisedCase):
     def fit(self, rows, train, **sections):
         return super().fit(rows, train, evaluate={"metrics": ["log_likelihood"]}, **sections)
 
-    def test_weighted_fits_match_scikit_learn_on_repeated_rows(self):
+    def test_weighted_fits_match_scikit_learn_on_repeated_rows_in_full_tier(self):
         for seed, (covariance, kind) in enumerate(COVARIANCES.items()):
             with self.subTest(covariance):
                 matrix, weights = generate_blobs(seed), np.resize([0, 1, 2, 3], 180)
@@ -217,7 +217,7 @@ class Patterns(UnsupervisedCase):
                     self.assertEqual([best[item] for item in found], sorted(best.values(), reverse=True))
                     self.assertEqual(row.score, max(best.values(), default=0))
 
-    def test_sequences_and_predictions_equal_brute_force(self):
+    def test_sequences_and_predictions_equal_brute_force_in_full_tier(self):
         cases = [(100, 0.07, 10), (64, 0.125, 2), (8, 0.001, 5), (1, 1, 10), (50, 1, 3)]
         for seed, (count, support, length) in enumerate(cases):
             with self.subTest(seed=seed):
@@ -266,7 +266,7 @@ class Graphs(UnsupervisedCase):
 
 
 class Workflow(UnsupervisedCase):
-    def test_models_are_independent_of_the_workers_and_are_served(self):
+    def test_models_are_independent_of_the_workers_and_are_served_in_full_tier(self):
         for rows, train in [
             (BLOBS, MIXTURE | {"k": 3}),
             (BLOBS, BISECTING | {"k": 5}),
@@ -288,7 +288,7 @@ class Workflow(UnsupervisedCase):
                 served = [row if isinstance(row, dict) else {"prediction": row} for row in answer.json()["predictions"]]
                 self.assertEqual(served, self.predict(result, rows)[list(served[0])].to_dict("records"))
 
-    def test_tuning_finds_the_generating_number_of_clusters(self):
+    def test_tuning_finds_the_generating_number_of_clusters_in_full_tier(self):
         blobs = to_rows(generate_blobs(1, spread=0.3))
         for rows, train, metric, values, table, column in [
             (blobs, MIXTURE, "log_likelihood", [1, 3, 15], "components", "component"),
@@ -323,7 +323,7 @@ class Workflow(UnsupervisedCase):
             with self.subTest(pattern, **train):
                 self.assert_rejected(pattern, rows, train)
 
-    def test_examples_in_the_guides_run(self):
+    def test_examples_in_the_guides_run_in_full_tier(self):
         shutil.copytree(ROOT / "examples/diabetes/data", self.folder / "data")
         for guide in ("clustering", "topics-and-patterns"):
             text = (ROOT / f"docs/guides/{guide}.md").read_text()

@@ -114,7 +114,7 @@ class FeatureStep(Case):
         self.write_job("crash")
         self.assert_run_fails("crashed its Python process 4 times.*steps.py.*in crash.*SIGABRT")
 
-    def test_a_hang_times_out_with_the_stack(self):
+    def test_a_hang_times_out_with_the_stack_in_full_tier(self):
         self.write_job("hang", timeout="5s", marker=str(self.folder / "timed-out"))
         self.assert_run_fails("timed out after 5 s.*steps.py.*in hang")
         wait_until(lambda: is_unlocked(self.folder / "timed-out"))

@@ -45,6 +45,7 @@ fn same_on_one_and_three(name: &str, rows: &str) -> Value {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn diabetes_risk_runs_from_five_tables_to_predictions() {
     let result = same_on_one_and_three("diabetes-risk", "6000");
     assert_eq!(result["rows"]["prepared"], 6_000);
@@ -72,6 +73,7 @@ fn movie_ratings_runs_from_ratings_to_recommendations() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn click_logs_learn_from_hashed_categories() {
     let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let [one, three] = ClusterShape::contrasting_pair().each_ref().map(|shape| demo(&sheaf, "click-logs", "20000", shape));
@@ -158,6 +160,7 @@ fn numbers(line: &Value) -> Vec<f64> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn digits_example_classifies_and_reports_per_class_metrics() {
     let sheaf = example("digits");
     let [one, three] = ClusterShape::contrasting_pair().map(|shape| shape.run_job(&sheaf, "job.yaml", "store", &[]).json());

@@ -46,6 +46,7 @@ fn row_2_the_leader_killed_repeatedly() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn row_3_a_coordinator_killed_in_every_phase() {
     run_short(coordinator::killed_in_every_phase);
 }
@@ -86,6 +87,7 @@ fn row_8_one_way_partitions_between_coordinators() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn row_10_a_worker_is_drained() {
     run_short(workers::graceful_drain);
 }
@@ -97,16 +99,19 @@ fn row_11_a_rolling_restart() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn an_owner_killed_in_mid_step() {
     run_short(exchange::owner_killed);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_worker_that_others_cannot_reach() {
     run_short(exchange::peer_unreachable);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn row_12_spill_disk_is_full() {
     run_short(storage::spill_disk_full);
 }
@@ -142,6 +147,7 @@ fn row_16_random_bit_flips() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn row_17_a_straggler() {
     run_short(workers::straggler);
 }
@@ -163,11 +169,13 @@ fn concurrent_requests_under_partitions_are_linearizable() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_worker_joins_during_training() {
     run_short(workers::worker_joins_during_training);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn many_jobs_at_once() {
     run_short(requests::many_jobs);
 }

@@ -145,6 +145,7 @@ fn a_new_leader_resumes_training_and_fires_each_trigger_once() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_group_of_five_survives_the_loss_of_two_leaders() {
     let workload = TrainingWorkload::materialized();
     let baseline = workload.baseline(&ScenarioConfig::short(PROGRAM));
@@ -250,6 +251,7 @@ fn a_released_single_node_state_grows_into_a_group() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_running_job_survives_restoring_a_backup_and_a_copy_of_the_store() {
     let (mut cluster, baseline) = start_training_group();
     let before = wait_members(&mut cluster, &[1, 2, 3]);

@@ -76,6 +76,7 @@ fn the_same_on_any_cluster() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn pruning_stops_hopeless_trials_and_keeps_the_best() {
     let sheaf = sheaf();
     let run = |prune: bool, workers: &str| {
@@ -95,6 +96,7 @@ fn pruning_stops_hopeless_trials_and_keeps_the_best() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_worker_dies_every_two_seconds_and_the_coordinator_twice() {
     let expected = comparable_parts(sheaf().run_job("job.yaml", "store", &["--workers", "1"]).json());
     let mut cluster = TestCluster::start(
@@ -150,6 +152,7 @@ fn a_worker_dies_every_two_seconds_and_the_coordinator_twice() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn model_is_reproduced_from_its_record_after_its_data_moves() {
     let sheaf = sheaf();
     sheaf.run_job("job.yaml", ".sheaf", &[]);

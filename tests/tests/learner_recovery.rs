@@ -91,6 +91,7 @@ fn mini_batch_training_survives_a_kill_a_join_and_a_restart() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn kmeans_survives_a_kill_a_join_and_a_restart() {
     assert_recovers("clusters.yaml", [8, 20]);
 }
@@ -118,6 +119,7 @@ fn learners_in_summation_form_survive_a_kill_a_join_and_a_restart() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn als_survives_a_kill_a_join_and_a_restart() {
     assert_recovers("ratings.yaml", [6, 16]);
 }

@@ -82,6 +82,7 @@ fn generated_job_for_several_tables_runs_unchanged() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn generated_jobs_for_ten_kinds_of_tables_run_unchanged() {
     /// The file name, its header, a function that generates a row, and a fragment expected in the output of `sheaf
     /// init`.

@@ -33,6 +33,7 @@ fn a_worker_killed_repeatedly_while_rows_are_prepared() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_canceled_query_stops_and_releases_its_memory() {
     run_short(prepare::query_cancellation);
 }

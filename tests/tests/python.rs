@@ -20,16 +20,22 @@ fn passes(module: &str) {
 }
 
 fn passes_with(python: &Path, module: &str) {
+    run_module(python, module, &[]);
+}
+
+fn run_module(python: &Path, module: &str, options: &[&str]) {
     let directories = list_directories();
     let directory = directories.iter().find(|directory| directory.join(format!("{module}.py")).exists()).unwrap();
     let search_path = [directories[1].parent().unwrap(), &directories[0], &directories[1]];
     let mut tests = Command::new(python);
-    tests.args(["-m", "run_module", module]).current_dir(directory);
+    tests.args(["-m", "run_module", module]).args(options).current_dir(directory);
     // Bytecode is cached outside the source tree. Without a cache, every test would compile pandas and scikit-learn again.
     let bytecode = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pycache");
     tests.env("PYTHONPATH", std::env::join_paths(search_path).unwrap());
     tests.env("PYTHONPYCACHEPREFIX", bytecode).env_remove("PYTHONDONTWRITEBYTECODE");
     tests.env("SHEAF_PROGRAM", env!("CARGO_BIN_EXE_sheaf-under-test"));
+    // The tables are tiny, and idle BLAS and OpenMP threads spin on the cores that the other tests need.
+    tests.env("OPENBLAS_NUM_THREADS", "1").env("OMP_NUM_THREADS", "1");
     let output = tests.output().unwrap();
     print!("{}", String::from_utf8_lossy(&output.stdout));
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -113,6 +119,7 @@ fn drift_of_rare_values_matches_scipy() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn estimators_pass_check_estimator() {
     passes("test_estimator_checks");
 }
@@ -586,6 +593,19 @@ fn web_ui_works_in_a_browser() {
 #[ignore = "full tier"]
 fn successful_jobs_survive_a_power_failure() {
     passes("test_power_failure_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn the_full_tier_cases_of_the_other_modules() {
+    for path in
+        list_directories().iter().flat_map(|directory| std::fs::read_dir(directory).unwrap()).map(|entry| entry.unwrap().path())
+    {
+        let module = path.file_stem().unwrap().to_str().unwrap();
+        if module.starts_with("test_") && std::fs::read_to_string(&path).unwrap().contains("_in_full_tier(") {
+            run_module(notebook_python(), module, &["--full-tier"]);
+        }
+    }
 }
 
 #[test]

@@ -27,6 +27,7 @@ fn compare_with_duckdb(first: u64, count: u64, shapes: &[ClusterShape]) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn forty_random_queries_match_duckdb_on_one_and_three_workers() {
     compare_with_duckdb(0, 40, &ClusterShape::contrasting_pair());
 }

@@ -31,6 +31,7 @@ fn train_undisturbed() -> String {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn reduce_scatter_trees_survive_a_kill_a_join_and_a_restart() {
     let undisturbed = train_undisturbed();
     let setup = ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&[

@@ -195,6 +195,7 @@ fn reruns_paranoid_mode_and_spilling_give_the_same_model() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_worker_killed_while_training_changes_nothing() {
     let sheaf = sheaf();
     // Paranoid workers reload dropped shards in every step, so training lasts long enough for the kill to hit it.

@@ -317,6 +317,7 @@ async fn invalid_tokens_are_rejected_with_a_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn certificate_renewal_keeps_the_connection_alive() {
     let lifetime = Duration::from_secs(12);
     let coordinator = SecuredCoordinator::tls_with(lifetime).await;
@@ -368,6 +369,7 @@ async fn server_certificate_is_reloaded_without_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn both_sides_detect_a_network_partition() {
     let coordinator = SecuredCoordinator::tls().await;
     let proxy = harness::BlackholeProxy::to(coordinator.address()).await;

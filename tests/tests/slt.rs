@@ -14,7 +14,6 @@ mod files;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -238,21 +237,27 @@ fn results_match_the_scripts_for_any_partitioning() {
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
-#[test]
-fn cluster_results_and_errors_match_the_scripts() {
+fn run_all_on_a_cluster(variant: ClusterVariant) {
     let cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), ClusterOptions::workers(2));
-    let mut failures = Vec::new();
-    for variant in [
-        ClusterVariant { name: "a cluster, one partition", partitions: 1, layout: SltFileLayout::OneFile },
-        ClusterVariant { name: "a cluster, five partitions, many files", partitions: 5, layout: SltFileLayout::ManyFiles },
-    ] {
-        let began = Instant::now();
-        let backend: Arc<dyn SqlBackend> = Arc::new(ClusterBackend::new(&cluster, variant));
-        failures.extend(run_all(&backend, variant.name));
-        println!("{}: {:.1} s", variant.name, began.elapsed().as_secs_f64());
-    }
+    let backend: Arc<dyn SqlBackend> = Arc::new(ClusterBackend::new(&cluster, variant));
+    let failures = run_all(&backend, variant.name);
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     cluster.finish();
+}
+
+#[test]
+fn cluster_results_and_errors_match_the_scripts() {
+    run_all_on_a_cluster(ClusterVariant {
+        name: "a cluster, five partitions, many files",
+        partitions: 5,
+        layout: SltFileLayout::ManyFiles,
+    });
+}
+
+#[test]
+#[ignore = "full tier"]
+fn cluster_results_and_errors_match_the_scripts_with_one_partition() {
+    run_all_on_a_cluster(ClusterVariant { name: "a cluster, one partition", partitions: 1, layout: SltFileLayout::OneFile });
 }
 
 #[test]

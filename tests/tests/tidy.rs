@@ -374,10 +374,10 @@ fn every_learner_feature_step_and_check_is_registered() {
 #[test]
 fn names_of_learners_steps_checks_and_metrics_appear_only_where_they_are_defined() {
     let (sources, mut violations) = (read_production_sources(), Vec::new());
+    let texts: Vec<BTreeSet<&str>> = sources.iter().map(|file| file.code().split('"').collect()).collect();
     let mut allow_only_in = |word: &str, home: &str| {
-        let quoted = format!("\"{word}\"");
-        let others = sources.iter().filter(|file| !file.path.contains(home) && file.code().contains(&quoted));
-        violations.extend(others.map(|file| format!("{} contains {quoted}", file.path)));
+        let others = sources.iter().zip(&texts).filter(|(file, texts)| !file.path.contains(home) && texts.contains(word));
+        violations.extend(others.map(|(file, _)| format!("{} contains \"{word}\"", file.path)));
     };
     // `auto` is also a value of many parameters.
     for learner in sheaf_learn::registry::learners().filter(|learner| learner.name != "auto") {

@@ -106,6 +106,7 @@ fn multiclass_with_shards_of_64_rows() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_random_forest_with_shards_of_1536_rows() {
     assert_learner_is_reproducible(
         "forest-1536",
@@ -116,11 +117,13 @@ fn a_random_forest_with_shards_of_1536_rows() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn isolation_forest_with_shards_of_64_rows() {
     assert_learner_is_reproducible("anomalies-64", 64, "label", ISOLATION);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn paranoid_mode_spilling_and_instruction_sets_give_the_same_model() {
     let sheaf = sheaf();
     sheaf.write("job.yaml", &job("again", 64, "label", BINARY));

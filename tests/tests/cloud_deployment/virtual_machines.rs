@@ -88,6 +88,7 @@ fn check_drains_on_notice(host: &Host) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn new_hosts_join_take_work_and_drain() {
     let shared = tempfile::tempdir().unwrap();
     let operator = create_operator_host(shared.path());

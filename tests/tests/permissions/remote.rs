@@ -24,6 +24,7 @@ fn run_as_editor(teams: &TeamCluster, line: &str) -> Value {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_token_is_enough_to_train_score_and_promote_across_a_failover() {
     let store = Arc::new(MockS3Server::start(S3Behavior::Healthy));
     let mut teams = TeamCluster::start(cluster_options(3).with_s3_store(&store));

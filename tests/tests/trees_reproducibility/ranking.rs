@@ -66,6 +66,7 @@ fn lambdarank_for_any_number_of_workers() {
 
 /// A window function makes the query more than row-wise, so a distributed query writes the shards.
 #[test]
+#[ignore = "full tier"]
 fn average_precision_after_a_query_for_any_number_of_workers() {
     let window = ", avg(amount) OVER (PARTITION BY id % 300) AS usual";
     let ndcg = train_reproducibly("precision", RELEVANT, window, MAP);
