@@ -1,7 +1,7 @@
 """Power failure: a job that was reported as successful has its model and its rows on the disk.
 
-The jobs write to an ext4 file system in a file. A copy of that file lacks whatever the kernel has not written to it, as a
-disk does after a power failure. Mounting it needs root, or `sudo` without a password.
+The jobs write to an ext4 file system in a file. A copy of that file lacks whatever the kernel has not written to it,
+as a disk does after a power failure. Mounting it needs root, or `sudo` without a password.
 """
 
 import contextlib
