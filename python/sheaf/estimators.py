@@ -530,6 +530,8 @@ class FactorizationMachineClassifier(Classifier):
     factor_l2: strength of the L2 penalty on the factors (default: 10 divided by the total weight of the rows)
     init_std: standard deviation of the initial factors (default: 0.1, or less for rows with a mean squared norm
         above 4; aliases: init_stdev)
+    standardization: whether numeric features are centered and scaled; one that is almost constant is scaled by
+        its range instead of its standard deviation (default: true)
     seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
@@ -557,6 +559,7 @@ class FactorizationMachineClassifier(Classifier):
         l2: float | None = None,
         factor_l2: float | None = None,
         init_std: float | None = None,
+        standardization: bool | None = None,
         seed: int | None = None,
         features: list[dict[str, Any]] | None = None,
         random_state: Any = None,
@@ -567,6 +570,7 @@ class FactorizationMachineClassifier(Classifier):
         self.l2 = l2
         self.factor_l2 = factor_l2
         self.init_std = init_std
+        self.standardization = standardization
         self.seed = seed
         self.features = features
         self.random_state = random_state
@@ -584,6 +588,8 @@ class FactorizationMachineRegressor(Regressor):
     factor_l2: strength of the L2 penalty on the factors (default: 10 divided by the total weight of the rows)
     init_std: standard deviation of the initial factors (default: 0.1, or less for rows with a mean squared norm
         above 4; aliases: init_stdev)
+    standardization: whether numeric features are centered and scaled; one that is almost constant is scaled by
+        its range instead of its standard deviation (default: true)
     seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
@@ -611,6 +617,7 @@ class FactorizationMachineRegressor(Regressor):
         l2: float | None = None,
         factor_l2: float | None = None,
         init_std: float | None = None,
+        standardization: bool | None = None,
         seed: int | None = None,
         features: list[dict[str, Any]] | None = None,
         random_state: Any = None,
@@ -621,6 +628,7 @@ class FactorizationMachineRegressor(Regressor):
         self.l2 = l2
         self.factor_l2 = factor_l2
         self.init_std = init_std
+        self.standardization = standardization
         self.seed = seed
         self.features = features
         self.random_state = random_state
@@ -792,8 +800,10 @@ class GradientBoostingClassifier(Classifier):
         (default: 20; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
     min_child_weight: minimum sum of Hessians in a leaf (default: 0.001; aliases: min_sum_hessian_in_leaf)
     l1: L1 regularization of the leaf values (default: 0; aliases: reg_alpha, lambda_l1)
-    l2: L2 regularization of the leaf values (default: 0; aliases: reg_lambda, lambda_l2, l2_regularization,
-        lambda)
+    l2: L2 regularization of the leaf values (default: 0; for a class with less than 5% of the weight, it rises
+        to 10 as the class gets rarer; aliases: reg_lambda, lambda_l2, l2_regularization, lambda)
+    max_delta_step: maximum absolute leaf value before the learning rate is applied; 0 means no limit (default:
+        10 for `binary` and `multiclass`, otherwise 0; aliases: max_leaf_output)
     min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
         gamma, min_gain_to_split)
     subsample: fraction of the training rows sampled for each tree (default: 1; aliases: bagging_fraction,
@@ -864,6 +874,7 @@ class GradientBoostingClassifier(Classifier):
         "lambda_l2": "l2",
         "l2_regularization": "l2",
         "lambda": "l2",
+        "max_leaf_output": "max_delta_step",
         "gamma": "min_split_gain",
         "min_gain_to_split": "min_split_gain",
         "bagging_fraction": "subsample",
@@ -897,6 +908,7 @@ class GradientBoostingClassifier(Classifier):
         min_child_weight: float | None = None,
         l1: float | None = None,
         l2: float | None = None,
+        max_delta_step: float | None = None,
         min_split_gain: float | None = None,
         subsample: float | None = None,
         colsample_bytree: float | None = None,
@@ -937,6 +949,7 @@ class GradientBoostingClassifier(Classifier):
         self.min_child_weight = min_child_weight
         self.l1 = l1
         self.l2 = l2
+        self.max_delta_step = max_delta_step
         self.min_split_gain = min_split_gain
         self.subsample = subsample
         self.colsample_bytree = colsample_bytree
@@ -987,8 +1000,10 @@ class GradientBoostingRegressor(Regressor):
         (default: 20; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
     min_child_weight: minimum sum of Hessians in a leaf (default: 0.001; aliases: min_sum_hessian_in_leaf)
     l1: L1 regularization of the leaf values (default: 0; aliases: reg_alpha, lambda_l1)
-    l2: L2 regularization of the leaf values (default: 0; aliases: reg_lambda, lambda_l2, l2_regularization,
-        lambda)
+    l2: L2 regularization of the leaf values (default: 0; for a class with less than 5% of the weight, it rises
+        to 10 as the class gets rarer; aliases: reg_lambda, lambda_l2, l2_regularization, lambda)
+    max_delta_step: maximum absolute leaf value before the learning rate is applied; 0 means no limit (default:
+        10 for `binary` and `multiclass`, otherwise 0; aliases: max_leaf_output)
     min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
         gamma, min_gain_to_split)
     subsample: fraction of the training rows sampled for each tree (default: 1; aliases: bagging_fraction,
@@ -1059,6 +1074,7 @@ class GradientBoostingRegressor(Regressor):
         "lambda_l2": "l2",
         "l2_regularization": "l2",
         "lambda": "l2",
+        "max_leaf_output": "max_delta_step",
         "gamma": "min_split_gain",
         "min_gain_to_split": "min_split_gain",
         "bagging_fraction": "subsample",
@@ -1092,6 +1108,7 @@ class GradientBoostingRegressor(Regressor):
         min_child_weight: float | None = None,
         l1: float | None = None,
         l2: float | None = None,
+        max_delta_step: float | None = None,
         min_split_gain: float | None = None,
         subsample: float | None = None,
         colsample_bytree: float | None = None,
@@ -1132,6 +1149,7 @@ class GradientBoostingRegressor(Regressor):
         self.min_child_weight = min_child_weight
         self.l1 = l1
         self.l2 = l2
+        self.max_delta_step = max_delta_step
         self.min_split_gain = min_split_gain
         self.subsample = subsample
         self.colsample_bytree = colsample_bytree

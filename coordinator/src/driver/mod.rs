@@ -14,6 +14,7 @@ mod evaluation;
 mod evaluation_requests;
 mod existing_model;
 mod explain;
+mod fit_quality;
 mod folds;
 mod holdout;
 mod job_report;

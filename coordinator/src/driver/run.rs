@@ -79,6 +79,10 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
         expanded.warnings.iter().for_each(|warning| driver.warn(warning));
     }
     let job = expanded.as_ref().map_or(job, |expanded| &expanded.job);
+    // Columns that are only written need not be valid features.
+    if job.train.is_none() && job.write.features.is_none() && job.all_steps().next().is_none() {
+        return Ok(DriverOutput { result: report.build_result(driver, job, ResultState::Succeeded), violation: None });
+    }
     let warm_start_model = load_warm_start_model(driver).await?;
     let mut pipeline = fit_features(driver, "fit features", job, (&dataset_plan, &dataset), warm_start_model.as_ref()).await?;
     let evaluation_data =
@@ -137,6 +141,9 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
         evaluate(driver, job, evaluation_data, &EncodingSpec::features(job, &artifact.pipeline), &artifact, &mut report).await?;
     }
     if let Some(warning) = leakage::check_target_leakage(job, &artifact, report.metrics.as_ref(), report.folds.as_ref()) {
+        driver.warn(warning);
+    }
+    for warning in super::fit_quality::check_fit(train, &artifact.model, &mut report) {
         driver.warn(warning);
     }
     let violation = thresholds::check_thresholds(job, &mut report);

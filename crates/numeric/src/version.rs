@@ -4,7 +4,7 @@
 ///
 /// It is incremented, with a changelog entry, whenever the same job may no longer produce a bit-for-bit identical
 /// result.
-pub const NUMERIC_VERSION: u32 = 10;
+pub const NUMERIC_VERSION: u32 = 11;
 
 /// Describes what changed in each numeric version, starting with version 1.
 pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
@@ -24,4 +24,6 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
      keeps its precision far from zero; `history`, some queries and some imported models gave wrong results before; \
      networks with `local_steps` train a fixed number of replicas with an outer optimizer",
     "the loss of k-means differs in its last bits, and small tree nodes ignore bins whose rows all have weight zero",
+    "boosted classifiers limit their leaf values and penalize rare classes; factorization machines do not inflate columns \
+     that are almost constant; wrong results of some queries, workbooks, Parquet files and Python functions were fixed",
 ];

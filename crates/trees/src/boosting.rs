@@ -27,7 +27,7 @@ use super::histogram::Histogram;
 use super::histogram_plan::plan_layouts;
 use super::model::TreeModel;
 use super::objective::TreeObjective;
-use super::params::{SplitRegularization, TreeSettings};
+use super::params::TreeSettings;
 use super::partial::{LeafSum, TreePartial};
 use super::quantile_leaves::{QuantilePass, QuantileSearch, ResidualHistogram};
 use super::quantile_steps::LeafRenewal;
@@ -374,7 +374,7 @@ impl DistributedAlgorithm for TreeBoosting {
         let model = TreeModel::new(self.objective, init, &state.trees[..rounds * outputs], factor)?;
         let model = self.apply_dart_weights(model).with_warm_start(self.settings.warm_start.as_deref());
         let iterations = (model.trees.len() / outputs) as u32;
-        let warnings = self.warnings(&state, rounds);
+        let warnings = [self.warnings(&state, rounds), self.describe_ignored_categories(&state)].concat();
         let (model, loss) = (TaggedModel(model), losses.train);
         // A forest reports only its first and last loss.
         let is_measured = |i: &usize| !self.settings.forest || [0, rounds].contains(i);
@@ -478,40 +478,5 @@ impl TreeBoosting {
             trees.iter_mut().flat_map(|tree| &mut tree.value).for_each(|value| *value *= weight);
         }
         model
-    }
-
-    /// Returns warnings that explain why training ended early or the model is constant. `rounds` is the number of
-    /// rounds that were trained and retained.
-    fn warnings(&self, state: &BoostingState, rounds: usize) -> Vec<String> {
-        let mut warnings = Vec::new();
-        let rows = state.statistics.as_ref().map_or(0, |stats| stats.rows);
-        let SplitRegularization { min_samples_leaf, min_data_per_group, .. } = self.settings.regularization.for_row_count(rows);
-        let (reason, remedy) = if state.is_blocked_by_group_size {
-            let reason = format!("no categorical split has at least {min_data_per_group} rows on each side");
-            (reason, "; decrease `min_data_per_group`")
-        } else if rows < 2 * u64::from(min_samples_leaf) {
-            (
-                format!("{rows} rows are too few for two leaves of at least {min_samples_leaf} rows"),
-                "; decrease `min_samples_leaf`",
-            )
-        } else {
-            ("no split has a positive gain".to_owned(), "")
-        };
-        if self.is_pruned(state) {
-            warnings.push(format!(
-                "training was pruned after {rounds} trees: the validation loss is not expected to fall below `prune_above`"
-            ));
-        } else if self.settings.warm_start.is_some() && rounds == 0 {
-            warnings.push("no new tree improved the model, so it is the same as the `warm_start` model".into());
-        } else if rounds == 0 && state.losses.len() > 1 && self.settings.early_stopping.is_some() {
-            let text = "no tree reduced the validation loss, so the model predicts the same value for every row; use more \
-                 training rows or decrease `learning_rate`";
-            warnings.push(text.into());
-        } else if rounds == 0 || state.trees[..rounds * self.objective.outputs()].iter().all(|t| t.splits.is_empty()) {
-            warnings.push(format!("{reason}, so the model predicts the same value for every row{remedy}"));
-        } else if rounds < self.settings.trees as usize && self.settings.early_stopping.is_none() {
-            warnings.push(format!("training stopped after {rounds} trees because {reason}{remedy}"));
-        }
-        warnings
     }
 }

@@ -339,8 +339,9 @@ impl TreeGrower {
         for ((leaf, _), sum) in leaves.zip(sums) {
             let node = &self.nodes[node_indices[leaf] as usize];
             let [g, h] = sum.dequantize(self.scale);
-            let l2 = regularization.l2 + node.extra_l2;
-            tree.values[leaf] = settings.learning_rate * leaf_value(g, h, regularization.l1, l2, node.bounds);
+            let l2 = regularization.l2 + self.scale.l2 + node.extra_l2;
+            let step = leaf_value(g, h, regularization.l1, l2, node.bounds);
+            tree.values[leaf] = settings.learning_rate * step.clamp(-settings.max_delta_step, settings.max_delta_step);
             tree.covers[leaf] = sum.weight as f64 / weight_scale;
             tree.rows[leaf] = sum.rows;
         }

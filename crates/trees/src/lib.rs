@@ -46,6 +46,7 @@ pub mod dataset_statistics;
 pub mod dropout;
 pub mod exact_sum;
 pub mod feature_partitions;
+mod fit_warnings;
 mod gain_prefilter;
 pub mod gini_split;
 pub mod gradients;

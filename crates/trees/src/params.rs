@@ -74,6 +74,10 @@ pub struct TreeSettings {
     pub trees: u32,
     /// The shrinkage factor for leaf values.
     pub learning_rate: f64,
+    /// The largest absolute leaf value before shrinkage. It may be infinite.
+    pub max_delta_step: f64,
+    /// Whether the trees of a rare class get an L2 penalty, which is the default for classifiers.
+    pub penalizes_rare_classes: bool,
     /// The order in which nodes are split.
     pub growth: GrowthPolicy,
     /// The maximum tree depth.
@@ -146,6 +150,8 @@ impl TreeSettings {
             seed: 0,
             trees: 100,
             learning_rate: 0.1,
+            max_delta_step: f64::INFINITY,
+            penalizes_rare_classes: false,
             growth: GrowthPolicy::LeafWise,
             max_depth: None,
             max_leaves: 31,
@@ -205,7 +211,7 @@ pub const MIGRATION_HINTS: &[(&str, &str)] = &[
 pub fn regularization(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<SplitRegularization, LearnError> {
     Ok(SplitRegularization {
         l1: params.number("l1")?,
-        l2: params.number("l2")?,
+        l2: params.optional_number("l2")?.unwrap_or(0.0),
         min_child_weight: params.number("min_child_weight")?,
         min_samples_leaf: params.integer("min_samples_leaf")?,
         min_split_gain: params.number("min_split_gain")?,
@@ -234,6 +240,8 @@ pub fn settings(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<
         seed,
         trees,
         learning_rate: params.number("learning_rate")?,
+        max_delta_step: f64::INFINITY,
+        penalizes_rare_classes: false,
         growth,
         max_depth: params.optional_integer("max_depth")?.or(default_depth),
         max_leaves: params.optional_integer("max_leaves")?.unwrap_or(default_leaves),

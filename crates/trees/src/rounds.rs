@@ -16,6 +16,11 @@ use super::histogram::Histogram;
 use super::partial::{GradientStatistics, LeafSum};
 use super::split::GradientScale;
 
+/// The frequency below which a class gets a default L2 penalty.
+const RARE_CLASS_FREQUENCY: f64 = 0.05;
+/// The limit of that penalty as the frequency goes to 0.
+const MAX_RARE_CLASS_L2: f64 = 10.0;
+
 impl TreeBoosting {
     /// Records the losses and gradient scales after the rounds so far, then starts the next round or stops.
     pub(super) fn apply_gradient_statistics(
@@ -68,12 +73,36 @@ impl TreeBoosting {
     /// are single leaves with value 0.
     fn scales(&self, state: &BoostingState, gradient_stats: &GradientStatistics) -> Vec<GradientScale> {
         let weights = state.statistics.as_ref().map(|stats| stats.class_weights()).unwrap_or_default();
+        let penalties = self.compute_class_penalties(state);
         let scale = |(output, max): (usize, &[f32; 2])| {
             let is_absent_class = gradient_stats.max_abs.len() > 1 && weights.get(output).is_none_or(|&w| w == 0.0);
             let [gradient, hessian] = if is_absent_class { [0.0; 2] } else { max.map(f64::from) };
-            GradientScale { gradient, hessian, dispersion: gradient_stats.dispersion(output) }
+            GradientScale {
+                gradient,
+                hessian,
+                dispersion: gradient_stats.dispersion(output),
+                l2: penalties.get(output).copied().unwrap_or(0.0),
+            }
         };
         gradient_stats.max_abs.iter().enumerate().map(scale).collect()
+    }
+
+    /// Returns the default L2 penalty of each output, or nothing if there is none.
+    ///
+    /// The Hessian of a row is about the frequency of its class. Without a penalty, a leaf with one row of a rare class
+    /// therefore takes a huge step, and the model memorizes those rows.
+    fn compute_class_penalties(&self, state: &BoostingState) -> Vec<f64> {
+        let (Some(stats), Some(init), true) = (&state.statistics, &state.init, self.settings.penalizes_rare_classes) else {
+            return Vec::new();
+        };
+        let weights = stats.scaled_class_weights(init.class_weight.as_deref());
+        let total: f64 = weights.iter().sum();
+        let penalty = |weight: &f64| {
+            let frequency = (weight / total).min(1.0 - weight / total);
+            // The mean row weight makes the model independent of the unit of the weights.
+            MAX_RARE_CLASS_L2 * (1.0 - frequency / RARE_CLASS_FREQUENCY).max(0.0) * total / stats.rows as f64
+        };
+        weights.iter().map(penalty).collect()
     }
 
     /// Returns the next batch of trees, from one boosting round or from several rounds of a forest.
@@ -89,7 +118,7 @@ impl TreeBoosting {
             // Grow one multiclass tree per round, using the tree index of the first class. Its histograms only sum
             // weights.
             let weight = state.scales.iter().fold(0.0, |max, scale| if scale.hessian > max { scale.hessian } else { max });
-            let scale = GradientScale { gradient: weight, hessian: weight, dispersion: 0.0 };
+            let scale = GradientScale { gradient: weight, hessian: weight, dispersion: 0.0, l2: 0.0 };
             let first_tree = first_tree / outputs;
             let end = (first_tree + settings.limits.trees_per_batch(leaves)).min(rounds);
             return TreeBatch::new((first_tree..end).map(|round| ((round * outputs) as u32, scale)));

@@ -38,6 +38,8 @@ pub struct GradientScale {
     pub hessian: f64,
     /// Σ gradient² / Σ Hessian over the training rows, or 0 if unknown.
     pub dispersion: f64,
+    /// The default L2 penalty of the tree's class, which depends on the data. It is added to the configured one.
+    pub l2: f64,
 }
 
 impl GradientScale {
@@ -278,7 +280,7 @@ impl SplitEvaluator {
             parent_score: 0.0,
             min_gain: 0.0,
             l1: regularization.l1,
-            l2: regularization.l2,
+            l2: regularization.l2 + node.scale.l2,
             bounds: node.bounds,
         };
         evaluator.parent_score = evaluator.score(evaluator.total);

@@ -174,8 +174,8 @@ enum StatisticResult {
 pub struct StepStatistics<'a> {
     step_path: &'a str,
     result: StatisticResult,
-    /// Warnings raised while fitting.
-    pub warnings: Vec<String>,
+    /// The warnings raised while fitting, each with the columns that it is about.
+    warnings: Vec<(String, Vec<String>)>,
 }
 
 impl<'a> StepStatistics<'a> {
@@ -364,7 +364,7 @@ impl<'a> StepStatistics<'a> {
 
     /// Records a warning about the entire step.
     pub fn warn_step(&mut self, message: &str) {
-        self.warnings.push(format!("{}: {message}", self.step_path));
+        self.warnings.push((message.to_owned(), Vec::new()));
     }
 
     /// Returns the vocabulary of a text column.
@@ -430,7 +430,22 @@ impl<'a> StepStatistics<'a> {
 
     /// Records a warning about a column.
     pub fn warn(&mut self, column: &str, message: &str) {
-        self.warnings.push(format!("{}: column `{column}` {message}", self.step_path));
+        match self.warnings.iter_mut().find(|(known, _)| known == message) {
+            Some((_, columns)) => columns.push(column.to_owned()),
+            None => self.warnings.push((message.to_owned(), vec![column.to_owned()])),
+        }
+    }
+
+    /// Returns the warnings. One that applies to many columns is given once, with their number.
+    pub fn list_warnings(&self) -> Vec<String> {
+        let describe = |(message, columns): &(String, Vec<String>)| match columns.as_slice() {
+            [] => vec![message.clone()],
+            [first, second, third, rest @ ..] if !rest.is_empty() => {
+                vec![format!("each of the columns `{first}`, `{second}`, `{third}` and {} more {message}", rest.len())]
+            }
+            columns => columns.iter().map(|column| format!("column `{column}` {message}")).collect(),
+        };
+        self.warnings.iter().flat_map(describe).map(|text| format!("{}: {text}", self.step_path)).collect()
     }
 }
 

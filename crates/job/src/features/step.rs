@@ -201,6 +201,6 @@ impl UnfittedStep {
         };
         let added_columns = change.ops.iter().flat_map(output_columns).collect();
         ops.extend(change.ops);
-        Ok(StepFitResult { ops, added: added_columns, excluded: change.excluded, warnings: statistics.warnings })
+        Ok(StepFitResult { ops, added: added_columns, excluded: change.excluded, warnings: statistics.list_warnings() })
     }
 }

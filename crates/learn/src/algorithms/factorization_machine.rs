@@ -58,6 +58,7 @@ const PARAMS: &[ParameterSpec] = &[
     define_parameter("l2", NON_NEGATIVE, Depends("1 divided by the total weight of the rows"), "strength of the L2 penalty on the linear coefficients"),
     define_parameter("factor_l2", NON_NEGATIVE, Depends("10 divided by the total weight of the rows"), "strength of the L2 penalty on the factors"),
     define_parameter("init_std", POSITIVE, Depends("0.1, or less for rows with a mean squared norm above 4"), "standard deviation of the initial factors").with_aliases(&["init_stdev"]),
+    define_parameter("standardization", ParameterRange::Boolean, Fixed("true"), "whether numeric features are centered and scaled; one that is almost constant is scaled by its range instead of its standard deviation"),
     SEED,
 ];
 
@@ -68,6 +69,7 @@ pub(super) struct FactorizationLearner {
     l2: Option<f64>,
     factor_l2: Option<f64>,
     init_std: Option<f64>,
+    standardization: bool,
     seed: u64,
     schema: EncodedSchema,
 }
@@ -91,6 +93,17 @@ impl FactorizationState {
     }
 }
 
+/// Returns the factor that scales a feature, given the reciprocal of its standard deviation.
+///
+/// If nearly all values are at one end of the range and the rest are far from it, as with a pixel that is rarely set,
+/// standardizing would make the rare values huge, and their products even larger. The range is used instead.
+fn limit_factor(factor: f64, mean: f64, [min, max]: [f64; 2]) -> f64 {
+    let (below, above) = (mean - min, max - mean);
+    // `below * above` is the variance if all values are at the ends (Bhatia and Davis 2000). Heavy tails stay far below it.
+    let is_almost_constant = below.min(above) < 0.1 * (max - min) && 4.0 > (below * factor) * (above * factor);
+    if is_almost_constant { 1.0 / (max - min) } else { factor }
+}
+
 impl SumAlgorithm for FactorizationLearner {
     type State = FactorizationState;
     type Input = FactorizationModel;
@@ -108,9 +121,18 @@ impl SumAlgorithm for FactorizationLearner {
     fn start(&self, statistics: &DesignStatistics, _: Option<ValueGrid>) -> Result<FactorizationState, LearnError> {
         let (moments, stream) = (compute_moments(&self.schema, statistics)?, RandomStream::new(self.seed, "factors", 0, 0));
         let is_numeric = numeric_feature_mask(&self.schema);
+        let scaling = |j: usize| match (moments.mean[j], moments.factor[j]) {
+            (mean, 0.0) => (mean, 0.0),
+            _ if !self.standardization => (0.0, 1.0),
+            (mean, factor) => (mean, limit_factor(factor, mean, [statistics.min[j], statistics.max[j]])),
+        };
         let mean_square = |j: usize| match moments.factor[j] {
             0.0 => 0.0,
-            _ if is_numeric[j] => 1.0,
+            factor if is_numeric[j] => {
+                let (center, applied) = scaling(j);
+                let (deviation, offset) = (applied / factor, applied * (moments.mean[j] - center));
+                deviation * deviation + offset * offset
+            }
             factor => 1.0 / (factor * factor) + moments.mean[j] * moments.mean[j],
         };
         // The sum of a row's interactions grows with its squared norm, so the initial factors shrink with it.
@@ -119,8 +141,8 @@ impl SumAlgorithm for FactorizationLearner {
         let penalties = [self.l2.unwrap_or(1.0 / moments.weight), self.factor_l2.unwrap_or(10.0 / moments.weight)];
         let (mut start, mut preconditioner, mut l2, mut standardization) = (vec![0.0], vec![1.0], vec![0.0], Vec::new());
         for (j, is_numeric) in is_numeric.iter().enumerate() {
-            let (mean, factor) = (moments.mean[j], moments.factor[j]);
-            standardization.extend(is_numeric.then_some((j, mean, factor)));
+            let factor = moments.factor[j];
+            standardization.extend(is_numeric.then(|| scaling(j)).map(|(center, applied)| (j, center, applied)));
             for position in 0..=self.rank {
                 let penalty = penalties[position.min(1)];
                 // A constant feature keeps weights of 0.
@@ -231,6 +253,7 @@ pub(super) fn create(
         l2: params.optional_number("l2")?,
         factor_l2: params.optional_number("factor_l2")?,
         init_std: params.optional_number("init_std")?,
+        standardization: params.flag("standardization")?,
         seed: seed(&params)?,
         task: params.task(TASKS)?,
         schema: spec.schema.clone(),

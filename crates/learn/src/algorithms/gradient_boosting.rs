@@ -85,6 +85,9 @@ pub(super) const EARLY_STOPPING_RANGE: ParameterRange = ParameterRange::Other(
 );
 const MODEL_REFERENCE: ParameterRange = ParameterRange::Other("MODEL@VERSION", r#"{"type": "string", "minLength": 1}"#);
 
+/// The default limit of a leaf value, in log-odds. A Newton step is unbounded where the predictions are confident.
+const CLASSIFIER_MAX_DELTA_STEP: f64 = 10.0;
+
 const OBJECTIVES: &[&str] = &[
     "squared_error",
     "binary",
@@ -122,7 +125,8 @@ pub(super) const PARAMS: &[ParameterSpec] = {
         define_parameter("min_samples_leaf", COUNT, Fixed("20"), "minimum number of rows in a leaf, estimated from the leaf's fraction of the Hessian sum").with_aliases(MIN_SAMPLES_LEAF_ALIASES),
         define_parameter("min_child_weight", NON_NEGATIVE, Fixed("0.001"), "minimum sum of Hessians in a leaf").with_aliases(&["min_sum_hessian_in_leaf"]),
         define_parameter("l1", NON_NEGATIVE, Fixed("0"), "L1 regularization of the leaf values").with_aliases(&["reg_alpha", "lambda_l1"]),
-        define_parameter("l2", NON_NEGATIVE, Fixed("0"), "L2 regularization of the leaf values").with_aliases(&["reg_lambda", "lambda_l2", "l2_regularization", "lambda"]),
+        define_parameter("l2", NON_NEGATIVE, Depends("0; for a class with less than 5% of the weight, it rises to 10 as the class gets rarer"), "L2 regularization of the leaf values").with_aliases(&["reg_lambda", "lambda_l2", "l2_regularization", "lambda"]),
+        define_parameter("max_delta_step", NON_NEGATIVE, Depends("10 for `binary` and `multiclass`, otherwise 0"), "maximum absolute leaf value before the learning rate is applied; 0 means no limit").with_aliases(&["max_leaf_output"]),
         define_parameter("min_split_gain", NON_NEGATIVE, Fixed("0"), "a node is split only if the loss reduction is greater than this value").with_aliases(MIN_SPLIT_GAIN_ALIASES),
         define_parameter("subsample", POSITIVE_FRACTION, Fixed("1"), "fraction of the training rows sampled for each tree").with_aliases(&["bagging_fraction", "subsampling_rate", "sample_rate"]),
         define_parameter("colsample_bytree", POSITIVE_FRACTION, Fixed("1"), "fraction of the features sampled for each tree").with_aliases(&["feature_fraction"]),
@@ -188,6 +192,14 @@ pub fn from_params(
         }
     };
     let mut settings = settings(&params, schema)?;
+    let is_classifier = matches!(objective, TreeObjective::Binary(_) | TreeObjective::Multiclass(_));
+    settings.penalizes_rare_classes = is_classifier && params.optional_number("l2")?.is_none();
+    let max_delta_step = params.optional_number("max_delta_step")?.or(is_classifier.then_some(CLASSIFIER_MAX_DELTA_STEP));
+    settings.max_delta_step = max_delta_step.filter(|step| *step > 0.0).unwrap_or(f64::INFINITY);
+    if objective.quantile().is_some() && settings.max_delta_step.is_finite() {
+        let error = LearnError::param("max_delta_step", "the leaf values of this objective cannot be limited");
+        return Err(error.hint("remove this parameter"));
+    }
     let monotone = params.get("monotone").and_then(Value::as_object);
     if objective.quantile().is_some() && monotone.is_some_and(|map| map.values().any(|direction| *direction != 0)) {
         let error = LearnError::param("monotone", "monotonic constraints are not supported with this objective");

@@ -39,7 +39,16 @@ fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgr
     let seed = seed(&params)?;
     let create = || {
         let mut inner = to_parameter_map(params.get("classifier").unwrap_or(&Value::Null))?;
-        match inner.remove("algorithm").unwrap_or(logistic_regression::ENTRY.name.into()) {
+        let algorithm = inner.remove("algorithm").unwrap_or(logistic_regression::ENTRY.name.into());
+        let entries = [&logistic_regression::ENTRY, &linear_svm::ENTRY, &factorization_machine::ENTRY];
+        let known = entries.into_iter().find(|entry| algorithm == entry.name).map_or(&[][..], |entry| entry.params);
+        for (name, value) in std::mem::take(&mut inner) {
+            let name = known.iter().find(|param| param.matches_name(&name)).map_or(name, |param| param.name.to_owned());
+            if inner.insert(name.clone(), value).is_some() {
+                return Err(LearnError::param(&name, "the parameter is set twice").hint("remove one of its names"));
+            }
+        }
+        match algorithm {
             name if name == logistic_regression::ENTRY.name => {
                 train_one_vs_rest(logistic_regression::from_params, inner, spec, simd)
             }

@@ -16,6 +16,7 @@ mod binary_confusion;
 mod class_counts;
 mod clusters;
 mod concordance;
+mod constant_baseline;
 mod curves;
 mod exact_ranking;
 pub mod fairness;
@@ -95,6 +96,9 @@ pub struct MetricsOutput {
     /// The evaluation curves of the held-out rows, or of the training rows if there are no held-out rows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub curves: BTreeMap<String, EvaluationCurve>,
+    /// The held-out splits on which a constant prediction is clearly better, with the model's loss and the constant's.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub worse_than_constant: BTreeMap<String, [f64; 2]>,
     /// Profiles of the model's predictions on a sample of the training rows, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub predictions: Option<Vec<ColumnProfile>>,

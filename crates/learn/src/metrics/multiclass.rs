@@ -113,7 +113,7 @@ pub(super) struct ConfusionTotals {
     /// The weight of the correctly predicted rows of each class.
     correct: Vec<f64>,
     /// The weight of the rows of each true class.
-    actual: Vec<f64>,
+    pub actual: Vec<f64>,
     /// The weight of the rows of each predicted class.
     predicted: Vec<f64>,
 }

@@ -303,6 +303,10 @@ impl MetricsEvaluator {
                 reasons.insert(metric.name.to_owned(), reason.to_owned());
             }
         }
+        if self.with_curves && split != DataSplit::Train {
+            let losses = super::constant_baseline::find_worse_loss(self.task, sums, confusion_totals.as_ref());
+            output.worse_than_constant.extend(losses.map(|losses| (name.clone(), losses)));
+        }
         if self.task == PredictionTask::Binary && self.with_curves && sums.check_total_weight().is_ok() {
             output.confusion.insert(
                 name.clone(),

@@ -135,10 +135,14 @@ pub fn validate_metrics_for_task(
         if MetricDefinition::parse(task, metric).is_err() {
             let span = reader.spans.nearest(&key_path).unwrap_or_default();
             let alternatives = metrics::suggest_metrics(task, metric);
-            let message = format!("metric `{metric}` does not apply to `{}`", learner.name);
+            let subject = if learner.is_recommender() { format!("task: {}", task.name()) } else { learner.name.to_owned() };
+            let message = format!("metric `{metric}` does not apply to `{subject}`");
             // A recommender's task only selects its metrics.
             let hint = match learner.tasks.iter().find(|other| MetricDefinition::parse(**other, metric).is_ok()) {
-                Some(other) if learner.is_recommender() => format!("set `task: {}` in `train`", other.name()),
+                Some(other) if learner.is_recommender() => format!(
+                    "set `task: {}` in `train`, and list only the metrics of that task; the task does not affect the factors",
+                    other.name()
+                ),
                 _ => format!("available metrics: {}", alternatives.join(", ")),
             };
             reader.error(span, &key_path, message).set_hint(hint);

@@ -1,4 +1,4 @@
-//! The passes behind the regression summary of an unpenalized linear model.
+//! The passes behind the regression summary of a linear model.
 //!
 //! The first pass sums the Fisher information, the outer products of the scores and the deviances. If there is an
 //! offset, further passes over the target alone fit the null model. A job runs this once, for its final model.
@@ -47,7 +47,6 @@ pub(crate) fn is_requested(params: &ParameterReader<'_>, schema: &EncodedSchema)
     let reject =
         |problem: &str, fix: &str| Err(LearnError::param("summary", problem).hint(format!("remove `summary`, or {fix}")));
     match params.optional_flag("summary")? {
-        Some(true) if is_penalized => reject("a penalized fit has no valid standard errors", "set `l1` and `l2` to 0"),
         Some(true) if has_class_weights => reject("class weights distort the standard errors", "remove `class_weight`"),
         Some(true) if is_too_wide(schema.width()) => reject("a summary has at most 2,048 coefficients", "use fewer features"),
         requested => Ok(requested.unwrap_or(is_small && !is_penalized && !has_class_weights)),

@@ -47,7 +47,7 @@ pub struct SummaryTerm {
     pub confidence_interval: Option<[f64; 2]>,
 }
 
-/// The summary of an unpenalized linear model.
+/// The summary of a linear model. A penalized one has no standard errors, tests or AIC.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RegressionSummary {
     /// The distribution of the target.
@@ -189,7 +189,7 @@ pub(super) fn tabulate(
     let moved = inverse.multiply(&information.multiply_vector(&collinear));
     let estimates: Vec<f64> = (0..size).map(|term| point[term] - collinear[term] + moved[term]).collect();
     let summarize_term = |(term, name): (usize, String)| {
-        if !inverse.is_estimable[term] {
+        if !inverse.is_estimable[term] && !request.is_penalized {
             return SummaryTerm { name, ..SummaryTerm::default() };
         }
         // On the original scale, a term is a linear combination of the standardized ones.
@@ -200,6 +200,9 @@ pub(super) fn tabulate(
             _ => 0.0,
         };
         let combination: Vec<f64> = (0..size).map(weigh).collect();
+        if request.is_penalized {
+            return SummaryTerm { name, estimate: keep_finite(dot(&combination, point)), ..SummaryTerm::default() };
+        }
         let (estimate, covariances) = (dot(&combination, &estimates), inverse.multiply(&combination));
         let standard_error = keep_finite((dispersion * dot(&combination, &covariances)).sqrt());
         let statistic = standard_error.and_then(|error| keep_finite(estimate / error));
@@ -230,8 +233,11 @@ pub(super) fn tabulate(
         residual_df,
         null_deviance: keep_finite(null_deviance),
         null_df: sums.rows.saturating_sub(u64::from(request.fit_intercept)),
-        aic: keep_finite(2.0 * (parameters as f64 - log_likelihood)),
-        warnings: Vec::from_iter(warn_about_divergence(request, schema, &inverse.multiply(&sums.gradient))),
+        aic: keep_finite(2.0 * (parameters as f64 - log_likelihood)).filter(|_| !request.is_penalized),
+        warnings: warn_about_divergence(request, schema, &inverse.multiply(&sums.gradient))
+            .filter(|_| !request.is_penalized)
+            .into_iter()
+            .collect(),
     }
 }
 
@@ -240,6 +246,8 @@ pub(super) fn tabulate(
 pub struct SummaryRequest {
     pub(super) likelihood: GlmLikelihood,
     pub(super) is_theta_estimated: bool,
+    /// Whether the fit has a penalty, so that it has no valid standard errors.
+    pub(super) is_penalized: bool,
     pub(super) fit_intercept: bool,
     /// The intercept and the coefficients of the standardized features.
     pub(super) point: Vec<f64>,
@@ -258,6 +266,7 @@ impl SummaryRequest {
                 GlmLoss::Logistic => GlmLikelihood { family: GlmFamily::Binomial, link: GlmLink::Logit },
             },
             is_theta_estimated: false,
+            is_penalized: learner.l1 > 0.0 || scaling.l2 > 0.0,
             fit_intercept: learner.fit_intercept,
             point: [&[intercept], coefficients].concat(),
             scaling: scaling.clone(),

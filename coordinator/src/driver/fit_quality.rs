@@ -1,0 +1,53 @@
+//! Warnings about a supervised model that diverged in training, or that is worse than a constant on held-out rows.
+
+use serde_json::Value;
+use sheaf_job::TrainSpec;
+use sheaf_learn::model::Model;
+use sheaf_model_spec::task::PredictionTask;
+
+use super::job_report::JobReportBuilder;
+
+/// The fraction by which the training loss must exceed its first value. Smaller rises are the noise of sampling.
+const MIN_RISE: f64 = 0.05;
+
+/// Returns the warnings about a trained model. If there are any, the fit no longer counts as converged.
+pub(super) fn check_fit(train: &TrainSpec, model: &Model, report: &mut JobReportBuilder) -> Vec<String> {
+    let warnings: Vec<String> =
+        [describe_rise(model, report), describe_held_out_loss(train, model, report)].into_iter().flatten().collect();
+    if let Some(training) = &mut report.training {
+        training.converged &= warnings.is_empty();
+    }
+    warnings
+}
+
+fn describe_rise(model: &Model, report: &JobReportBuilder) -> Option<String> {
+    let mut losses = report.training.as_ref().filter(|_| model.task().info().is_supervised)?.loss.iter().flatten().copied();
+    let first = losses.next()?;
+    // Every tree stays in the model, whereas an optimizer can recover from a bad step.
+    let later = if matches!(model, Model::Trees(_)) { losses.reduce(f64::max) } else { losses.next_back() }?;
+    (later > first + MIN_RISE * first.abs()).then(|| {
+        format!(
+            "training diverged: the training loss rose from {first:.4} to {later:.4}; decrease `learning_rate` or increase `l2`"
+        )
+    })
+}
+
+fn describe_held_out_loss(train: &TrainSpec, model: &Model, report: &JobReportBuilder) -> Option<String> {
+    // Class weights and quantiles move the predictions away from the mean on purpose.
+    let is_set = |name: &str| train.params.get(name).is_some_and(|value| !value.is_null() && value != "none");
+    let is_quantile =
+        ["objective", "loss"].iter().any(|name| train.params.get(*name).and_then(Value::as_str) == Some("quantile"));
+    if is_set("class_weight") || is_quantile || train.algorithm == sheaf_learn::algorithms::quantile_regression::ENTRY.name {
+        return None;
+    }
+    let (split, [loss, constant_loss]) = report.metrics.as_ref()?.worse_than_constant.first_key_value()?;
+    let (name, calibration) = match model.task() {
+        PredictionTask::Regression => ("mean squared error", ""),
+        _ => ("log loss", "calibrate the probabilities, "),
+    };
+    Some(format!(
+        "the model is worse than a constant prediction: its {name} on the {split} rows is {loss:.4}, and that of a constant is \
+         {constant_loss:.4}; it may overfit, so regularize it more, {calibration}or check that the {split} rows resemble the \
+         training rows"
+    ))
+}
