@@ -65,22 +65,29 @@ pub struct CsvArgs {
     /// Sheet of an Excel workbook [default: the first visible one]
     #[arg(long, value_name = "NAME")]
     pub sheet: Option<String>,
+    /// Cells of an Excel workbook, such as B3:F200, or the name of an Excel table [default: the whole sheet]
+    #[arg(long, value_name = "CELLS")]
+    pub range: Option<String>,
 }
 
 impl CsvArgs {
     /// Converts the flags to the Excel options of the table at `path`, unless its extension is that of another format.
     pub fn excel_options(&self, path: &str) -> ExcelOptions {
         match TableFormat::from_file_name(path) {
-            None | Some(TableFormat::Excel) => {
-                ExcelOptions { sheet: self.sheet.clone(), header: !self.no_header, skip: self.skip.unwrap_or(0) }
-            }
+            None | Some(TableFormat::Excel) => ExcelOptions {
+                sheet: self.sheet.clone(),
+                range: self.range.clone(),
+                header: !self.no_header,
+                skip: self.skip.unwrap_or(0),
+            },
             Some(_) => ExcelOptions::default(),
         }
     }
 
     /// Returns whether the flags imply that the table at `path` is delimited text.
     pub fn implies_csv(&self, path: &str) -> bool {
-        let may_be_excel = self.sheet.is_some() || TableFormat::from_file_name(path) == Some(TableFormat::Excel);
+        let may_be_excel =
+            self.sheet.is_some() || self.range.is_some() || TableFormat::from_file_name(path) == Some(TableFormat::Excel);
         self.delimiter.is_some() || (!may_be_excel && self.options() != CsvOptions::default())
     }
 

@@ -168,8 +168,10 @@ impl PreviewData {
 /// Loads the job file at `args.path`. Also returns the locations that may be read, which is the file's directory.
 fn job_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), CommandError> {
     let has_default_csv_options = args.csv.options() == CsvOptions::default();
-    if args.csv.sheet.is_some() {
-        return Err(CommandError::usage("--sheet cannot be used with a job file; set `tables.NAME.excel.sheet` instead"));
+    if args.csv.sheet.is_some() || args.csv.range.is_some() {
+        return Err(CommandError::usage(
+            "--sheet and --range cannot be used with a job file; set them under `tables.NAME.excel` instead",
+        ));
     }
     if !has_default_csv_options {
         return Err(CommandError::usage(

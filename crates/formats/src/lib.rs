@@ -10,6 +10,7 @@ pub mod encoding;
 pub mod formats;
 mod hive_paths;
 mod inference_cache;
+mod legacy_calendar;
 pub mod nested;
 pub mod parquet_file;
 pub mod pinned;

@@ -7,6 +7,7 @@ mod footer;
 mod footer_stats;
 mod footer_task;
 mod large_footer;
+mod rebase;
 mod segments;
 mod summary;
 
@@ -26,7 +27,7 @@ use parquet::arrow::async_reader::AsyncFileReader;
 use parquet::arrow::{ParquetRecordBatchStreamBuilder, ProjectionMask};
 use parquet::basic::{LogicalType, Type as PhysicalType};
 use parquet::errors::ParquetError;
-use parquet::file::metadata::ParquetMetaData;
+use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::{PinnedFile, PinnedObject};
 use sheaf_storage::stores::StoreRegistry;
@@ -35,11 +36,14 @@ use crate::batches::{BATCH_ROWS, cast_strict};
 use crate::{nested, types};
 pub(crate) use footer_task::FooterTask;
 pub(crate) use large_footer::LargeFooterTask;
+use rebase::CalendarRebase;
 pub use segments::SegmentedFile;
 pub use summary::FooterSummary;
 
 /// The maximum number of rows in a file. It is far above any real file, and guards sums of row counts against overflow.
 const MAX_FILE_ROWS: u64 = 1 << 48;
+/// The mean size of a binary value above which a column without statistics is not taken for text.
+const MAX_UNMARKED_TEXT_BYTES: i64 = 1 << 10;
 
 /// An open Parquet file with its footer.
 #[derive(Debug, Clone)]
@@ -51,6 +55,8 @@ pub struct ParquetFile {
     /// Whether any column is read under a different name or type than the file declares, because its name is a
     /// duplicate or it is a dictionary of booleans.
     is_retyped: bool,
+    /// The conversion of legacy dates, which only [`ParquetFile::read_row_ranges`] applies.
+    rebase: Option<CalendarRebase>,
 }
 
 impl ParquetFile {
@@ -80,7 +86,8 @@ impl ParquetFile {
         let is_retyped = fields.iter().any(|field| is_boolean_dictionary(field.data_type()) || !names.insert(field.name()));
         let declared_schema = Arc::clone(footer.schema());
         let footer = override_decoded_types(footer).map_err(|e| read_error(file, e))?;
-        let parquet_file = Self { object, footer, declared_schema, is_retyped };
+        let rebase = CalendarRebase::for_file(footer.metadata()).map_err(|message| DataError::input(&file.location, message))?;
+        let parquet_file = Self { object, footer, declared_schema, is_retyped, rebase };
         parquet_file.validate_footer(file)?;
         Ok(parquet_file)
     }
@@ -101,15 +108,18 @@ impl ParquetFile {
             (self.schema().field(column), self.footer.parquet_schema().root_schema().get_fields().get(column));
         let logical_type = parquet_field.and_then(|parquet_field| parquet_field.get_basic_info().logical_type_ref());
         match field.data_type() {
+            DataType::Binary if matches!(logical_type, Some(LogicalType::Geometry(_) | LogicalType::Geography(_))) => {
+                types::field_type_name(field)
+            }
             DataType::Binary if self.may_be_utf8(column) => types::UNMARKED_UTF8.to_owned(),
             DataType::FixedSizeBinary(16) if logical_type == Some(&LogicalType::Uuid) => types::UUID.to_owned(),
             _ => types::field_type_name(field),
         }
     }
 
-    /// Returns whether any column is read under a different name or type than the file declares.
+    /// Returns whether any column is read under a different name or type than the file declares, or is rebased.
     pub(crate) fn is_retyped(&self) -> bool {
-        self.is_retyped
+        self.is_retyped || self.rebase.is_some()
     }
 
     /// Returns the decoded footer.
@@ -118,13 +128,20 @@ impl ParquetFile {
     }
 
     /// Returns whether the min and max statistics of a binary column are valid UTF-8, allowing for truncation in the
-    /// middle of a character.
+    /// middle of a character. Large values without statistics, such as images, are not taken for text.
     fn may_be_utf8(&self, column: usize) -> bool {
         let leaves = find_leaves(self.footer.metadata(), column);
         let is_text = |bytes: &[u8]| std::str::from_utf8(bytes).err().is_none_or(|error| error.error_len().is_none());
-        let chunks = self.footer.metadata().row_groups().iter().flat_map(|group| &group.columns()[leaves.clone()]);
-        let mut statistics = chunks.filter_map(|chunk| chunk.statistics());
-        statistics.all(|statistics| [statistics.min_bytes_opt(), statistics.max_bytes_opt()].into_iter().flatten().all(is_text))
+        let mut chunks = self.footer.metadata().row_groups().iter().flat_map(|group| &group.columns()[leaves.clone()]);
+        let may_be_text = |chunk: &ColumnChunkMetaData| {
+            let bounds =
+                chunk.statistics().map_or([None; 2], |statistics| [statistics.min_bytes_opt(), statistics.max_bytes_opt()]);
+            match bounds {
+                [None, None] => chunk.uncompressed_size() <= chunk.num_values().max(4).saturating_mul(MAX_UNMARKED_TEXT_BYTES),
+                bounds => bounds.into_iter().flatten().all(is_text),
+            }
+        };
+        chunks.all(may_be_text)
     }
 
     /// Returns the number of rows in each row group.
@@ -137,6 +154,13 @@ impl ParquetFile {
         let rows = self.row_group_rows().try_fold(0u64, u64::checked_add);
         if rows.is_none_or(|rows| rows > MAX_FILE_ROWS) {
             return Err(corrupt_file_error(file, &format!("the footer declares more than {MAX_FILE_ROWS} rows")));
+        }
+        // The decoder would return no rows.
+        if let (0, Some(rows @ 1..)) = (self.footer.metadata().file_metadata().num_rows(), rows) {
+            let message = format!(
+                "the footer declares 0 rows, but its row groups have {rows}; write the file again, for example with pyarrow"
+            );
+            return Err(corrupt_file_error(file, &message));
         }
         for (i, group) in self.footer.metadata().row_groups().iter().enumerate() {
             if group.num_rows() < 0 {
@@ -189,6 +213,11 @@ impl ParquetFile {
             .with_batch_size(BATCH_ROWS)
             .with_row_selection(RowSelection::from_consecutive_ranges(ranges, total));
         let rows = builder.build().map_err(|e| read_error(&file, e))?;
+        let rebase = self.rebase.clone();
+        let rows = rows.map(move |batch| match &rebase {
+            Some(rebase) => Ok(rebase.convert_batch(&batch?)?),
+            None => batch,
+        });
         Ok(rows.map_err(move |e| read_error(&file, e)).boxed())
     }
 

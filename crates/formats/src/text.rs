@@ -46,8 +46,8 @@ pub use batch_decoder::CsvBatchDecoder;
 use blocks::CsvRecordSummary;
 pub(crate) use decode::decoded_text;
 use field_decoder::{FieldDecoder, field_decoder};
-pub(crate) use header::make_unique;
 use header::{ParsedHeader, read_header};
+pub(crate) use header::{describe_renames, make_unique, missing_header_warning};
 use inference_tasks::CsvSummary;
 pub(crate) use inference_tasks::{ColumnCountTask, CsvSchemaPass, TypeCheckTask};
 pub(crate) use sniff::{DetectedDecoding, SniffTask, detect_csv_options};
@@ -424,7 +424,10 @@ pub(crate) async fn add_error_hint(
         if is_blank {
             return Some(format!("line {line} contains only whitespace; remove it"));
         }
+        let lines_hint =
+            "to read each line as one value, such as a basket of items, set a `delimiter` that does not occur in the file";
         dialect::ragged_rows_hint(&head, options, options.delimiter.map_or(b',', |delimiter| delimiter as u8))
+            .or_else(|| (!options.header).then(|| lines_hint.to_owned()))
     };
     match hint.await {
         Some(hint_text) => DataError::Input { subject, message: format!("{message}; {hint_text}") },

@@ -13,11 +13,14 @@ pub struct ExcelOptions {
     pub header: bool,
     /// The number of rows to skip at the top of the sheet, including empty ones.
     pub skip: u32,
+    /// The cells to read, such as `B3:F200`, or the name of an Excel table. `None` selects the whole sheet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub range: Option<String>,
 }
 
 impl Default for ExcelOptions {
     fn default() -> Self {
-        Self { sheet: None, header: true, skip: 0 }
+        Self { sheet: None, header: true, skip: 0, range: None }
     }
 }
 

@@ -5,18 +5,22 @@
 
 mod cells;
 mod container;
+mod formulas;
+mod ranges;
 
 use std::fmt::Display;
 use std::io::Cursor;
 
 use arrow::datatypes::Schema;
 use bytes::Bytes;
-use calamine::{Reader, Sheet, SheetType, SheetVisible, Xls, Xlsb, Xlsx};
+use calamine::{Data, Reader, Sheet, SheetType, SheetVisible, Xls, Xlsb, Xlsx, XlsxFormulaMetadata};
 use sheaf_table_spec::ExcelOptions;
 
 use super::{BatchIterator, FileInput, RangeReader, RowFormat};
 use cells::SheetCells;
 use container::{WorkbookKind, check_container};
+use formulas::FormulaChecks;
+use ranges::{CellRange, ExcelTable, read_tables};
 
 /// The largest workbook, which is held in memory as a whole.
 const MAX_FILE_BYTES: u64 = 256 << 20;
@@ -38,38 +42,97 @@ impl RowFormat for ExcelFormat {
     }
 }
 
-/// Reads the cells of the selected sheet. Where calamine allows it, they are read one by one, because its ranges
-/// allocate the whole rectangle up to the most distant cell.
+/// Reads the selected cells. Where calamine allows it, they are read one by one, because its ranges allocate the whole
+/// rectangle up to the most distant cell.
 fn read_cells(bytes: Bytes, options: &ExcelOptions) -> Result<SheetCells, String> {
-    let (kind, mut cells) = (check_container(&bytes)?, SheetCells::new(options.skip));
+    let (kind, bytes) = check_container(bytes)?;
     match kind {
-        WorkbookKind::Xlsx => {
-            let mut workbook = Xlsx::new(Cursor::new(bytes)).map_err(read_error)?;
-            let name = select_sheet(workbook.sheets_metadata(), options)?;
-            let mut reader = workbook.worksheet_cells_reader(&name).map_err(read_error)?;
-            while let Some(cell) = reader.next_cell().map_err(read_error)? {
-                cells.push(cell.get_position(), &cell.get_value().clone().into())?;
-            }
-        }
+        WorkbookKind::Xlsx => read_xml_workbook(bytes, options),
         WorkbookKind::Xlsb => {
             let mut workbook = Xlsb::new(Cursor::new(bytes)).map_err(read_error)?;
-            let name = select_sheet(workbook.sheets_metadata(), options)?;
+            let sheets = workbook.sheets_metadata().to_vec();
+            let (name, mut cells) = select_cells(&sheets, &[], options, |other| {
+                workbook.worksheet_cells_reader(other).is_ok_and(|mut reader| matches!(reader.next_cell(), Ok(Some(_))))
+            })?;
             let mut reader = workbook.worksheet_cells_reader(&name).map_err(read_error)?;
             while let Some(cell) = reader.next_cell().map_err(read_error)? {
                 cells.push(cell.get_position(), &cell.get_value().clone().into())?;
             }
+            Ok(cells)
         }
         WorkbookKind::Xls => {
             let mut workbook = Xls::new(Cursor::new(bytes)).map_err(read_error)?;
-            let name = select_sheet(workbook.sheets_metadata(), options)?;
+            let sheets = workbook.sheets_metadata().to_vec();
+            let (name, mut cells) = select_cells(&sheets, &[], options, |other| {
+                workbook.worksheet_range(other).is_ok_and(|range| !range.is_empty())
+            })?;
             let range = workbook.worksheet_range(&name).map_err(read_error)?;
             let (top, left) = range.start().unwrap_or_default();
             for (row, column, value) in range.used_cells() {
                 cells.push((top + row as u32, left + column as u32), value)?;
             }
+            Ok(cells)
         }
     }
+}
+
+/// Reads an `.xlsx` workbook, which is the only kind whose tables and formulas are examined.
+fn read_xml_workbook(bytes: Bytes, options: &ExcelOptions) -> Result<SheetCells, String> {
+    let mut workbook = Xlsx::new(Cursor::new(bytes.clone())).map_err(read_error)?;
+    let (tables, sheets) = (read_tables(&bytes, &mut workbook)?, workbook.sheets_metadata().to_vec());
+    let (name, mut cells) = select_cells(&sheets, &tables, options, |other| {
+        workbook.worksheet_cells_reader(other).is_ok_and(|mut reader| matches!(reader.next_cell(), Ok(Some(_))))
+    })?;
+    let mut reader = workbook.worksheet_cells_reader(&name).map_err(read_error)?;
+    let mut formulas = FormulaChecks::default();
+    while let Some(cell) = reader.next_cell_with_formula_metadata().map_err(read_error)? {
+        let value: Data = cell.value.into();
+        if let Some(formula) = cell.formula.filter(|_| cells.includes(cell.pos)) {
+            let text = match &formula {
+                XlsxFormulaMetadata::Normal { formula } | XlsxFormulaMetadata::Shared { formula, .. } => formula.as_str(),
+                _ => "",
+            };
+            formulas.observe(cell.pos, text, /* has_result */ value != Data::Empty);
+        }
+        cells.push(cell.pos, &value)?;
+    }
+    cells.warnings.extend(formulas.list_warnings());
     Ok(cells)
+}
+
+/// Returns the name of the selected sheet, and an empty collection for its selected cells. `has_cells` tells whether
+/// another sheet is in use.
+fn select_cells(
+    sheets: &[Sheet],
+    tables: &[ExcelTable],
+    options: &ExcelOptions,
+    mut has_cells: impl FnMut(&str) -> bool,
+) -> Result<(String, SheetCells), String> {
+    let table = tables.iter().find(|table| options.range.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(&table.name)));
+    let (name, range) = match (table, &options.range) {
+        (Some(table), _) => (table.sheet.clone(), table.range),
+        (None, None) => (select_sheet(sheets, options)?, CellRange::SHEET),
+        (None, Some(text)) => {
+            let range = CellRange::parse(text).ok_or_else(|| {
+                let names: String = tables.iter().map(|table| format!(", or `{}`", table.name)).collect();
+                format!("`{text}` is neither a range of cells nor a table of the workbook; write a range such as B3:F200{names}")
+            })?;
+            (select_sheet(sheets, options)?, range)
+        }
+    };
+    let totals = tables.iter().filter(|table| table.sheet == name).filter_map(|table| table.totals);
+    let mut cells = SheetCells::new(range, options.skip, totals.collect());
+    if options.sheet.is_none() && table.is_none() {
+        let is_other =
+            |sheet: &&Sheet| sheet.typ == SheetType::WorkSheet && sheet.visible == SheetVisible::Visible && sheet.name != name;
+        if let Some(other) = sheets.iter().filter(is_other).find(|sheet| has_cells(&sheet.name)) {
+            cells.warnings.push(format!(
+                "only the sheet `{name}` is read, but `{}` has cells too; choose one with `sheet` under `excel`, or --sheet",
+                other.name
+            ));
+        }
+    }
+    Ok((name, cells))
 }
 
 /// Returns the name of the sheet that the options select.

@@ -169,6 +169,9 @@ fn batch_rows(columns: usize) -> usize {
 /// `bare` (unquoted).
 const UNTYPED_KEY: &str = "found";
 
+/// The key of a batch's metadata that holds the decoder's warnings about the file, separated by NUL characters.
+const WARNINGS_KEY: &str = "sheaf.warnings";
+
 /// Returns a string field whose type must be inferred from its values. `quoted` is true if the file writes all of them
 /// as quoted strings.
 fn untyped_field(name: &str, quoted: bool) -> Field {

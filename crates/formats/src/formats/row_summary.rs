@@ -19,7 +19,7 @@ use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::TableFormat;
 
 use super::avro::{SYNC_MARKER_BYTES, measure_header};
-use super::{FileBytes, RowFormat, UNTYPED_KEY, file_format, json, read_raw_batches, value_parse_options};
+use super::{FileBytes, RowFormat, UNTYPED_KEY, WARNINGS_KEY, file_format, json, read_raw_batches, value_parse_options};
 use crate::schema_tasks::{FilePass, InputError, RangeSummary, read_partial_record};
 use crate::text::{DetectedDecoding, MAX_COLUMNS, TypeInference};
 use crate::{types, vectors};
@@ -49,6 +49,9 @@ pub(crate) struct RowSummary {
     #[serde(rename = "objects")]
     pub(super) object_fields: HashSet<String>,
     pub(super) rows: u64,
+    /// The decoder's warnings.
+    #[serde(default)]
+    pub(super) warnings: Vec<String>,
     /// A field of the first record that holds a list of records.
     pub(super) nested_field: Option<String>,
     /// The error that ended the read. A conflict between the columns above and those of earlier files is reported first.
@@ -171,6 +174,9 @@ impl RowSummary {
     /// Adds a batch to the summary. `positions` maps column names to their indexes in `columns`.
     fn add(&mut self, batch: &RecordBatch, positions: &mut HashMap<String, usize>) {
         self.rows += batch.num_rows() as u64;
+        if let Some(lines) = batch.schema_ref().metadata().get(WARNINGS_KEY).filter(|mark| *mark != json::OBJECT_MARKER) {
+            self.warnings = lines.split('\0').map(str::to_owned).collect();
+        }
         let object_fields = batch.schema_ref().metadata().iter().filter(|(_, mark)| *mark == json::OBJECT_MARKER);
         self.object_fields.extend(object_fields.map(|(name, _)| name.clone()));
         for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {

@@ -1,4 +1,4 @@
-//! Schema inference for tables of JSON, LIBSVM, Avro or Arrow files. One pass over all files merges their columns and
+//! Schema inference for tables of JSON, LIBSVM, Avro, Arrow or Excel files. One pass over all files merges their columns and
 //! counts their rows.
 
 use std::collections::{HashMap, HashSet};
@@ -10,7 +10,7 @@ use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::read_transform::FileDecoding;
 use sheaf_table_spec::TableFormat;
 
-use super::row_summary::{RowColumnSummary, RowSchemaPass, TypeEvidence};
+use super::row_summary::{RowColumnSummary, RowSchemaPass, TextValueSummary, TypeEvidence};
 use super::{RowFormat, value_parse_options};
 use crate::inference_cache::{self, InferenceCache};
 use crate::schema_tasks::TaskRunner;
@@ -20,6 +20,8 @@ use crate::types::{self, ColumnSpec};
 
 /// The type name of a column of numeric arrays.
 const VECTOR_TYPE_NAME: &str = "list(float64)";
+/// The maximum number of warnings about single files.
+const MAX_FILE_WARNINGS: usize = 20;
 
 /// The inferred schema and row counts of a table.
 pub(crate) struct InferredTable {
@@ -73,17 +75,20 @@ pub(crate) async fn infer_table(
         column.has_values || !table.object_fields.contains(&column.name) || hints.mentions(&column.name)
     };
     let columns: Vec<&(RowColumnSummary, usize)> = table.columns.iter().filter(|(column, _)| is_column(column)).collect();
+    let has_header = format == TableFormat::Excel;
     let (mut warnings, file_count) = (table.warnings.clone(), files.len());
-    for (column, files_with_column) in columns.iter().filter(|(column, _)| matches!(column.evidence, TypeEvidence::Declared(_))) {
+    for (column, files_with_column) in &columns {
+        let has_file_type = matches!(column.evidence, TypeEvidence::Declared(_));
         // A job may declare a type only where the file format does not define one.
-        if hints.is_declared(&column.name) {
+        if has_file_type && hints.is_declared(&column.name) {
             let message = format!(
                 "the type of column `{}` is defined by the files; remove it from `schema` and use CAST in `prepare`",
                 column.name
             );
             return Err(DataError::input(files.first().map_or("", |file| &file.location), message));
         }
-        if *files_with_column < file_count && !reader.omits_zeros() {
+        // The fields of JSON records are optional, whereas a header lists all columns.
+        if *files_with_column < file_count && (has_file_type || has_header) && !reader.omits_zeros() {
             warnings.push(format!(
                 "column `{}` is missing from {} of {file_count} files; it is null in their rows",
                 column.name,
@@ -91,7 +96,7 @@ pub(crate) async fn infer_table(
             ));
         }
     }
-    let columns = columns.into_iter().map(|(column, _)| choose_type(column, hints, &mut warnings)).collect();
+    let columns = columns.into_iter().map(|(column, _)| choose_type(column, hints, format, &mut warnings)).collect();
     Ok(InferredTable { files, columns, rows: table.rows.clone(), warnings })
 }
 
@@ -133,6 +138,8 @@ async fn summarize(
         table.object_fields.extend(summary.object_fields);
         table.decodings.push(summary.decoding.to_decoding());
         table.rows.push(summary.rows);
+        let room = MAX_FILE_WARNINGS.saturating_sub(table.warnings.len());
+        table.warnings.extend(summary.warnings.iter().take(room).map(|warning| format!("{}: {warning}", file.path)));
         if let (1, Some(field)) = (summary.rows, summary.nested_field) {
             table.warnings.push(format!(
                 "the file has a single record, whose field `{field}` is an array of records; if that array is the table, \
@@ -156,7 +163,7 @@ fn merge_column_types(earlier_type: &str, file_type: &str, column: &str, file: &
 }
 
 /// Decides the type of a column, and adds a warning if it was probably meant as a number.
-fn choose_type(column: &RowColumnSummary, hints: &SchemaHints, warnings: &mut Vec<String>) -> ColumnSpec {
+fn choose_type(column: &RowColumnSummary, hints: &SchemaHints, format: TableFormat, warnings: &mut Vec<String>) -> ColumnSpec {
     let (name, is_declared_in_job) = (&column.name, hints.is_declared(&column.name));
     if let (TypeEvidence::Inferred(_), Some(data_type)) = (&column.evidence, hints.composite_type(name)) {
         return ColumnSpec::new(name.clone(), types::name(data_type));
@@ -164,6 +171,9 @@ fn choose_type(column: &RowColumnSummary, hints: &SchemaHints, warnings: &mut Ve
     let kind = match &column.evidence {
         TypeEvidence::Declared(type_names) => type_names.first().cloned().unwrap_or_default(),
         TypeEvidence::Inferred(values) if values.are_vectors() && !is_declared_in_job => VECTOR_TYPE_NAME.to_owned(),
+        TypeEvidence::Inferred(values) if format == TableFormat::Excel && !is_declared_in_job => {
+            types::name(&choose_cell_type(name, values, hints, warnings))
+        }
         TypeEvidence::Inferred(values) => {
             let inferred = hints.data_type(name, &values.inference, &value_parse_options());
             let is_time = matches!(inferred, DataType::Date32 | DataType::Timestamp(_, _));
@@ -183,4 +193,24 @@ fn choose_type(column: &RowColumnSummary, hints: &SchemaHints, warnings: &mut Ve
         }
     };
     ColumnSpec { name: name.clone(), kind, opaque_kind: column.opaque_kind.clone(), element_bits: column.element_bits }
+}
+
+/// Decides the type of a workbook's column, and adds the warnings that a column of a CSV file would get.
+fn choose_cell_type(name: &str, values: &TextValueSummary, hints: &SchemaHints, warnings: &mut Vec<String>) -> DataType {
+    match hints.data_type(name, &values.inference, &value_parse_options()) {
+        DataType::Utf8 => {
+            warnings.extend(values.inference.warning_for_format(name, /* has_csv_options */ false));
+            DataType::Utf8
+        }
+        // Digits in text cells are often codes, whereas fractions are amounts.
+        DataType::Int64 if !values.has_unquoted => {
+            warnings.push(format!(
+                "column `{name}` is read as text because its numbers are stored as text; declare `schema: {{{name}: int64}}` for \
+                 the table if they are quantities, or `schema: {{{name}: utf8}}` if they are codes"
+            ));
+            DataType::Utf8
+        }
+        DataType::Boolean if !values.has_unquoted => DataType::Utf8,
+        inferred => inferred,
+    }
 }

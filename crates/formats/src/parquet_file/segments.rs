@@ -74,6 +74,7 @@ impl SegmentedFile {
         let key = ContentKey::for_row_groups(self.object.file(), &groups)?;
         let segment = self.stores.summary_cache().get(key)?.downcast::<FooterSegment>().ok()?;
         let file = ParquetFile {
+            rebase: None,
             object: self.object.clone(),
             footer: segment.footer.clone(),
             declared_schema: Arc::clone(&segment.declared_schema),

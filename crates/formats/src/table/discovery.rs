@@ -146,11 +146,18 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     files.sort_by(|a, b| a.1.as_bytes().cmp(b.1.as_bytes()));
     if files.is_empty() {
         let visible = excluded_files.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules));
+        let without_extension = visible.clone().find(|path| !path.rsplit('/').next().unwrap_or(path).contains('.'));
         if let Some(error) = find_unsupported(visible, job_path).filter(|_| matcher.is_none()) {
             return Err(error.into());
         }
-        let hint = "the path of a table must be a .parquet, .csv, .json, .arrow, .avro, .orc or .xlsx file, a directory of \
-                    such files, or a glob";
+        let hint = match without_extension.filter(|_| matcher.is_none()) {
+            Some(path) => format!(
+                "files such as `{path}` have no extension; set their format in a job file, such as `format: orc` for Hive's"
+            ),
+            None => "the path of a table must be a .parquet, .csv, .json, .arrow, .avro, .orc or .xlsx file, a directory of \
+                     such files, or a glob"
+                .to_owned(),
+        };
         return Err(JobError::at(job_path, format!("no data files found at {}", table.path)).hint(hint).into());
     }
     let names: Vec<_> = files.iter().map(|(_, path)| path.as_str()).collect();

@@ -1,5 +1,5 @@
-//! CSV header parsing: reads the column names from the first record, and replaces empty and duplicate names with unique
-//! ones.
+//! Header parsing: reads the column names from the first record of a CSV file, and replaces empty and duplicate names with
+//! unique ones. Workbooks share the renaming and the warnings.
 
 use std::collections::{HashMap, HashSet};
 
@@ -55,7 +55,7 @@ pub(super) fn read_header(head: &[u8], options: &CsvOptions) -> Result<ParsedHea
         ));
     }
     let mut warnings: Vec<String> =
-        (options.header && options.lenient).then(|| missing_header_warning(&raw_names)).flatten().into_iter().collect();
+        (options.header && options.lenient).then(|| missing_header_warning(&raw_names, "csv")).flatten().into_iter().collect();
     if let ([name], true) = (&raw_names[..], options.lenient) {
         warnings.extend(dialect::single_column_warning(head, head.len() == HEAD_BYTES, options, name));
     }
@@ -114,7 +114,7 @@ pub(crate) fn make_unique(raw_names: &[String], lenient: bool) -> Result<Vec<Str
 }
 
 /// Returns a warning for each of the first renamed columns, and one for all the others.
-fn describe_renames(raw_names: &[String], names: &[String]) -> Vec<String> {
+pub(crate) fn describe_renames(raw_names: &[String], names: &[String]) -> Vec<String> {
     let mut renamed = (1_usize..).zip(raw_names.iter().zip(names)).filter(|(_, (old, new))| old != new);
     let describe = |(number, (old, new)): (usize, (&String, &String))| match old.is_empty() {
         true => format!("column {number} has no name and was named `{new}`"),
@@ -129,11 +129,12 @@ fn describe_renames(raw_names: &[String], names: &[String]) -> Vec<String> {
 }
 
 /// Returns a warning if a file seems to start with a data row, not a header: most names are numbers other than years.
-fn missing_header_warning(names: &[String]) -> Option<String> {
+/// `section` is the key of the format's options.
+pub(crate) fn missing_header_warning(names: &[String], section: &str) -> Option<String> {
     let is_number = |name: &&String| name.parse::<f64>().is_ok_and(f64::is_finite);
     let numbers: Vec<&String> = names.iter().filter(is_number).collect();
     let example = numbers.iter().find(|name| name.contains(['.', '-']))?;
     let warning = format!("the first line was read as the header, but it contains the number `{example}`");
     (2 * numbers.len() > names.len())
-        .then(|| format!("{warning}; if it is a data row, set `header: false` under `csv`, or --no-header"))
+        .then(|| format!("{warning}; if it is a data row, set `header: false` under `{section}`, or --no-header"))
 }

@@ -360,6 +360,11 @@ impl TypeInference {
 
     /// Returns a warning for a string column that was probably meant to be read differently.
     pub(super) fn warning(&self, column: &str) -> Option<String> {
+        self.warning_for_format(column, /* has_csv_options */ true)
+    }
+
+    /// Like [`Self::warning`], but suggests the options of CSV files only if the table has them.
+    pub(crate) fn warning_for_format(&self, column: &str, has_csv_options: bool) -> Option<String> {
         let totals_warning = self.totals_label.as_ref().and_then(Option::as_ref).map(|label| {
             format!(
                 "the last value of column `{column}` is `{label}`; if that is a totals row, add WHERE \"{column}\" IS \
@@ -369,33 +374,32 @@ impl TypeInference {
         let padding_warning = (self.has_values && self.all_space_prefixed).then(|| {
             format!("every value of column `{column}` begins with a space; use trim(\"{column}\") in the query to remove it")
         });
-        self.type_warning(column).or(totals_warning).or(padding_warning)
+        self.type_warning(column, has_csv_options).or(totals_warning).or(padding_warning)
     }
 
     /// Returns a warning that explains why a column that looks like numbers or dates is read as strings.
-    fn type_warning(&self, column: &str) -> Option<String> {
+    fn type_warning(&self, column: &str, has_csv_options: bool) -> Option<String> {
+        let choose_remedy =
+            |csv_remedy: &str| if has_csv_options { csv_remedy } else { "convert the column in the query" }.to_owned();
         let example = self.non_number_example.as_deref().unwrap_or_default();
         let prefix = format!("column `{column}` is read as text");
         if self.float && self.exceeds_i64 && !self.has_fraction {
             return Some(format!("{prefix}: its integers are too large for 64 bits and would lose precision as floats"));
         }
         if self.has_values && self.thousands_commas.all_valid && self.decimal_commas.all_valid && example.contains(',') {
-            let choices = "set `csv: {thousands: \",\"}` or `csv: {decimal: \",\"}` for the table";
+            let choices = choose_remedy("set `csv: {thousands: \",\"}` or `csv: {decimal: \",\"}` for the table");
             return Some(format!(
                 "{prefix}: the comma in `{example}` could be a thousands separator or a decimal separator; {choices}"
             ));
         }
         if self.has_values && example.contains(',') && (self.thousands_commas.all_valid || self.decimal_commas.all_valid) {
             let option = if self.thousands_commas.all_valid { "thousands" } else { "decimal" };
-            return Some(format!(
-                "{prefix}: `{example}` may be a list; if it is a number, set `csv: {{{option}: \",\"}}` for the table"
-            ));
+            let remedy = choose_remedy(&format!("set `csv: {{{option}: \",\"}}` for the table"));
+            return Some(format!("{prefix}: `{example}` may be a list; if it is a number, {remedy}"));
         }
         if self.dates.dmy && self.dates.mdy && self.dates.has_year_last {
-            return Some(format!(
-                "{prefix}: the date `{example}` could be day-first or month-first; set `csv: {{dates: dmy}}` or `csv: \
-                 {{dates: mdy}}` for the table"
-            ));
+            let remedy = choose_remedy("set `csv: {dates: dmy}` or `csv: {dates: mdy}` for the table");
+            return Some(format!("{prefix}: the date `{example}` could be day-first or month-first; {remedy}"));
         }
         if let Some(warning) = self.amounts.warning(column, self.number_count, self.number_count + self.non_number_count) {
             return Some(warning);
@@ -403,8 +407,10 @@ impl TypeInference {
         if let Some(remedy) = conversion_hint(example, column) {
             return Some(format!("{prefix} because of values such as `{example}`; {remedy}"));
         }
-        let remedy =
-            |example: &str| format!("if it represents a missing value, set `csv: {{null: \"{example}\"}}` for the table");
+        let remedy = |example: &str| match has_csv_options {
+            true => format!("if it represents a missing value, set `csv: {{null: \"{example}\"}}` for the table"),
+            false => format!("use NULLIF(\"{column}\", '{example}') in the query to make it null"),
+        };
         if let Some((percent, example)) = self.mostly_numeric() {
             let remedy = remedy(example);
             return Some(format!(

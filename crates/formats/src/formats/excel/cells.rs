@@ -1,6 +1,6 @@
 //! Worksheet cells: stores those that have a value as strings, and turns them into record batches.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -8,15 +8,18 @@ use arrow::array::{ArrayBuilder, ArrayRef, RecordBatch, StringBuilder};
 use arrow::datatypes::Schema;
 use calamine::{Data, ExcelDateTime};
 
+use super::ranges::CellRange;
 use super::{limit_error, read_error};
 use crate::batches::new_batch;
-use crate::formats::{BatchIterator, batch_rows, untyped_field};
+use crate::formats::{BatchIterator, WARNINGS_KEY, batch_rows, untyped_field};
 use crate::{text, types};
 
 /// The number of columns in a sheet.
 const SHEET_COLUMNS: u32 = 1 << 14;
 /// The most memory that the cells of a sheet may take.
 const MAX_SHEET_BYTES: u64 = 512 << 20;
+/// The number of data rows that show whether a column holds text.
+const HEADER_CHECK_ROWS: usize = 20;
 /// The serial number of the first day after the year 9999.
 const END_OF_DATES: f64 = 2_958_466.0;
 
@@ -32,19 +35,29 @@ struct SheetCell {
 
 /// The cells of one sheet.
 pub(super) struct SheetCells {
+    range: CellRange,
+    /// The number of rows that are ignored at the top of the range.
     skip: u32,
+    /// The totals rows of the sheet's tables.
+    excluded: Vec<CellRange>,
+    pub(super) warnings: Vec<String>,
     cells: Vec<SheetCell>,
     values: String,
 }
 
 impl SheetCells {
-    /// Creates a sheet that ignores its first `skip` rows.
-    pub(super) fn new(skip: u32) -> Self {
-        Self { skip, cells: Vec::new(), values: String::new() }
+    pub(super) fn new(range: CellRange, skip: u32, excluded: Vec<CellRange>) -> Self {
+        Self { range, skip, excluded, warnings: Vec::new(), cells: Vec::new(), values: String::new() }
+    }
+
+    pub(super) fn includes(&self, position: (u32, u32)) -> bool {
+        self.range.contains(position)
+            && position.0 - self.range.start.0 >= self.skip
+            && !self.excluded.iter().any(|range| range.contains(position))
     }
 
     pub(super) fn push(&mut self, (row, column): (u32, u32), value: &Data) -> Result<(), String> {
-        let Some(formatted) = format_value(value).filter(|_| row >= self.skip) else { return Ok(()) };
+        let Some(formatted) = format_value(value).filter(|_| self.includes((row, column))) else { return Ok(()) };
         if column >= SHEET_COLUMNS {
             return Err(read_error("a cell is outside the sheet"));
         }
@@ -66,6 +79,10 @@ impl SheetCells {
         }
         let header_cells = self.count_cells(0, usize::from(has_header));
         let mut columns = self.name_columns(&self.cells[..header_cells])?;
+        if has_header {
+            let warnings = self.check_header(&self.cells[..header_cells], &columns);
+            self.warnings.extend(warnings);
+        }
         if let Some(selected) = projection.map(types::index_by_name) {
             columns.retain(|(_, name)| selected.contains_key(name.as_str()));
         }
@@ -104,6 +121,35 @@ impl SheetCells {
         Ok((0_u16..).zip(names).filter(|(position, _)| positions.contains(position)).collect())
     }
 
+    /// Returns the warnings about a header: it has numbers, the next row looks more like one, or names were replaced.
+    fn check_header(&self, header: &[SheetCell], columns: &[(u16, String)]) -> Vec<String> {
+        let written_name = |(position, _): &(u16, String)| match header.binary_search_by_key(position, |cell| cell.column) {
+            Ok(index) => self.value(&header[index]).trim().to_owned(),
+            Err(_) => String::new(),
+        };
+        let written: Vec<String> = columns.iter().map(written_name).collect();
+        let names: Vec<String> = columns.iter().map(|(_, name)| name.clone()).collect();
+        let mut rows = self.cells[header.len()..].chunk_by(|a, b| a.row == b.row);
+        let (second, later) = (rows.next().unwrap_or_default(), rows.take(HEADER_CHECK_ROWS).flatten());
+        // Text directly above a column of numbers or dates is a name, unless it marks a missing value.
+        let mut has_text = BTreeMap::new();
+        later.for_each(|cell| *has_text.entry(cell.column).or_insert(false) |= cell.is_text);
+        let is_name = |cell: &SheetCell| {
+            has_text.get(&cell.column) == Some(&false) && !["NA", "N/A", "n/a", "-"].contains(&self.value(cell))
+        };
+        let is_second_header =
+            second.iter().all(|cell| cell.is_text) && 2 * second.len() > columns.len() && second.iter().any(is_name);
+        let later_header = second.first().filter(|_| is_second_header).map(|cell| {
+            format!(
+                "row {} was read as data, but looks like the header; if it is, set `skip: {}` under `excel`, or --skip {1}",
+                u64::from(cell.row) + 1,
+                cell.row - self.range.start.0
+            )
+        });
+        let warnings = text::missing_header_warning(&written, "excel").into_iter().chain(later_header);
+        warnings.chain(text::describe_renames(&written, &names)).collect()
+    }
+
     fn build_batch(&self, cells: &[SheetCell], columns: &[(u16, String)]) -> Result<RecordBatch, String> {
         // The values of each column, and whether all of them are text.
         let mut builders: Vec<(StringBuilder, bool)> =
@@ -125,7 +171,9 @@ impl SheetCells {
             fields.push(untyped_field(name, is_text));
             arrays.push(Arc::new(values.finish()));
         }
-        new_batch(&Arc::new(Schema::new(fields)), arrays, rows).map_err(read_error)
+        let warnings = (!self.warnings.is_empty()).then(|| (WARNINGS_KEY.to_owned(), self.warnings.join("\0")));
+        let metadata: HashMap<String, String> = warnings.into_iter().collect();
+        new_batch(&Arc::new(Schema::new_with_metadata(fields, metadata)), arrays, rows).map_err(read_error)
     }
 }
 

@@ -22,15 +22,36 @@ pub(super) enum WorkbookKind {
     Xls,
 }
 
-/// Checks a workbook's container and returns its format.
-pub(super) fn check_container(bytes: &Bytes) -> Result<WorkbookKind, String> {
+/// Checks a workbook's container, and returns its format and the bytes to decode.
+pub(super) fn check_container(bytes: Bytes) -> Result<(WorkbookKind, Bytes), String> {
     if bytes.starts_with(b"PK") {
-        check_archive(bytes)
+        let mut archive = Vec::from(bytes);
+        align_modification_times(&mut archive);
+        let bytes = Bytes::from(archive);
+        Ok((check_archive(&bytes)?, bytes))
     } else if bytes.starts_with(b"\xd0\xcf\x11\xe0") {
-        check_compound_file(bytes)
+        Ok((check_compound_file(&bytes)?, bytes))
     } else {
         Err(read_error("the file is in another format; if it is delimited text, set `format: csv`, or else save it as .xlsx"))
     }
+}
+
+/// Copies each entry's modification time from the central directory to its local header. Some writers let them differ,
+/// which the `zip` crate rejects. It stops at anything unexpected, which that crate then reports.
+fn align_modification_times(archive: &mut [u8]) -> Option<()> {
+    let read = |archive: &[u8], at: usize, width: usize| {
+        Some(archive.get(at..at.checked_add(width)?)?.iter().rev().fold(0, |value, byte| value << 8 | usize::from(*byte)))
+    };
+    let mut entry = read(archive, memchr::memmem::rfind(archive, b"PK\x05\x06")? + 16, 4)?;
+    while archive.get(entry..)?.starts_with(b"PK\x01\x02") {
+        let local = read(archive, entry + 42, 4)?;
+        if archive.get(local..local + 14)?.starts_with(b"PK\x03\x04") {
+            archive.copy_within(entry + 12..entry + 16, local + 10);
+        }
+        // The fixed fields are followed by the name, the extra fields and the comment.
+        entry += 46 + read(archive, entry + 28, 2)? + read(archive, entry + 30, 2)? + read(archive, entry + 32, 2)?;
+    }
+    Some(())
 }
 
 /// Verifies the size and the checksums of an archive. calamine stops reading a sheet before its checksum is compared.

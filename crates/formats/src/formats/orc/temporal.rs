@@ -10,7 +10,6 @@ use std::sync::Arc;
 use arrow::array::timezone::Tz;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, RecordBatch, StructArray, TimestampMicrosecondArray};
 use arrow::datatypes::{Date32Type, FieldRef, Fields, Int64Type, Schema, TimestampMicrosecondType};
-use chrono::{DateTime, Datelike, Offset, TimeZone};
 use orc_rust::proto::Type;
 use orc_rust::proto::r#type::Kind;
 use orc_rust::schema::RootDataType;
@@ -19,21 +18,11 @@ use super::footer::OrcFooter;
 use super::read_error;
 use super::run_length::RunLengthDecoder;
 use crate::batches::new_batch;
+use crate::legacy_calendar::{DAY_SECONDS, find_java_offset, find_utc_offset, julian_lag, parse_java_zone};
 use crate::types::UTC;
 
-const DAY_SECONDS: i64 = 86_400;
 /// 2015-01-01, from which ORC counts the seconds of a timestamp, in Unix seconds.
 const ORC_EPOCH: i64 = 1_420_070_400;
-/// 1900-01-01 in Unix seconds. Before it, Java's time zones have their present standard offset.
-const JAVA_ZONES_START: i64 = -2_208_988_800;
-/// January and July 2037 in Unix seconds. One of them is in standard time.
-const PRESENT_SEASONS: [i64; 2] = [2_114_380_800, 2_130_019_200];
-/// The last year for which the time zone database lists daylight saving time.
-const LAST_ZONE_YEAR: i32 = 2099;
-/// 1582-10-15, the first day of the Gregorian calendar, in Unix days.
-const GREGORIAN_START: i64 = -141_427;
-/// March 1 of the year 0 in the Julian calendar, in Unix days.
-const JULIAN_EPOCH: i64 = -719_470;
 
 /// Converts the dates and timestamps in the consecutive batches of one stripe.
 pub(super) struct TemporalDecoder {
@@ -88,7 +77,7 @@ impl TemporalDecoder {
                 let entries = self.convert_struct(&column.subtypes, &entries)?;
                 Arc::new(MapArray::try_new(retype(&field, &entries), offsets, entries, nulls, is_sorted).map_err(read_error)?)
             }
-            Kind::Timestamp => Arc::new(self.convert_timestamps(id, array, self.parse_writer_zone()?)?),
+            Kind::Timestamp => Arc::new(self.convert_timestamps(id, array, parse_java_zone(self.writer_zone.as_deref())?)?),
             Kind::TimestampInstant => Arc::new(self.convert_timestamps(id, array, None)?.with_timezone(UTC)),
             Kind::Date if self.is_julian => {
                 let rebase = |days: i32| days.saturating_sub(julian_lag(days.into()) as i32);
@@ -99,16 +88,6 @@ impl TemporalDecoder {
             }
             _ => Arc::clone(array),
         })
-    }
-
-    /// Returns the writer's time zone, or `None` for UTC.
-    fn parse_writer_zone(&self) -> Result<Option<Tz>, String> {
-        let Some(name) = self.writer_zone.as_deref().filter(|name| !["", "UTC", "GMT", "Etc/UTC"].contains(name)) else {
-            return Ok(None);
-        };
-        // Java writes a fixed offset as `GMT+08:00`.
-        let zone = name.parse::<Tz>().or_else(|_| name.trim_start_matches("GMT").parse());
-        zone.map(Some).map_err(|_| format!("the timestamps are in the unknown time zone `{name}`; write the file in UTC"))
     }
 
     /// Returns the wall-clock times in `zone`, given the seconds since ORC's epoch in that zone.
@@ -122,9 +101,7 @@ impl TemporalDecoder {
         let (is_from_java, is_julian) = (self.is_from_java, self.is_julian);
         let offset_at = |instant: i64| match zone {
             None => Some(0),
-            Some(zone) if is_from_java && instant < JAVA_ZONES_START => {
-                PRESENT_SEASONS.into_iter().filter_map(|season| find_utc_offset(zone, season)).min()
-            }
+            Some(zone) if is_from_java => find_java_offset(zone, instant),
             Some(zone) => find_utc_offset(zone, instant),
         };
         let epoch = ORC_EPOCH - offset_at(ORC_EPOCH).ok_or_else(invalid)?;
@@ -157,26 +134,4 @@ fn retype(field: &FieldRef, values: &dyn Array) -> FieldRef {
 /// Returns whether an integer column holds the microseconds of Spark's `TIMESTAMP_NTZ`.
 fn is_spark_timestamp_ntz(column: &Type) -> bool {
     column.attributes.iter().any(|pair| pair.key() == "spark.sql.catalyst.type" && pair.value() == "timestamp_ntz")
-}
-
-/// Returns the offset of a time zone from UTC at an instant, both in seconds.
-fn find_utc_offset(zone: Tz, instant: i64) -> Option<i64> {
-    let mut time = DateTime::from_timestamp(instant, 0)?.naive_utc();
-    if time.year() > LAST_ZONE_YEAR {
-        // The rules depend on the date and the weekday, whose combinations repeat every 28 years.
-        let mut candidates = (LAST_ZONE_YEAR - 27..=LAST_ZONE_YEAR).filter_map(|year| time.with_year(year));
-        time = candidates.find(|candidate| candidate.weekday() == time.weekday())?;
-    }
-    Some(zone.offset_from_utc_datetime(&time).fix().local_minus_utc().into())
-}
-
-/// Returns the number of days by which a Julian date comes after the Gregorian date of the same name, or 0 for a day
-/// since the calendar reform.
-fn julian_lag(days: i64) -> i64 {
-    if days >= GREGORIAN_START {
-        return 0;
-    }
-    // This year starts in March, so that the leap day is its last.
-    let year = (4 * (days - JULIAN_EPOCH) + 3).div_euclid(1461);
-    year.div_euclid(100) - year.div_euclid(400) - 2
 }

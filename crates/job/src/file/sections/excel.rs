@@ -11,7 +11,7 @@ const MAX_SKIP: u32 = 1 << 20;
 
 const EXCEL: MapGrammar = MapGrammar {
     description: "`excel`",
-    keys: &["sheet", "header", "skip"],
+    keys: &["sheet", "header", "skip", "range"],
     hidden: &[],
     reserved: &[],
     migration_hints: &[("sheet_name", "write `sheet`"), ("skiprows", "write `skip`: the number of rows before the header")],
@@ -30,7 +30,8 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str, tab
     let sheet = fields.get("sheet").and_then(|node| reader.text(node, &fields.path_of("sheet")));
     let header = fields.get("header").and_then(|node| reader.boolean(node, &fields.path_of("header")));
     let skip = fields.get("skip").and_then(|node| reader.integer(node, &fields.path_of("skip"), 0, MAX_SKIP.into()));
-    Some(ExcelOptions { sheet, header: header.unwrap_or(true), skip: skip.unwrap_or(0) as u32 })
+    let range = fields.get("range").and_then(|node| reader.text(node, &fields.path_of("range")));
+    Some(ExcelOptions { sheet, range, header: header.unwrap_or(true), skip: skip.unwrap_or(0) as u32 })
 }
 
 /// JSON Schema of the section.
@@ -40,6 +41,7 @@ pub fn schema() -> Value {
         "additionalProperties": false,
         "properties": {
             "sheet": {"type": "string", "description": "The name of the sheet; by default the first visible worksheet"},
+            "range": {"type": "string", "description": "The cells to read, such as B3:F200, or the name of an Excel table"},
             "header": {"type": "boolean"},
             "skip": {"type": "integer", "minimum": 0, "maximum": MAX_SKIP}
         }
