@@ -193,6 +193,9 @@ fn extract_debug_message(text: &str) -> String {
         let (from, to) = (debug.find('"')? + 1, debug.rfind('"')?);
         debug.get(from..to)
     };
+    if text.contains("ArrowError(DivideByZero") {
+        return "Divide by zero error".to_owned();
+    }
     let Some(inner) = quoted() else { return text.to_owned() };
     let mut message = String::with_capacity(inner.len());
     let mut is_escaped = false;

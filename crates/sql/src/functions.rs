@@ -23,9 +23,11 @@ pub mod min_max_total_order;
 pub(crate) mod normalize_floats;
 pub(crate) mod scalar_subquery;
 mod similarity;
+mod size_limits;
 pub(crate) mod sorted_distinct_agg;
 pub(crate) mod time_in_range;
 mod tokens;
+mod whole_days;
 
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue, internal_err, plan_err};
@@ -65,11 +67,13 @@ pub(crate) fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
         ScalarUDF::from(crate::workarounds::null_fields::NullFields),
         ScalarUDF::from(normalize_floats::NormalizeFloats),
         ScalarUDF::from(scalar_subquery::OnlyValue),
+        ScalarUDF::from(whole_days::WholeDays),
     ];
     let timestamps = crate::workarounds::to_timestamp::wrappers().map(ScalarUDF::from);
     let (dates, tokens) = (dates::DATE_FUNCTIONS.map(ScalarUDF::from), tokens::TOKEN_FUNCTIONS.map(ScalarUDF::from));
     let functions = math.into_iter().chain(clock.map(ScalarUDF::from)).chain(random).chain(sheaf_functions);
     let functions = functions.chain(similarity::SIMILARITY_FUNCTIONS.map(ScalarUDF::from));
+    let functions = functions.chain(size_limits::wrap_generators().map(ScalarUDF::from));
     functions.chain(timestamps).chain(dates).chain(tokens).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from)).collect()
 }
 

@@ -32,5 +32,6 @@ mod settings;
 mod size_estimate;
 pub mod sql;
 pub mod unary;
+mod value_size;
 mod walk;
 pub mod workarounds;

@@ -59,6 +59,16 @@ impl Translator<'_> {
                 .any(|expr| matches!(&expr.kind, ExprKind::Call(call) if call.window.is_none() && self.is_aggregate(&call.name)))
     }
 
+    /// Counts a call that collects rows into a list, or that makes the order of such a list irrelevant.
+    pub(super) fn count_collected_lists(&mut self, call: &Call) {
+        let collects =
+            |call: &Call| is_listed("array_agg collect_list", &call.name) && call.window.is_none() && !call.is_distinct;
+        let ignores_order =
+            is_listed("array_contains array_max array_min array_size array_sort cardinality size sort_array", &call.name)
+                && matches!(call.args.first().map(|arg| &arg.kind), Some(ExprKind::Call(inner)) if collects(inner));
+        self.order_dependent_lists += isize::from(collects(call)) - isize::from(ignores_order);
+    }
+
     pub(super) fn aggregate(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Value> {
         let (name, is_grouped) = (call.name.as_str(), call.window.is_none());
         self.usage.has_aggregate |= is_grouped;

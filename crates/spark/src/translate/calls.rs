@@ -32,6 +32,7 @@ const NONDETERMINISTIC: &str = "monotonically_increasing_id rand randn random ra
 impl Translator<'_> {
     pub(super) fn call(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Value> {
         let (name, session) = (call.name.as_str(), self.catalog.session());
+        self.count_collected_lists(call);
         let function = format!("spark_{}", if name == "extract" { "date_part" } else { name });
         let is_user_function = name == "hash_random" || self.catalog.is_user_function(name);
         if !is_user_function && windows::is_window_function(call, scope)? {

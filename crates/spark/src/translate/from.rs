@@ -183,6 +183,7 @@ impl Translator<'_> {
     }
 
     fn inline_table(&mut self, rows: &[Expr], scope: Scope<'_>) -> SqlResult<Rows> {
+        self.has_positional_rows = true;
         let mut values: Vec<Vec<Value>> = Vec::new();
         for row in rows {
             values.push(self.struct_fields(row.row_items(), scope)?.into_iter().map(|(_, value)| value).collect());

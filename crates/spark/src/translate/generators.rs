@@ -44,6 +44,7 @@ impl Translator<'_> {
         is_outer: bool,
         scope: Scope<'_>,
     ) -> SqlResult<Vec<Column>> {
+        self.has_positional_rows = true;
         if !is_listed(GENERATORS, &call.name) {
             return unsupported(
                 &format!("the table function `{}`", call.name),

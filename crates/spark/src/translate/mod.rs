@@ -62,6 +62,8 @@ pub struct TranslatedQuery {
     pub is_sorted: bool,
     /// Whether that is the order of a subquery or view, which the translation does not keep.
     pub loses_order: bool,
+    /// Whether it collects rows of VALUES or of a generator into a list, which Spark would usually keep in their order.
+    pub sorts_collected_rows: bool,
 }
 
 /// Translates one Spark query, which is given without the dialect marker. `is_result` is false for a view.
@@ -78,6 +80,7 @@ pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Resu
         schema: Schema::new(fields),
         is_sorted: rows.is_sorted,
         loses_order: rows.is_sorted && !queries::has_own_order(&query),
+        sorts_collected_rows: translator.has_positional_rows && translator.order_dependent_lists > 0,
     })
 }
 
@@ -126,6 +129,10 @@ struct Translator<'a> {
     /// The properties of the expression that is being translated, so far.
     usage: Usage,
     work_bytes: usize,
+    /// Whether the query has VALUES or a generator, so far.
+    has_positional_rows: bool,
+    /// The number of `collect_list` calls so far, less those whose order has no effect.
+    order_dependent_lists: isize,
     /// Whether no other query reads the rows.
     is_result: bool,
     /// The nesting level of the current query, from 1.
@@ -143,6 +150,8 @@ impl<'a> Translator<'a> {
             aliases: UniqueNames::default(),
             usage: Usage::default(),
             work_bytes: 0,
+            has_positional_rows: false,
+            order_dependent_lists: 0,
             is_result,
             query_depth: 0,
             has_in_subquery: false,

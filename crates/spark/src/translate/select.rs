@@ -1,6 +1,6 @@
 //! Translates a SELECT with its ORDER BY. Aliases and positions are replaced by the expressions that they stand for.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use arrow::datatypes::DataType;
 
@@ -206,7 +206,19 @@ impl Translator<'_> {
                 let items = scope.aliases.iter().filter(|item| item.usage.as_ref().is_none_or(|usage| !usage.has_aggregate));
                 Ok(items.map(|item| item.value.clone()).collect())
             }
-            keys => keys.iter().map(|key| self.key(key, scope)).collect(),
+            keys => {
+                let (mut values, mut commutative) = (Vec::new(), BTreeMap::new());
+                for key in keys {
+                    let mut value = self.key(key, scope)?;
+                    // `a + b` and `b + a` are the same key, which is not null in a grouping set that has either.
+                    if let (ExprKind::Binary(operator @ ("+" | "*"), left, right), Some(_)) = (&key.kind, &select.grouping_sets) {
+                        let operands = BTreeSet::from([self.expr(left, scope)?.sql, self.expr(right, scope)?.sql]);
+                        value = commutative.entry((*operator, operands)).or_insert(value).clone();
+                    }
+                    values.push(value);
+                }
+                Ok(values)
+            }
         }
     }
 

@@ -50,6 +50,7 @@ const HIDDEN: &[&str] = &[
     "tie_breaker",
     "time_in_range",
     "version",
+    "whole_days",
 ];
 
 /// The name, usage and description of Sheaf's own functions, and of forms accepted from other SQL dialects.

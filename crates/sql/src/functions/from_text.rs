@@ -83,7 +83,8 @@ impl ScalarUDFImpl for FromTextFunc {
             // A binary column may contain bytes that are not valid UTF-8.
             let Ok(input) = cast_strict(input, &DataType::Utf8) else {
                 return exec_err!(
-                    "column `{0}` contains bytes that are not valid UTF-8; drop it with SELECT * EXCLUDE ({0})",
+                    "column `{0}` contains bytes that are not valid UTF-8; drop it with SELECT * EXCLUDE ({0}), or declare \
+                     `schema: {{{0}: binary}}` for the table",
                     spec.column
                 );
             };

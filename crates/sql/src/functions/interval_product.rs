@@ -14,6 +14,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
+use super::whole_days::WholeDays;
 use crate::rejection::reject;
 
 const NAME: &str = "interval_product";
@@ -32,6 +33,21 @@ impl ExprPlanner for IntervalProduct {
             for operand in [&mut expr.left, &mut expr.right] {
                 if matches!(operand.get_type(schema), Ok(DataType::Date32)) {
                     *operand = cast(std::mem::take(operand), DataType::Timestamp(TimeUnit::Microsecond, None));
+                }
+            }
+        }
+        let is_date = |operand: &Expr| matches!(operand.get_type(schema), Ok(DataType::Date32));
+        if matches!(expr.op, BinaryOperator::Plus | BinaryOperator::Minus) && (is_date(&expr.left) || is_date(&expr.right)) {
+            for operand in [&mut expr.left, &mut expr.right] {
+                let is_interval = |part: &Expr| matches!(part.get_type(schema), Ok(DataType::Interval(_)));
+                // An interval that is computed from literals of whole days needs no check.
+                let is_source = |part: &Expr| {
+                    let is_product = matches!(part, Expr::ScalarFunction(call) if call.name() == NAME);
+                    let is_cast = matches!(part, Expr::Cast(cast) if is_interval(&cast.expr));
+                    is_interval(part) && !is_product && !is_cast && !matches!(part, Expr::Literal(..) | Expr::BinaryExpr(_))
+                };
+                if is_interval(operand) && operand.exists(|part| Ok(is_source(part)))? {
+                    *operand = ScalarUDF::from(WholeDays).call(vec![std::mem::take(operand)]);
                 }
             }
         }

@@ -7,6 +7,7 @@ pub(crate) mod short_circuit;
 mod sliding;
 mod string_view_filter;
 mod timestamp_arithmetic;
+mod unnest_input;
 
 use std::sync::Arc;
 

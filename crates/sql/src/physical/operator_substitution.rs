@@ -15,6 +15,7 @@ use super::runtime_filter::add_runtime_filters;
 use super::sliding::{restrict_window_to_marked_rows, substitute_sliding_window};
 use super::string_view_filter::substitute_string_view_filter;
 use super::timestamp_arithmetic::substitute_timestamp_arithmetic;
+use super::unnest_input::split_unnest_input;
 use crate::scan::csv_source::substitute_csv_scan;
 
 /// The minimum number of rows per batch after a cross join.
@@ -32,6 +33,7 @@ pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
     // This is a second pass, because the first matches filters to windows through the original `ProjectionExec` nodes.
     let substituted = substituted.data.transform_up(|node| {
         let substituted = substitute_string_view_filter(&node)?
+            .or(split_unnest_input(&node)?)
             .or_else(|| substitute_timestamp_arithmetic(&node))
             .or_else(|| substitute_csv_scan(node.as_ref()));
         Ok(substituted.map_or_else(|| Transformed::no(node), Transformed::yes))

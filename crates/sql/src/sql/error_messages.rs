@@ -163,6 +163,19 @@ pub fn normalize_error_message(text: &str) -> String {
     let error_text = ["Error during planning: ", "Schema error: ", "Arrow error: ", "sql parser error: "]
         .iter()
         .fold(error_text, |t, prefix| t.strip_prefix(prefix).unwrap_or(t));
+    // Some messages end with a dump of the syntax tree, as in `Identifier(Ident { value: "x", span: Span(…) })`.
+    if error_text.contains("span: Span(") {
+        let is_dump = |word: &&str| {
+            word.contains(['(', '{', '['])
+                || word.chars().skip(1).any(char::is_uppercase) && !word.chars().all(char::is_uppercase)
+        };
+        let problem = error_text.split(' ').take_while(|word| !is_dump(word)).collect::<Vec<_>>().join(" ");
+        let remedy = match problem.to_lowercase().contains("interval") {
+            true => "write a computed interval as n * INTERVAL '1 hour'",
+            false => "write a field of a struct as s['name']",
+        };
+        return format!("this syntax is not supported ({}); {remedy}", problem.trim_end_matches([':', '.']).to_lowercase());
+    }
     // Some of the patterns below omit their first letter so that they match in either case.
     if error_text.contains("does not support logical expression")
         && ["Subquery", "Exists", "OuterReference"].iter().any(|name| error_text.contains(name))

@@ -199,12 +199,13 @@ fn plan_request<'a>(request: &'a PlanRequest<'a>, may_bundle: bool) -> BoxFuture
     if spark::is_used(request.views, request.sql) {
         return Box::pin(async move {
             let &PlanRequest { session, tables, views, sql, job_params, now_ns, path, .. } = request;
-            let (views, sql, loses_order) = spark::translate_all(session, tables, views, (sql, path), job_params, now_ns).await?;
+            let (views, sql, warnings) = spark::translate_all(session, tables, views, (sql, path), job_params, now_ns).await?;
             let translated = PlanRequest { views: &views, sql: &sql, ..*request };
             let mut query = plan_request(&translated, may_bundle).await?;
-            if loses_order && request.allow_unordered_limit {
-                query.warnings.push(format!("{path}: {}", spark_warnings::LOST_ORDER));
-            }
+            // The order of a job's rows does not matter.
+            let warnings =
+                warnings.into_iter().filter(|text| request.allow_unordered_limit || *text != spark_warnings::LOST_ORDER);
+            query.warnings.extend(warnings.map(|text| format!("{path}: {text}")));
             Ok(query)
         });
     }

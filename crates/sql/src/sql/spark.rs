@@ -18,6 +18,7 @@ use sheaf_spark::types::timestamp_type;
 use sheaf_table_spec::history::{self, HistorySpec};
 use sheaf_table_spec::{JobParam, SqlDialect};
 
+use super::spark_warnings::{LOST_ORDER, SORTED_LIST};
 use super::{
     JOB_PATH, PlanRequest, SqlTable, SqlView, bundles, message, params, parse, plan_request, planning_cost, rules, select_all_sql,
 };
@@ -87,7 +88,7 @@ pub(crate) fn to_job_error(error: SparkSqlError, path: &str) -> JobError {
     JobError { path: path.to_owned(), message: error.message, hint: error.hint, kind }
 }
 
-/// Returns the views and the query in the default dialect, and whether the query loses the order of a subquery.
+/// Returns the views and the query in the default dialect, and the warnings about orders that the translation loses.
 pub(super) async fn translate_all(
     session: &SessionContext,
     tables: &[SqlTable],
@@ -95,7 +96,7 @@ pub(super) async fn translate_all(
     (sql, path): (&str, &str),
     job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
-) -> Result<(Vec<SqlView>, String, bool), JobError> {
+) -> Result<(Vec<SqlView>, String, Vec<&'static str>), JobError> {
     let schemas: Vec<(String, SchemaRef)> = tables
         .iter()
         .map(|table| {
@@ -104,10 +105,12 @@ pub(super) async fn translate_all(
         .collect();
     let mut catalog = JobCatalog { state: session.state(), tables: schemas, sorted_views: Vec::new(), job_params };
     let mut views = views.to_vec();
+    let mut sorts_collected_rows = false;
     for index in 0..views.len() {
         let mut known_schema = None;
         if let Some(translated) = catalog.translate(&views[index].sql, &views[index].path, /* is_result */ false)? {
             views[index].sql = translated.sql;
+            sorts_collected_rows |= translated.sorts_collected_rows;
             if views[index].python.is_none() {
                 known_schema = Some(translated.schema);
                 catalog.sorted_views.extend(translated.is_sorted.then(|| views[index].name.clone()));
@@ -134,10 +137,11 @@ pub(super) async fn translate_all(
         catalog.tables.retain(|(name, _)| *name != view.name);
         catalog.tables.push((view.name.clone(), Arc::new(schema)));
     }
-    Ok(match catalog.translate(sql, path, /* is_result */ true)? {
-        Some(translated) => (views, translated.sql, translated.loses_order),
-        None => (views, sql.to_owned(), false),
-    })
+    let query = catalog.translate(sql, path, /* is_result */ true)?;
+    let loses_order = query.as_ref().is_some_and(|query| query.loses_order);
+    sorts_collected_rows |= query.as_ref().is_some_and(|query| query.sorts_collected_rows);
+    let warnings = loses_order.then_some(LOST_ORDER).into_iter().chain(sorts_collected_rows.then_some(SORTED_LIST));
+    Ok((views, query.map_or_else(|| sql.to_owned(), |query| query.sql), warnings.collect()))
 }
 
 struct JobCatalog<'a> {

@@ -1,5 +1,5 @@
 //! Makes 0.0 equal to -0.0, and all NaNs equal, where DataFusion compares floats by their bits: inside structs and
-//! lists, in PARTITION BY, and in DISTINCT aggregates. Sorts keep the total order, in which -0.0 is less than 0.0.
+//! lists, in the keys of windows, and in DISTINCT aggregates. Sorts keep the total order, in which -0.0 is less than 0.0.
 //!
 //! Comparisons and joins are normalized as well as grouping keys, so that a group still matches the rows that it came from.
 
@@ -35,7 +35,7 @@ pub(super) fn rewrite_keys(mut node: LogicalPlan) -> Result<Transformed<LogicalP
     Ok(Transformed::new_transformed(node, is_changed))
 }
 
-/// Normalizes the operands of comparisons, the arguments of DISTINCT aggregates, and the keys of PARTITION BY.
+/// Normalizes the operands of comparisons, the arguments of DISTINCT aggregates, and the keys of windows.
 pub(super) fn rewrite_operands(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|mut expr| {
         let mut is_changed = false;
@@ -58,7 +58,8 @@ pub(super) fn rewrite_operands(expr: Expr, schema: &DFSchema) -> Result<Transfor
             }
             Expr::WindowFunction(call) => {
                 let params = &mut call.params;
-                params.args.iter_mut().take(usize::from(params.distinct)).chain(&mut params.partition_by).collect()
+                let keys = params.partition_by.iter_mut().chain(params.order_by.iter_mut().map(|key| &mut key.expr));
+                params.args.iter_mut().take(usize::from(params.distinct)).chain(keys).collect()
             }
             _ => Vec::new(),
         };

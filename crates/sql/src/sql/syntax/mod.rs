@@ -10,6 +10,8 @@
 //! | SEMI JOIN, ANTI JOIN | LEFT SEMI JOIN, LEFT ANTI JOIN | `joins` |
 //! | an alias of an earlier SELECT item | its expression | `lateral_aliases` |
 //! | `(a, b) IN (SELECT …)`, `count(DISTINCT a, b)` | EXISTS, a count of structs | `row_values` |
+//! | `(a, b) < (c, d)`, `x = ANY (list)` | comparisons of the fields, ALL | `row_comparisons` |
+//! | `list[1].field` | `list[1]['field']` | |
 //! | WITH ROLLUP, `ROLLUP (1, 2)` | `ROLLUP (a, b)` | `grouping` |
 //! | LATERAL VIEW, lateral table functions | `unnest` | `generators` |
 //! | ASOF JOIN, lateral `unnest`, EXCEPT ALL, INTERSECT ALL | one table in FROM, for `crate::relations` | |
@@ -25,6 +27,7 @@ mod joins;
 mod lateral_aliases;
 mod merged_columns;
 mod named_windows;
+mod row_comparisons;
 mod row_values;
 mod using;
 pub(super) mod wide_table;
@@ -86,7 +89,7 @@ struct SyntaxRewriter<'a> {
     budget: CopyBudget,
     /// The number of enclosing expressions and lateral subqueries. Inside one, a name may belong to an outer query.
     outer_depth: usize,
-    /// The addresses of the unvisited IN subqueries that are terms of a WHERE clause.
+    /// The addresses of the unvisited IN and ANY tests that are terms of a WHERE clause.
     filter_terms: Vec<*const Expr>,
 }
 
@@ -124,6 +127,8 @@ impl VisitorMut for SyntaxRewriter<'_> {
         self.outer_depth -= 1;
         let position = self.filter_terms.iter().position(|term| std::ptr::eq(*term, &*expr));
         let is_filter_term = position.map(|index| self.filter_terms.swap_remove(index)).is_some();
+        quote_field_names(expr);
+        to_control_flow(row_comparisons::rewrite(expr, is_filter_term, &mut self.budget))?;
         to_control_flow(row_values::rewrite(expr, is_filter_term, &mut self.budget))
     }
 
@@ -224,6 +229,17 @@ impl SyntaxRewriter<'_> {
         }
         if let Some(order_by) = order_by {
             merged_columns::replace_merged_references(order_by, &merged_exprs, &mut self.resolver);
+        }
+    }
+}
+
+/// Writes the field names that follow a subscript as subscripts, which is the only form that DataFusion plans.
+fn quote_field_names(expr: &mut Expr) {
+    let Expr::CompoundFieldAccess { access_chain, .. } = expr else { return };
+    for access in access_chain.iter_mut().skip_while(|access| matches!(access, ast::AccessExpr::Dot(_))) {
+        if let ast::AccessExpr::Dot(Expr::Identifier(name)) = access {
+            let index = Expr::value(ast::Value::SingleQuotedString(name.value.clone()));
+            *access = ast::AccessExpr::Subscript(ast::Subscript::Index { index });
         }
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn collect_filter_terms(predicate: &Expr, terms: &mut Vec<*const Expr
             collect_filter_terms(right, terms);
         }
         Expr::Nested(inner) => collect_filter_terms(inner, terms),
-        Expr::InSubquery { .. } => terms.push(std::ptr::from_ref(predicate)),
+        Expr::InSubquery { .. } | Expr::InList { .. } | Expr::AnyOp { .. } => terms.push(std::ptr::from_ref(predicate)),
         _ => {}
     }
 }
@@ -60,7 +60,7 @@ pub(super) fn rewrite(expr: &mut Expr, is_filter_term: bool, budget: &mut CopyBu
     Ok(())
 }
 
-fn checked_width(values: &[Expr]) -> Result<usize, SyntaxRejection> {
+pub(super) fn checked_width(values: &[Expr]) -> Result<usize, SyntaxRejection> {
     if values.len() > MAX_WIDTH {
         return Err((
             format!("a row has {} values, at most {MAX_WIDTH} are allowed", values.len()),

@@ -1,0 +1,33 @@
+//! Estimates the memory that copies of single values take.
+
+use std::ops::Range;
+
+use arrow::array::{Array, AsArray};
+use arrow::datatypes::{ArrowNativeType, DataType};
+
+/// The size of a view, which also stands for the types that are not measured.
+const DEFAULT_BYTES: usize = 16;
+
+/// Returns the approximate size of a copy of some rows. Copies of a string view share its bytes.
+pub(crate) fn measure_rows(array: &dyn Array, rows: Range<usize>) -> usize {
+    fn to_children<O: ArrowNativeType>(offsets: &[O], rows: &Range<usize>) -> Range<usize> {
+        offsets[rows.start].as_usize()..offsets[rows.end].as_usize()
+    }
+    let content = match array.data_type() {
+        DataType::Utf8 => to_children(array.as_string::<i32>().value_offsets(), &rows).len(),
+        DataType::Binary => to_children(array.as_binary::<i32>().value_offsets(), &rows).len(),
+        DataType::List(_) => {
+            measure_rows(array.as_list::<i32>().values(), to_children(array.as_list::<i32>().value_offsets(), &rows))
+        }
+        DataType::LargeList(_) => {
+            measure_rows(array.as_list::<i64>().values(), to_children(array.as_list::<i64>().value_offsets(), &rows))
+        }
+        DataType::Map(..) => measure_rows(array.as_map().entries(), to_children(array.as_map().value_offsets(), &rows)),
+        DataType::FixedSizeList(_, length) => {
+            measure_rows(array.as_fixed_size_list().values(), rows.start * length.as_usize()..rows.end * length.as_usize())
+        }
+        DataType::Struct(_) => array.as_struct().columns().iter().map(|field| measure_rows(field, rows.clone())).sum(),
+        other => return rows.len() * other.primitive_width().unwrap_or(DEFAULT_BYTES),
+    };
+    content + rows.len() * size_of::<i32>()
+}
