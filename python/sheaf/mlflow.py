@@ -25,7 +25,7 @@ from typing import Any
 
 from ._job import Run
 from ._model import EmbeddedModel, Model
-from ._program import SheafError, call
+from ._program import SheafError
 from ._signature import infer_signature, takes_prepared_rows
 from ._tracking import RouteNotFound, TrackingServer
 
@@ -210,15 +210,16 @@ def _metrics(result: Mapping[str, Any]) -> Iterator[tuple[str, float, int]]:
 
 
 def _model_files(model: Model) -> dict[str, bytes]:
-    """Returns the model and the description of its environment, by file name."""
+    """Returns the model, this package and the description of their environment, by file name."""
     python = platform.python_version()
     environment = {"python": python, "build_dependencies": ["pip"], "dependencies": ["-r requirements.txt"]}
-    # The wheel and the executable share a version. The distribution named `sheaf` on PyPI is another project.
-    version = call(["--version"]).decode().split()[1]
+    # The package is not published, so a requirement on its name would install whatever someone registers under it.
+    sources = sorted(Path(__file__).parent.glob("*.py"))
     return {
+        **{f"code/sheaf/{source.name}": source.read_bytes() for source in sources},
         "model.sheaf": model._exported(),
         "python_env.yaml": json.dumps(environment).encode(),
-        "requirements.txt": f"sheaf-ml=={version}\nmlflow\npandas\n".encode(),
+        "requirements.txt": b"mlflow\npandas\npyarrow>=17\n",
     }
 
 
@@ -245,6 +246,7 @@ def _log_model(
             "python_function": {
                 "loader_module": "sheaf.mlflow",
                 "data": "model.sheaf",
+                "code": "code",
                 "python_version": platform.python_version(),
                 "env": {"virtualenv": "python_env.yaml"},
             }

@@ -120,7 +120,11 @@ class Tracking(Case):
         self.assertEqual(found.data.metrics["train.lift_at_10"], run.metrics.train["lift@10"])
         self.assertEqual([found.data.params[f"train.class_weight.{key}"] for key in ("gt_50K", "le_50K")], ["2", "3"])
         folder = Path(mlflow.artifacts.download_artifacts(logged.model_uri, dst_path="downloaded"))
-        self.assertRegex((folder / "requirements.txt").read_text(), r"\Asheaf-ml==\d+\.\d+\.\d+\n")
+        self.assertNotIn("sheaf", (folder / "requirements.txt").read_text())
+        # An isolated interpreter ignores PYTHONPATH, so it finds only the package that was logged with the model.
+        script = f"import mlflow; mlflow.pyfunc.load_model({str(folder)!r}); import sheaf; print(sheaf.__file__)"
+        printed = subprocess.run([sys.executable, "-I", "-c", script], capture_output=True, text=True, check=True)
+        self.assertIn("code/sheaf/__init__.py", printed.stdout)
         loaded = mlflow.pyfunc.load_model(str(folder))
         self.assertEqual(loaded.metadata.signature.inputs.required_input_names(), ["age", "town", "children"])
         self.assertEqual(loaded.metadata.signature.outputs.input_names(), ["prediction", "probability"])

@@ -94,6 +94,24 @@ class Functions(unittest.TestCase):
         with self.assertRaisesRegex(RunnerError, "both nulls and integers"):
             self.apply("def f(x: np.ndarray): return x", [2**62 + 1, None])
 
+    def test_pandas_results_are_aligned_by_their_index(self):
+        source = "def f(x: pd.Series): return pd.concat([x[x % 2 == 0] * 10, x[x % 2 == 1]])"
+        self.assertEqual(self.apply(source), [1, 20, 3, 40])
+        source = "def f(rows: pd.DataFrame): return {'x': rows['x'], 'y': rows['x'].sort_values().cumsum()}"
+        group = {"rows": {"x": [5, 1, 3]}, "returns": {"x": "int64", "y": "int64"}, "by": [], "offsets": [0, 3]}
+        self.assertEqual(self.runner.submit(source, **group).receive().to_pydict(), {"x": [5, 1, 3], "y": [9, 1, 4]})
+        with self.assertRaisesRegex(RunnerError, "different indexes"):
+            source = "def f(rows: pd.DataFrame): return {'x': rows['x'][:2], 'y': rows['x'][1:]}"
+            self.runner.submit(source, **group).receive()
+
+    def test_a_null_must_not_change_the_results_of_other_rows(self):
+        with self.assertRaisesRegex(RunnerError, "a null changes the dtype"):
+            self.apply("def f(x: np.ndarray): return x.astype(str)", [None, 1, 2, None], "string")
+
+    def test_a_group_function_must_not_use_an_unseeded_generator(self):
+        with self.assertRaisesRegex(RunnerError, "not deterministic"):
+            self.apply("def f(rows): return {'y': random.Random().getrandbits(60)}", by=[], offsets=[0, 4])
+
     def test_several_outputs_and_vectors(self):
         for source in (
             "def f(a: int, b: int): return b, a",

@@ -9,12 +9,15 @@ import unittest
 from pathlib import Path
 
 import numpy as np
+import pyarrow as pa
 import safetensors.torch
 import torch
 import torch_networks
 from handler_client import SEED, HandlerClient
 from PIL import Image
-from sheaf_runner.protocol import UserError
+from sheaf_runner.arrow_io import write_table
+from sheaf_runner.functions import map_groups
+from sheaf_runner.protocol import Request, UserError
 from torch.nn import functional
 
 LOSSES = {
@@ -65,6 +68,43 @@ class TorchHandlers(unittest.TestCase):
             self.assert_follows(client, peer, [range(32)])
             client.assert_reproducible()
             client.step([[0]])
+
+    def test_habits_that_break_reproducibility_are_rejected(self):
+        for habit, message in {
+            "teacher": "changed the parameters teacher",
+            "renormalization": "changed the parameters head.weight",
+            "sampling": "depends on chance",
+            "time_first": "batch_first",
+            "lightning": "training_step",
+            "criterion": "another name",
+        }.items():
+            with self.subTest(habit), self.assertRaisesRegex(UserError, message):
+                client = HandlerClient("torch_networks:Careless", habit=habit)
+                client.step([range(32)])
+                client.step([range(32)])
+
+    def test_continued_training_matches_categories_by_value(self):
+        old = HandlerClient("torch_networks:Lookup", labels={"kind": ["east", "north"]})
+        old.step([range(32)])
+        # Even rows have the second category, and odd rows an unknown one.
+        north, unknown = old.predict([range(2)])
+        with tempfile.TemporaryDirectory() as folder:
+            Path(folder, "model.safetensors").write_bytes(old.export())
+            for kinds, has_north in ((["airport", "north"], True), (["north", "south", "west"], False)):
+                new = HandlerClient("torch_networks:Lookup", labels={"kind": kinds}, bundles=[Path(folder)])
+                second, missing = new.predict([range(2)])
+                self.assertEqual(((second == north).all(), (missing == unknown).all()), (has_north, True))
+            new = HandlerClient("torch_networks:Lookup", labels={"kind": ["airport", "east"]}, bundles=[Path(folder)])
+            east = safetensors.torch.load(old.export())["table.weight"][0]
+            np.testing.assert_array_equal(new.predict([[0]])[0], east)
+            with self.assertRaisesRegex(UserError, "other classes"):
+                HandlerClient("torch_networks:Lookup", labels={"classes": [*"abd"]}, bundles=[Path(folder)])
+
+    def test_a_group_function_gets_a_seed_for_pytorch(self):
+        payloads = [memoryview(write_table(pa.table(columns))) for columns in ({"x": [1]}, {"y": [0.5]})]
+        request = Request({"call": "torch_networks:draw", "by": ["x"], "offsets": [0, 1]}, payloads, None, None, [])
+        first, second = (bytes(map_groups(request).payloads[0]) for _ in range(2))
+        self.assertEqual(first, second)
 
     def test_buffers_are_averaged_over_blocks(self):
         client, peer = create("Convolutional")

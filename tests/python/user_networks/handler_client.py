@@ -15,13 +15,16 @@ ROWS = 96
 class HandlerClient:
     """Has random rows with 64 numeric features. With `raw` columns, there is also a categorical feature."""
 
-    def __init__(self, module, task="multiclass", raw=None, freeze=(), bundles=(), device="cpu", **arguments):
+    def __init__(
+        self, module, task="multiclass", raw=None, freeze=(), bundles=(), device="cpu", labels=None, **arguments
+    ):
         random = np.random.default_rng(1)
         self.raw, self.bundles, self.device = raw or {}, list(bundles), device
         self.features = random.standard_normal((ROWS, 64), np.float32)
         self.target = random.integers(2 if task == "binary" else 3, size=ROWS).astype(np.float32)
         self.weight = random.uniform(0.5, 2, ROWS).astype(np.float32)
-        categories = {"kind": ["a", "b"]} if raw else {}
+        labels = labels or {}
+        categories = {"kind": labels.get("kind", ["a", "b"])} if raw or labels else {}
         coded = {name: [] for name in self.raw} | categories
         self.codes = np.full((ROWS, len(coded)), 2**32 - 1, np.uint32)
         self.codes[::2, -1:] = 1
@@ -39,7 +42,7 @@ class HandlerClient:
             "seed": SEED,
             "files": list(map(str, bundles)),
         }
-        schema = {"features": features, "classes": ["a", "b", "c"]}
+        schema = {"features": features, "classes": labels.get("classes", ["a", "b", "c"])}
         self.description = json.dumps({"definition": definition, "schema": schema}).encode()
         self.fingerprint, self.values = None, []
         reply = self.call("initialize", [range(32)])

@@ -111,3 +111,39 @@ class Multimodal(nn.Module):
         brightness = [float(np.mean(Image.open(io.BytesIO(data)))) / 255 for data in batch["image"]]
         accents = [-1 if text is None else text.count("é") for text in batch["note"]]
         return self.head(torch.tensor([brightness, accents]).T) + self.kind(batch["categories"][:, 0])
+
+
+class Careless(Perceptron):
+    """Has one of the habits that would make results depend on the cluster or the batch."""
+
+    def __init__(self, schema, habit):
+        super().__init__(schema)
+        self.habit, self.teacher = habit, nn.Parameter(self.head.bias.detach().clone(), requires_grad=False)
+        self.lstm = nn.LSTM(3, 3)
+        if habit == "lightning":
+            self.training_step = print
+        if habit == "criterion":
+            self.loss = nn.CrossEntropyLoss()
+
+    def forward(self, batch):
+        output = super().forward(batch)
+        if self.habit == "teacher" and self.training:
+            self.teacher.data.lerp_(self.head.bias.data, 0.01)
+        if self.habit == "renormalization":
+            self.head.weight.data.clamp_(-0.1, 0.1)
+        if self.habit == "sampling":
+            output = output + torch.randn_like(output)
+        return self.lstm(output[:, None])[0][:, 0] if self.habit == "time_first" else output
+
+
+class Lookup(nn.Module):
+    def __init__(self, schema):
+        super().__init__()
+        self.table = nn.Embedding(len(schema.categories["kind"]) + 1, schema.outputs)
+
+    def forward(self, batch):
+        return self.table(batch["categories"][:, 0])
+
+
+def draw(rows):
+    return {"y": torch.rand(1).item()}

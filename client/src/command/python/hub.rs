@@ -6,6 +6,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use reqwest::header::RETRY_AFTER;
 use reqwest::{StatusCode, Url};
 use serde::Deserialize;
 use sheaf_errors::format_error_chain;
@@ -18,6 +19,8 @@ use crate::render::escape::escape_value;
 const DEFAULT_ENDPOINT: &str = "https://huggingface.co";
 /// The time without any data after which a download fails, unless `HF_HUB_DOWNLOAD_TIMEOUT` sets another.
 const DEFAULT_TIMEOUT_SECONDS: u64 = 60;
+const MAX_RETRIES: u32 = 3;
+const MAX_RETRY_WAIT: Duration = Duration::from_secs(60);
 /// The size from which a download is announced.
 const NOTICE_BYTES: u64 = 1 << 20;
 
@@ -116,6 +119,23 @@ impl HubClient {
         Ok(Self { client, endpoint, token: env_var("HF_TOKEN"), is_offline, max_file_bytes })
     }
 
+    /// Sends a GET request, and repeats it while the hub is throttling or unavailable.
+    async fn send_with_retries(&self, url: &Url) -> Result<reqwest::Response, reqwest::Error> {
+        let mut retries = 0;
+        loop {
+            let request = self.client.get(url.clone());
+            let response = self.token.iter().fold(request, |request, token| request.bearer_auth(token.trim())).send().await?;
+            let asked_seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+            let wait = Duration::from_secs(asked_seconds.unwrap_or(1 << retries));
+            let is_busy = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&response.status());
+            if !is_busy || retries == MAX_RETRIES || wait > MAX_RETRY_WAIT {
+                return Ok(response);
+            }
+            tokio::time::sleep(wait).await;
+            retries += 1;
+        }
+    }
+
     /// Downloads a path below the endpoint. The file appears only when it is complete.
     async fn fetch(&self, segments: &[&str], destination: &Path) -> Result<(), String> {
         if self.is_offline {
@@ -123,15 +143,11 @@ impl HubClient {
         }
         let (mut url, label) = (self.endpoint.clone(), segments.join("/"));
         url.path_segments_mut().map_err(|()| "HF_ENDPOINT must start with https:// or http://")?.pop_if_empty().extend(segments);
-        let mut request = self.client.get(url);
-        if let Some(token) = &self.token {
-            request = request.bearer_auth(token.trim());
-        }
         let network_error = |error: reqwest::Error| {
             let cause = format_error_chain(&error.without_url());
             format!("cannot download {label}: {cause}; check the network, or set HF_HUB_OFFLINE=1 to use the cache")
         };
-        let mut response = request.send().await.map_err(network_error)?;
+        let mut response = self.send_with_retries(&url).await.map_err(network_error)?;
         match response.status() {
             StatusCode::OK => {}
             status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) => {

@@ -24,9 +24,13 @@ from .inputs import (
     needs_nullable_dtype,
     simplify_types,
 )
-from .probe import PROBE_ROWS, check_rows_are_independent
+from .probe import PROBE_ROWS, check_group_is_deterministic, check_nulls_are_isolated, check_rows_are_independent
 from .protocol import ContextError, Reply, Request, UserError, error_context, load_object
-from .results import convert_columns, find_named_columns, find_row_columns, is_column
+from .results import align_series, convert_columns, find_named_columns, find_row_columns, is_column, restore_input_order
+
+_PANDAS_KINDS = frozenset({InputKind.SERIES, InputKind.FRAME})
+_DTYPE_KINDS = _PANDAS_KINDS | {InputKind.NUMPY}
+"""The forms in which a null changes the dtype of a column of integers or booleans."""
 
 
 class _UserFunction:
@@ -56,6 +60,9 @@ class _UserFunction:
         self.call = functools.partial(target, **arguments) if arguments else target
         self.probed_rows = {False: 0, True: 0}
         """The size of the largest batch that passed the probe, by whether the probe was exact."""
+        self.probed_nulls: set[tuple[int, ...]] = set()
+        """The sets of columns whose nulls changed the dtype without changing the results of other rows."""
+        self.is_group_probed = False
 
     def find_row_kinds(self, columns: int) -> list[InputKind]:
         """Returns the form of each argument of a call with this number of columns."""
@@ -96,6 +103,16 @@ def _seed_generators(identity: str) -> None:
     random.seed(seed)
     if numpy := sys.modules.get("numpy"):
         numpy.random.seed(seed)
+    if torch := sys.modules.get("torch"):
+        torch.default_generator.manual_seed(seed)
+        if torch.cuda.is_initialized():
+            torch.cuda.manual_seed_all(seed)
+    if tensorflow := sys.modules.get("tensorflow"):
+        tensorflow.random.set_seed(seed)
+
+
+def _list_frameworks() -> list[str]:
+    return [name for name in ("numpy", "torch", "tensorflow") if name in sys.modules]
 
 
 def _read_request(request: Request) -> tuple[_UserFunction, pa.Table, pa.Schema]:
@@ -111,6 +128,14 @@ def map_rows(request: Request) -> Reply:
         return Reply(payloads=[write_table(schema.empty_table())])
     apply = functools.partial(_apply_to_rows, function, schema)
     result = apply(rows)
+    if _DTYPE_KINDS.intersection(function.find_row_kinds(rows.num_columns)):
+        nullable = tuple(index for index, column in enumerate(rows.columns) if needs_nullable_dtype(column))
+        if (
+            nullable
+            and nullable not in function.probed_nulls
+            and check_nulls_are_isolated(apply, rows, result, nullable)
+        ):
+            function.probed_nulls.add(nullable)
     # A small batch proves little, so the probe is repeated until it has seen a large one.
     is_exact = bool(request.arguments.get("exact"))
     if function.probed_rows[is_exact] < PROBE_ROWS and len(rows) >= 2 * function.probed_rows[is_exact]:
@@ -134,7 +159,10 @@ def _apply_to_rows(function: _UserFunction, schema: pa.Schema, rows: pa.Table) -
                 raise ContextError(f"for the input {', '.join(f'{value!r:.80}' for value in values)}") from error
     else:
         result = function.call(*map(convert_column, rows.columns, kinds))
-    return convert_columns(find_row_columns(result, schema), schema, len(rows))
+    columns = find_row_columns(result, schema)
+    if _PANDAS_KINDS.intersection(kinds):
+        columns = {name: restore_input_order(values) for name, values in columns.items()}
+    return convert_columns(columns, schema, len(rows))
 
 
 def map_groups(request: Request) -> Reply:
@@ -144,21 +172,30 @@ def map_groups(request: Request) -> Reply:
     # Slicing one frame is faster than converting each group, but a group's dtypes must not depend on its neighbors.
     is_sliced = kind is InputKind.FRAME and not any(map(needs_nullable_dtype, rows.columns))
     frame = convert_table(rows, kind) if is_sliced else None
+
+    def apply(start: int, end: int, scalars: dict[str, pa.Scalar]) -> pa.Table | None:
+        if frame is None:
+            group = convert_table(rows.slice(start, end - start), kind)
+        else:
+            group = frame.iloc[start:end].reset_index(drop=True)
+        key = tuple(scalar.as_py() for scalar in scalars.values())
+        _seed_generators(repr(key or rows.slice(start, 1).to_pylist()))
+        return _convert_group_result(function.call(key, group) if takes_key else function.call(group), scalars, schema)
+
     results = [schema.empty_table()]
     for start, end in itertools.pairwise(request.arguments["offsets"]):
         if start == end:
             continue
         scalars = {name: rows[name][start] for name in by}
-        key = tuple(scalar.as_py() for scalar in scalars.values())
-        described = ", ".join(f"{name}={value!r:.200}" for name, value in zip(by, key, strict=True))
+        described = ", ".join(f"{name}={scalar.as_py()!r:.200}" for name, scalar in scalars.items())
         with error_context(f"in the group {described}" if by else f"in a batch of {end - start} rows"):
-            if frame is None:
-                group = convert_table(rows.slice(start, end - start), kind)
-            else:
-                group = frame.iloc[start:end].reset_index(drop=True)
-            _seed_generators(repr(key or rows.slice(start, 1).to_pylist()))
-            result = function.call(key, group) if takes_key else function.call(group)
-            if (table := _convert_group_result(result, scalars, schema)) is not None:
+            frameworks, table = _list_frameworks(), apply(start, end, scalars)
+            if not function.is_group_probed and table is not None:
+                # A library that the first call has imported was not seeded for it.
+                table = apply(start, end, scalars) if _list_frameworks() != frameworks else table
+                check_group_is_deterministic(table, apply(start, end, scalars))
+                function.is_group_probed = True
+            if table is not None:
                 results.append(table)
     return Reply(payloads=[write_table(pa.concat_tables(results))])
 
@@ -175,7 +212,7 @@ def _convert_group_result(result: Any, key: dict[str, pa.Scalar], schema: pa.Sch
     count = next((len(values) for values in columns.values() if is_column(values)), 1 if columns else 0)
     if count == 0 and not any(is_column(values) and len(values) for values in columns.values()):
         return None
-    columns = {name: value for name, value in key.items() if name in schema.names} | columns
+    columns = {name: value for name, value in key.items() if name in schema.names} | align_series(columns)
     return convert_columns({name: _repeat(values, count) for name, values in columns.items()}, schema, count)
 
 

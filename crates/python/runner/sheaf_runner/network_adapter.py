@@ -14,6 +14,7 @@ import numpy as np
 
 from .network_batches import Batch, BatchDecoder
 from .network_safetensors import StoredTensor
+from .network_vocabulary import check_exported_schema, read_exported_schema
 from .protocol import UserError, load_object
 
 INVALID_LOSS = "`loss` must return one loss per row, or the pair (sum of the losses, sum of their weights), not a mean"
@@ -27,18 +28,23 @@ class NetworkAdapter(ABC):
 
     def __init__(self, description: dict[str, Any], pretrained: Path | None) -> None:
         self.definition, self.pretrained = description["definition"], pretrained
-        self.decoder = BatchDecoder(description)
+        self.is_trained = description["trained_schema"] is not None
+        """Whether the network is constructed for scoring, so that a stored model provides all weights."""
+        self.exported_schema = description["trained_schema"] if self.is_trained else read_exported_schema(pretrained)
+        self.decoder = BatchDecoder(description, self.exported_schema.get("categories", {}))
         self.schema = self.decoder.schema
         self.warnings: list[str] = []
         self.fingerprint: list[str] = []
         self.initial_values: list[Any] = []
 
     def construct(self) -> Any:
-        """Calls the user's class or function. If it takes the pretrained folder, `self.pretrained` is cleared."""
+        """Calls the user's class or function. `self.pretrained` is cleared unless the adapter must load it."""
         factory, arguments = load_object(self.definition["module"]), dict(self.definition["arguments"])
         signature = inspect.signature(factory.__init__ if inspect.isclass(factory) else factory)
         if self.pretrained and "pretrained" in signature.parameters:
             arguments["pretrained"], self.pretrained = str(self.pretrained), None
+        if self.is_trained:
+            self.pretrained = None
         # The import may have drawn random numbers, but only the first time.
         self.seed(self.definition["seed"] % 2**32)
         if "schema" in signature.parameters:
@@ -73,6 +79,7 @@ class NetworkAdapter(ABC):
 
     def select_pretrained(self, own: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
         """Returns the pretrained tensors whose name and shape fit, and warns about the others."""
+        check_exported_schema(self.exported_schema, self.schema)
         fitting = {name: stored[name] for name in own if name in stored and [*stored[name].shape] == [*own[name].shape]}
         if not fitting:
             raise UserError(
@@ -91,6 +98,10 @@ class NetworkAdapter(ABC):
                 f"the network returned the shape {[*shape]}, but `task: {self.schema.task}` needs {[rows, outputs]}; "
                 "give the last layer `schema.outputs` units"
             )
+
+    def sum_parameters(self) -> dict[str, int]:
+        """Returns a checksum of each parameter that only the optimizer may change."""
+        return {}
 
     @abstractmethod
     def read_parameters(self) -> list[Any]:

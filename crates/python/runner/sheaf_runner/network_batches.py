@@ -34,7 +34,8 @@ class Schema:
 class BatchDecoder:
     """Decodes the payloads of `ModuleCaller::encode_rows` into NumPy arrays."""
 
-    def __init__(self, description: dict[str, Any]) -> None:
+    def __init__(self, description: dict[str, Any], known_categories: dict[str, list[str]]) -> None:
+        """The values in `known_categories` keep their indices, and the other values of their columns follow them."""
         task, classes = description["definition"]["task"], description["schema"]["classes"]
         self.raw_columns = {column["name"]: column["is_text"] for column in description["definition"]["raw_columns"]}
         kinds = {feature["name"]: feature["kind"] for feature in description["schema"]["features"]}
@@ -43,6 +44,14 @@ class BatchDecoder:
         categories = {name: values for name, values in coded.items() if name not in self.raw_columns}
         self.is_category = np.array([name in categories for name in coded], bool)
         self.unknown_indices = np.array([len(values) for values in categories.values()], np.int64)
+        self.index_maps: dict[int, Any] = {}
+        for column, (name, values) in enumerate(categories.items()):
+            merged = {
+                value: index for index, value in enumerate(dict.fromkeys(known_categories.get(name, []) + values))
+            }
+            if list(merged) != values:
+                self.index_maps[column] = np.array([*(merged[value] for value in values), len(merged)], np.int64)
+                categories[name] = list(merged)
         features = [name for name in kinds if name not in coded]
         self.schema = Schema(task, features, categories, classes, len(classes) if task == "multiclass" else 1)
 
@@ -54,6 +63,8 @@ class BatchDecoder:
             "features": np.frombuffer(features, np.float32).reshape(rows, len(self.schema.features)),
             "categories": np.minimum(indices, self.unknown_indices),
         }
+        for column, index_map in self.index_maps.items():
+            batch["categories"][:, column] = index_map[batch["categories"][:, column]]
         if len(labels):
             target, batch["weight"] = np.frombuffer(labels, np.float32).reshape(rows, 2).T
             batch["target"] = target.astype(np.int64) if self.schema.task == "multiclass" else target

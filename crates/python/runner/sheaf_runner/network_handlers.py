@@ -14,12 +14,14 @@ from typing import Any
 
 import numpy as np
 
-from .network_adapter import NetworkAdapter, concatenate
+from .network_adapter import NetworkAdapter, abbreviate, concatenate
 from .network_batches import Batch, take_rows
 from .network_safetensors import read_file, write_file
 from .protocol import Reply, Request, UserError
 
 MAX_CACHED_NETWORKS = 4
+_ROUNDING = 1e-3
+"""The difference between two outputs that counts as rounding, relative to the largest output."""
 
 _networks: dict[object, NetworkAdapter] = {}
 
@@ -38,7 +40,7 @@ def initialize(request: Request) -> Reply:
         )
     # A custom loss may accept an output that cannot be scored, which should not be found only after training.
     for batch in _iterate_blocks(network, request):
-        network.predict(batch)
+        _check_rows_are_independent(network, batch)
     parameters = [(math.prod(tensor.shape), len(tensor.shape) > 1) for tensor in network.parameters]
     layout = {"parameters": parameters, "fingerprint": network.fingerprint}
     return Reply([layout, network.warnings], network.initial_values)
@@ -76,7 +78,7 @@ def predict(request: Request) -> Reply:
     def load() -> NetworkAdapter:
         assert request.shared is not None
         tensors, metadata = read_file(request.shared)
-        network = _construct(metadata["sheaf"], request)
+        network = _construct(metadata["sheaf"], request, json.loads(metadata.get("schema", "{}")))
         network.write_state(tensors)
         network.initial_values = [network.read_buffers()]
         return network
@@ -96,8 +98,22 @@ def predict(request: Request) -> Reply:
     return Reply(payloads=outputs)
 
 
+def _check_rows_are_independent(network: NetworkAdapter, batch: Batch) -> None:
+    """Scores a block twice, the second time with half of its rows in other positions, and compares the outputs."""
+    count = len(batch["features"])
+    rows = np.resize(np.arange((count + 1) // 2)[::-1], count)
+    before, after = network.predict(batch)[rows], network.predict(take_rows(batch, rows))
+    slack = _ROUNDING * np.abs(before[np.isfinite(before)]).max(initial=1e-2)
+    if not np.allclose(before, after, rtol=0, atol=slack, equal_nan=True):
+        raise UserError(
+            "a row's prediction depends on chance or on the other rows of its batch; draw random numbers only if "
+            "`self.training` is set, and check that recurrent and attention layers have `batch_first=True`"
+        )
+
+
 def _sum_gradients(network: NetworkAdapter, request: Request, weights: Any) -> Reply:
     buffers = network.write_parameters(weights)
+    checksums = network.sum_parameters()
     total, changes = np.zeros(2), np.zeros_like(buffers)
     sums = [np.empty(0, np.float32)] * len(network.parameters)
     for batch in _iterate_blocks(network, request):
@@ -117,6 +133,13 @@ def _sum_gradients(network: NetworkAdapter, request: Request, weights: Any) -> R
             # A constant buffer may hold infinities, as an attention mask does.
             updated = network.read_buffers()
             changes += rows * np.subtract(updated, buffers, out=np.zeros_like(buffers), where=updated != buffers)
+    if written := [name for name, checksum in network.sum_parameters().items() if checksum != checksums[name]]:
+        # The cached network no longer has the weights that it was constructed with.
+        _networks.clear()
+        raise UserError(
+            f"the forward pass changed the parameters {abbreviate(written)}, which other workers would not see; "
+            "keep such state, for example a moving average, in buffers, and do not use `max_norm` in an embedding"
+        )
     return Reply(_check_loss(total), [*sums, changes])
 
 
@@ -177,8 +200,8 @@ def _find_cached(key: object, create: Callable[[], NetworkAdapter]) -> NetworkAd
     return _networks.setdefault(key, network or create())
 
 
-def _construct(text: str, request: Request) -> NetworkAdapter:
-    description, pretrained = json.loads(text), next(iter(request.bundles), None)
+def _construct(text: str, request: Request, trained_schema: object = None) -> NetworkAdapter:
+    description, pretrained = json.loads(text) | {"trained_schema": trained_schema}, next(iter(request.bundles), None)
     # An environment needs only the framework that it uses.
     if description["definition"]["framework"] == "torch":
         from .torch_adapter import TorchAdapter

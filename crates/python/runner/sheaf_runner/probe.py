@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from .protocol import UserError
 
@@ -41,6 +43,37 @@ def check_rows_are_independent(
         raise UserError(
             f"the rounding of a row's result depends on its batch: {difference} in a smaller batch; "
             "annotate the parameters as scalars, or use a Python table or feature step"
+        )
+
+
+def check_nulls_are_isolated(
+    apply: Callable[[pa.Table], pa.Table], rows: pa.Table, result: pa.Table, nullable: Sequence[int]
+) -> bool:
+    """Repeats a call without the rows that have nulls in these columns, and raises an error if the results change.
+
+    Returns whether there were any such rows to compare.
+    """
+    is_complete = functools.reduce(pc.and_, (rows.column(index).is_valid() for index in nullable))
+    before = result.filter(is_complete).slice(0, PROBE_ROWS)
+    if not len(before):
+        return False
+    if difference := _find_difference(before, apply(rows.filter(is_complete).slice(0, PROBE_ROWS)), _TOLERANCE):
+        raise UserError(
+            f"a row's result depends on the other rows of its batch: {difference} without the rows that have a null; "
+            "a null changes the dtype of integers and booleans, so convert the column to one dtype first, "
+            "or annotate the parameter as pa.Array"
+        )
+    return True
+
+
+def check_group_is_deterministic(first: pa.Table | None, second: pa.Table | None) -> None:
+    """Raises an error if two calls for the same group, with the same seeds, have different results."""
+    counts = [0 if table is None else len(table) for table in (first, second)]
+    difference = None if counts[0] == counts[1] else f"it returned {counts[0]} rows and then {counts[1]}"
+    if difference := difference or (first and _find_difference(first, second, 0.0)):
+        raise UserError(
+            f"the function is not deterministic: {difference} for the same rows; draw random numbers from the default "
+            "generator of `random`, NumPy or PyTorch, or seed your own from the key, and keep no state between calls"
         )
 
 

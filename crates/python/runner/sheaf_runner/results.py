@@ -61,6 +61,36 @@ def find_row_columns(result: Any, schema: pa.Schema) -> dict[str, Any]:
     return dict(zip(schema.names, result, strict=True))
 
 
+def _is_series(value: Any) -> bool:
+    return _is_from(value, "pandas") and hasattr(value, "iloc") and value.ndim == 1
+
+
+def restore_input_order(values: Any) -> Any:
+    """Sorts a Series whose index is a permutation of the input's, so that each value returns to its row."""
+    if not _is_series(values) or values.index.is_monotonic_increasing or values.index.dtype.kind not in "iu":
+        return values
+    index = values.index
+    is_permutation = index.is_unique and index.min() == 0 and index.max() == len(index) - 1
+    return values.sort_index() if is_permutation else values
+
+
+def align_series(columns: dict[str, Any]) -> dict[str, Any]:
+    """Gives all Series of a result the order of the first one's index, as the DataFrame constructor matches them."""
+    series = {name: values for name, values in columns.items() if _is_series(values)}
+    first, aligned = next(iter(series), ""), dict(columns)
+    for name, values in series.items():
+        index = series[first].index
+        if len(values) != len(index) or values.index.equals(index):
+            continue
+        if not (index.is_unique and values.index.is_unique and index.isin(values.index).all()):
+            raise UserError(
+                f"the results `{first}` and `{name}` have different indexes; "
+                "to match their values by position, return them with `.to_numpy()`"
+            )
+        aligned[name] = values.reindex(index)
+    return aligned
+
+
 def convert_columns(columns: Mapping[str, Any], schema: pa.Schema, rows: int) -> pa.Table:
     """Returns the columns as a table with this schema and number of rows."""
     if columns.keys() != set(schema.names):

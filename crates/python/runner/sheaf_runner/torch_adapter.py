@@ -13,7 +13,10 @@ from torch.nn import functional
 from .network_adapter import INVALID_LOSS, NetworkAdapter, concatenate
 from .network_batches import Batch, select_inputs
 from .network_safetensors import TYPE_CODES, StoredTensor, read_file
+from .network_vocabulary import find_moved_rows
 from .protocol import UserError
+
+_LIGHTNING_HOOKS = ("training_step", "configure_optimizers")
 
 
 class TorchAdapter(NetworkAdapter):
@@ -49,6 +52,13 @@ class TorchAdapter(NetworkAdapter):
     def _check_module(self) -> None:
         if not isinstance(self.module, torch.nn.Module):
             raise UserError(f"`module` must create a torch.nn.Module, not a {type(self.module).__name__}")
+        if hooks := [name for name in _LIGHTNING_HOOKS if hasattr(self.module, name) and not self.is_trained]:
+            raise UserError(
+                f"the module has Lightning's {' and '.join(hooks)}, which would be ignored; return the plain "
+                "torch.nn.Module, define `loss(self, output, batch)`, and set the optimizer in `train`"
+            )
+        if isinstance(getattr(self.module, "loss", None), torch.nn.modules.loss._Loss):
+            raise UserError("`loss` must be a method `loss(self, output, batch)`; give the criterion another name")
         for name, tensor in self.module.state_dict().items():
             if torch.nn.parameter.is_lazy(tensor):
                 raise UserError(f"`{name}` belongs to a lazy layer; set its size, such as `len(schema.features)`")
@@ -62,7 +72,22 @@ class TorchAdapter(NetworkAdapter):
                 stored |= _decode_tensors(read_file(memoryview(path.read_bytes()))[0])
             else:
                 stored |= torch.load(path, map_location="cpu", weights_only=True)
-        self.module.load_state_dict(self.select_pretrained(self.module.state_dict(), stored), strict=False)
+        own = self.module.state_dict()
+        for name in own.keys() & stored.keys():
+            old, new = stored[name], own[name]
+            is_resized = old.shape != new.shape and old.dim() == new.dim() and old.shape[1:] == new.shape[1:]
+            if is_resized and (moved := find_moved_rows(self.exported_schema, self.schema, len(old), len(new))):
+                stored[name] = new.clone()
+                stored[name][list(moved.values())] = old[list(moved)].to(new.dtype)
+        self.module.load_state_dict(self.select_pretrained(own, stored), strict=False)
+
+    def sum_parameters(self) -> dict[str, int]:
+        # A write through `.data` does not change a tensor's version, so the bits are summed.
+        integers = {1: torch.int8, 2: torch.int16, 4: torch.int32}
+        return {
+            name: tensor.detach().reshape(-1).view(integers.get(tensor.element_size(), torch.int64)).sum().item()
+            for name, tensor in self.module.named_parameters()
+        }
 
     def seed(self, seed: int) -> None:
         super().seed(seed)

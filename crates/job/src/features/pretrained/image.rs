@@ -89,6 +89,11 @@ fn apply_processor(config: &Value, settings: &mut ImageSettings) -> Option<()> {
         return None;
     }
     let size = &config["size"];
+    // LeViT enlarges the image before it crops, and DeiT reads a single number as a square instead of the shortest edge.
+    let class = config["image_processor_type"].as_str().or(config["feature_extractor_type"].as_str()).unwrap_or_default();
+    if class.starts_with("Levit") || (class.starts_with("DeiT") && size.is_number()) {
+        return None;
+    }
     let side = as_side(size)?;
     (settings.size, settings.crop_fraction, settings.stretch) = match config["crop_pct"].as_f64() {
         Some(fraction) if side < MIN_STRETCHED_SIZE => (side, fraction, false),
