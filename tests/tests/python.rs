@@ -135,6 +135,21 @@ fn file_formats_match_their_writers() {
 }
 
 #[test]
+fn models_beat_a_constant_or_say_that_they_do_not() {
+    passes("test_fit_quality");
+}
+
+#[test]
+fn untidy_workbooks_and_old_parquet_files() {
+    passes("test_real_files");
+}
+
+#[test]
+fn row_values_signed_zeros_and_large_lists_in_sql() {
+    passes("test_sql_semantics");
+}
+
+#[test]
 fn nested_data_matches_duckdb_and_scikit_learn() {
     passes("test_nested");
 }

@@ -1,10 +1,11 @@
 //! A seeded mutation fuzzer for the parsers that Sheaf implements itself. A parser may accept or reject an input, but it must
 //! not panic, abort or take very long.
 //!
-//! A target is one file and one entry in [`TARGETS`]. The fuzzer has no coverage instrumentation. Instead, an input joins the
+//! A target is one entry in [`TARGETS`]. The fuzzer has no coverage instrumentation. Instead, an input joins the
 //! corpus when it produces a kind of error message that has not been seen, which leads later mutations past the first checks.
 //! The same target and seed give the same inputs.
 
+mod containers;
 mod delimited;
 mod http_body;
 mod job_file;
@@ -12,6 +13,7 @@ mod json;
 mod libsvm;
 mod model_import;
 mod mutate;
+mod spark_parsers;
 mod sql;
 pub mod supervisor;
 mod table_file;
@@ -25,8 +27,20 @@ use tokio::runtime::Runtime;
 use crate::simulation::rng::SeededRng;
 
 /// All targets.
-pub const TARGETS: [FuzzTarget; 7] =
-    [delimited::TARGET, json::TARGET, libsvm::TARGET, job_file::TARGET, sql::TARGET, model_import::TARGET, http_body::TARGET];
+pub const TARGETS: [FuzzTarget; 12] = [
+    delimited::TARGET,
+    json::TARGET,
+    libsvm::TARGET,
+    job_file::TARGET,
+    sql::TARGET,
+    model_import::TARGET,
+    http_body::TARGET,
+    spark_parsers::JAVA_REGEX,
+    spark_parsers::JAVA_TIME,
+    spark_parsers::SPARK_JSON,
+    containers::ORC,
+    containers::EXCEL,
+];
 
 /// The stack size for parsing. It is well below that of the coordinator's threads, so that deep recursion shows up here
 /// first.
