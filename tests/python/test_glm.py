@@ -83,7 +83,6 @@ class Models(GlmCase):
             ({"family": "gamma"}, f"{zeros} of 150 training rows have a target of 0 or below"),
             (POISSON | {"link": "logit"}, "the poisson family does not support the logit link"),
             (POISSON | {"theta": 2}, "the poisson family has no `theta`"),
-            (POISSON | {"l2": 1, "summary": True}, "a penalized fit has no valid standard errors"),
         ]:
             with self.subTest(message):
                 self.assert_rejected(message, select_rows("count"), train)

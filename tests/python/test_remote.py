@@ -264,7 +264,7 @@ class Remote(unittest.TestCase):
 
     def test_an_inspection_that_is_too_large_or_cancelled_leaves_the_worker_running(self):
         table = self.lake / "rows.parquet"
-        self.write_job("wide", table, prepare="SELECT *, repeat('x', 2000000 + id) AS text FROM rows")
+        self.write_job("wide", table, prepare="SELECT *, repeat('x', 500000 + id) AS text FROM rows")
         self.assert_fails("data head wide.yaml --after features --remote", 1, "needs more than 512")
 
         def list_children():

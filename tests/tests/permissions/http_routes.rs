@@ -29,7 +29,7 @@ const PROTECTED_ROUTES: &[(&str, &str)] = &[
 const HEALTH_ROUTES: &[&str] = &["/ping", "/health", "/livez", "/readyz", "/v2/health/live", "/v2/health/ready"];
 
 /// The routes of the admin port of a coordinator or a worker.
-const ADMIN_ROUTES: &[&str] = &["/metrics", "/livez", "/readyz"];
+const ADMIN_ROUTES: &[&str] = &["/metrics", "/livez", "/readyz", "/storez"];
 
 const SERVER_TOKEN: &str = "the-token-of-this-model-server";
 const REMOVED_SERVER_TOKEN: &str = "a-token-that-is-removed-later";
