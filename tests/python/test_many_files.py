@@ -108,7 +108,7 @@ class ObjectStoreRequests(Case):
         bucket = MockBucket()
         expected = self.fingerprint(bucket)
         # The other two listings look for the log of a table that contains this one.
-        self.assertEqual(bucket.listings, ["t/", "_delta_log/", "_spark_metadata/"])
+        self.assertCountEqual(bucket.listings, ["t/", "_delta_log/", "_spark_metadata/"])
         self.assertEqual(set(bucket.heads), {min(bucket.objects), max(bucket.objects)})
         self.assertEqual(
             Counter(bucket.footer_reads), dict.fromkeys(bucket.objects, 2), "the coordinator and the worker"

@@ -113,10 +113,12 @@ fn every_http_route_checks_the_credentials_that_it_documents() {
     drop(server);
 
     // The admin ports are read-only and for the local machine, whichever token a request has.
-    for address in admin_addresses {
+    for (address, has_store) in admin_addresses.into_iter().zip([true, false]) {
         for token in api_tokens().chain([None]) {
             for route in ADMIN_ROUTES {
-                assert_eq!(request_status(&address, &address, "GET", route, token), 200, "{address}{route}");
+                // Only the coordinator has a store of its own to check.
+                let status = if *route == "/storez" && !has_store { 503 } else { 200 };
+                assert_eq!(request_status(&address, &address, "GET", route, token), status, "{address}{route}");
                 assert_eq!(request_status(&address, &address, "POST", route, token), 405, "{address}{route}");
                 assert_eq!(request_status(&address, "elsewhere.example", "GET", route, token), 403, "{address}{route}");
             }
