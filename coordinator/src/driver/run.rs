@@ -81,6 +81,7 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     let job = expanded.as_ref().map_or(job, |expanded| &expanded.job);
     // Columns that are only written need not be valid features.
     if job.train.is_none() && job.write.features.is_none() && job.all_steps().next().is_none() {
+        report.recipe = Some(describe_recipe(job));
         return Ok(DriverOutput { result: report.build_result(driver, job, ResultState::Succeeded), violation: None });
     }
     let warm_start_model = load_warm_start_model(driver).await?;

@@ -216,7 +216,9 @@ fn decide(
     // If too many members are stale, nothing better than the answers of all of them can ever be known. A group that is
     // being formed has only the entry with its membership, and so has nothing to lose.
     let index = newest.last_log_id.map_or(0, |log_id| log_id.index);
-    if !is_safe && own.may_be_stale && !others.is_empty() && index > 0 && accept_data_loss != Some(index) {
+    // If every member has a log, the directories have only been moved, as in a migration to other machines.
+    let has_empty_member = answers.values().chain([own]).any(|member| member.last_log_id.is_none());
+    if !is_safe && own.may_be_stale && has_empty_member && !others.is_empty() && index > 0 && accept_data_loss != Some(index) {
         return Err(format!(
             "{DATA_LOSS_REASON}, so acknowledged changes after log entry {index} may be lost; put the members' disks back, \
              restore a backup, or accept the loss by starting this coordinator with --accept-data-loss {index}"

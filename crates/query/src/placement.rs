@@ -13,9 +13,7 @@ use async_trait::async_trait;
 use ballista_core::JobId;
 use ballista_core::serde::protobuf::AvailableVcores;
 use ballista_core::serde::protobuf::task_status::Status;
-use ballista_core::serde::scheduler::{
-    ExecutorData, ExecutorMetadata, ExecutorOperatingSystemSpecification, ExecutorSpecification,
-};
+use ballista_core::serde::scheduler::ExecutorData;
 use ballista_scheduler::cluster::memory::InMemoryClusterState;
 use ballista_scheduler::cluster::{BoundTask, ClusterState, DistributionPolicy};
 use ballista_scheduler::config::TaskDistributionPolicy;
@@ -24,7 +22,7 @@ use datafusion::common::{DataFusionError, Result};
 use sheaf_cluster::{WorkerCapabilities, WorkerRequirement};
 
 use crate::spare_slots::LONG_TASK_TIME;
-use crate::task_attempts::TaskAttempts;
+use crate::task_attempts::{TaskAttempts, placeholder_metadata};
 
 /// The capabilities of the workers by executor ID, as a task distribution policy.
 #[derive(Debug, Default)]
@@ -167,16 +165,4 @@ async fn bind_round_robin(
         ExecutorData { executor_id: budget.executor_id.clone(), total_vcores: budget.vcores, available_vcores: budget.vcores };
     cluster.register_executor(placeholder_metadata(&budget.executor_id), slots).await?;
     cluster.bind_schedulable_tasks(TaskDistributionPolicy::RoundRobin, Arc::new(queries), None).await
-}
-
-/// Returns executor metadata with only the ID set.
-pub(crate) fn placeholder_metadata(executor_id: &str) -> ExecutorMetadata {
-    ExecutorMetadata {
-        id: executor_id.to_owned(),
-        host: String::new(),
-        port: 0,
-        grpc_port: 0,
-        specification: ExecutorSpecification::default(),
-        os_info: ExecutorOperatingSystemSpecification::default(),
-    }
 }
