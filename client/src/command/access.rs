@@ -8,7 +8,7 @@ use sheaf_runtime::api_token::ApiToken;
 use sheaf_runtime::connect::ClusterChannel;
 
 use super::{print, print_json, print_result, setup};
-use crate::cli::{AuditArgs, ClusterRequestArgs, NamespaceArgs, NamespacesCommand, OutputFormat, RolesCommand, TokensCommand};
+use crate::cli::{AuditArgs, ClusterRequestArgs, NamespacesCommand, OutputFormat, RolesCommand, TokensCommand};
 use crate::connect::{connect_channel, resolve_connection};
 use crate::error::CommandError;
 use crate::render::access::{describe_object, list_objects};
@@ -88,50 +88,31 @@ pub async fn namespaces(command: NamespacesCommand) -> Result<ExitReason, Comman
             let hint = "no namespaces; a cluster administrator can create one with `sheaf namespaces create`";
             return print_list(&request, response.namespaces.iter().map(namespace_json).collect(), NAMESPACE_COLUMNS, hint);
         }
-        NamespacesCommand::Create(NamespaceArgs {
-            name,
-            allow,
-            max_running_jobs,
-            max_queued_jobs,
-            max_running_queries,
-            max_upload_size,
-            allow_python,
-            request,
-        }) => {
-            let (max_running_jobs, max_queued_jobs) = (max_running_jobs.unwrap_or(0), max_queued_jobs.unwrap_or(0));
-            let allowed_locations = resolve_locations(&allow)?;
+        NamespacesCommand::Create(args) => {
             let namespace = Some(v1::NamespaceSummary {
-                name,
-                allowed_locations,
-                max_running_jobs,
-                max_queued_jobs,
-                allow_python: allow_python.unwrap_or(false),
-                max_running_queries: max_running_queries.unwrap_or(0),
-                max_upload_bytes: max_upload_size.map_or(0, |bytes| bytes.max(1)),
+                name: args.name,
+                allowed_locations: resolve_locations(&args.allow)?,
+                max_running_jobs: args.max_running_jobs.unwrap_or(0),
+                max_queued_jobs: args.max_queued_jobs.unwrap_or(0),
+                allow_python: args.allow_python.unwrap_or(false),
+                max_running_queries: args.max_running_queries.unwrap_or(0),
+                max_upload_bytes: args.max_upload_size.map_or(0, |bytes| bytes.max(1)),
             });
+            let request = args.request;
             let response = connect(&request).await?.create_namespace(v1::CreateNamespaceRequest { namespace }).await?;
             (request, response.into_inner().namespace)
         }
-        NamespacesCommand::Update(NamespaceArgs {
-            name,
-            allow,
-            max_running_jobs,
-            max_queued_jobs,
-            max_running_queries,
-            max_upload_size,
-            allow_python,
-            request,
-        }) => {
-            let allowed_locations = resolve_locations(&allow)?;
+        NamespacesCommand::Update(args) => {
             let update = v1::UpdateNamespaceRequest {
-                name,
-                allowed_locations,
-                max_running_jobs,
-                max_queued_jobs,
-                allow_python,
-                max_running_queries,
-                max_upload_bytes: max_upload_size.map(|bytes| bytes.max(1)),
+                name: args.name,
+                allowed_locations: resolve_locations(&args.allow)?,
+                max_running_jobs: args.max_running_jobs,
+                max_queued_jobs: args.max_queued_jobs,
+                allow_python: args.allow_python,
+                max_running_queries: args.max_running_queries,
+                max_upload_bytes: args.max_upload_size.map(|bytes| bytes.max(1)),
             };
+            let request = args.request;
             let response = connect(&request).await?.update_namespace(update).await?;
             (request, response.into_inner().namespace)
         }

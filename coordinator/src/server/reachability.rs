@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use sheaf_cluster::id::Millis;
-use sheaf_consensus::{RaftNode, Reachability};
+use sheaf_consensus::{MemberConnectivity, RaftNode};
 use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
@@ -58,8 +58,10 @@ impl ReachabilityMonitor {
                 (true, None) => info!("the store is available again"),
                 (false, _) => {}
             }
-            let own =
-                Reachability { store: outage.is_none(), workers: self.last_worker_call.is_recent() || self.has_workers().await };
+            let own = MemberConnectivity {
+                store: outage.is_none(),
+                workers: self.last_worker_call.is_recent() || self.has_workers().await,
+            };
             self.node.set_reachability(own);
             let is_leader = self.term.borrow().is_some();
             let successor = if is_leader { self.node.find_better_leader().await } else { None };

@@ -298,6 +298,9 @@ mod tests {
             );
         }
         assert_eq!(decide(1, &empty(3), &lost_majority, false, Some(9)), join(9));
+        // Moving all state directories makes every member a copy, but loses nothing.
+        let moved = || MemberStatus { may_be_stale: true, ..running(3, 9) };
+        assert_eq!(decide(1, &moved(), &[(2, moved()), (3, moved())].into(), false, None), join(9));
         let five = |ids: [u64; 3]| ids.map(|id| (id, running(5, id)));
         assert_eq!(decide(1, &empty(5), &five([2, 3, 4]).into(), false, None), join(4));
         assert!(waits(1, &empty(5), five([3, 4, 5])), "the leader has not answered");

@@ -3,10 +3,10 @@
 use futures::future::join_all;
 
 use crate::node::RaftNode;
-use crate::protocol::Reachability;
+use crate::protocol::MemberConnectivity;
 use crate::{ConsensusError, ReplicatedMachine, Result};
 
-impl Reachability {
+impl MemberConnectivity {
     /// Returns whether a member with this reachability could make progress that one with `other` cannot.
     fn is_better_than(self, other: Self) -> bool {
         self.store && (!other.store || (self.workers && !other.workers))
@@ -15,7 +15,7 @@ impl Reachability {
 
 impl<M: ReplicatedMachine> RaftNode<M> {
     /// Records what this member can reach, for the leader to ask.
-    pub fn set_reachability(&self, reachability: Reachability) {
+    pub fn set_reachability(&self, reachability: MemberConnectivity) {
         self.core.lock().reachability = reachability;
     }
 

@@ -58,7 +58,7 @@ use sheaf_storage::stores::StoreOptions;
 
 pub use leadership::Leadership;
 pub use node::{RaftNode, RaftStatistics};
-pub use protocol::Reachability;
+pub use protocol::MemberConnectivity;
 pub use seed::seed_directory;
 pub use service::RaftServiceImpl;
 pub use term_log::ConsensusLog;

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::network::PeerNetwork;
-use crate::protocol::{MemberIdentity, MemberStatus, Reachability};
+use crate::protocol::{MemberConnectivity, MemberIdentity, MemberStatus};
 use crate::shared_store::SharedStoreCheck;
 use crate::store::RaftDatabase;
 use crate::term_state::TermState;
@@ -105,7 +105,7 @@ pub(super) struct MemberState {
     pub(super) is_removed: bool,
     /// Whether the process is shutting down, so that it must not become the leader.
     pub(super) is_retiring: bool,
-    pub(super) reachability: Reachability,
+    pub(super) reachability: MemberConnectivity,
 }
 
 impl MemberState {
@@ -128,7 +128,7 @@ impl MemberState {
             term: None,
             is_removed: false,
             is_retiring: false,
-            reachability: Reachability::default(),
+            reachability: MemberConnectivity::default(),
         }
     }
 

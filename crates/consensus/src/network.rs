@@ -23,7 +23,7 @@ use tokio::sync::{Notify, watch};
 use tonic::{Code, Status};
 
 use crate::protocol::{
-    MemberIdentity, MemberStatus, Reachability, StatusRequest, TransferRequest, decode_payload, encode_payload,
+    MemberConnectivity, MemberIdentity, MemberStatus, StatusRequest, TransferRequest, decode_payload, encode_payload,
 };
 use crate::types::{RaftLogId, RaftVote, Types};
 
@@ -153,7 +153,7 @@ impl PeerClient {
     }
 
     /// Asks whether the peer reaches the store and the workers.
-    pub(super) async fn get_reachability(&self) -> Result<Reachability, PeerError> {
+    pub(super) async fn get_reachability(&self) -> Result<MemberConnectivity, PeerError> {
         self.call(RaftCall::Reachability, &()).await
     }
 

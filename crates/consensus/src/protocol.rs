@@ -122,9 +122,9 @@ pub(super) struct MemberStatus {
     pub(super) store_mismatch: Option<String>,
 }
 
-/// What a member can reach besides the other members. It is the payload of a `GetReachability` response.
+/// A member's connectivity to the store and the workers. It is the payload of a `GetReachability` response.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reachability {
+pub struct MemberConnectivity {
     /// Whether the store answers.
     pub store: bool,
     /// Whether a worker is connected or has called recently.

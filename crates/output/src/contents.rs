@@ -14,7 +14,7 @@ use crate::marker::{MARKER, OutputMarker, is_marker, marker_name};
 use crate::staging::{CONCURRENT_REQUESTS, PLAN_FILE, TEMPORARY, read_json};
 use crate::target::{OutputTarget, cannot_overwrite};
 
-/// What a commit is going to change, recorded before it changes anything.
+/// The write-ahead record of a commit: the files that it will add, overwrite and delete.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct CommitPlan {
     /// The file name of the commit marker.

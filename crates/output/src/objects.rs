@@ -38,7 +38,7 @@ pub struct ObjectCommitter {
     has_begun: AtomicBool,
 }
 
-/// What a failed commit has left in the output.
+/// The state of the output after a failed commit.
 enum Remainder {
     Nothing,
     /// An overwrite that cannot be undone has put this many files in place.

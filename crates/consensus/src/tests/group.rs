@@ -331,7 +331,7 @@ async fn a_leader_hands_over_to_a_member_that_reaches_more() {
     let group = TestGroup::form().await;
     let (leader, log) = group.leader().await;
     let [other, successor] = list_followers(leader);
-    let set = |id, store, workers| group.node(id).set_reachability(crate::Reachability { store, workers });
+    let set = |id, store, workers| group.node(id).set_reachability(crate::MemberConnectivity { store, workers });
     set(leader, true, false);
     set(other, false, true);
     set(successor, true, false);

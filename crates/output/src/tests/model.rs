@@ -87,7 +87,7 @@ struct Report {
 }
 
 /// A store, and the scenarios that run on it.
-pub struct Workload {
+pub struct CommitWorkload {
     stores: StoreRegistry,
     root: String,
     mock: Option<Arc<Mutex<StoreState>>>,
@@ -103,7 +103,7 @@ fn draw(key: impl std::hash::Hash, limit: usize) -> usize {
     hasher.finish() as usize % limit
 }
 
-impl Workload {
+impl CommitWorkload {
     /// Runs on a bucket, or on the local disk.
     pub fn new(remote: Option<RemoteStoreConfig>) -> Self {
         let folder = tempfile::tempdir().unwrap();
@@ -331,7 +331,8 @@ impl Workload {
 
 /// Runs the workload on a local disk and on each kind of object store, which mostly wait and so share a thread.
 async fn run_on_every_store(stride: usize, seeds: usize) {
-    let workloads = [Workload::new(None), Workload::on_mock("s3"), Workload::on_mock("gs"), Workload::on_mock("az")];
+    let workloads =
+        [CommitWorkload::new(None), CommitWorkload::on_mock("s3"), CommitWorkload::on_mock("gs"), CommitWorkload::on_mock("az")];
     join_all(workloads.iter().map(|workload| workload.run_all(stride, seeds))).await;
 }
 
@@ -348,7 +349,8 @@ async fn an_output_holds_exactly_the_rows_of_the_successful_runs_after_every_fau
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_model_test_fails_without_the_lock_or_the_idempotency_token() {
-    let workload = Workload { root: "s3://lake/without-lock".to_owned(), retries_have_token: false, ..Workload::on_mock("s3") };
+    let workload =
+        CommitWorkload { root: "s3://lake/without-lock".to_owned(), retries_have_token: false, ..CommitWorkload::on_mock("s3") };
     let run = |number, mode| Run { number, mode, files: number, fault: None, is_always_retried: mode == WriteMode::Append };
     for format in FORMATS {
         let output = workload.next_target(format);
@@ -369,7 +371,7 @@ async fn the_model_test_fails_without_the_lock_or_the_idempotency_token() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_leaves_no_pending_upload_and_no_temporary_file() {
     for scheme in ["s3", "gs", "az"] {
-        let workload = Workload::on_mock(scheme);
+        let workload = CommitWorkload::on_mock(scheme);
         // The second attempt removes what the first one has staged.
         workload.run_one_fault((None, WriteMode::Overwrite), None, Some((3, ProcessFault::Crash))).await;
         let state = workload.mock.as_ref().unwrap().lock().unwrap();
@@ -385,7 +387,7 @@ async fn a_commit_leaves_no_pending_upload_and_no_temporary_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delta_table_needs_conditional_writes_and_a_directory_does_not() {
-    let workload = Workload::on_mock("s3");
+    let workload = CommitWorkload::on_mock("s3");
     workload.mock.as_ref().unwrap().lock().unwrap().ignores_conditions = true;
     let table = OutputTarget { token: "J".to_owned(), ..workload.next_target(Some(TableFormat::Delta)) };
     let error = table.open(&workload.stores).await.unwrap_err();

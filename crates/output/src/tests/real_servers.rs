@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::model::Workload;
+use super::model::CommitWorkload;
 
 /// A server that is killed when this is dropped.
 struct Server(Child);
@@ -77,7 +77,7 @@ async fn the_workload_passes_on_seaweedfs() {
     repeat_until_success(Command::new("curl").args(create_bucket).arg(format!("{endpoint}/lake"))).await;
     let config =
         json!({"prefix": "s3://lake", "endpoint": endpoint, "allow_http": true, "access_key": "dummy", "secret_key": "dummy"});
-    Workload::new(serde_json::from_value(config).unwrap()).run_all(1, 10).await;
+    CommitWorkload::new(serde_json::from_value(config).unwrap()).run_all(1, 10).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,5 +98,5 @@ async fn the_workload_passes_on_azurite() {
     );
     repeat_until_success(Command::new("node").current_dir(&home).args(["-e", &create_container])).await;
     let config = json!({"prefix": "az://lake", "endpoint": endpoint, "allow_http": true, "account": "dummy", "access_key": KEY});
-    Workload::new(serde_json::from_value(config).unwrap()).run_all(1, 10).await;
+    CommitWorkload::new(serde_json::from_value(config).unwrap()).run_all(1, 10).await;
 }

@@ -16,7 +16,7 @@ use crate::value_size::measure_rows;
 /// The maximum size of the values that a function may generate for one batch of rows, as in Spark's dialect.
 const MAX_GENERATED_BYTES: u128 = 1 << 30;
 
-/// How the size of a result follows from the arguments.
+/// The formula that estimates the size of a function's result from its arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum ResultSize {
     /// The first argument, as many times as the second says.

@@ -90,7 +90,7 @@ pub(super) enum CredentialSource {
 
 /// Returns the retry policy for transient failures, which is limited only by time.
 pub(super) fn retry_config(environment: EnvLookup<'_>) -> Result<RetryConfig, String> {
-    let invalid = |text: &str| format!("{RETRY_DEADLINE_VARIABLE} is `{text}`; set it to a whole number of seconds");
+    let invalid = |text: &str| format!("{RETRY_DEADLINE_VARIABLE} is `{text}`; set it to an integer number of seconds");
     let seconds = environment(RETRY_DEADLINE_VARIABLE).map(|text| text.parse().map_err(|_| invalid(&text))).transpose()?;
     // Each delay is uniformly distributed up to `base` times the previous one. With a base of 2, the typical delay would
     // not grow.

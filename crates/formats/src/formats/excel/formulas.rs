@@ -4,7 +4,7 @@ use super::ranges::CellRange;
 
 const AGGREGATES: [&str; 4] = ["SUM(", "SUBTOTAL(", "AVERAGE(", "AGGREGATE("];
 
-/// What the formulas of a sheet have shown so far. Rows count from 0.
+/// The state of the checks of a sheet's formulas. Row numbers start at 0.
 #[derive(Default)]
 pub(super) struct FormulaChecks {
     unsaved_count: u64,
