@@ -63,7 +63,7 @@ pub(super) fn planning_error(error: &DataFusionError, scope: &QueryScope, sql: &
     }
     if let Some((_, name)) = text.split_once("nvalid qualifier ") {
         return JobError::at(path, format!("`{name}` in `{name}.*` is not a table"))
-            .hint(format!("to select all fields of a struct, write unnest({name})"));
+            .hint(format!("use a table or alias of the FROM clause, or write unnest({name}) for the fields of a struct"));
     }
     JobError::at(path, text)
 }
