@@ -243,6 +243,9 @@ fn record_write<B>(state: &Mutex<ServerState>, request: &http::Request<B>) {
     }
 }
 
+/// For a longer path, `s3s-fs` stores the object and then fails, because the name of its metadata file is too long.
+const MAX_PUT_PATH_BYTES: usize = 170;
+
 /// Holds back or corrupts the response to a request for the object in `file`, if the test has asked for that.
 async fn alter_response(
     state: Arc<Mutex<ServerState>>,
@@ -251,6 +254,10 @@ async fn alter_response(
     response: impl Future<Output = Result<HttpResponse, HttpError>>,
 ) -> Result<HttpResponse, HttpError> {
     let mut response = response.await?;
+    let has_failed = response.status() == http::StatusCode::INTERNAL_SERVER_ERROR;
+    if has_failed && method == http::Method::PUT && file.as_os_str().len() > MAX_PUT_PATH_BYTES && file.is_file() {
+        response = http::Response::builder().header("etag", "\"long-key\"").body(Body::empty()).unwrap();
+    }
     let is_selected = |pattern: &str| file.to_string_lossy().contains(pattern);
     let (release, released) = oneshot::channel();
     {
@@ -294,9 +301,6 @@ fn flip_bit_in_response(response: &mut HttpResponse, offset: usize, mut content:
 /// atomically.
 static CONDITIONAL_WRITE_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// For a longer path, `s3s-fs` stores the object and then fails, because the name of its metadata file is too long.
-const MAX_PUT_PATH_BYTES: usize = 170;
-
 async fn handle_request(
     service: S3Service,
     behavior: S3Behavior,
@@ -327,14 +331,7 @@ async fn handle_request(
         _ => {}
     }
     let _guard = if is_conditional_write { Some(CONDITIONAL_WRITE_LOCK.lock().await) } else { None };
-    let is_long_put = request.method() == http::Method::PUT
-        && request.uri().query().is_none()
-        && request.uri().path().len() > MAX_PUT_PATH_BYTES;
-    let response = service.call(request).await?;
-    if is_long_put && response.status() == http::StatusCode::INTERNAL_SERVER_ERROR {
-        return Ok(http::Response::builder().header("etag", "\"long-key\"").body(Body::empty()).unwrap());
-    }
-    Ok(response)
+    service.call(request).await
 }
 
 /// Returns a hard-coded listing, because directory markers such as `t/` cannot be stored as files.
