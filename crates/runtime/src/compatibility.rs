@@ -103,7 +103,7 @@ pub fn check_compatibility(worker: Option<&BuildVersions>, coordinator: Option<&
     }
     let describe = |versions: Option<&BuildVersions>| match versions {
         Some(versions) => versions.to_string(),
-        None => "a build of Sheaf 0.1.0 that does not report its versions (protocol 0)".to_owned(),
+        None => "a release before 0.3.0, which does not report its versions (protocol 0)".to_owned(),
     };
     Err(VersionMismatch { worker: describe(worker), coordinator: describe(coordinator), is_worker_older: worker_age.is_lt() })
 }

@@ -6,7 +6,7 @@ namespace: sheaf
 resources: [../base]
 components: [../components/metrics, ../components/autoscale, ../components/serve]
 images:
-  - {name: sheaf, newName: registry.example.net/sheaf, newTag: v0.1.0}
+  - {name: sheaf, newName: registry.example.net/sheaf, newTag: v0.4.0}
 configMapGenerator:
   - name: sheaf
     behavior: merge
