@@ -3,6 +3,7 @@
 import operator
 import random
 import resource
+import statistics
 import subprocess
 
 import duckdb
@@ -84,8 +85,17 @@ class SqlSemantics(FormatCase):
     def test_fields_of_list_elements_and_plain_messages(self):
         self.assertEqual(self.select(["items[2].q"], "FROM (SELECT [{'q': 1}, {'q': 5}] AS items)"), [(5,)])
         self.assertIn("unnest(s)", self.fail_with("SELECT s.* FROM (SELECT {'q': 1} AS s)"))
+        self.assertIn("check the spelling", self.fail_with("SELECT transform([1], v -> v + nothing)"))
         self.assertIn("zero", self.fail_with("SELECT 10 / a FROM t ORDER BY a"))
         self.assertIn("INTERVAL '1 hour'", self.fail_with("SELECT INTERVAL (a) HOUR FROM t"))
+
+    def test_the_frequency_of_a_percentile_is_not_truncated(self):
+        rest = "FROM (VALUES (1, 1.0), (5, 3.0)) AS v(x, w)"
+        self.assertEqual(
+            self.select(["percentile(x, 0.25, w)"], rest),
+            [(statistics.quantiles([1, 5, 5, 5], method="inclusive")[0],)],
+        )
+        self.assertIn("whole number", self.fail_with(f"SELECT percentile(x, 0.25, w / 2) {rest}"))
 
     def test_the_spark_dialect_warns_about_sorted_lists_and_matches_commuted_keys(self):
         words = "FROM (SELECT explode(array('b', 'a')) AS word)"

@@ -69,7 +69,7 @@ pub(crate) const FUNCTIONS: &[FunctionEntry<Kind>] = &[
     entry("max_by(x, key)", 2..=2, resolve_by_key, Kind::MaxBy, "The value in the row with the highest key; the lowest value if rows tie."),
     entry("min_by(x, key)", 2..=2, resolve_by_key, Kind::MinBy, "The value in the row with the lowest key; the lowest value if rows tie."),
     entry("median(x)", 1..=1, resolve_double, Kind::ContinuousPercentile, ""),
-    entry("percentile(x, fraction [, frequency])", 2..=3, |call| resolve_double(call).and_then(|_| resolve_percentile(call, DataType::Int64)),
+    entry("percentile(x, fraction [, frequency])", 2..=3, resolve_exact_percentile,
         Kind::ContinuousPercentile, "The exact, interpolated percentile; an array of fractions gives an array."),
     entry("percentile_cont(x, fraction [, descending])", 2..=3, resolve_ordered_set, Kind::ContinuousPercentile, ""),
     entry("percentile_disc(x, fraction [, descending])", 2..=3, resolve_ordered_set, Kind::DiscretePercentile, ""),
@@ -143,6 +143,13 @@ fn resolve_percentile(call: &mut CallTypes<'_>, third_argument: DataType) -> Res
         return resolve_list(call);
     }
     call.coerce(1, DataType::Float64).map(|()| call.types[0].clone())
+}
+
+fn resolve_exact_percentile(call: &mut CallTypes<'_>) -> Result<DataType> {
+    resolve_double(call)?;
+    // A cast to an integer would silently truncate a fractional frequency, so the accumulator checks its values.
+    let may_be_fractional = call.types.get(2).is_some_and(|frequency| frequency.is_numeric() && !frequency.is_integer());
+    resolve_percentile(call, if may_be_fractional { DataType::Float64 } else { DataType::Int64 })
 }
 
 impl AggregateUDFImpl for NamedFunction<Kind> {

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, RecordBatch};
-use arrow::compute::SortOptions;
+use arrow::compute::{CastOptions, SortOptions, cast_with_options};
 use arrow::datatypes::{DataType, Float64Type, Int64Type, Schema};
 use arrow::row::{RowConverter, SortField};
 use datafusion::common::{Result, exec_err, plan_err};
@@ -125,7 +125,7 @@ impl AggregateCall {
             }
             GroupState::Lowest(_) | GroupState::Multiset { .. } => {
                 let encoded = self.converter.convert_columns(&columns)?;
-                let frequencies = self.has_frequency().then(|| argument(2)).transpose()?;
+                let frequencies = self.has_frequency().then(|| convert_frequencies(&argument(2)?)).transpose()?;
                 let frequencies = frequencies.as_ref().map(|array| array.as_primitive::<Int64Type>());
                 rows.try_for_each(|row| {
                     match frequencies.map_or(1, |array| if array.is_valid(row) { array.value(row) } else { 0 }) {
@@ -262,4 +262,13 @@ fn read_fractions(constant: ArrayRef, usage: &str) -> Result<Vec<f64>> {
 
 fn interpolate(lower: f64, upper: f64, rank: f64) -> f64 {
     if lower == upper { lower } else { (rank.ceil() - rank) * lower + (rank - rank.floor()) * upper }
+}
+
+/// Converts the frequencies of a percentile to integers.
+fn convert_frequencies(frequencies: &ArrayRef) -> Result<ArrayRef> {
+    let floats = frequencies.as_primitive_opt::<Float64Type>();
+    if let Some(value) = floats.and_then(|floats| floats.iter().flatten().find(|value| value.fract() != 0.0)) {
+        return exec_err!("the frequency of a percentile must be a whole number, but is {value}; scale and round the weights");
+    }
+    Ok(cast_with_options(frequencies, &DataType::Int64, &CastOptions { safe: false, ..CastOptions::default() })?)
 }

@@ -143,6 +143,9 @@ fn column_hint(name: &str, columns: &[&str]) -> String {
     if let Some(suggestion) = closest_name(name, columns.iter().copied()) {
         return format!("did you mean `{suggestion}`?");
     }
+    if columns.is_empty() {
+        return "check the spelling, and that a table in FROM has this column".to_owned();
+    }
     let mut unique_names = BTreeSet::new();
     let columns: Vec<_> = columns.iter().copied().filter(|c| unique_names.insert(*c)).collect();
     let listed_columns: Vec<_> = columns.iter().take(40).copied().collect();
