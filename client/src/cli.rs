@@ -130,10 +130,10 @@ pub enum CliCommand {
     #[command(
         after_help = "Examples:\n  sheaf predict card-fraud@latest --table transactions=new/ --to scored/\n  sheaf predict \
              card-fraud@3 --input prepared.parquet --to scored/ --workers 4\n  sheaf predict card-fraud@3 --input new/ \
-             --to why/ --explain=5\n\n--explain, --leaves and --staged apply to tree models. Feature contributions are \
-             SHAP values on the scale of the raw\nscore (log-odds for binary classification); together with `base_value` \
-             they sum to that score.\nWithout --workers, scoring runs in this process, or with --remote on a running \
-             cluster. The results are\nbit-for-bit identical."
+             --to why/ --explain=5\n\n--leaves and --staged apply to tree models, and --explain also to linear models.\n\
+             Feature contributions are SHAP values on the scale of the raw score (log-odds for binary classification);\n\
+             together with `base_value` they sum to that score.\nWithout --workers, scoring runs in this process, or with \
+             --remote on a running cluster. The results are\nbit-for-bit identical."
     )]
     Predict(PredictArgs),
     /// Serves models over HTTP (MLflow's /invocations and the Open Inference Protocol) with JSON, CSV or Arrow input

@@ -127,7 +127,7 @@ pub struct SqlArgs {
     /// Output format [default: from the extension of --to, else table]
     #[arg(short, long, value_enum, value_name = "FORMAT")]
     pub output: Option<RowFormat>,
-    /// Output file; created atomically once all rows are written
+    /// Output file, or object in a store; created atomically once all rows are written
     #[arg(long, value_name = "FILE", conflicts_with = "explain")]
     pub to: Option<PathBuf>,
     /// With CSV output, puts an apostrophe before text that a spreadsheet would read as a formula, such as =SUM(1)

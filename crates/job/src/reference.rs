@@ -41,6 +41,9 @@ pub fn metrics_of(task: PredictionTask) -> Vec<(Vec<&'static str>, &'static str,
 /// Returns a one-line description of the input column types that a learner supports, and whether it accepts missing
 /// values.
 pub fn describe_supported_inputs(entry: &RegistryEntry) -> String {
+    if !entry.key_roles().is_empty() {
+        return format!("none; it reads only these roles of `columns`: {}", code_list(entry.key_roles()));
+    }
     let column_support = if entry.accepts_categories {
         "numeric, string and categorical columns are supported natively"
     } else {
@@ -67,7 +70,7 @@ fn write_parameter_table(page: &mut String, parameters: &[ParameterSpec]) {
 /// Generates the Markdown reference page.
 pub fn markdown_page() -> String {
     let mut page = String::from(
-        "# Reference
+        "# Algorithms and parameters
 
 This page lists the algorithms, hyperparameters, feature steps, checks and metrics that a [job file](job-file.md) can use. It is generated from the same definitions as the output of `sheaf algorithms NAME`,
 `sheaf steps NAME`, `sheaf checks NAME` and `sheaf metrics`. Aliases are the names that other tools use for the same setting; Sheaf accepts them and prints a note.
@@ -84,7 +87,9 @@ If another tool's parameter has no exact equivalent, the error message explains 
     }
     for entry in registry::learners() {
         let _ = writeln!(page, "\n### `{}`\n\nFeatures: {}.", entry.name, describe_supported_inputs(entry));
-        let _ = writeln!(page, "Aliases: {}.", code_list(entry.aliases));
+        if !entry.aliases.is_empty() {
+            let _ = writeln!(page, "Aliases: {}.", code_list(entry.aliases));
+        }
         write_parameter_table(&mut page, entry.params);
     }
     write_tasks_and_model_kinds(&mut page);

@@ -58,6 +58,8 @@ const HIDDEN: &[&str] = &[
 const SHEAF_FUNCTION_DOCS: &[(&str, &str, &str)] = &[
     ("add_months", "add_months(date, n)", "The date n months later, clamped to the last day of that month."),
     ("anova", "anova(group, x)", "The F statistic of a one-way analysis of variance; anova_p gives its p-value."),
+    ("any_value", "any_value(x)", "The smallest value that is not null, so that the result is reproducible."),
+    ("approx_percentile_cont", "approx_percentile_cont(x, fraction)", "The exact, interpolated percentile, like percentile_cont."),
     ("chi_squared", "chi_squared(a, b)", "Pearson's chi-squared test of independence of two categorical columns; chi_squared_p gives its p-value."),
     ("chi_squared_fit", "chi_squared_fit(observed, expected)", "Pearson's chi-squared goodness-of-fit test, with one row per category; chi_squared_fit_p gives its p-value."),
     ("corr_p", "corr_p(x, y)", "The p-value of the Pearson correlation."),
