@@ -71,10 +71,12 @@ DEFAULTS = {("Clusterer", "k"): "8, or the number of distinct rows if that is le
 """Defaults that base classes have for parameters that job files require."""
 
 SHARED = {
-    "features": ("list[dict[str, Any]]", "feature steps that run before the learner, as in a job file"),
+    "features": ("list[dict[str, Any]]", 'feature steps that run before the learner, such as `[{"one_hot": "*"}]`'),
     "random_state": ("Any", "an integer or a RandomState that seeds the job; it takes precedence over `seed`"),
 }
 """Type and description of the parameters that every estimator has."""
+
+ALIASES_DOC = "parameters under their aliases, whose case and underscores are ignored"
 
 
 def type_annotation(schema: dict[str, Any]) -> str:
@@ -88,20 +90,36 @@ def type_annotation(schema: dict[str, Any]) -> str:
     return TYPES.get(str(schema.get("type")), "Any")
 
 
+def to_sentence(text: str) -> str:
+    """Capitalizes the first letter and adds a period."""
+    return f"{text[0].upper()}{text[1:]}."
+
+
+def render_docstring(summary: str, parameters: dict[str, str]) -> list[str]:
+    """Returns the lines of a class docstring in the numpy style."""
+    lines = [f'    """{to_sentence(summary)}', "", "    Parameters", "    ----------"]
+    indent = " " * 8
+    for name, doc in parameters.items():
+        lines.append(f"    {name}")
+        lines += textwrap.wrap(
+            to_sentence(doc), 120, initial_indent=indent, subsequent_indent=indent, break_on_hyphens=False
+        )
+    return [*lines, '    """']
+
+
 def render_class(learner: dict[str, Any], name: str, base: str) -> str:
     """Returns the source code of one estimator class."""
     parameters = [p for p in learner["parameters"] if p["name"] not in ("task", "warm_start")]
     has_task = any(p["name"] == "task" for p in learner["parameters"])
-    lines = [f"class {name}({base}):", f'    """{learner["doc"][0].upper()}{learner["doc"][1:]}.', ""]
     aliases = {alias: p["name"] for p in parameters for alias in p["aliases"] if alias not in SHARED}
+    docs = {}
     for p in parameters:
         # `unsaid` is the older name of the JSON key `default`, and every release prints it.
-        others = ", ".join(alias for alias, canonical in aliases.items() if canonical == p["name"])
-        notes = f"default: {DEFAULTS.get((base, p['name']), p['unsaid'])}" + (f"; aliases: {others}" if others else "")
-        lines += textwrap.wrap(
-            f"{p['name']}: {p['doc']} ({notes})", 112, initial_indent="    ", subsequent_indent=" " * 8
-        )
-    lines += [*(f"    {p}: {doc}" for p, (_, doc) in SHARED.items()), '    """', ""]
+        default = DEFAULTS.get((base, p["name"]), p["unsaid"])
+        others = ", ".join(f"`{alias}`" for alias, canonical in aliases.items() if canonical == p["name"])
+        docs[p["name"]] = f"{p['doc']} (default: {default}" + (f"; aliases: {others})" if others else ")")
+    docs |= {p: doc for p, (_, doc) in SHARED.items()} | {"**aliases": ALIASES_DOC}
+    lines = [f"class {name}({base}):", *render_docstring(learner["doc"], docs), ""]
     lines += [f'    algorithm = "{learner["name"]}"', f"    says_task = {has_task}"]
     lines.append(f"    _takes_text = {learner['supports_categorical']}")
     lines.append(f"    _takes_missing = {learner['supports_missing']}")

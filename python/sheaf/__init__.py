@@ -2,6 +2,8 @@
 
 The package runs the same jobs as the `sheaf` command and trains bit-for-bit identical models.
 
+Examples
+--------
 >>> import sheaf
 >>> job = sheaf.Job("churn.yaml")
 >>> job.prepared(limit=1000).to_pandas()

@@ -18,7 +18,21 @@ from ._program import SheafError, Unreachable, call, call_json, program
 
 
 class Cluster:
-    """An existing cluster, identified by a context name (see `sheaf context list`) or its coordinators' addresses."""
+    """A connection to an existing cluster, as `sheaf.cluster` returns it. Pass either `context` or `address`.
+
+    Parameters
+    ----------
+    context
+        The name of a saved connection, as listed by `sheaf context list`.
+    address
+        The address of a coordinator, or the addresses of all replicated coordinators.
+    api_token_file
+        A file with an API token, which takes precedence over a token in the environment.
+    tls_ca
+        The file with the certificate of the cluster's certificate authority.
+    namespace
+        The namespace of the jobs, files and models.
+    """
 
     def __init__(
         self,
@@ -55,7 +69,10 @@ class Cluster:
     def env(self, folders: Iterable[Path] = ()) -> Mapping[str, str]:
         """Returns the environment variables that connect the `sheaf` command to this cluster.
 
-        `folders` are the local directories that the job reads. Only the local cluster uses them.
+        Parameters
+        ----------
+        folders
+            The local directories that the job reads, which only the local cluster uses.
         """
         return self._env
 
@@ -68,7 +85,21 @@ class Cluster:
 
 
 class Session(Cluster):
-    """The local cluster of worker processes. It starts on first use and stops when the Python process exits."""
+    """The local cluster of worker processes. It starts on first use and stops when the Python process exits.
+
+    `sheaf.cluster` returns it if there is no `context` or `address`. The end of a `with` block calls `close`.
+
+    Parameters
+    ----------
+    workers
+        The number of worker processes.
+    memory
+        The memory limit of each worker, such as `"4GiB"`.
+    threads
+        The number of threads of each worker.
+    gpus
+        The GPUs for jobs with `python={"device": "cuda"}`, such as `"0,1"`.
+    """
 
     is_local = True
 
@@ -116,6 +147,11 @@ class Session(Cluster):
 
         The cluster can read the current directory, the temporary directory and `folders`. It is restarted if it has
         exited or does not have access to one of these.
+
+        Parameters
+        ----------
+        folders
+            The local directories that the job reads.
         """
         with self._lock:
             wanted = {self.scratch(), Path.cwd(), *(folder.resolve() for folder in folders)}
@@ -196,7 +232,12 @@ def session() -> Session:
 def set_default_cluster(cluster: Cluster | None) -> None:
     """Makes every call without `on=` use an existing cluster, with its model registry. This includes the estimators.
 
-    `None` selects the local cluster again. The setting applies to this process only.
+    The setting applies to this process only.
+
+    Parameters
+    ----------
+    cluster
+        The result of `sheaf.cluster`, or `None` to select the local cluster again.
     """
     if not isinstance(cluster, Cluster | None):
         raise TypeError(f"expected the result of sheaf.cluster(...) or None, got {cluster!r}")
@@ -236,25 +277,25 @@ def cluster(
 
     Parameters
     ----------
-    context : str, optional
+    context
         The name of a saved connection, as listed by `sheaf context list`.
-    address : str or list of str, optional
+    address
         The address of a coordinator. For replicated coordinators, give all of their addresses, as a list or separated
         by commas. Every call then finds the leader, and continues after a failover.
-    api_token_file : str or path, optional
+    api_token_file
         A file with an API token from `sheaf tokens create`, readable only by its owner. By default, the credentials
         come from the environment, such as `SHEAF_API_TOKEN`, or from the context.
-    tls_ca : str or path, optional
+    tls_ca
         The certificate of the cluster's certificate authority. Without one, a token is sent only on loopback.
-    namespace : str, optional
+    namespace
         The namespace of the jobs, files and models. By default, it comes from `SHEAF_NAMESPACE` or from the context.
-    workers : int, optional
+    workers
         The number of local worker processes.
-    memory : str, optional
+    memory
         The memory limit of each local worker, such as `"4GiB"`.
-    threads : int, optional
+    threads
         The number of threads of each local worker.
-    gpus : str, optional
+    gpus
         The GPUs for jobs with `python={"device": "cuda"}`, such as `"0,1"`.
     """
     if context is not None or address is not None:

@@ -50,9 +50,22 @@ class _Samples:
 
 
 class Estimator(Parameterized):
-    """A learner with `fit` and `predict`. Parameters that are `None` take Sheaf's default.
+    """The base class of all estimators. Parameters that are `None` take Sheaf's default.
 
-    `features` are feature steps as in a job file, such as `[{"one_hot": "*"}]`. All fits share the session's cluster.
+    Each `fit` runs a job on the default cluster, and returns the estimator.
+
+    Attributes
+    ----------
+    model_ : Model
+        The fitted model, which `model_.publish(name)` adds to the registry.
+    run_ : Run
+        The training job. `run_.metrics.validation` has the validation metrics, if there was a validation set.
+    n_iter_ : int
+        The number of iterations. After early stopping, it is the number of rounds that were kept.
+    n_features_in_ : int
+        The number of columns of `X`.
+    feature_names_in_ : ndarray
+        The column names of `X`, if it had names.
     """
 
     algorithm: ClassVar[str]
@@ -236,7 +249,10 @@ class Estimator(Parameterized):
 
     @property
     def coef_(self) -> Array:
-        """The coefficients of a linear model: `(n_features,)`, or `(n_classes, n_features)` for 3 or more classes."""
+        """The coefficients of a linear model: `(n_features,)`, or `(n_classes, n_features)` for 3 or more classes.
+
+        For two classes, scikit-learn's `LogisticRegression` has the shape `(1, n_features)` instead.
+        """
         coefficients = self._linear_terms("coef_")[1]
         return np.asarray(coefficients[0] if len(coefficients) == 1 else coefficients)
 
@@ -247,13 +263,16 @@ class Estimator(Parameterized):
 
     @property
     def intercept_(self) -> Any:
-        """The intercept of a linear model: a float, or `(n_classes,)` for three or more classes."""
+        """The intercept of a linear model: a float, or `(n_classes,)` for three or more classes.
+
+        For two classes, scikit-learn's `LogisticRegression` has the shape `(1,)` instead.
+        """
         intercepts = self._linear_terms("intercept_")[2]
         return float(intercepts[0]) if len(intercepts) == 1 else intercepts
 
     @property
     def feature_importances_(self) -> Array:
-        """The fraction of the total split gain that each column of `X` accounts for."""
+        """Each column's fraction of the total split gain of a decision tree, a forest or gradient boosting."""
         if self.algorithm not in (*_FORESTS, "gradient_boosting"):
             raise AttributeError(f"{type(self).__name__} has no feature_importances_; only supervised trees have them")
         self._check_fitted()
@@ -267,15 +286,30 @@ class Estimator(Parameterized):
 
 
 class Classifier(Estimator):
-    """The base class of classifiers."""
+    """The base class of classifiers.
+
+    Attributes
+    ----------
+    classes_ : ndarray
+        The distinct labels of `y`, in sorted order.
+    """
 
     kind = "classifier"
     classes_: Array
 
     def fit(self, X: Any, y: Any, sample_weight: Any = None, eval_set: Any = None) -> Any:
-        """Fits the model to `X` and the labels `y`.
+        """Fits the classifier.
 
-        `eval_set=[(X_valid, y_valid)]` is used for early stopping and validation metrics.
+        Parameters
+        ----------
+        X
+            The training rows, as a DataFrame, a 2-D array or a SciPy sparse matrix.
+        y
+            The class label of each row.
+        sample_weight
+            The non-negative weight of each row.
+        eval_set
+            One validation set, `[(X_valid, y_valid)]`, for early stopping and validation metrics.
         """
         params = self._resolve_params()
         train, valid = self._read_samples(X, y, sample_weight), self._read_eval_set(eval_set)
@@ -303,7 +337,13 @@ class Classifier(Estimator):
         return np.column_stack([_numbers(scored, f"{prefix}_{_label_text(one)}") for one in self._labels.tolist()])
 
     def predict_proba(self, X: Any) -> Array:
-        """Returns the probability of each class, in the order of `classes_`."""
+        """Returns the probability of each class, in the order of `classes_`.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         scored = self._scores(X)
         if "probability" not in scored.column_names:
             return self._by_class(scored, "probability")
@@ -311,7 +351,13 @@ class Classifier(Estimator):
         return np.column_stack([1 - positive, positive])
 
     def predict_log_proba(self, X: Any) -> Array:
-        """Returns the logarithm of `predict_proba`."""
+        """Returns the logarithm of `predict_proba`.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         with np.errstate(divide="ignore"):
             return np.asarray(np.log(self.predict_proba(X)))
 
@@ -320,6 +366,11 @@ class Classifier(Estimator):
 
         For more classes the shape is `(n_samples, n_classes)`. The scores are logits, or the margins of an SVM.
         Single trees, forests and AutoML average probabilities and return those, minus 0.5 for two classes.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
         """
         if self.algorithm in (*_FORESTS, "auto"):
             probabilities = self.predict_proba(X)
@@ -331,12 +382,31 @@ class Classifier(Estimator):
         return (margins[:, 1] - margins[:, 0]) / 2 if len(self.classes_) == 2 else margins
 
     def predict(self, X: Any) -> Array:
-        """Returns the most probable class of each row. A tie goes to the first class, as in scikit-learn."""
+        """Returns the most probable class of each row.
+
+        A tie goes to the first class, as in scikit-learn. `Model.predict` and `sheaf serve` return the positive class
+        instead.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         scores = self.decision_function(X)
         return np.asarray(self.classes_[(scores > 0).astype(np.intp) if scores.ndim == 1 else scores.argmax(axis=1)])
 
     def score(self, X: Any, y: Any, sample_weight: Any = None) -> float:
-        """Returns the accuracy."""
+        """Returns the accuracy.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        y
+            The true label of each row.
+        sample_weight
+            The weight of each row in the score.
+        """
         predicted = self.predict(X)
         return float(np.average(predicted == read_target(y, len(predicted), "score"), weights=sample_weight))
 
@@ -347,9 +417,18 @@ class Regressor(Estimator):
     kind = "regressor"
 
     def fit(self, X: Any, y: Any, sample_weight: Any = None, eval_set: Any = None) -> Any:
-        """Fits the model to `X` and the targets `y`.
+        """Fits the regressor.
 
-        `eval_set=[(X_valid, y_valid)]` is used for early stopping and validation metrics.
+        Parameters
+        ----------
+        X
+            The training rows, as a DataFrame, a 2-D array or a SciPy sparse matrix.
+        y
+            The target value of each row.
+        sample_weight
+            The non-negative weight of each row.
+        eval_set
+            One validation set, `[(X_valid, y_valid)]`, for early stopping and validation metrics.
         """
         params = self._resolve_params() | ({"task": "regression"} if self.has_task_parameter else {})
         train, valid = self._read_samples(X, y, sample_weight), self._read_eval_set(eval_set)
@@ -361,11 +440,27 @@ class Regressor(Estimator):
         return self
 
     def predict(self, X: Any) -> Array:
-        """Returns the prediction for each row."""
+        """Returns the prediction for each row.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         return _numbers(self._scores(X), "prediction")
 
     def score(self, X: Any, y: Any, sample_weight: Any = None) -> float:
-        """Returns the coefficient of determination, R²."""
+        """Returns the coefficient of determination, R².
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        y
+            The true target value of each row.
+        sample_weight
+            The weight of each row in the score.
+        """
         predicted = self.predict(X)
         truth = read_target(y, len(predicted), "score").astype(np.float64)
         mean = np.average(truth, weights=sample_weight)
@@ -375,12 +470,30 @@ class Regressor(Estimator):
 
 
 class Clusterer(ClusterMixin, Estimator):
-    """The base class of clustering estimators."""
+    """The base class of clustering estimators.
+
+    Attributes
+    ----------
+    labels_ : ndarray
+        The cluster of each training row.
+    inertia_ : float
+        The weighted sum of the squared distances of the training rows to their cluster centers.
+    """
 
     kind = "clusterer"
 
     def fit(self, X: Any, y: Any = None, sample_weight: Any = None) -> Any:
-        """Finds clusters among the rows of `X`."""
+        """Finds clusters among the rows of `X`.
+
+        Parameters
+        ----------
+        X
+            The training rows, as a DataFrame, a 2-D array or a SciPy sparse matrix.
+        y
+            Ignored; it exists for compatibility with scikit-learn.
+        sample_weight
+            The non-negative weight of each row.
+        """
         params = self._resolve_params()
         train = self._read_samples(X, None, sample_weight)
         if "k" not in params:
@@ -407,11 +520,27 @@ class Clusterer(ClusterMixin, Estimator):
         return np.asarray([[centre[name] for name in names] for centre in centres])
 
     def predict(self, X: Any) -> Array:
-        """Returns the cluster of each row."""
+        """Returns the cluster of each row.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         return _numbers(self._scores(X), "cluster")
 
     def fit_predict(self, X: Any, y: Any = None, sample_weight: Any = None) -> Array:
-        """Fits the model and returns the cluster of each row."""
+        """Fits the model and returns the cluster of each row.
+
+        Parameters
+        ----------
+        X
+            The training rows, as a DataFrame, a 2-D array or a SciPy sparse matrix.
+        y
+            Ignored; it exists for compatibility with scikit-learn.
+        sample_weight
+            The non-negative weight of each row.
+        """
         return np.asarray(self.fit(X, sample_weight=sample_weight).labels_)
 
 
@@ -421,7 +550,17 @@ class OutlierDetector(Estimator):
     kind = "outlier_detector"
 
     def fit(self, X: Any, y: Any = None, sample_weight: Any = None) -> Any:
-        """Fits the model. Rows are sampled uniformly, so all values of `sample_weight` must be equal."""
+        """Fits the model.
+
+        Parameters
+        ----------
+        X
+            The training rows, as a DataFrame, a 2-D array or a SciPy sparse matrix.
+        y
+            Ignored; it exists for compatibility with scikit-learn.
+        sample_weight
+            The weights of the rows, which must all be equal because rows are sampled uniformly.
+        """
         params = self._resolve_params()
         train = self._read_samples(X, None, sample_weight)
         if train.matrix.shape[0] < 2:
@@ -439,19 +578,47 @@ class OutlierDetector(Estimator):
         return -0.5 if threshold is None else -float(threshold)
 
     def score_samples(self, X: Any) -> Array:
-        """Returns the negated anomaly score: the lower it is, the more anomalous the row."""
+        """Returns the negated anomaly score: the lower it is, the more anomalous the row.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         return -_numbers(self._scores(X), "prediction")
 
     def decision_function(self, X: Any) -> Array:
-        """Returns `score_samples` minus `offset_`, which is negative for anomalies."""
+        """Returns `score_samples` minus `offset_`, which is negative for anomalies.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         return self.score_samples(X) - self.offset_
 
     def predict(self, X: Any) -> Array:
-        """Returns -1 for anomalies and 1 for the other rows."""
+        """Returns -1 for anomalies and 1 for the other rows.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         return np.where(self.decision_function(X) < 0, -1, 1)
 
     def fit_predict(self, X: Any, y: Any = None, sample_weight: Any = None) -> Array:
-        """Fits the model and returns `predict(X)`."""
+        """Fits the model and returns `predict(X)`.
+
+        Parameters
+        ----------
+        X
+            The training rows, as a DataFrame, a 2-D array or a SciPy sparse matrix.
+        y
+            Ignored; it exists for compatibility with scikit-learn.
+        sample_weight
+            The weights of the rows, which must all be equal because rows are sampled uniformly.
+        """
         return np.asarray(self.fit(X, sample_weight=sample_weight).predict(X))
 
 

@@ -45,26 +45,26 @@ def import_model(
 
     Parameters
     ----------
-    model : object or path
+    model
         The fitted model, or the file that it was saved to.
-    name : str, optional
+    name
         The name of the model in the registry.
-    target : str, optional
+    target
         The column that the model predicts.
-    classes : iterable
+    classes
         The class labels, in the order of their indices.
-    columns : iterable of str
+    columns
         The names of the input columns, in training order.
-    categories : mapping, optional
+    categories
         For each column that the model was trained on as integer codes, the categories in code order.
-    missing : float, optional
+    missing
         The value that an XGBoost booster was trained to treat as missing.
-    rows : DataFrame or array, optional
-        A sample of the training rows, with their pandas dtypes. It supplies the column names and categories that the
-        object does not store, and is added to the probe rows.
-    on : Cluster, optional
+    rows
+        A sample of the training rows, as an array or as a DataFrame with its pandas dtypes. It supplies the column
+        names and categories that the object does not store, and is added to the probe rows.
+    on
         The cluster whose registry to use. The default is the one of `set_default_cluster`, or else the local store.
-    allow_python : bool, default=False
+    allow_python
         Whether scoring may run the Python code of an imported model. Set it only if you trust the model's author.
     """
     metadata: dict[str, Any] = {

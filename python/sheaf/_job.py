@@ -34,11 +34,21 @@ Tables = Mapping[str, Any]
 
 
 class Plan:
-    """The result of `Job.plan`. It prints like `sheaf plan`, and `details` holds the same data as a dict."""
+    """The result of `Job.plan`. It prints like `sheaf plan`.
+
+    Parameters
+    ----------
+    facts
+        The data, which is kept in the attribute `details`.
+    text
+        The text that the object prints as.
+    """
 
     def __init__(self, facts: dict[str, Any], text: str) -> None:
         self.details = AttributeDict(facts)
-        self.facts = self.details  # The former name of `details`.
+        """The printed data as a dict."""
+        self.facts = self.details
+        """The former name of `details`."""
         self._text = text
 
     def __repr__(self) -> str:
@@ -48,9 +58,6 @@ class Plan:
 class Job:
     """A job, loaded from a job file or defined by passing the sections of a job file as keyword arguments.
 
-    >>> sheaf.Job("churn.yaml")
-    >>> sheaf.Job(tables={"orders": frame}, columns={"target": "returned"}, train={"algorithm": "lightgbm"})
-
     A named pandas index becomes a column if the job mentions its name. Integer columns of the pandas type `category`
     are added to `columns.categorical`.
 
@@ -59,13 +66,18 @@ class Job:
 
     Parameters
     ----------
-    file : path or mapping, optional
+    file
         A job file, or its contents as a mapping.
-    tables : mapping, optional
+    tables
         The input tables by name. Each is a DataFrame, a path, a URL, or a mapping of table options whose `path` may be
         a DataFrame, such as `{"path": frame, "time": "sent"}`. They replace the job file's tables of the same name.
     **sections
         Other sections of a job file, such as `columns` and `train`. They cannot be combined with a path.
+
+    Examples
+    --------
+    >>> sheaf.Job("churn.yaml")
+    >>> sheaf.Job(tables={"orders": frame}, columns={"target": "returned"}, train={"algorithm": "lightgbm"})
     """
 
     _caller = "sheaf.Job({section}=...)"
@@ -107,7 +119,10 @@ class Job:
         self.close()
 
     def close(self) -> None:
-        """Deletes the temporary copies of the job's DataFrames and code. They are written again when needed."""
+        """Deletes the temporary copies of the job's DataFrames and code. They are written again when needed.
+
+        They are also deleted at the end of a `with sheaf.Job(...)` block, and when Python exits.
+        """
         for file in self._frames.values():
             discard_frame(file)
         self._frames.clear()
@@ -127,6 +142,16 @@ class Job:
         """Saves the job as a job file, with each DataFrame as a Parquet file next to it, and returns its path.
 
         The source of functions and classes is written to the folder `NAME-code` next to it.
+
+        Parameters
+        ----------
+        path
+            The job file to write, whose stem is `NAME`.
+
+        Raises
+        ------
+        ValueError
+            If the job was loaded from a job file.
         """
         target = Path(path).absolute()
         if self._file is not None:
@@ -150,20 +175,47 @@ class Job:
     def prepared(
         self, limit: int = 1000, changes: Mapping[str, Any] | None = None, *, on: Cluster | None = None
     ) -> pa.Table:
-        """Returns the first `limit` rows of the `prepare` query. `changes` and `on` are as in `run`."""
+        """Returns the first rows of the `prepare` query.
+
+        Parameters
+        ----------
+        limit
+            The maximum number of rows to return.
+        changes
+            Settings to override, by their dotted path, as in `run`.
+        on
+            The cluster that computes the rows. The default is the one of `set_default_cluster`, or else this machine.
+        """
         return self._head("prepare", limit, changes, select_cluster(on))
 
     def features(
         self, limit: int = 1000, changes: Mapping[str, Any] | None = None, *, on: Cluster | None = None
     ) -> pa.Table:
-        """Returns the first `limit` rows after the feature steps.
+        """Returns the first rows after the feature steps.
 
         For this preview, the steps are fitted on the first 100,000 prepared rows.
+
+        Parameters
+        ----------
+        limit
+            The maximum number of rows to return.
+        changes
+            Settings to override, by their dotted path, as in `run`.
+        on
+            The cluster that computes the rows. The default is the one of `set_default_cluster`, or else this machine.
         """
         return self._head("features", limit, changes, select_cluster(on))
 
     def plan(self, changes: Mapping[str, Any] | None = None, *, on: Cluster | None = None) -> Plan:
-        """Returns the job's plan without running it: the role of each column, and estimates of rows and memory."""
+        """Returns the job's plan without running it: the role of each column, and estimates of rows and memory.
+
+        Parameters
+        ----------
+        changes
+            Settings to override, by their dotted path, as in `run`.
+        on
+            The cluster that plans the job. The default is the one of `set_default_cluster`, or else this machine.
+        """
         arguments, folders = self._arguments(changes, select_cluster(on), tables=True)
         registry, command = select_registry(on), ["plan", *arguments, *_roots(folders)]
         details = registry.call_json(command, rewrite=self._rewrite)
@@ -182,12 +234,12 @@ class Job:
 
         Parameters
         ----------
-        changes : mapping, optional
+        changes
             Settings to override for this run, by their dotted path, such as `{"train.trees": 500}`.
-        on : Cluster, optional
+        on
             The cluster to run on. The default is the one of `set_default_cluster`, or else the local cluster. Frames
             and local files are uploaded to an existing cluster.
-        quiet : bool, default=False
+        quiet
             Whether to hide the progress bar.
 
         Raises
@@ -377,7 +429,19 @@ class Job:
 
 
 class Run:
-    """A submitted job, which is either running or finished."""
+    """A submitted job, which is either running or finished. `Job.run` returns it.
+
+    In a notebook, a finished run displays its HTML report.
+
+    Parameters
+    ----------
+    job
+        The ID of the job, which is kept in the attribute `id`.
+    place
+        The cluster that runs the job.
+    result
+        The job result, or `None` if the job has not finished.
+    """
 
     _has_api_token = False  # The value for runs that an earlier release has pickled.
 
@@ -406,7 +470,13 @@ class Run:
         return f'<iframe srcdoc="{page}" style="width:100%;height:46em;border:0" sandbox="allow-scripts"></iframe>'
 
     def wait(self, quiet: bool = False) -> Run:
-        """Reattaches to a detached job, waits for it to finish, and returns this run."""
+        """Reattaches to a detached job, waits for it to finish, and returns this run.
+
+        Parameters
+        ----------
+        quiet
+            Whether to hide the progress bar.
+        """
         if self._result is None:
             bar = ProgressBar(quiet)
             try:
@@ -456,7 +526,13 @@ class Run:
         return slices(self.result)
 
     def report(self, path: str | os.PathLike[str] | None = None) -> str:
-        """Returns the report as one HTML page, and writes it to `path` if that is given."""
+        """Returns the report as one HTML page.
+
+        Parameters
+        ----------
+        path
+            A file to which the page is also written. The returned string then displays as a one-line summary.
+        """
         with tempfile.TemporaryDirectory(prefix="sheaf-report-") as folder:
             file = Path(folder) / "report.html"
             call(["jobs", "report", self.id, "--to", str(file)], env=self._place.env())

@@ -36,19 +36,22 @@ from ._results import AttributeDict, save_page
 
 
 class Model(RecommenderQueries):
-    """A model in the registry.
+    """A model in the registry, as `sheaf.model` and `Run.model` return it.
+
+    A model that is opened by an alias or by `latest` follows that reference: `predict`, `monitor`, `export` and `card`
+    use the version that it points to at the time of the call.
 
     Parameters
     ----------
-    reference : str
+    reference
         `name@version`, `name@alias`, `name@latest`, or the ID of the job that trained the model.
-    place : str, optional
+    place
         The former name of `store`.
-    store : str, optional
+    store
         The location of the store that holds the registry. The default is `SHEAF_STORE`, or `.sheaf`.
-    on : Cluster, optional
+    on
         An existing cluster whose registry to use, instead of a store. The default is the one of `set_default_cluster`.
-    allow_python : bool, default=False
+    allow_python
         Whether scoring may run the Python code of a model that was imported or is not in a local store.
     """
 
@@ -106,7 +109,18 @@ class Model(RecommenderQueries):
         return [row["table"] for row in self._read_table_rows()]
 
     def table(self, name: str) -> pa.Table:
-        """Returns one of the model's `tables()` as an Arrow table. Raises `NotFound` if there is no such table."""
+        """Returns one of the model's tables as an Arrow table.
+
+        Parameters
+        ----------
+        name
+            One of the names that `tables` returns.
+
+        Raises
+        ------
+        NotFound
+            If the model has no such table.
+        """
         rows = self._read_table_rows(name)
         if rows:
             return pa.Table.from_pylist(rows)
@@ -119,7 +133,17 @@ class Model(RecommenderQueries):
         return [json.loads(line) for line in output.splitlines()]
 
     def publish_trial(self, trial: int, *, name: str | None = None, alias: str | None = None) -> Model:
-        """Retrains another trial of this model's hyperparameter search, and publishes it."""
+        """Retrains another trial of this model's hyperparameter search, publishes it, and returns the new version.
+
+        Parameters
+        ----------
+        trial
+            The number of the trial, as shown in the leaderboard.
+        name
+            The name of the model in the registry. The default is the name that the job publishes under.
+        alias
+            An alias to point to the new version.
+        """
         options = [
             f"--{key}={value}"
             for key, value in (("trial", trial), ("name", name), ("alias", alias))
@@ -142,21 +166,36 @@ class Model(RecommenderQueries):
     ) -> Any:
         """Scores a DataFrame, and returns a DataFrame of the same type with the same row order and index.
 
+        The job's point-in-time features and `prepare` query are applied to the rows, including window functions and
+        self-joins. A row that `prepare` filters out gets null predictions.
+
+        If tables are passed by name, the result has one row for each prepared row, with its key columns and the `keep`
+        columns. If these columns uniquely identify the rows of one input frame, the result has the order and index of
+        that frame, without the rows that `prepare` filtered out. Otherwise the order is arbitrary, and a warning is
+        issued if several rows have the same values in these columns.
+
+        If the job joins several tables in a SQL view and has no `prepare` query, `rows` are taken as rows of that view,
+        so the join is not run. A warning is issued if one of the input tables also has all the columns that the model
+        needs, because that table may have been passed by mistake. `prepared=True` silences the warning.
+
         Parameters
         ----------
-        rows : DataFrame, optional
-            New rows of the table that the model was trained on. The job's `prepare` query is applied to them. If it
-            merges or repeats rows, `InvalidJob` is raised; pass the table by name in that case.
-        explain : bool or int, default=False
+        rows
+            A DataFrame with new rows of the table that the model was trained on.
+        explain
             Whether to add each feature's contribution to the score (its SHAP value). An integer adds only that many of
             the largest contributions.
-        keep : list of str, optional
-            Input columns to copy to the result.
-        prepared : bool, optional
-            If true, `rows` are already prepared and the job's SQL is skipped.
-        **tables : DataFrame or path
-            Input tables by name, instead of `rows`, as in `predict(orders=…, customers=…)`. The result then has one row
-            for each prepared row, with its key columns.
+        keep
+            Input columns to copy to the result. A model without `columns.key` needs them to score several tables.
+        prepared
+            If true, `rows` already have the columns that `prepare` produces, and the job's SQL is skipped.
+        **tables
+            DataFrames or paths by table name, instead of `rows`, as in `predict(orders=…, customers=…)`.
+
+        Raises
+        ------
+        InvalidJob
+            If `prepare` merges or repeats `rows`, as `GROUP BY` does. Pass the table by name in that case.
         """
         if tables and rows is not None:
             raise TypeError("pass either one frame or tables as keyword arguments, but not both")
@@ -188,7 +227,17 @@ class Model(RecommenderQueries):
             vars(self).pop(cached, None)
 
     def scores(self, rows: pa.Table, explain: bool | int = False, *, margins: bool = False) -> pa.Table:
-        """Scores prepared rows, and returns their keys and predictions. `margins` adds the raw scores."""
+        """Scores prepared rows, and returns their keys and predictions.
+
+        Parameters
+        ----------
+        rows
+            An Arrow table with the columns that `prepare` produces.
+        explain
+            Whether to add the feature contributions, or how many of the largest, as in `predict`.
+        margins
+            Whether to add the raw scores.
+        """
         return self._score_stream(rows, None, self._options(explain, None) + (["--margins"] if margins else []))
 
     def _score_stream(self, rows: pa.Table, name: str | None, options: list[str]) -> pa.Table:
@@ -306,9 +355,17 @@ class Model(RecommenderQueries):
         return scored.to_pandas() if is_pandas(first) else convert_like(first, scored)
 
     def publish(self, name: str, *, alias: str | None = None, on: Cluster | None = None) -> Model:
-        """Adds the model to a registry as a new version of `name`, and optionally gives it an alias.
+        """Adds the model to a registry, and returns the new version.
 
-        The registry is that of `on`, or of the cluster that the model comes from, or else the default one.
+        Parameters
+        ----------
+        name
+            The name of the model in the registry.
+        alias
+            An alias to point to the new version.
+        on
+            The cluster whose registry to use. The default is the cluster that the model comes from, then the one of
+            `set_default_cluster`, and then the local store.
         """
         published = _import_file(self._exported(), select_registry(on or self.cluster), name)
         if published.record.get("has_imported_code"):
@@ -319,7 +376,20 @@ class Model(RecommenderQueries):
     def promote(self, alias: str = "production", *, reason: str | None = None, why: str | None = None) -> Model:
         """Points an alias to this version, and returns the version. Servers that follow the alias switch to it.
 
-        `reason` is recorded in the alias history. `why` is its former name.
+        Parameters
+        ----------
+        alias
+            The alias to move.
+        reason
+            A note that is recorded in the alias history.
+        why
+            The former name of `reason`.
+
+        Raises
+        ------
+        ValueError
+            If the model is not in the registry, or if its reference points to a different version than when this object
+            last read the registry. This prevents you from promoting a version that you have not seen.
         """
         reason = _resolve_alias("reason", reason, "why", why)
         name, version = self._name(), self.record["version"]
@@ -335,9 +405,16 @@ class Model(RecommenderQueries):
         """Rolls an alias back, and returns the version that it then points to.
 
         If the alias points to this version, it moves to the version that it pointed to before. Otherwise it moves back
-        to this version. `alias` defaults to the alias in the model's reference, or to `production`.
+        to this version.
 
-        `reason` is recorded in the alias history. `why` is its former name.
+        Parameters
+        ----------
+        alias
+            The alias to move. The default is the alias in the model's reference, or else `production`.
+        reason
+            A note that is recorded in the alias history.
+        why
+            The former name of `reason`.
         """
         reason = _resolve_alias("reason", reason, "why", why)
         name, suffix = self._name(), self.reference.partition("@")[2]
@@ -365,7 +442,16 @@ class Model(RecommenderQueries):
         return open_model(f"{moved['name']}@{moved['version']}", self._registry)
 
     def export(self, path: str | os.PathLike[str], format: str | None = None) -> Path:
-        """Writes the model as `"onnx"`, `"safetensors"`, or `"sheaf"` for `import_model`; by default, by the suffix."""
+        """Writes the model to a file, and returns its absolute path.
+
+        Parameters
+        ----------
+        path
+            The file to write.
+        format
+            `"onnx"`, `"sheaf"` for `import_model`, or `"safetensors"` for the weights of a PyTorch or Keras model. The
+            default is ONNX, unless the suffix of `path` is `.sheaf` or `.safetensors`.
+        """
         file = Path(path).absolute()
         format = format or (file.suffix[1:] if file.suffix in (".sheaf", ".safetensors") else "onnx")
         self._registry.call(["models", "export", self.reference, f"--format={format}", f"--out={file}"])
@@ -380,7 +466,13 @@ class Model(RecommenderQueries):
         return read_artifact(self._exported())
 
     def card(self, path: str | os.PathLike[str] | None = None) -> str:
-        """Returns the model card as one HTML page, and writes it to `path` if that is given."""
+        """Returns the model card as one HTML page.
+
+        Parameters
+        ----------
+        path
+            A file to which the page is also written. The returned string then displays as a one-line summary.
+        """
         with tempfile.TemporaryDirectory(prefix="sheaf-card-") as folder:
             file = Path(folder) / "card.html"
             self._registry.call(["models", "card", self.reference, f"--out={file}"])
@@ -393,14 +485,19 @@ class Model(RecommenderQueries):
 
         Parameters
         ----------
-        rows : DataFrame or path, optional
-            New rows of the table that the model was trained on.
-        labels : DataFrame or path, optional
-            Labels that arrived separately from the rows: the key columns and the target.
-        report : path, optional
+        rows
+            A DataFrame or path with new rows of the table that the model was trained on.
+        labels
+            A DataFrame or path with labels that arrived separately from the rows: the key columns and the target.
+        report
             The file to write an HTML report to.
-        **tables : DataFrame or path
-            Input tables by name, instead of `rows`.
+        **tables
+            DataFrames or paths by table name, instead of `rows`.
+
+        Returns
+        -------
+        AttributeDict
+            The result, with the drift metrics in `.monitor.metrics` and the model's metrics in `.metrics.test`.
 
         Raises
         ------
@@ -425,7 +522,13 @@ class Model(RecommenderQueries):
                 raise
 
     def observations(self, limit: int = 100) -> list[dict[str, Any]]:
-        """Returns the most recent observations that monitoring has stored for this model."""
+        """Returns the most recent observations that monitoring has stored for this model.
+
+        Parameters
+        ----------
+        limit
+            The maximum number of observations.
+        """
         found: list[dict[str, Any]] = self._registry.call_json(["monitor", self.reference, f"--history={limit}"])
         return found
 
@@ -434,6 +537,11 @@ class EmbeddedModel(Model):
     """A model that holds its own exported file, so that it can be pickled and used on another machine.
 
     On first use the file is imported into a temporary store, which is removed together with this object.
+
+    Parameters
+    ----------
+    exported
+        The contents of a file that `Model.export` has written in the format `sheaf`.
     """
 
     allow_python = True  # Loading a pickle or an MLflow model already runs the code of its author.
@@ -506,9 +614,25 @@ def open_model(reference: str, registry: RegistryHandle) -> Model:
 
 
 def model(reference: str, *, on: Cluster | None = None, allow_python: bool = False) -> Model:
-    """Opens a model in the registry, as in `sheaf.model("churn@latest")`. Raises `NotFound` if it does not exist.
+    """Opens a model in the registry.
 
-    `on` is an existing cluster whose registry to use. `allow_python` lets an imported model run its Python code.
+    Parameters
+    ----------
+    reference
+        `name@version`, `name@alias`, `name@latest`, or the ID of the job that trained the model.
+    on
+        The cluster whose registry to use. The default is the one of `set_default_cluster`, or else the local store.
+    allow_python
+        Whether scoring may run the Python code of a model that was imported or is not in a local store.
+
+    Raises
+    ------
+    NotFound
+        If the model does not exist.
+
+    Examples
+    --------
+    >>> sheaf.model("churn@latest").predict(frame)
     """
     found = Model(reference, on=on, allow_python=allow_python)
     _ = found.record  # Raise NotFound now rather than on first use.
@@ -516,7 +640,13 @@ def model(reference: str, *, on: Cluster | None = None, allow_python: bool = Fal
 
 
 def models(*, on: Cluster | None = None) -> list[Model]:
-    """Returns the model versions in the local registry or in that of the cluster `on`, as `sheaf models list` does."""
+    """Returns the model versions in the registry, as `sheaf models list` does.
+
+    Parameters
+    ----------
+    on
+        The cluster whose registry to use. The default is the one of `set_default_cluster`, or else the local store.
+    """
     registry, found = select_registry(on), []
     for record in registry.call_json(["models", "list"]):
         one = open_model(f"{record['name']}@{record['version']}", registry)

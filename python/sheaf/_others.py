@@ -22,11 +22,21 @@ __all__ = ["Comparison", "compare", "import_model"]
 
 
 class Comparison:
-    """The result of `compare`. It prints like `sheaf models compare`, and `details` holds the same data as a dict."""
+    """The result of `compare`. It prints like `sheaf models compare`.
+
+    Parameters
+    ----------
+    facts
+        The data, which is kept in the attribute `details`.
+    text
+        The text that the object prints as.
+    """
 
     def __init__(self, facts: dict[str, Any], text: str) -> None:
         self.details = facts
-        self.facts = self.details  # The former name of `details`.
+        """The printed data as a dict."""
+        self.facts = self.details
+        """The former name of `details`."""
         self._text = text
 
     def __repr__(self) -> str:
@@ -59,18 +69,18 @@ def compare(
 
     Parameters
     ----------
-    models : sequence of Model or str
+    models
         The models or their references. The first is the baseline.
-    rows : DataFrame or path, optional
-        Prepared rows, which are passed to the models without running any SQL.
-    target : str, optional
-        The column that holds the labels.
-    keep : iterable of str
+    rows
+        A DataFrame or path with prepared rows, which are passed to the models without running any SQL.
+    target
+        The column that holds the labels. The default is the models' target column, if the rows have it.
+    keep
         Input columns to show with the rows that differ most.
-    on : Cluster, optional
+    on
         The cluster that has the models and evaluates them. The default follows the first `Model` object, if any.
-    **tables : DataFrame or path
-        Input tables by name, instead of `rows`. Each model prepares them with the SQL of its own job.
+    **tables
+        DataFrames or paths by table name, instead of `rows`. Each model prepares them with the SQL of its own job.
     """
     if (rows is None) == (not tables):
         raise TypeError("pass either prepared rows or tables as keyword arguments, but not both")

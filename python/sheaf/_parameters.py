@@ -46,14 +46,26 @@ class Parameterized(BaseEstimator):
         return {_fold(name): canonical for name, canonical in {**cls._aliases, **own}.items()}
 
     def get_params(self, deep: bool = True) -> dict[str, Any]:
-        """Returns the parameters, and any aliases that have been set."""
+        """Returns the parameters, and any aliases that have been set.
+
+        Parameters
+        ----------
+        deep
+            Ignored, because no parameter is itself an estimator.
+        """
         spellings = self._spellings()
         # Fitted attributes end with an underscore, and private ones start with one.
         aliases = [name for name in vars(self) if name == name.strip("_") and _fold(name) in spellings]
         return {name: getattr(self, name) for name in (*self._names(), *self._extra, *aliases)}
 
     def set_params(self, **params: Any) -> Any:
-        """Sets parameters by their names or aliases."""
+        """Sets parameters, and returns the estimator.
+
+        Parameters
+        ----------
+        **params
+            The new values, by parameter name or alias.
+        """
         spellings = self._spellings()
         for name in params:
             if name not in self._extra and (name != name.strip("_") or _fold(name) not in spellings):

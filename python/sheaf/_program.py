@@ -58,7 +58,15 @@ class Cancelled(SheafError):
 
 
 class CheckFailedError(SheafError):
-    """A check failed or a metric violated its threshold. `result` holds the job or monitoring result."""
+    """A check failed or a metric violated its threshold.
+
+    Parameters
+    ----------
+    message
+        The error message.
+    result
+        The job or monitoring result, which is kept in the attribute `result`.
+    """
 
     exit_code = 8
 

@@ -29,21 +29,24 @@ def sql(
 ) -> pa.Table:
     """Runs a SELECT or CREATE MODEL statement, and returns the result as an Arrow table.
 
-    >>> sheaf.sql("SELECT count(*) FROM t", t=frame)
-
     Parameters
     ----------
-    statement : str
+    statement
         The SQL query.
-    on : Cluster, optional
+    on
         The cluster to run on. The default is the one of `set_default_cluster`, or else the local cluster.
-    params : mapping, optional
+    params
         Values for the `$name` placeholders. They are bound as parameters, never inserted into the SQL text.
-    dialect : {"default", "spark"}, optional
-        The SQL dialect of the statement. A DataFrame, path or URL is instead a table named `dialect`. To read such a
-        table in Spark's dialect, start the statement with `SET dialect = spark;`.
-    **tables : DataFrame, path or URL
-        The tables, under the names that the statement uses.
+    dialect
+        The SQL dialect of the statement, `"default"` or `"spark"`. A DataFrame, path or URL is instead a table named
+        `dialect`. To read such a table in Spark's dialect, start the statement with `SET dialect = spark;`.
+    **tables
+        The tables, under the names that the statement uses. Each is a DataFrame, a file, a directory or a URL.
+
+    Examples
+    --------
+    >>> sheaf.sql("SELECT count(*) FROM t", t=frame)
+    >>> sheaf.sql("SELECT * FROM t WHERE n >= $minimum", t=frame, params={"minimum": 3})
     """
     cluster = select_cluster(on)
     if _is_dialect_table(dialect, statement):
@@ -71,11 +74,21 @@ def _is_dialect_table(value: Any, statement: str) -> bool:
 
 
 class Profile:
-    """The result of `profile`. It prints like `sheaf data profile`, and `details` holds the same data as a dict."""
+    """The result of `profile`. It prints like `sheaf data profile`.
+
+    Parameters
+    ----------
+    facts
+        The data, which is kept in the attribute `details`.
+    text
+        The text that the object prints as.
+    """
 
     def __init__(self, facts: dict[str, Any], text: str) -> None:
         self.details = AttributeDict(facts)
-        self.facts = self.details  # The former name of `details`.
+        """The printed data as a dict."""
+        self.facts = self.details
+        """The former name of `details`."""
         self._text = text
 
     def __repr__(self) -> str:
@@ -85,9 +98,17 @@ class Profile:
 def profile(what: Any, *, target: str | None = None, on: Cluster | None = None, **tables: Any) -> Profile:
     """Computes summary statistics for every column.
 
-    The first argument is a DataFrame, a path, or a SELECT statement over `tables`. With a `target`, the profile also
-    measures how strongly each other column is associated with it, and warns about likely target leakage. `on` is
-    an existing cluster that computes the profile.
+    Parameters
+    ----------
+    what
+        A DataFrame, a path, or a SELECT statement over `tables`.
+    target
+        The target column. The profile then measures how strongly each other column is associated with it, and warns
+        about likely target leakage.
+    on
+        The cluster that computes the profile. The default is the one of `set_default_cluster`, or else this machine.
+    **tables
+        The DataFrames, paths or URLs that the statement reads, under the names that it uses.
     """
     frame = None if is_location(what) else write_frame(what, "profile")
     names, folders, frames = _table_arguments(tables)

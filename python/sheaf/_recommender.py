@@ -26,9 +26,10 @@ class RecommenderQueries(ABC):
 
         Parameters
         ----------
-        users : list, array, Series or DataFrame
-            The keys, or a frame with the model's user column. The job's `prepare` query is not applied to them.
-        top : int, default=10
+        users
+            The keys as a list, an array or a Series, or a DataFrame with the model's user column. The job's `prepare`
+            query is not applied to them.
+        top
             The number of items per user, at most 1,000.
 
         Returns
@@ -40,23 +41,59 @@ class RecommenderQueries(ABC):
         return self._query("user", users, ["--recommend=items", f"--top={top}"])
 
     def recommend_users(self, items: Any, top: int = 10) -> Any:
-        """Finds the best users for each item. See `recommend_items` for the input and the result."""
+        """Finds the best users for each item. The result has the same form as that of `recommend_items`.
+
+        Parameters
+        ----------
+        items
+            The keys as a list, an array or a Series, or a DataFrame with the model's item column.
+        top
+            The number of users per item, at most 1,000.
+        """
         return self._query("item", items, ["--recommend=users", f"--top={top}"])
 
     def similar_items(self, items: Any, top: int = 10) -> Any:
-        """Finds each item's nearest neighbors by cosine similarity, as the list columns `similar` and `scores`."""
+        """Finds each item's nearest neighbors by cosine similarity, as the list columns `similar` and `scores`.
+
+        Parameters
+        ----------
+        items
+            The keys as a list, an array or a Series, or a DataFrame with the model's item column.
+        top
+            The number of neighbors per item, at most 1,000.
+        """
         return self._query("item", items, ["--similar=items", f"--top={top}"])
 
     def similar_users(self, users: Any, top: int = 10) -> Any:
-        """Finds each user's nearest neighbors by cosine similarity, as the list columns `similar` and `scores`."""
+        """Finds each user's nearest neighbors by cosine similarity, as the list columns `similar` and `scores`.
+
+        Parameters
+        ----------
+        users
+            The keys as a list, an array or a Series, or a DataFrame with the model's user column.
+        top
+            The number of neighbors per user, at most 1,000.
+        """
         return self._query("user", users, ["--similar=users", f"--top={top}"])
 
     def item_factors(self, items: Any) -> Any:
-        """Returns the items with the list column `factors`, which is null for an unknown item."""
+        """Returns the items with the list column `factors`, which is null for an unknown item.
+
+        Parameters
+        ----------
+        items
+            The keys as a list, an array or a Series, or a DataFrame with the model's item column.
+        """
         return self._query("item", items, ["--factors=items"])
 
     def user_factors(self, users: Any) -> Any:
-        """Returns the users with the list column `factors`, which is null for an unknown user."""
+        """Returns the users with the list column `factors`, which is null for an unknown user.
+
+        Parameters
+        ----------
+        users
+            The keys as a list, an array or a Series, or a DataFrame with the model's user column.
+        """
         return self._query("user", users, ["--factors=users"])
 
     def _query(self, role: Literal["user", "item"], keys: Any, options: list[str]) -> Any:

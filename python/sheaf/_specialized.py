@@ -44,13 +44,23 @@ class UnivariateRegressor(Regressor):
 
 
 class Mixture(Estimator):
-    """The base class of mixture models."""
+    """The base class of mixture models. The fitted covariances are in `model_.table("covariances")`."""
 
     kind = "density_estimator"
     _takes_sparse = False
 
     def fit(self, X: Any, y: Any = None, sample_weight: Any = None) -> Any:
-        """Fits the components to the rows of `X`."""
+        """Fits the components to the rows of `X`.
+
+        Parameters
+        ----------
+        X
+            The training rows, as a DataFrame or a dense 2-D array.
+        y
+            Ignored; it exists for compatibility with scikit-learn.
+        sample_weight
+            The non-negative weight of each row.
+        """
         self._fit(self._read_samples(X, None, sample_weight), None, {"k": 1} | self._resolve_params())
         return self
 
@@ -66,23 +76,59 @@ class Mixture(Estimator):
         return _pivot(self, "means", "component", "feature", "mean")
 
     def predict(self, X: Any) -> Array:
-        """Returns the most probable component of each row."""
+        """Returns the most probable component of each row.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         return _numbers(self._scores(X), "cluster")
 
     def fit_predict(self, X: Any, y: Any = None, sample_weight: Any = None) -> Array:
-        """Fits the model and returns `predict(X)`."""
+        """Fits the model and returns `predict(X)`.
+
+        Parameters
+        ----------
+        X
+            The training rows, as a DataFrame or a dense 2-D array.
+        y
+            Ignored; it exists for compatibility with scikit-learn.
+        sample_weight
+            The non-negative weight of each row.
+        """
         return np.asarray(self.fit(X, sample_weight=sample_weight).predict(X))
 
     def predict_proba(self, X: Any) -> Array:
-        """Returns the posterior probability of each component, `(n_samples, n_components)`."""
+        """Returns the posterior probability of each component, `(n_samples, n_components)`.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         return _stack_columns(self._scores(X), "probability_")
 
     def score_samples(self, X: Any) -> Array:
-        """Returns the log-likelihood of each row."""
+        """Returns the log-likelihood of each row.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         return _numbers(self._scores(X), "log_likelihood")
 
     def score(self, X: Any, y: Any = None) -> float:
-        """Returns the mean log-likelihood."""
+        """Returns the mean log-likelihood.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        y
+            Ignored; it exists for compatibility with scikit-learn.
+        """
         return float(self.score_samples(X).mean())
 
 
@@ -94,7 +140,15 @@ class TopicModel(TransformerMixin, Estimator):
         return True
 
     def fit(self, X: Any, y: Any = None) -> Any:
-        """Finds topics in `X`, which has a row for each document and a column for each term."""
+        """Finds topics in the documents.
+
+        Parameters
+        ----------
+        X
+            The term counts, with a row for each document and a column for each term.
+        y
+            Ignored; it exists for compatibility with scikit-learn.
+        """
         self._fit(self._read_samples(X, None, None), None, self._resolve_params())
         return self
 
@@ -104,15 +158,35 @@ class TopicModel(TransformerMixin, Estimator):
         return _pivot(self, "topic_terms", "topic", "term", "weight")
 
     def transform(self, X: Any) -> Array:
-        """Returns the topic proportions of each document, `(n_samples, n_topics)`."""
+        """Returns the topic proportions of each document, `(n_samples, n_topics)`.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         return _stack_columns(self._scores(X), "topic_")
 
     def fit_transform(self, X: Any, y: Any = None) -> Array:
-        """Fits the model and returns `transform(X)`."""
+        """Fits the model and returns `transform(X)`.
+
+        Parameters
+        ----------
+        X
+            The term counts, with a row for each document and a column for each term.
+        y
+            Ignored; it exists for compatibility with scikit-learn.
+        """
         return np.asarray(self.fit(X).transform(X))
 
     def predict(self, X: Any) -> Array:
-        """Returns the main topic of each document."""
+        """Returns the main topic of each document.
+
+        Parameters
+        ----------
+        X
+            The rows to score, with the columns that `fit` received.
+        """
         return np.asarray(self.transform(X).argmax(axis=1))
 
 

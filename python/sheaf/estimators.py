@@ -45,14 +45,24 @@ __all__ = [
 class AutoClassifier(Classifier):
     """AutoML: preprocesses the columns, searches over several learners, and stacks the best models.
 
-    trials: number of models to try, including the fixed portfolio (default: 16; aliases: max_models, n_trials)
-    metric: metric by which models are compared (default: the job's first metric; aliases: sort_metric)
-    stack: whether to combine the best models in a stacked ensemble (default: true; aliases: ensemble)
-    budget: time after which no new trial starts; the result then depends on the speed of the cluster (default:
-        none)
-    algorithms: families of learners to try (default: all; aliases: include_algos)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    trials
+        Number of models to try, including the fixed portfolio (default: 16; aliases: `max_models`, `n_trials`).
+    metric
+        Metric by which models are compared (default: the job's first metric; aliases: `sort_metric`).
+    stack
+        Whether to combine the best models in a stacked ensemble (default: true; aliases: `ensemble`).
+    budget
+        Time after which no new trial starts; the result then depends on the speed of the cluster (default: none).
+    algorithms
+        Families of learners to try (default: all; aliases: `include_algos`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "auto"
@@ -92,14 +102,24 @@ class AutoClassifier(Classifier):
 class AutoRegressor(Regressor):
     """AutoML: preprocesses the columns, searches over several learners, and stacks the best models.
 
-    trials: number of models to try, including the fixed portfolio (default: 16; aliases: max_models, n_trials)
-    metric: metric by which models are compared (default: the job's first metric; aliases: sort_metric)
-    stack: whether to combine the best models in a stacked ensemble (default: true; aliases: ensemble)
-    budget: time after which no new trial starts; the result then depends on the speed of the cluster (default:
-        none)
-    algorithms: families of learners to try (default: all; aliases: include_algos)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    trials
+        Number of models to try, including the fixed portfolio (default: 16; aliases: `max_models`, `n_trials`).
+    metric
+        Metric by which models are compared (default: the job's first metric; aliases: `sort_metric`).
+    stack
+        Whether to combine the best models in a stacked ensemble (default: true; aliases: `ensemble`).
+    budget
+        Time after which no new trial starts; the result then depends on the speed of the cluster (default: none).
+    algorithms
+        Families of learners to try (default: all; aliases: `include_algos`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "auto"
@@ -139,13 +159,22 @@ class AutoRegressor(Regressor):
 class BisectingKMeans(Clusterer):
     """Hierarchical clustering that repeatedly splits a cluster in two (unsupervised).
 
-    k: number of clusters (default: 8, or the number of distinct rows if that is less; aliases: n_clusters)
-    max_iterations: maximum number of iterations for each split (default: 20; aliases: max_iter)
-    min_cluster_size: minimum total weight of a cluster that may be split (default: 0; aliases:
-        min_divisible_cluster_size)
-    seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    k
+        Number of clusters (default: 8, or the number of distinct rows if that is less; aliases: `n_clusters`).
+    max_iterations
+        Maximum number of iterations for each split (default: 20; aliases: `max_iter`).
+    min_cluster_size
+        Minimum total weight of a cluster that may be split (default: 0; aliases: `min_divisible_cluster_size`).
+    seed
+        Seed for the random initialization (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "bisecting_kmeans"
@@ -182,25 +211,41 @@ class BisectingKMeans(Clusterer):
 class DecisionTreeClassifier(Classifier):
     """A single decision tree for classification or regression.
 
-    max_depth: maximum depth of a tree (default: 16 for binary classification, otherwise none)
-    max_leaves: maximum number of leaves in a tree (default: none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight
-        (default: 1; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: minimum sum of row weights in a leaf (default: 0.001)
-    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
-        gamma, min_gain_to_split)
-    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
-        aliases: max_bin)
-    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
-        category to be considered (default: 1)
-    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
-    min_data_per_group: minimum number of rows on each side of a categorical split (default: 1)
-    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
-        (default: none)
-    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
-        weight (default: none; aliases: class_weights)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    max_depth
+        Maximum depth of a tree (default: 16 for binary classification, otherwise none).
+    max_leaves
+        Maximum number of leaves in a tree (default: none; aliases: `num_leaves`, `max_leaf_nodes`).
+    min_samples_leaf
+        Minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight (default: 1; aliases:
+        `min_data_in_leaf`, `min_child_samples`, `min_instances_per_node`, `min_rows`).
+    min_child_weight
+        Minimum sum of row weights in a leaf (default: 0.001).
+    min_split_gain
+        A node is split only if the loss reduction is greater than this value (default: 0; aliases: `gamma`,
+        `min_gain_to_split`).
+    max_bins
+        Maximum number of histogram bins per feature; missing values get an additional bin (default: 255; aliases:
+        `max_bin`).
+    cat_smooth
+        Smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be
+        considered (default: 1).
+    max_cat_threshold
+        Maximum number of categories on the smaller side of a categorical split (default: 32).
+    min_data_per_group
+        Minimum number of rows on each side of a categorical split (default: 1).
+    monotone
+        Monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column (default: none).
+    class_weight
+        Weight multiplier for the rows of each class; `balanced` gives all classes the same total weight (default: none;
+        aliases: `class_weights`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "decision_tree"
@@ -257,25 +302,41 @@ class DecisionTreeClassifier(Classifier):
 class DecisionTreeRegressor(Regressor):
     """A single decision tree for classification or regression.
 
-    max_depth: maximum depth of a tree (default: 16 for binary classification, otherwise none)
-    max_leaves: maximum number of leaves in a tree (default: none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight
-        (default: 1; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: minimum sum of row weights in a leaf (default: 0.001)
-    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
-        gamma, min_gain_to_split)
-    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
-        aliases: max_bin)
-    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
-        category to be considered (default: 1)
-    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
-    min_data_per_group: minimum number of rows on each side of a categorical split (default: 1)
-    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
-        (default: none)
-    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
-        weight (default: none; aliases: class_weights)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    max_depth
+        Maximum depth of a tree (default: 16 for binary classification, otherwise none).
+    max_leaves
+        Maximum number of leaves in a tree (default: none; aliases: `num_leaves`, `max_leaf_nodes`).
+    min_samples_leaf
+        Minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight (default: 1; aliases:
+        `min_data_in_leaf`, `min_child_samples`, `min_instances_per_node`, `min_rows`).
+    min_child_weight
+        Minimum sum of row weights in a leaf (default: 0.001).
+    min_split_gain
+        A node is split only if the loss reduction is greater than this value (default: 0; aliases: `gamma`,
+        `min_gain_to_split`).
+    max_bins
+        Maximum number of histogram bins per feature; missing values get an additional bin (default: 255; aliases:
+        `max_bin`).
+    cat_smooth
+        Smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be
+        considered (default: 1).
+    max_cat_threshold
+        Maximum number of categories on the smaller side of a categorical split (default: 32).
+    min_data_per_group
+        Minimum number of rows on each side of a categorical split (default: 1).
+    monotone
+        Monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column (default: none).
+    class_weight
+        Weight multiplier for the rows of each class; `balanced` gives all classes the same total weight (default: none;
+        aliases: `class_weights`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "decision_tree"
@@ -332,30 +393,49 @@ class DecisionTreeRegressor(Regressor):
 class ExtraTreesClassifier(Classifier):
     """Extremely randomized trees: an ensemble of trees with random split thresholds.
 
-    max_depth: maximum depth of a tree (default: 16 for binary classification, otherwise none)
-    max_leaves: maximum number of leaves in a tree (default: none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight
-        (default: 1; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: minimum sum of row weights in a leaf (default: 0.001)
-    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
-        gamma, min_gain_to_split)
-    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
-        aliases: max_bin)
-    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
-        category to be considered (default: 1)
-    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
-    min_data_per_group: minimum number of rows on each side of a categorical split (default: 1)
-    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
-        (default: none)
-    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
-        weight (default: none; aliases: class_weights)
-    trees: number of trees in the forest; for multiclass, each is stored as one tree per class (default: 100;
-        aliases: n_estimators, num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
-    colsample_bynode: fraction of the features considered at each split (default: sqrt(n)/n of n features for
-        classification, 1 for regression; aliases: feature_fraction_bynode)
-    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    max_depth
+        Maximum depth of a tree (default: 16 for binary classification, otherwise none).
+    max_leaves
+        Maximum number of leaves in a tree (default: none; aliases: `num_leaves`, `max_leaf_nodes`).
+    min_samples_leaf
+        Minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight (default: 1; aliases:
+        `min_data_in_leaf`, `min_child_samples`, `min_instances_per_node`, `min_rows`).
+    min_child_weight
+        Minimum sum of row weights in a leaf (default: 0.001).
+    min_split_gain
+        A node is split only if the loss reduction is greater than this value (default: 0; aliases: `gamma`,
+        `min_gain_to_split`).
+    max_bins
+        Maximum number of histogram bins per feature; missing values get an additional bin (default: 255; aliases:
+        `max_bin`).
+    cat_smooth
+        Smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be
+        considered (default: 1).
+    max_cat_threshold
+        Maximum number of categories on the smaller side of a categorical split (default: 32).
+    min_data_per_group
+        Minimum number of rows on each side of a categorical split (default: 1).
+    monotone
+        Monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column (default: none).
+    class_weight
+        Weight multiplier for the rows of each class; `balanced` gives all classes the same total weight (default: none;
+        aliases: `class_weights`).
+    trees
+        Number of trees in the forest; for multiclass, each is stored as one tree per class (default: 100; aliases:
+        `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
+    colsample_bynode
+        Fraction of the features considered at each split (default: sqrt(n)/n of n features for classification, 1 for
+        regression; aliases: `feature_fraction_bynode`).
+    seed
+        Seed for all random choices in training (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "extra_trees"
@@ -427,30 +507,49 @@ class ExtraTreesClassifier(Classifier):
 class ExtraTreesRegressor(Regressor):
     """Extremely randomized trees: an ensemble of trees with random split thresholds.
 
-    max_depth: maximum depth of a tree (default: 16 for binary classification, otherwise none)
-    max_leaves: maximum number of leaves in a tree (default: none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight
-        (default: 1; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: minimum sum of row weights in a leaf (default: 0.001)
-    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
-        gamma, min_gain_to_split)
-    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
-        aliases: max_bin)
-    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
-        category to be considered (default: 1)
-    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
-    min_data_per_group: minimum number of rows on each side of a categorical split (default: 1)
-    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
-        (default: none)
-    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
-        weight (default: none; aliases: class_weights)
-    trees: number of trees in the forest; for multiclass, each is stored as one tree per class (default: 100;
-        aliases: n_estimators, num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
-    colsample_bynode: fraction of the features considered at each split (default: sqrt(n)/n of n features for
-        classification, 1 for regression; aliases: feature_fraction_bynode)
-    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    max_depth
+        Maximum depth of a tree (default: 16 for binary classification, otherwise none).
+    max_leaves
+        Maximum number of leaves in a tree (default: none; aliases: `num_leaves`, `max_leaf_nodes`).
+    min_samples_leaf
+        Minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight (default: 1; aliases:
+        `min_data_in_leaf`, `min_child_samples`, `min_instances_per_node`, `min_rows`).
+    min_child_weight
+        Minimum sum of row weights in a leaf (default: 0.001).
+    min_split_gain
+        A node is split only if the loss reduction is greater than this value (default: 0; aliases: `gamma`,
+        `min_gain_to_split`).
+    max_bins
+        Maximum number of histogram bins per feature; missing values get an additional bin (default: 255; aliases:
+        `max_bin`).
+    cat_smooth
+        Smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be
+        considered (default: 1).
+    max_cat_threshold
+        Maximum number of categories on the smaller side of a categorical split (default: 32).
+    min_data_per_group
+        Minimum number of rows on each side of a categorical split (default: 1).
+    monotone
+        Monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column (default: none).
+    class_weight
+        Weight multiplier for the rows of each class; `balanced` gives all classes the same total weight (default: none;
+        aliases: `class_weights`).
+    trees
+        Number of trees in the forest; for multiclass, each is stored as one tree per class (default: 100; aliases:
+        `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
+    colsample_bynode
+        Fraction of the features considered at each split (default: sqrt(n)/n of n features for classification, 1 for
+        regression; aliases: `feature_fraction_bynode`).
+    seed
+        Seed for all random choices in training (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "extra_trees"
@@ -522,19 +621,31 @@ class ExtraTreesRegressor(Regressor):
 class FactorizationMachineClassifier(Classifier):
     """Linear model with factorized interactions of all pairs of features, suited to sparse data.
 
-    rank: number of factors per feature (default: 8; aliases: factor_size, n_factors, factors)
-    epochs: maximum number of L-BFGS iterations, each of which reads all rows (default: 100; aliases: max_iter,
-        max_iterations)
-    l2: strength of the L2 penalty on the linear coefficients (default: 1 divided by the total weight of the
-        rows)
-    factor_l2: strength of the L2 penalty on the factors (default: 10 divided by the total weight of the rows)
-    init_std: standard deviation of the initial factors (default: 0.1, or less for rows with a mean squared norm
-        above 4; aliases: init_stdev)
-    standardization: whether numeric features are centered and scaled; one that is almost constant is scaled by
-        its range instead of its standard deviation (default: true)
-    seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    rank
+        Number of factors per feature (default: 8; aliases: `factor_size`, `n_factors`, `factors`).
+    epochs
+        Maximum number of L-BFGS iterations, each of which reads all rows (default: 100; aliases: `max_iter`,
+        `max_iterations`).
+    l2
+        Strength of the L2 penalty on the linear coefficients (default: 1 divided by the total weight of the rows).
+    factor_l2
+        Strength of the L2 penalty on the factors (default: 10 divided by the total weight of the rows).
+    init_std
+        Standard deviation of the initial factors (default: 0.1, or less for rows with a mean squared norm above 4;
+        aliases: `init_stdev`).
+    standardization
+        Whether numeric features are centered and scaled; one that is almost constant is scaled by its range instead of
+        its standard deviation (default: true).
+    seed
+        Seed for the random initialization (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "factorization_machine"
@@ -580,19 +691,31 @@ class FactorizationMachineClassifier(Classifier):
 class FactorizationMachineRegressor(Regressor):
     """Linear model with factorized interactions of all pairs of features, suited to sparse data.
 
-    rank: number of factors per feature (default: 8; aliases: factor_size, n_factors, factors)
-    epochs: maximum number of L-BFGS iterations, each of which reads all rows (default: 100; aliases: max_iter,
-        max_iterations)
-    l2: strength of the L2 penalty on the linear coefficients (default: 1 divided by the total weight of the
-        rows)
-    factor_l2: strength of the L2 penalty on the factors (default: 10 divided by the total weight of the rows)
-    init_std: standard deviation of the initial factors (default: 0.1, or less for rows with a mean squared norm
-        above 4; aliases: init_stdev)
-    standardization: whether numeric features are centered and scaled; one that is almost constant is scaled by
-        its range instead of its standard deviation (default: true)
-    seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    rank
+        Number of factors per feature (default: 8; aliases: `factor_size`, `n_factors`, `factors`).
+    epochs
+        Maximum number of L-BFGS iterations, each of which reads all rows (default: 100; aliases: `max_iter`,
+        `max_iterations`).
+    l2
+        Strength of the L2 penalty on the linear coefficients (default: 1 divided by the total weight of the rows).
+    factor_l2
+        Strength of the L2 penalty on the factors (default: 10 divided by the total weight of the rows).
+    init_std
+        Standard deviation of the initial factors (default: 0.1, or less for rows with a mean squared norm above 4;
+        aliases: `init_stdev`).
+    standardization
+        Whether numeric features are centered and scaled; one that is almost constant is scaled by its range instead of
+        its standard deviation (default: true).
+    seed
+        Seed for the random initialization (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "factorization_machine"
@@ -638,16 +761,27 @@ class FactorizationMachineRegressor(Regressor):
 class GaussianMixture(Mixture):
     """Gaussian mixture model: clustering with probabilities, and density estimation (unsupervised).
 
-    k: number of components (default: 1; aliases: n_components, components)
-    covariance: covariance of a component: its own matrix, a shared matrix, one variance per feature, or a
-        single variance (default: full; aliases: covariance_type)
-    regularization: value that is added to each variance (default: 1e-6; aliases: reg_covar)
-    max_iterations: maximum number of EM iterations (default: 100; aliases: max_iter)
-    tolerance: training stops when the mean log-likelihood changes by less than this (default: 0.0001; aliases:
-        tol)
-    seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    k
+        Number of components (default: 1; aliases: `n_components`, `components`).
+    covariance
+        Covariance of a component: its own matrix, a shared matrix, one variance per feature, or a single variance
+        (default: full; aliases: `covariance_type`).
+    regularization
+        Value that is added to each variance (default: 1e-6; aliases: `reg_covar`).
+    max_iterations
+        Maximum number of EM iterations (default: 100; aliases: `max_iter`).
+    tolerance
+        Training stops when the mean log-likelihood changes by less than this (default: 0.0001; aliases: `tol`).
+    seed
+        Seed for the random initialization (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "gaussian_mixture"
@@ -691,32 +825,48 @@ class GaussianMixture(Mixture):
 class GeneralizedLinearRegressor(Regressor):
     """Regression for counts, rates, amounts and proportions (GLM), with standard errors or an elastic net.
 
-    family: distribution of the target (default: gaussian)
-    link: function of the mean that is linear in the features (default: identity for gaussian, logit for
-        binomial, inverse for gamma, otherwise log)
-    variance_power: for tweedie, the power of the mean that the variance is proportional to: 1 is Poisson, 2 is
-        gamma and 3 is inverse Gaussian (default: 1.5; aliases: power, tweedie_variance_power, var_power)
-    theta: for negative_binomial, the θ of the variance μ + μ²/θ, as in R; statsmodels, glum and H2O use its
-        reciprocal (default: estimated by maximum likelihood)
-    l1: strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
-        l1_regularization, l1_reg)
-    l2: strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text
-        features, their mean squared norm per row divided by the number of rows; aliases: l2_regularization,
-        l2_reg)
-    fit_intercept: whether to fit an intercept; it is never penalized (default: true; aliases: intercept)
-    standardization: whether to standardize the features before applying the penalties; coefficients are always
-        returned on the original scale (default: true, except for hashed and text features; aliases:
-        standardize)
-    solver: optimization algorithm; `auto` uses `newton` (IRLS) for up to 256 columns with up to 2,048
-        coefficients (default: auto)
-    max_iterations: maximum number of solver iterations (default: 1000; aliases: max_iter, max_iters, n_iter,
-        num_iterations)
-    tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
-        with hashed or text features)
-    summary: whether to compute standard errors, p-values, the deviance and the AIC (default: true without a
-        penalty or class weights, for up to 256 numeric columns and 1,024 coefficients)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    family
+        Distribution of the target (default: gaussian).
+    link
+        Function of the mean that is linear in the features (default: identity for gaussian, logit for binomial, inverse
+        for gamma, otherwise log).
+    variance_power
+        For tweedie, the power of the mean that the variance is proportional to: 1 is Poisson, 2 is gamma and 3 is
+        inverse Gaussian (default: 1.5; aliases: `power`, `tweedie_variance_power`, `var_power`).
+    theta
+        For negative_binomial, the θ of the variance μ + μ²/θ, as in R; statsmodels, glum and H2O use its reciprocal
+        (default: estimated by maximum likelihood).
+    l1
+        Strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
+        `l1_regularization`, `l1_reg`).
+    l2
+        Strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text features,
+        their mean squared norm per row divided by the number of rows; aliases: `l2_regularization`, `l2_reg`).
+    fit_intercept
+        Whether to fit an intercept; it is never penalized (default: true; aliases: `intercept`).
+    standardization
+        Whether to standardize the features before applying the penalties; coefficients are always returned on the
+        original scale (default: true, except for hashed and text features; aliases: `standardize`).
+    solver
+        Optimization algorithm; `auto` uses `newton` (IRLS) for up to 256 columns with up to 2,048 coefficients
+        (default: auto).
+    max_iterations
+        Maximum number of solver iterations (default: 1000; aliases: `max_iter`, `max_iters`, `n_iter`,
+        `num_iterations`).
+    tolerance
+        Convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3 with hashed or
+        text features).
+    summary
+        Whether to compute standard errors, p-values, the deviance and the AIC (default: true without a penalty or class
+        weights, for up to 256 numeric columns and 1,024 coefficients).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "generalized_linear_model"
@@ -778,69 +928,106 @@ class GeneralizedLinearRegressor(Regressor):
 class GradientBoostingClassifier(Classifier):
     """Gradient boosted trees for regression (including count and quantile losses), classification and ranking.
 
-    objective: the loss function to minimize (default: none; aliases: loss)
-    delta: the residual at which the `huber` loss changes from quadratic to linear (LightGBM's `alpha`)
-        (default: 0.9)
-    probability: the quantile to predict with the `quantile` objective (default: 0.5)
-    power: variance power of the `tweedie` objective (default: 1.5; aliases: tweedie_variance_power)
-    truncation_level: ranking objectives use only pairs in which at least one row is among this many top-ranked
-        rows of its query (default: 30; aliases: lambdarank_truncation_level)
-    sigmoid: steepness of the sigmoid in the pairwise loss of ranking objectives (default: 1)
-    lambdarank_norm: whether ranking objectives normalize the gradients of each query (default: true)
-    trees: number of boosting rounds; for multiclass, each round adds one tree per class (default: 100; aliases:
-        n_estimators, num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
-    learning_rate: shrinkage factor applied to the leaf values of each tree (default: 0.1; aliases: eta,
-        step_size, shrinkage)
-    growth: tree growth policy: `leaf_wise` splits the leaf with the highest gain first, `depth_wise` grows
-        level by level (default: leaf_wise)
-    max_depth: maximum depth of a tree (default: none; 6 with `depth_wise`)
-    max_leaves: maximum number of leaves in a tree (default: 31; none with `depth_wise`; aliases: num_leaves,
-        max_leaf_nodes)
-    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the Hessian sum
-        (default: 20; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: minimum sum of Hessians in a leaf (default: 0.001; aliases: min_sum_hessian_in_leaf)
-    l1: L1 regularization of the leaf values (default: 0; aliases: reg_alpha, lambda_l1)
-    l2: L2 regularization of the leaf values (default: 0; for a class with less than 5% of the weight, it rises
-        to 10 as the class gets rarer; aliases: reg_lambda, lambda_l2, l2_regularization, lambda)
-    max_delta_step: maximum absolute leaf value before the learning rate is applied; 0 means no limit (default:
-        10 for `binary` and `multiclass`, otherwise 0; aliases: max_leaf_output)
-    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
-        gamma, min_gain_to_split)
-    subsample: fraction of the training rows sampled for each tree (default: 1; aliases: bagging_fraction,
-        subsampling_rate, sample_rate)
-    colsample_bytree: fraction of the features sampled for each tree (default: 1; aliases: feature_fraction)
-    colsample_bynode: fraction of the tree's features considered at each split (default: 1; aliases:
-        feature_fraction_bynode)
-    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
-        aliases: max_bin)
-    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
-        category to be considered (default: 10)
-    cat_l2: additional L2 regularization in splits of features with many categories; it adapts to the data, up
-        to 30 times this value if the categories differ only by chance, and less if they differ clearly
-        (default: 10)
-    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
-    min_data_per_group: minimum number of rows on each side of a categorical split, for features with more than
-        4 categories (default: 100; with fewer than 1,000 rows, a tenth of the rows but at least
-        `min_samples_leaf`)
-    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
-        (default: none)
-    interactions: interaction constraints: groups of columns that may be used together in one branch of a tree
-        (default: any)
-    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
-        weight (default: none; aliases: class_weights)
-    early_stopping: stop when the validation loss has not improved for this many boosting rounds, and keep the
-        trees up to the best round (default: false)
-    prune_above: stop early if the trend of the validation loss shows that it will not fall to this value;
-        hyperparameter search sets it to the loss of the best trial so far (default: none)
-    give_up_above: older name of `prune_above` (default: none)
-    boosting: boosting type: `gbdt` is standard gradient boosting; `dart` drops a random subset of the earlier
-        trees in each round (default: gbdt; aliases: boosting_type)
-    drop_rate: fraction of the earlier trees dropped in a round (`dart` only) (default: 0.1; aliases: rate_drop)
-    max_drop: maximum number of trees dropped in a round (`dart` only) (default: 50)
-    skip_drop: probability of skipping dropout in a round (`dart` only) (default: 0.5)
-    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    objective
+        The loss function to minimize (default: none; aliases: `loss`).
+    delta
+        The residual at which the `huber` loss changes from quadratic to linear (LightGBM's `alpha`) (default: 0.9).
+    probability
+        The quantile to predict with the `quantile` objective (default: 0.5).
+    power
+        Variance power of the `tweedie` objective (default: 1.5; aliases: `tweedie_variance_power`).
+    truncation_level
+        Ranking objectives use only pairs in which at least one row is among this many top-ranked rows of its query
+        (default: 30; aliases: `lambdarank_truncation_level`).
+    sigmoid
+        Steepness of the sigmoid in the pairwise loss of ranking objectives (default: 1).
+    lambdarank_norm
+        Whether ranking objectives normalize the gradients of each query (default: true).
+    trees
+        Number of boosting rounds; for multiclass, each round adds one tree per class (default: 100; aliases:
+        `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
+    learning_rate
+        Shrinkage factor applied to the leaf values of each tree (default: 0.1; aliases: `eta`, `step_size`,
+        `shrinkage`).
+    growth
+        Tree growth policy: `leaf_wise` splits the leaf with the highest gain first, `depth_wise` grows level by level
+        (default: leaf_wise).
+    max_depth
+        Maximum depth of a tree (default: none; 6 with `depth_wise`).
+    max_leaves
+        Maximum number of leaves in a tree (default: 31; none with `depth_wise`; aliases: `num_leaves`,
+        `max_leaf_nodes`).
+    min_samples_leaf
+        Minimum number of rows in a leaf, estimated from the leaf's fraction of the Hessian sum (default: 20; aliases:
+        `min_data_in_leaf`, `min_child_samples`, `min_instances_per_node`, `min_rows`).
+    min_child_weight
+        Minimum sum of Hessians in a leaf (default: 0.001; aliases: `min_sum_hessian_in_leaf`).
+    l1
+        L1 regularization of the leaf values (default: 0; aliases: `reg_alpha`, `lambda_l1`).
+    l2
+        L2 regularization of the leaf values (default: 0; for a class with less than 5% of the weight, it rises to 10 as
+        the class gets rarer; aliases: `reg_lambda`, `lambda_l2`, `l2_regularization`, `lambda`).
+    max_delta_step
+        Maximum absolute leaf value before the learning rate is applied; 0 means no limit (default: 10 for `binary` and
+        `multiclass`, otherwise 0; aliases: `max_leaf_output`).
+    min_split_gain
+        A node is split only if the loss reduction is greater than this value (default: 0; aliases: `gamma`,
+        `min_gain_to_split`).
+    subsample
+        Fraction of the training rows sampled for each tree (default: 1; aliases: `bagging_fraction`,
+        `subsampling_rate`, `sample_rate`).
+    colsample_bytree
+        Fraction of the features sampled for each tree (default: 1; aliases: `feature_fraction`).
+    colsample_bynode
+        Fraction of the tree's features considered at each split (default: 1; aliases: `feature_fraction_bynode`).
+    max_bins
+        Maximum number of histogram bins per feature; missing values get an additional bin (default: 255; aliases:
+        `max_bin`).
+    cat_smooth
+        Smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be
+        considered (default: 10).
+    cat_l2
+        Additional L2 regularization in splits of features with many categories; it adapts to the data, up to 30 times
+        this value if the categories differ only by chance, and less if they differ clearly (default: 10).
+    max_cat_threshold
+        Maximum number of categories on the smaller side of a categorical split (default: 32).
+    min_data_per_group
+        Minimum number of rows on each side of a categorical split, for features with more than 4 categories (default:
+        100; with fewer than 1,000 rows, a tenth of the rows but at least `min_samples_leaf`).
+    monotone
+        Monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column (default: none).
+    interactions
+        Interaction constraints: groups of columns that may be used together in one branch of a tree (default: any).
+    class_weight
+        Weight multiplier for the rows of each class; `balanced` gives all classes the same total weight (default: none;
+        aliases: `class_weights`).
+    early_stopping
+        Stop when the validation loss has not improved for this many boosting rounds, and keep the trees up to the best
+        round (default: false).
+    prune_above
+        Stop early if the trend of the validation loss shows that it will not fall to this value; hyperparameter search
+        sets it to the loss of the best trial so far (default: none).
+    give_up_above
+        Older name of `prune_above` (default: none).
+    boosting
+        Boosting type: `gbdt` is standard gradient boosting; `dart` drops a random subset of the earlier trees in each
+        round (default: gbdt; aliases: `boosting_type`).
+    drop_rate
+        Fraction of the earlier trees dropped in a round (`dart` only) (default: 0.1; aliases: `rate_drop`).
+    max_drop
+        Maximum number of trees dropped in a round (`dart` only) (default: 50).
+    skip_drop
+        Probability of skipping dropout in a round (`dart` only) (default: 0.5).
+    seed
+        Seed for all random choices in training (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "gradient_boosting"
@@ -978,69 +1165,106 @@ class GradientBoostingClassifier(Classifier):
 class GradientBoostingRegressor(Regressor):
     """Gradient boosted trees for regression (including count and quantile losses), classification and ranking.
 
-    objective: the loss function to minimize (default: none; aliases: loss)
-    delta: the residual at which the `huber` loss changes from quadratic to linear (LightGBM's `alpha`)
-        (default: 0.9)
-    probability: the quantile to predict with the `quantile` objective (default: 0.5)
-    power: variance power of the `tweedie` objective (default: 1.5; aliases: tweedie_variance_power)
-    truncation_level: ranking objectives use only pairs in which at least one row is among this many top-ranked
-        rows of its query (default: 30; aliases: lambdarank_truncation_level)
-    sigmoid: steepness of the sigmoid in the pairwise loss of ranking objectives (default: 1)
-    lambdarank_norm: whether ranking objectives normalize the gradients of each query (default: true)
-    trees: number of boosting rounds; for multiclass, each round adds one tree per class (default: 100; aliases:
-        n_estimators, num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
-    learning_rate: shrinkage factor applied to the leaf values of each tree (default: 0.1; aliases: eta,
-        step_size, shrinkage)
-    growth: tree growth policy: `leaf_wise` splits the leaf with the highest gain first, `depth_wise` grows
-        level by level (default: leaf_wise)
-    max_depth: maximum depth of a tree (default: none; 6 with `depth_wise`)
-    max_leaves: maximum number of leaves in a tree (default: 31; none with `depth_wise`; aliases: num_leaves,
-        max_leaf_nodes)
-    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the Hessian sum
-        (default: 20; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: minimum sum of Hessians in a leaf (default: 0.001; aliases: min_sum_hessian_in_leaf)
-    l1: L1 regularization of the leaf values (default: 0; aliases: reg_alpha, lambda_l1)
-    l2: L2 regularization of the leaf values (default: 0; for a class with less than 5% of the weight, it rises
-        to 10 as the class gets rarer; aliases: reg_lambda, lambda_l2, l2_regularization, lambda)
-    max_delta_step: maximum absolute leaf value before the learning rate is applied; 0 means no limit (default:
-        10 for `binary` and `multiclass`, otherwise 0; aliases: max_leaf_output)
-    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
-        gamma, min_gain_to_split)
-    subsample: fraction of the training rows sampled for each tree (default: 1; aliases: bagging_fraction,
-        subsampling_rate, sample_rate)
-    colsample_bytree: fraction of the features sampled for each tree (default: 1; aliases: feature_fraction)
-    colsample_bynode: fraction of the tree's features considered at each split (default: 1; aliases:
-        feature_fraction_bynode)
-    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
-        aliases: max_bin)
-    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
-        category to be considered (default: 10)
-    cat_l2: additional L2 regularization in splits of features with many categories; it adapts to the data, up
-        to 30 times this value if the categories differ only by chance, and less if they differ clearly
-        (default: 10)
-    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
-    min_data_per_group: minimum number of rows on each side of a categorical split, for features with more than
-        4 categories (default: 100; with fewer than 1,000 rows, a tenth of the rows but at least
-        `min_samples_leaf`)
-    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
-        (default: none)
-    interactions: interaction constraints: groups of columns that may be used together in one branch of a tree
-        (default: any)
-    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
-        weight (default: none; aliases: class_weights)
-    early_stopping: stop when the validation loss has not improved for this many boosting rounds, and keep the
-        trees up to the best round (default: false)
-    prune_above: stop early if the trend of the validation loss shows that it will not fall to this value;
-        hyperparameter search sets it to the loss of the best trial so far (default: none)
-    give_up_above: older name of `prune_above` (default: none)
-    boosting: boosting type: `gbdt` is standard gradient boosting; `dart` drops a random subset of the earlier
-        trees in each round (default: gbdt; aliases: boosting_type)
-    drop_rate: fraction of the earlier trees dropped in a round (`dart` only) (default: 0.1; aliases: rate_drop)
-    max_drop: maximum number of trees dropped in a round (`dart` only) (default: 50)
-    skip_drop: probability of skipping dropout in a round (`dart` only) (default: 0.5)
-    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    objective
+        The loss function to minimize (default: none; aliases: `loss`).
+    delta
+        The residual at which the `huber` loss changes from quadratic to linear (LightGBM's `alpha`) (default: 0.9).
+    probability
+        The quantile to predict with the `quantile` objective (default: 0.5).
+    power
+        Variance power of the `tweedie` objective (default: 1.5; aliases: `tweedie_variance_power`).
+    truncation_level
+        Ranking objectives use only pairs in which at least one row is among this many top-ranked rows of its query
+        (default: 30; aliases: `lambdarank_truncation_level`).
+    sigmoid
+        Steepness of the sigmoid in the pairwise loss of ranking objectives (default: 1).
+    lambdarank_norm
+        Whether ranking objectives normalize the gradients of each query (default: true).
+    trees
+        Number of boosting rounds; for multiclass, each round adds one tree per class (default: 100; aliases:
+        `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
+    learning_rate
+        Shrinkage factor applied to the leaf values of each tree (default: 0.1; aliases: `eta`, `step_size`,
+        `shrinkage`).
+    growth
+        Tree growth policy: `leaf_wise` splits the leaf with the highest gain first, `depth_wise` grows level by level
+        (default: leaf_wise).
+    max_depth
+        Maximum depth of a tree (default: none; 6 with `depth_wise`).
+    max_leaves
+        Maximum number of leaves in a tree (default: 31; none with `depth_wise`; aliases: `num_leaves`,
+        `max_leaf_nodes`).
+    min_samples_leaf
+        Minimum number of rows in a leaf, estimated from the leaf's fraction of the Hessian sum (default: 20; aliases:
+        `min_data_in_leaf`, `min_child_samples`, `min_instances_per_node`, `min_rows`).
+    min_child_weight
+        Minimum sum of Hessians in a leaf (default: 0.001; aliases: `min_sum_hessian_in_leaf`).
+    l1
+        L1 regularization of the leaf values (default: 0; aliases: `reg_alpha`, `lambda_l1`).
+    l2
+        L2 regularization of the leaf values (default: 0; for a class with less than 5% of the weight, it rises to 10 as
+        the class gets rarer; aliases: `reg_lambda`, `lambda_l2`, `l2_regularization`, `lambda`).
+    max_delta_step
+        Maximum absolute leaf value before the learning rate is applied; 0 means no limit (default: 10 for `binary` and
+        `multiclass`, otherwise 0; aliases: `max_leaf_output`).
+    min_split_gain
+        A node is split only if the loss reduction is greater than this value (default: 0; aliases: `gamma`,
+        `min_gain_to_split`).
+    subsample
+        Fraction of the training rows sampled for each tree (default: 1; aliases: `bagging_fraction`,
+        `subsampling_rate`, `sample_rate`).
+    colsample_bytree
+        Fraction of the features sampled for each tree (default: 1; aliases: `feature_fraction`).
+    colsample_bynode
+        Fraction of the tree's features considered at each split (default: 1; aliases: `feature_fraction_bynode`).
+    max_bins
+        Maximum number of histogram bins per feature; missing values get an additional bin (default: 255; aliases:
+        `max_bin`).
+    cat_smooth
+        Smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be
+        considered (default: 10).
+    cat_l2
+        Additional L2 regularization in splits of features with many categories; it adapts to the data, up to 30 times
+        this value if the categories differ only by chance, and less if they differ clearly (default: 10).
+    max_cat_threshold
+        Maximum number of categories on the smaller side of a categorical split (default: 32).
+    min_data_per_group
+        Minimum number of rows on each side of a categorical split, for features with more than 4 categories (default:
+        100; with fewer than 1,000 rows, a tenth of the rows but at least `min_samples_leaf`).
+    monotone
+        Monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column (default: none).
+    interactions
+        Interaction constraints: groups of columns that may be used together in one branch of a tree (default: any).
+    class_weight
+        Weight multiplier for the rows of each class; `balanced` gives all classes the same total weight (default: none;
+        aliases: `class_weights`).
+    early_stopping
+        Stop when the validation loss has not improved for this many boosting rounds, and keep the trees up to the best
+        round (default: false).
+    prune_above
+        Stop early if the trend of the validation loss shows that it will not fall to this value; hyperparameter search
+        sets it to the loss of the best trial so far (default: none).
+    give_up_above
+        Older name of `prune_above` (default: none).
+    boosting
+        Boosting type: `gbdt` is standard gradient boosting; `dart` drops a random subset of the earlier trees in each
+        round (default: gbdt; aliases: `boosting_type`).
+    drop_rate
+        Fraction of the earlier trees dropped in a round (`dart` only) (default: 0.1; aliases: `rate_drop`).
+    max_drop
+        Maximum number of trees dropped in a round (`dart` only) (default: 50).
+    skip_drop
+        Probability of skipping dropout in a round (`dart` only) (default: 0.5).
+    seed
+        Seed for all random choices in training (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "gradient_boosting"
@@ -1178,25 +1402,36 @@ class GradientBoostingRegressor(Regressor):
 class HuberRegressor(Regressor):
     """Linear regression that is robust to outliers in the target.
 
-    epsilon: residual, in units of the estimated scale, at which the loss changes from quadratic to linear
-        (default: 1.35)
-    l1: strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
-        l1_regularization, l1_reg)
-    l2: strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text
-        features, their mean squared norm per row divided by the number of rows; aliases: l2_regularization,
-        l2_reg)
-    fit_intercept: whether to fit an intercept; it is never penalized (default: true; aliases: intercept)
-    standardization: whether to standardize the features before applying the penalties; coefficients are always
-        returned on the original scale (default: true, except for hashed and text features; aliases:
-        standardize)
-    solver: optimization algorithm; `auto` uses `newton` for up to 256 columns, or for more if there are few
-        rows; `lbfgs` slightly smooths a hinge or pinball loss (default: auto)
-    max_iterations: maximum number of solver iterations (default: 1000; aliases: max_iter, max_iters, n_iter,
-        num_iterations)
-    tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
-        with hashed or text features)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    epsilon
+        Residual, in units of the estimated scale, at which the loss changes from quadratic to linear (default: 1.35).
+    l1
+        Strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
+        `l1_regularization`, `l1_reg`).
+    l2
+        Strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text features,
+        their mean squared norm per row divided by the number of rows; aliases: `l2_regularization`, `l2_reg`).
+    fit_intercept
+        Whether to fit an intercept; it is never penalized (default: true; aliases: `intercept`).
+    standardization
+        Whether to standardize the features before applying the penalties; coefficients are always returned on the
+        original scale (default: true, except for hashed and text features; aliases: `standardize`).
+    solver
+        Optimization algorithm; `auto` uses `newton` for up to 256 columns, or for more if there are few rows; `lbfgs`
+        slightly smooths a hinge or pinball loss (default: auto).
+    max_iterations
+        Maximum number of solver iterations (default: 1000; aliases: `max_iter`, `max_iters`, `n_iter`,
+        `num_iterations`).
+    tolerance
+        Convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3 with hashed or
+        text features).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "huber_regression"
@@ -1247,15 +1482,25 @@ class HuberRegressor(Regressor):
 class IsolationForest(OutlierDetector):
     """Unsupervised anomaly detection; gives each row an anomaly score between 0 and 1.
 
-    trees: number of trees in the forest (default: 100; aliases: n_estimators, ntrees, num_estimators)
-    max_samples: number of rows sampled without replacement for each tree (default: 256; aliases: sample_size)
-    max_features: fraction of the features sampled for each tree (default: 1)
-    contamination: expected fraction of anomalies in the training rows; if set, predictions include an `anomaly`
-        column (default: none)
-    seed: seed for sampling rows and features and for choosing splits (default: the job's `seed`; aliases:
-        random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    trees
+        Number of trees in the forest (default: 100; aliases: `n_estimators`, `ntrees`, `num_estimators`).
+    max_samples
+        Number of rows sampled without replacement for each tree (default: 256; aliases: `sample_size`).
+    max_features
+        Fraction of the features sampled for each tree (default: 1).
+    contamination
+        Expected fraction of anomalies in the training rows; if set, predictions include an `anomaly` column (default:
+        none).
+    seed
+        Seed for sampling rows and features and for choosing splits (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "isolation_forest"
@@ -1295,12 +1540,18 @@ class IsolationForest(OutlierDetector):
 class IsotonicRegression(UnivariateRegressor):
     """Monotonic, piecewise linear regression on one numeric feature.
 
-    increasing: whether the prediction rises with the feature; otherwise it falls (default: true; aliases:
-        isotonic)
-    max_bins: maximum number of distinct feature values; if there are more, neighboring values are grouped
-        (default: 65536)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    increasing
+        Whether the prediction rises with the feature; otherwise it falls (default: true; aliases: `isotonic`).
+    max_bins
+        Maximum number of distinct feature values; if there are more, neighboring values are grouped (default: 65536).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "isotonic_regression"
@@ -1330,16 +1581,27 @@ class IsotonicRegression(UnivariateRegressor):
 class KMeans(Clusterer):
     """K-means clustering (unsupervised).
 
-    k: number of clusters (default: 8, or the number of distinct rows if that is less; aliases: n_clusters,
-        num_clusters, clusters)
-    starts: number of initializations to run in parallel; the one with the lowest loss after 3 iterations is
-        kept (default: 1; aliases: n_init)
-    max_iterations: maximum number of iterations (default: 300; aliases: max_iter, iterations)
-    tolerance: convergence tolerance: training stops when the total squared shift of the cluster centers is at
-        most this value times the mean feature variance (default: 0.0001; aliases: tol)
-    seed: seed for initializing the cluster centers (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    k
+        Number of clusters (default: 8, or the number of distinct rows if that is less; aliases: `n_clusters`,
+        `num_clusters`, `clusters`).
+    starts
+        Number of initializations to run in parallel; the one with the lowest loss after 3 iterations is kept (default:
+        1; aliases: `n_init`).
+    max_iterations
+        Maximum number of iterations (default: 300; aliases: `max_iter`, `iterations`).
+    tolerance
+        Convergence tolerance: training stops when the total squared shift of the cluster centers is at most this value
+        times the mean feature variance (default: 0.0001; aliases: `tol`).
+    seed
+        Seed for initializing the cluster centers (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "kmeans"
@@ -1382,15 +1644,26 @@ class KMeans(Clusterer):
 class LatentDirichletAllocation(TopicModel):
     """Topic model of word counts: latent Dirichlet allocation (unsupervised).
 
-    k: number of topics (default: 10; aliases: n_components, num_topics, topics)
-    epochs: number of passes over the documents (default: 20; aliases: max_iter, max_iterations, passes)
-    doc_concentration: Dirichlet prior of a document's topics; a smaller value gives fewer topics per document
-        (default: 1/k; aliases: alpha, doc_topic_prior)
-    topic_concentration: Dirichlet prior of a topic's terms; a smaller value gives fewer terms per topic
-        (default: 1/k; aliases: eta, topic_word_prior)
-    seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    k
+        Number of topics (default: 10; aliases: `n_components`, `num_topics`, `topics`).
+    epochs
+        Number of passes over the documents (default: 20; aliases: `max_iter`, `max_iterations`, `passes`).
+    doc_concentration
+        Dirichlet prior of a document's topics; a smaller value gives fewer topics per document (default: 1/k; aliases:
+        `alpha`, `doc_topic_prior`).
+    topic_concentration
+        Dirichlet prior of a topic's terms; a smaller value gives fewer terms per topic (default: 1/k; aliases: `eta`,
+        `topic_word_prior`).
+    seed
+        Seed for the random initialization (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "lda"
@@ -1436,25 +1709,37 @@ class LatentDirichletAllocation(TopicModel):
 class LinearRegression(Regressor):
     """Least squares regression with optional L1 and L2 regularization (lasso, ridge, elastic net).
 
-    l1: strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
-        l1_regularization, l1_reg)
-    l2: strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text
-        features, their mean squared norm per row divided by the number of rows; aliases: l2_regularization,
-        l2_reg)
-    fit_intercept: whether to fit an intercept; it is never penalized (default: true; aliases: intercept)
-    standardization: whether to standardize the features before applying the penalties; coefficients are always
-        returned on the original scale (default: true, except for hashed and text features; aliases:
-        standardize)
-    solver: optimization algorithm: `gram` solves the normal equations in one pass, `lbfgs` is iterative, and
-        `auto` uses `gram` for up to 512 coefficients (default: auto)
-    max_iterations: maximum number of solver iterations (default: 1000; aliases: max_iter, max_iters, n_iter,
-        num_iterations)
-    tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
-        with hashed or text features)
-    summary: whether to compute standard errors, p-values, the deviance and the AIC (default: true without a
-        penalty or class weights, for up to 256 numeric columns and 1,024 coefficients)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    l1
+        Strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
+        `l1_regularization`, `l1_reg`).
+    l2
+        Strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text features,
+        their mean squared norm per row divided by the number of rows; aliases: `l2_regularization`, `l2_reg`).
+    fit_intercept
+        Whether to fit an intercept; it is never penalized (default: true; aliases: `intercept`).
+    standardization
+        Whether to standardize the features before applying the penalties; coefficients are always returned on the
+        original scale (default: true, except for hashed and text features; aliases: `standardize`).
+    solver
+        Optimization algorithm: `gram` solves the normal equations in one pass, `lbfgs` is iterative, and `auto` uses
+        `gram` for up to 512 coefficients (default: auto).
+    max_iterations
+        Maximum number of solver iterations (default: 1000; aliases: `max_iter`, `max_iters`, `n_iter`,
+        `num_iterations`).
+    tolerance
+        Convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3 with hashed or
+        text features).
+    summary
+        Whether to compute standard errors, p-values, the deviance and the AIC (default: true without a penalty or class
+        weights, for up to 256 numeric columns and 1,024 coefficients).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "linear_regression"
@@ -1505,25 +1790,39 @@ class LinearRegression(Regressor):
 class LinearSVC(Classifier):
     """Linear support vector machine for binary or multiclass (one-vs-rest) classification.
 
-    loss: loss function (default: hinge)
-    l1: strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
-        l1_regularization, l1_reg)
-    l2: strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 1 divided by the total
-        weight of the rows, which is C = 1; aliases: l2_regularization, l2_reg)
-    fit_intercept: whether to fit an intercept; it is never penalized (default: true; aliases: intercept)
-    standardization: whether to standardize the features before applying the penalties; coefficients are always
-        returned on the original scale (default: true, except for hashed and text features; aliases:
-        standardize)
-    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
-        weight (default: none; aliases: class_weights)
-    solver: optimization algorithm; `auto` uses `newton` for up to 256 columns, or for more if there are few
-        rows; `lbfgs` slightly smooths a hinge or pinball loss (default: auto)
-    max_iterations: maximum number of solver iterations (default: 1000; aliases: max_iter, max_iters, n_iter,
-        num_iterations)
-    tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
-        with hashed or text features)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    loss
+        Loss function (default: hinge).
+    l1
+        Strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
+        `l1_regularization`, `l1_reg`).
+    l2
+        Strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 1 divided by the total weight of
+        the rows, which is C = 1; aliases: `l2_regularization`, `l2_reg`).
+    fit_intercept
+        Whether to fit an intercept; it is never penalized (default: true; aliases: `intercept`).
+    standardization
+        Whether to standardize the features before applying the penalties; coefficients are always returned on the
+        original scale (default: true, except for hashed and text features; aliases: `standardize`).
+    class_weight
+        Weight multiplier for the rows of each class; `balanced` gives all classes the same total weight (default: none;
+        aliases: `class_weights`).
+    solver
+        Optimization algorithm; `auto` uses `newton` for up to 256 columns, or for more if there are few rows; `lbfgs`
+        slightly smooths a hinge or pinball loss (default: auto).
+    max_iterations
+        Maximum number of solver iterations (default: 1000; aliases: `max_iter`, `max_iters`, `n_iter`,
+        `num_iterations`).
+    tolerance
+        Convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3 with hashed or
+        text features).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "linear_svm"
@@ -1577,28 +1876,41 @@ class LinearSVC(Classifier):
 class LogisticRegression(Classifier):
     """Linear model for binary or multiclass classification, with optional L1 and L2 regularization.
 
-    l1: strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
-        l1_regularization, l1_reg)
-    l2: strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text
-        features, their mean squared norm per row divided by the number of rows; aliases: l2_regularization,
-        l2_reg)
-    fit_intercept: whether to fit an intercept; it is never penalized (default: true; aliases: intercept)
-    standardization: whether to standardize the features before applying the penalties; coefficients are always
-        returned on the original scale (default: true, except for hashed and text features; aliases:
-        standardize)
-    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
-        weight (default: none; aliases: class_weights)
-    solver: optimization algorithm: `newton` takes few expensive iterations, `lbfgs` many cheap ones; `auto`
-        uses `newton` for up to 64 coefficients (512 with `l1`), and for up to 512 if `lbfgs` has not converged
-        after 100 iterations (default: auto)
-    max_iterations: maximum number of solver iterations (default: 1000; aliases: max_iter, max_iters, n_iter,
-        num_iterations)
-    tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
-        with hashed or text features)
-    summary: whether to compute standard errors, p-values, the deviance and the AIC (default: true without a
-        penalty or class weights, for up to 256 numeric columns and 1,024 coefficients)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    l1
+        Strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
+        `l1_regularization`, `l1_reg`).
+    l2
+        Strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text features,
+        their mean squared norm per row divided by the number of rows; aliases: `l2_regularization`, `l2_reg`).
+    fit_intercept
+        Whether to fit an intercept; it is never penalized (default: true; aliases: `intercept`).
+    standardization
+        Whether to standardize the features before applying the penalties; coefficients are always returned on the
+        original scale (default: true, except for hashed and text features; aliases: `standardize`).
+    class_weight
+        Weight multiplier for the rows of each class; `balanced` gives all classes the same total weight (default: none;
+        aliases: `class_weights`).
+    solver
+        Optimization algorithm: `newton` takes few expensive iterations, `lbfgs` many cheap ones; `auto` uses `newton`
+        for up to 64 coefficients (512 with `l1`), and for up to 512 if `lbfgs` has not converged after 100 iterations
+        (default: auto).
+    max_iterations
+        Maximum number of solver iterations (default: 1000; aliases: `max_iter`, `max_iters`, `n_iter`,
+        `num_iterations`).
+    tolerance
+        Convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3 with hashed or
+        text features).
+    summary
+        Whether to compute standard errors, p-values, the deviance and the AIC (default: true without a penalty or class
+        weights, for up to 256 numeric columns and 1,024 coefficients).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "logistic_regression"
@@ -1652,36 +1964,56 @@ class LogisticRegression(Classifier):
 class MLPClassifier(Classifier):
     """Multilayer perceptron: a fully connected neural network for regression and classification.
 
-    hidden: number of units in each hidden layer (default: [128]; aliases: hidden_layer_sizes, hidden_layers)
-    activation: activation function of the hidden layers (default: relu)
-    dropout: dropout rate of the hidden layers (default: 0; aliases: dropout_rate)
-    embedding: embedding dimension for categorical features (default: half the number of categories, at most 50;
-        aliases: embedding_size, embedding_dim)
-    epochs: number of passes over the training rows (default: 30; aliases: num_epochs, max_iter, max_epochs)
-    batch_size: number of rows per mini-batch; sizes above 256 are approximate (default: 1/256 of the training
-        rows, rounded up to a power of two from 32 to 4096; with many `replicas`, up to 256 per replica;
-        aliases: mini_batch_size)
-    learning_rate: step size of the optimizer (default: 0.001; aliases: lr, learning_rate_init, step_size)
-    optimizer: optimization algorithm: Adam, AdamW, or stochastic gradient descent with momentum (default: adam;
-        aliases: solver)
-    momentum: momentum factor (`sgd` only) (default: 0.9)
-    weight_decay: L2 regularization of the weights, but not the biases; `adamw` decouples it from the gradient
-        (default: 0)
-    schedule: learning rate schedule; `linear` and `cosine` decay to 0 at the end of the last epoch (default:
-        constant; aliases: lr_schedule)
-    warmup: number of epochs over which the learning rate increases linearly from 0 (default: 0; aliases:
-        warmup_epochs)
-    early_stopping: stop when the validation loss has not improved for this many epochs, and keep the weights of
-        the best epoch (default: false)
-    local_steps: 1 trains synchronously; above 1, each of the `replicas` takes up to this many steps before they
-        are combined, which needs fewer network round trips (default: 1)
-    replicas: with `local_steps` above 1: the number of model copies that train in parallel and share each
-        batch; at most one per shard (default: 16)
-    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
-        weight (default: none; aliases: class_weights)
-    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    hidden
+        Number of units in each hidden layer (default: [128]; aliases: `hidden_layer_sizes`, `hidden_layers`).
+    activation
+        Activation function of the hidden layers (default: relu).
+    dropout
+        Dropout rate of the hidden layers (default: 0; aliases: `dropout_rate`).
+    embedding
+        Embedding dimension for categorical features (default: half the number of categories, at most 50; aliases:
+        `embedding_size`, `embedding_dim`).
+    epochs
+        Number of passes over the training rows (default: 30; aliases: `num_epochs`, `max_iter`, `max_epochs`).
+    batch_size
+        Number of rows per mini-batch; sizes above 256 are approximate (default: 1/256 of the training rows, rounded up
+        to a power of two from 32 to 4096; with many `replicas`, up to 256 per replica; aliases: `mini_batch_size`).
+    learning_rate
+        Step size of the optimizer (default: 0.001; aliases: `lr`, `learning_rate_init`, `step_size`).
+    optimizer
+        Optimization algorithm: Adam, AdamW, or stochastic gradient descent with momentum (default: adam; aliases:
+        `solver`).
+    momentum
+        Momentum factor (`sgd` only) (default: 0.9).
+    weight_decay
+        L2 regularization of the weights, but not the biases; `adamw` decouples it from the gradient (default: 0).
+    schedule
+        Learning rate schedule; `linear` and `cosine` decay to 0 at the end of the last epoch (default: constant;
+        aliases: `lr_schedule`).
+    warmup
+        Number of epochs over which the learning rate increases linearly from 0 (default: 0; aliases: `warmup_epochs`).
+    early_stopping
+        Stop when the validation loss has not improved for this many epochs, and keep the weights of the best epoch
+        (default: false).
+    local_steps
+        1 trains synchronously; above 1, each of the `replicas` takes up to this many steps before they are combined,
+        which needs fewer network round trips (default: 1).
+    replicas
+        With `local_steps` above 1: the number of model copies that train in parallel and share each batch; at most one
+        per shard (default: 16).
+    class_weight
+        Weight multiplier for the rows of each class; `balanced` gives all classes the same total weight (default: none;
+        aliases: `class_weights`).
+    seed
+        Seed for all random choices in training (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "mlp"
@@ -1757,36 +2089,56 @@ class MLPClassifier(Classifier):
 class MLPRegressor(Regressor):
     """Multilayer perceptron: a fully connected neural network for regression and classification.
 
-    hidden: number of units in each hidden layer (default: [128]; aliases: hidden_layer_sizes, hidden_layers)
-    activation: activation function of the hidden layers (default: relu)
-    dropout: dropout rate of the hidden layers (default: 0; aliases: dropout_rate)
-    embedding: embedding dimension for categorical features (default: half the number of categories, at most 50;
-        aliases: embedding_size, embedding_dim)
-    epochs: number of passes over the training rows (default: 30; aliases: num_epochs, max_iter, max_epochs)
-    batch_size: number of rows per mini-batch; sizes above 256 are approximate (default: 1/256 of the training
-        rows, rounded up to a power of two from 32 to 4096; with many `replicas`, up to 256 per replica;
-        aliases: mini_batch_size)
-    learning_rate: step size of the optimizer (default: 0.001; aliases: lr, learning_rate_init, step_size)
-    optimizer: optimization algorithm: Adam, AdamW, or stochastic gradient descent with momentum (default: adam;
-        aliases: solver)
-    momentum: momentum factor (`sgd` only) (default: 0.9)
-    weight_decay: L2 regularization of the weights, but not the biases; `adamw` decouples it from the gradient
-        (default: 0)
-    schedule: learning rate schedule; `linear` and `cosine` decay to 0 at the end of the last epoch (default:
-        constant; aliases: lr_schedule)
-    warmup: number of epochs over which the learning rate increases linearly from 0 (default: 0; aliases:
-        warmup_epochs)
-    early_stopping: stop when the validation loss has not improved for this many epochs, and keep the weights of
-        the best epoch (default: false)
-    local_steps: 1 trains synchronously; above 1, each of the `replicas` takes up to this many steps before they
-        are combined, which needs fewer network round trips (default: 1)
-    replicas: with `local_steps` above 1: the number of model copies that train in parallel and share each
-        batch; at most one per shard (default: 16)
-    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
-        weight (default: none; aliases: class_weights)
-    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    hidden
+        Number of units in each hidden layer (default: [128]; aliases: `hidden_layer_sizes`, `hidden_layers`).
+    activation
+        Activation function of the hidden layers (default: relu).
+    dropout
+        Dropout rate of the hidden layers (default: 0; aliases: `dropout_rate`).
+    embedding
+        Embedding dimension for categorical features (default: half the number of categories, at most 50; aliases:
+        `embedding_size`, `embedding_dim`).
+    epochs
+        Number of passes over the training rows (default: 30; aliases: `num_epochs`, `max_iter`, `max_epochs`).
+    batch_size
+        Number of rows per mini-batch; sizes above 256 are approximate (default: 1/256 of the training rows, rounded up
+        to a power of two from 32 to 4096; with many `replicas`, up to 256 per replica; aliases: `mini_batch_size`).
+    learning_rate
+        Step size of the optimizer (default: 0.001; aliases: `lr`, `learning_rate_init`, `step_size`).
+    optimizer
+        Optimization algorithm: Adam, AdamW, or stochastic gradient descent with momentum (default: adam; aliases:
+        `solver`).
+    momentum
+        Momentum factor (`sgd` only) (default: 0.9).
+    weight_decay
+        L2 regularization of the weights, but not the biases; `adamw` decouples it from the gradient (default: 0).
+    schedule
+        Learning rate schedule; `linear` and `cosine` decay to 0 at the end of the last epoch (default: constant;
+        aliases: `lr_schedule`).
+    warmup
+        Number of epochs over which the learning rate increases linearly from 0 (default: 0; aliases: `warmup_epochs`).
+    early_stopping
+        Stop when the validation loss has not improved for this many epochs, and keep the weights of the best epoch
+        (default: false).
+    local_steps
+        1 trains synchronously; above 1, each of the `replicas` takes up to this many steps before they are combined,
+        which needs fewer network round trips (default: 1).
+    replicas
+        With `local_steps` above 1: the number of model copies that train in parallel and share each batch; at most one
+        per shard (default: 16).
+    class_weight
+        Weight multiplier for the rows of each class; `balanced` gives all classes the same total weight (default: none;
+        aliases: `class_weights`).
+    seed
+        Seed for all random choices in training (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "mlp"
@@ -1862,16 +2214,25 @@ class MLPRegressor(Regressor):
 class NaiveBayes(BayesClassifier):
     """Naive Bayes classifier for counts (such as words), binary features or normally distributed features.
 
-    model_type: distribution of the features within a class (default: multinomial; aliases: distribution)
-    smoothing: count that is added to each feature in each class (Laplace smoothing) (default: 1; aliases:
-        alpha, laplace)
-    var_smoothing: for gaussian, the fraction of the largest feature variance that is added to all variances
-        (default: 1e-9)
-    binarize: for bernoulli, the value above which a feature counts as present (default: 0)
-    prior: class priors: the class frequencies as in scikit-learn, the same with `smoothing` added as in Spark,
-        or equal; complement uses none (default: empirical)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    model_type
+        Distribution of the features within a class (default: multinomial; aliases: `distribution`).
+    smoothing
+        Count that is added to each feature in each class (Laplace smoothing) (default: 1; aliases: `alpha`, `laplace`).
+    var_smoothing
+        For gaussian, the fraction of the largest feature variance that is added to all variances (default: 1e-9).
+    binarize
+        For bernoulli, the value above which a feature counts as present (default: 0).
+    prior
+        Class priors: the class frequencies as in scikit-learn, the same with `smoothing` added as in Spark, or equal;
+        complement uses none (default: empirical).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "naive_bayes"
@@ -1909,11 +2270,19 @@ class NaiveBayes(BayesClassifier):
 class OneVsRestClassifier(Classifier):
     """Multiclass classification with one binary classifier per class.
 
-    classifier: the binary classifier: `logistic_regression`, `linear_svm` or `factorization_machine` (default:
-        logistic regression; aliases: estimator)
-    seed: seed for the random initialization (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    classifier
+        The binary classifier: `logistic_regression`, `linear_svm` or `factorization_machine` (default: logistic
+        regression; aliases: `estimator`).
+    seed
+        Seed for the random initialization (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "one_vs_rest"
@@ -1944,24 +2313,36 @@ class OneVsRestClassifier(Classifier):
 class QuantileRegressor(Regressor):
     """Linear model of a quantile of the target, such as the median.
 
-    quantile: quantile to predict (default: 0.5; aliases: probability, tau, q)
-    l1: strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
-        l1_regularization, l1_reg)
-    l2: strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text
-        features, their mean squared norm per row divided by the number of rows; aliases: l2_regularization,
-        l2_reg)
-    fit_intercept: whether to fit an intercept; it is never penalized (default: true; aliases: intercept)
-    standardization: whether to standardize the features before applying the penalties; coefficients are always
-        returned on the original scale (default: true, except for hashed and text features; aliases:
-        standardize)
-    solver: optimization algorithm; `auto` uses `newton` for up to 256 columns, or for more if there are few
-        rows; `lbfgs` slightly smooths a hinge or pinball loss (default: auto)
-    max_iterations: maximum number of solver iterations (default: 1000; aliases: max_iter, max_iters, n_iter,
-        num_iterations)
-    tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
-        with hashed or text features)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    quantile
+        Quantile to predict (default: 0.5; aliases: `probability`, `tau`, `q`).
+    l1
+        Strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
+        `l1_regularization`, `l1_reg`).
+    l2
+        Strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text features,
+        their mean squared norm per row divided by the number of rows; aliases: `l2_regularization`, `l2_reg`).
+    fit_intercept
+        Whether to fit an intercept; it is never penalized (default: true; aliases: `intercept`).
+    standardization
+        Whether to standardize the features before applying the penalties; coefficients are always returned on the
+        original scale (default: true, except for hashed and text features; aliases: `standardize`).
+    solver
+        Optimization algorithm; `auto` uses `newton` for up to 256 columns, or for more if there are few rows; `lbfgs`
+        slightly smooths a hinge or pinball loss (default: auto).
+    max_iterations
+        Maximum number of solver iterations (default: 1000; aliases: `max_iter`, `max_iters`, `n_iter`,
+        `num_iterations`).
+    tolerance
+        Convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3 with hashed or
+        text features).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "quantile_regression"
@@ -2015,30 +2396,49 @@ class QuantileRegressor(Regressor):
 class RandomForestClassifier(Classifier):
     """An ensemble of decision trees, each grown on a bootstrap sample with random feature subsets.
 
-    max_depth: maximum depth of a tree (default: 16 for binary classification, otherwise none)
-    max_leaves: maximum number of leaves in a tree (default: none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight
-        (default: 1; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: minimum sum of row weights in a leaf (default: 0.001)
-    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
-        gamma, min_gain_to_split)
-    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
-        aliases: max_bin)
-    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
-        category to be considered (default: 1)
-    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
-    min_data_per_group: minimum number of rows on each side of a categorical split (default: 1)
-    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
-        (default: none)
-    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
-        weight (default: none; aliases: class_weights)
-    trees: number of trees in the forest; for multiclass, each is stored as one tree per class (default: 100;
-        aliases: n_estimators, num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
-    colsample_bynode: fraction of the features considered at each split (default: sqrt(n)/n of n features for
-        classification, 1 for regression; aliases: feature_fraction_bynode)
-    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    max_depth
+        Maximum depth of a tree (default: 16 for binary classification, otherwise none).
+    max_leaves
+        Maximum number of leaves in a tree (default: none; aliases: `num_leaves`, `max_leaf_nodes`).
+    min_samples_leaf
+        Minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight (default: 1; aliases:
+        `min_data_in_leaf`, `min_child_samples`, `min_instances_per_node`, `min_rows`).
+    min_child_weight
+        Minimum sum of row weights in a leaf (default: 0.001).
+    min_split_gain
+        A node is split only if the loss reduction is greater than this value (default: 0; aliases: `gamma`,
+        `min_gain_to_split`).
+    max_bins
+        Maximum number of histogram bins per feature; missing values get an additional bin (default: 255; aliases:
+        `max_bin`).
+    cat_smooth
+        Smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be
+        considered (default: 1).
+    max_cat_threshold
+        Maximum number of categories on the smaller side of a categorical split (default: 32).
+    min_data_per_group
+        Minimum number of rows on each side of a categorical split (default: 1).
+    monotone
+        Monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column (default: none).
+    class_weight
+        Weight multiplier for the rows of each class; `balanced` gives all classes the same total weight (default: none;
+        aliases: `class_weights`).
+    trees
+        Number of trees in the forest; for multiclass, each is stored as one tree per class (default: 100; aliases:
+        `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
+    colsample_bynode
+        Fraction of the features considered at each split (default: sqrt(n)/n of n features for classification, 1 for
+        regression; aliases: `feature_fraction_bynode`).
+    seed
+        Seed for all random choices in training (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "random_forest"
@@ -2110,30 +2510,49 @@ class RandomForestClassifier(Classifier):
 class RandomForestRegressor(Regressor):
     """An ensemble of decision trees, each grown on a bootstrap sample with random feature subsets.
 
-    max_depth: maximum depth of a tree (default: 16 for binary classification, otherwise none)
-    max_leaves: maximum number of leaves in a tree (default: none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight
-        (default: 1; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: minimum sum of row weights in a leaf (default: 0.001)
-    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
-        gamma, min_gain_to_split)
-    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
-        aliases: max_bin)
-    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
-        category to be considered (default: 1)
-    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
-    min_data_per_group: minimum number of rows on each side of a categorical split (default: 1)
-    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
-        (default: none)
-    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
-        weight (default: none; aliases: class_weights)
-    trees: number of trees in the forest; for multiclass, each is stored as one tree per class (default: 100;
-        aliases: n_estimators, num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
-    colsample_bynode: fraction of the features considered at each split (default: sqrt(n)/n of n features for
-        classification, 1 for regression; aliases: feature_fraction_bynode)
-    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
-    features: feature steps that run before the learner, as in a job file
-    random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
+    Parameters
+    ----------
+    max_depth
+        Maximum depth of a tree (default: 16 for binary classification, otherwise none).
+    max_leaves
+        Maximum number of leaves in a tree (default: none; aliases: `num_leaves`, `max_leaf_nodes`).
+    min_samples_leaf
+        Minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight (default: 1; aliases:
+        `min_data_in_leaf`, `min_child_samples`, `min_instances_per_node`, `min_rows`).
+    min_child_weight
+        Minimum sum of row weights in a leaf (default: 0.001).
+    min_split_gain
+        A node is split only if the loss reduction is greater than this value (default: 0; aliases: `gamma`,
+        `min_gain_to_split`).
+    max_bins
+        Maximum number of histogram bins per feature; missing values get an additional bin (default: 255; aliases:
+        `max_bin`).
+    cat_smooth
+        Smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be
+        considered (default: 1).
+    max_cat_threshold
+        Maximum number of categories on the smaller side of a categorical split (default: 32).
+    min_data_per_group
+        Minimum number of rows on each side of a categorical split (default: 1).
+    monotone
+        Monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column (default: none).
+    class_weight
+        Weight multiplier for the rows of each class; `balanced` gives all classes the same total weight (default: none;
+        aliases: `class_weights`).
+    trees
+        Number of trees in the forest; for multiclass, each is stored as one tree per class (default: 100; aliases:
+        `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
+    colsample_bynode
+        Fraction of the features considered at each split (default: sqrt(n)/n of n features for classification, 1 for
+        regression; aliases: `feature_fraction_bynode`).
+    seed
+        Seed for all random choices in training (default: the job's `seed`; aliases: `random_seed`).
+    features
+        Feature steps that run before the learner, such as `[{"one_hot": "*"}]`.
+    random_state
+        An integer or a RandomState that seeds the job; it takes precedence over `seed`.
+    **aliases
+        Parameters under their aliases, whose case and underscores are ignored.
     """
 
     algorithm = "random_forest"

@@ -1,10 +1,12 @@
 """Logs a run's parameters, metrics, report and model to an MLflow tracking server, through its REST API.
 
->>> import sheaf.mlflow
->>> logged = sheaf.mlflow.log(run, experiment="churn", uri="http://127.0.0.1:5000")
-
 Logging does not require the `mlflow` package. To score DataFrames with the logged model, call
 `mlflow.pyfunc.load_model(logged.model_uri)` in an environment where Sheaf is installed.
+
+Examples
+--------
+>>> import sheaf.mlflow
+>>> logged = sheaf.mlflow.log(run, experiment="churn", uri="http://127.0.0.1:5000")
 """
 
 from __future__ import annotations
@@ -40,14 +42,21 @@ _SYMBOL_NAMES = {"@": "_at_", "<=": "le_", ">=": "ge_", "<": "lt_", ">": "gt_", 
 
 @dataclass(frozen=True)
 class LoggedRun:
-    """A run that has been logged to MLflow."""
+    """A run that has been logged to MLflow. Each parameter is a read-only attribute.
+
+    Parameters
+    ----------
+    run_id
+        The ID of the run in MLflow.
+    url
+        The URL of the run in the MLflow UI.
+    model_uri
+        The URI to pass to `mlflow.pyfunc.load_model`, or `None` if no model was logged.
+    """
 
     run_id: str
-    """The ID of the run in MLflow."""
     url: str
-    """The URL of the run in the MLflow UI."""
     model_uri: str | None
-    """The URI to pass to `mlflow.pyfunc.load_model`, or `None` if no model was logged."""
 
 
 Logged = LoggedRun
@@ -68,19 +77,19 @@ def log(
 
     Parameters
     ----------
-    run : Run
+    run
         The result of `Job.run`.
-    experiment : str, optional
+    experiment
         The name of the experiment. The default is `MLFLOW_EXPERIMENT_NAME`, or else the name of the job.
-    name : str, optional
+    name
         The name of the run in MLflow. The default is the name of the job.
-    uri : str, optional
+    uri
         The URL of the tracking server. The default is `MLFLOW_TRACKING_URI`.
-    model : bool, default=True
+    model
         Whether to log the model.
-    register : str, optional
+    register
         The name of a registered model in MLflow, to which the model is added as a new version.
-    signature : bool, default=True
+    signature
         Whether to log the column types, which MLflow enforces when it scores.
     """
     server = TrackingServer(uri or os.environ.get("MLFLOW_TRACKING_URI") or "")
