@@ -1,4 +1,4 @@
-"""Runs the examples in the Python guide, and checks that the notebooks and the docstrings are up to date."""
+"""Runs the examples of the README and the Python guide, and checks the notebooks and the docstrings."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from readme_examples import run_examples
 from test_sheaf import Case
 
 import sheaf
@@ -21,6 +22,9 @@ ROOT = Path(__file__).parents[2]
 
 
 class Pages(Case):
+    def test_the_examples_of_the_readme_run(self) -> None:
+        run_examples()
+
     def test_every_example_in_the_guide_runs(self) -> None:
         shutil.copytree(ROOT / "examples" / "breast-cancer", "examples/breast-cancer")
         blocks = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/guides/python.md").read_text(), re.M | re.S)

@@ -1,5 +1,5 @@
 //! The Python wheel: it is built, installed in a clean virtual environment, and used outside the repository to run the
-//! demo and the notebooks.
+//! demo, the README's examples and the notebooks.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 #[cfg(target_os = "linux")]
@@ -66,9 +66,10 @@ fn the_wheel_runs_the_demo_and_the_notebooks() {
     let output = run(user(&python).args(["-c", script]));
     assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), format!("[{{'answer': 42}}] {}", env!("CARGO_PKG_VERSION")));
 
-    // The notebooks need pandas and other packages, which come from the tests' own environment.
+    // The examples and notebooks need pandas and other packages, which come from the tests' own environment.
     let site = "import sysconfig; print(sysconfig.get_path('purelib'))";
     let others = String::from_utf8(run(Command::new(notebook_python()).args(["-c", site])).stdout).unwrap();
+    run(user(&python).env("PYTHONPATH", others.trim()).arg(root.join("tests/python/readme_examples.py")));
     let execute = "import sys, nbformat, nbclient; nbclient.NotebookClient(nbformat.read(sys.argv[1], 4), timeout=900).execute()";
     for entry in std::fs::read_dir(root.join("examples/notebooks")).unwrap() {
         let notebook = entry.unwrap().path();
