@@ -1,4 +1,5 @@
 # Releases a tag vX.Y.Z: builds and smoke-tests a wheel for each platform, then publishes the wheels and a container image.
+# CONTRIBUTING.md describes the variables that also publish to PyPI and GitHub Pages.
 name: release
 on:
   push:
@@ -10,7 +11,19 @@ permissions:
   packages: write
 
 jobs:
+  version:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - name: Check the tag against the version and the changelog
+        if: github.ref_type == 'tag'
+        run: |
+          version=$(python3 -c "import tomllib; print(tomllib.load(open('Cargo.toml', 'rb'))['workspace']['package']['version'])")
+          [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "the tag is $GITHUB_REF_NAME, but Cargo.toml has the version $version"; exit 1; }
+          grep -qxF "## $version" CHANGELOG.md || { echo "CHANGELOG.md has no section for $version"; exit 1; }
+
   wheel:
+    needs: version
     strategy:
       fail-fast: false
       matrix:
@@ -93,3 +106,40 @@ jobs:
       - env:
           GH_TOKEN: ${{ github.token }}
         run: gh release create "$GITHUB_REF_NAME" dist/*.whl --repo "$GITHUB_REPOSITORY" --generate-notes
+
+  pypi:
+    needs: publish
+    if: vars.PUBLISH_TO_PYPI == 'true'
+    runs-on: ubuntu-24.04
+    environment: pypi
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: wheel-*
+          path: dist
+          merge-multiple: true
+      - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          skip-existing: true
+
+  site:
+    needs: publish
+    if: vars.PUBLISH_SITE == 'true'
+    runs-on: ubuntu-24.04
+    environment: github-pages
+    permissions:
+      contents: read
+      id-token: write
+      pages: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: pip install -r docs/requirements.txt && python docs/build_site.py target/site
+      - uses: actions/upload-pages-artifact@v3
+        with:
+          path: target/site
+      - uses: actions/deploy-pages@v4
