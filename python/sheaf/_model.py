@@ -186,7 +186,8 @@ class Model(RecommenderQueries):
             Whether to add each feature's contribution to the score (its SHAP value). An integer adds only that many of
             the largest contributions.
         keep
-            Input columns to copy to the result. A model without `columns.key` needs them to score several tables.
+            Input columns to copy to the result. A model without `columns.key` needs them if it reads several tables,
+            or if `prepare` merges or repeats rows.
         prepared
             If true, `rows` already have the columns that `prepare` produces, and the job's SQL is skipped.
         **tables
