@@ -75,6 +75,9 @@ def build(project: Path) -> Path:
         copy = project / "docs" / file.relative_to(ROOT)
         copy.parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(file, copy)
+    # The changelog mentions every feature, and would crowd the guides out of the search results.
+    changelog = project / "docs/CHANGELOG.md"
+    changelog.write_bytes(b"---\nsearch:\n  exclude: true\n---\n" + changelog.read_bytes())
     shutil.copytree(ROOT / "python/sheaf", project / "python/sheaf")
     configuration = (DOCS / "zensical.toml").read_text(encoding="utf-8")
     configuration = configuration.replace("[project]\n", f"[project]\n{format_navigation(sections)}\n")
