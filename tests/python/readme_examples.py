@@ -17,7 +17,7 @@ def find_block(language):
 
 
 def run_examples():
-    shutil.copytree(ROOT / "examples/breast-cancer", "examples/breast-cancer")
+    shutil.copytree(ROOT / "examples/breast-cancer", "examples/breast-cancer", dirs_exist_ok=True)
     Path("job.yaml").write_text(find_block("yaml"))
     command, *shown = find_block("console").splitlines()
     arguments = shlex.split(command.removeprefix("$ sheaf "))

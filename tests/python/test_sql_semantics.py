@@ -85,7 +85,7 @@ class SqlSemantics(FormatCase):
     def test_fields_of_list_elements_and_plain_messages(self):
         self.assertEqual(self.select(["items[2].q"], "FROM (SELECT [{'q': 1}, {'q': 5}] AS items)"), [(5,)])
         self.assertIn("unnest(s)", self.fail_with("SELECT s.* FROM (SELECT {'q': 1} AS s)"))
-        self.assertIn("check the spelling", self.fail_with("SELECT transform([1], v -> v + nothing)"))
+        self.assertIn("check the spelling", self.error("sql SELECT(nothing) --workers 1"))
         self.assertIn("zero", self.fail_with("SELECT 10 / a FROM t ORDER BY a"))
         self.assertIn("INTERVAL '1 hour'", self.fail_with("SELECT INTERVAL (a) HOUR FROM t"))
 

@@ -99,7 +99,7 @@ impl AggregateCall {
     }
 
     fn has_frequency(&self) -> bool {
-        self.kind == Kind::ContinuousPercentile && self.argument_types.get(2) == Some(&DataType::Int64)
+        self.kind == Kind::ContinuousPercentile && self.argument_types.get(2).is_some_and(DataType::is_numeric)
     }
 
     /// Passes the rows that count for this function to `sink`.
