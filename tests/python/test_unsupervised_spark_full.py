@@ -16,7 +16,8 @@ from unsupervised_data import list_edges, load_baskets, load_graphs, load_sequen
 def mine_itemsets_with_spark(spark, baskets, min_support):
     """Returns the itemsets, the rules and the predictions."""
     rows = spark.createDataFrame([(sorted(set(basket)),) for basket in baskets], "items array<string>")
-    model = FPGrowth(minSupport=min_support).fit(rows)
+    # Spark rounds 0.55 × 100 = 55.00000000000001 up to 56, and would leave out the itemsets with exactly that support.
+    model = FPGrowth(minSupport=min_support - 1e-12).fit(rows)
     itemsets = {frozenset(items): count for items, count in model.freqItemsets.collect()}
     rules = {
         (frozenset(rule.antecedent), rule.consequent[0]): (rule.confidence, rule.lift, rule.support)
