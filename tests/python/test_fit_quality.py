@@ -101,6 +101,18 @@ class FitQuality(Case):
             result = self.fit(rows.drop(columns="rare"), train, evaluate={"metrics": ["mse"]})
             self.assertLess(result["metrics"]["test"]["mse"], limit, options)
 
+    def test_an_unpenalized_factorization_machine_does_not_prefer_rare_features(self):
+        random, shape = np.random.default_rng(75), (200, 300)
+        rows = pd.DataFrame((random.random(shape) < np.geomspace(0.01, 0.5, 300)) * random.random(shape)).add_prefix(
+            "p"
+        )
+        rows["y"] = rows.iloc[:, -10:].sum(axis=1) + random.normal(0, 0.3, 200)
+        rows["part"] = np.where(rows.index < 100, "train", "test")
+        train = {"algorithm": "factorization_machine", "task": "regression", "epochs": 30, "init_std": 0.01}
+        train |= {"l2": 0, "factor_l2": 0, "standardization": False}
+        found = self.fit(rows, train, evaluate={"metrics": ["mse"]})["metrics"]["test"]["mse"]
+        self.assertLess(found, compute_loss(DummyRegressor(), rows, "regression"))
+
     def test_constant_columns_get_one_warning_and_the_inner_classifier_accepts_aliases(self):
         rows = generate(74, "multiclass").assign(**{f"blank{column}": 0.0 for column in range(9)})
         train = {"algorithm": "one_vs_rest", "classifier": {"algorithm": "logistic_regression", "fitIntercept": True}}

@@ -143,10 +143,12 @@ impl SumAlgorithm for FactorizationLearner {
         for (j, is_numeric) in is_numeric.iter().enumerate() {
             let factor = moments.factor[j];
             standardization.extend(is_numeric.then(|| scaling(j)).map(|(center, applied)| (j, center, applied)));
+            // Larger steps for a numeric feature that is rarely set would inflate it as standardizing does.
+            let curvature = if *is_numeric { mean_square(j).max(1.0) } else { mean_square(j) };
             for position in 0..=self.rank {
                 let penalty = penalties[position.min(1)];
                 // A constant feature keeps weights of 0.
-                let scale = if factor == 0.0 { 0.0 } else { 1.0 / (mean_square(j) + 4.0 * penalty).sqrt() };
+                let scale = if factor == 0.0 { 0.0 } else { 1.0 / (curvature + 4.0 * penalty).sqrt() };
                 let noise = (2.0 * stream.uniform(start.len() as u128) - 1.0) * 3f64.sqrt() * init_std;
                 start.push(if position > 0 && scale > 0.0 { noise / scale } else { 0.0 });
                 preconditioner.push(scale);
