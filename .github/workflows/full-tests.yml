@@ -26,4 +26,6 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install -y nftables
       # The tests of output commits install SeaweedFS from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
+      # Workers install the lock files of jobs with uv.
+      - run: pip install uv
       - run: cargo test --workspace --locked -- --include-ignored
