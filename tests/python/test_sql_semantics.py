@@ -95,7 +95,7 @@ class SqlSemantics(FormatCase):
             self.select(["percentile(x, 0.25, w)"], rest),
             [(statistics.quantiles([1, 5, 5, 5], method="inclusive")[0],)],
         )
-        self.assertIn("whole number", self.fail_with(f"SELECT percentile(x, 0.25, w / 2) {rest}"))
+        self.assertIn("be an integer", self.fail_with(f"SELECT percentile(x, 0.25, w / 2) {rest}"))
 
     def test_the_spark_dialect_warns_about_sorted_lists_and_matches_commuted_keys(self):
         words = "FROM (SELECT explode(array('b', 'a')) AS word)"

@@ -268,7 +268,7 @@ fn interpolate(lower: f64, upper: f64, rank: f64) -> f64 {
 fn convert_frequencies(frequencies: &ArrayRef) -> Result<ArrayRef> {
     let floats = frequencies.as_primitive_opt::<Float64Type>();
     if let Some(value) = floats.and_then(|floats| floats.iter().flatten().find(|value| value.fract() != 0.0)) {
-        return exec_err!("the frequency of a percentile must be a whole number, but is {value}; scale and round the weights");
+        return exec_err!("the frequency of a percentile must be an integer, but is {value}; scale and round the weights");
     }
     Ok(cast_with_options(frequencies, &DataType::Int64, &CastOptions { safe: false, ..CastOptions::default() })?)
 }
