@@ -3,11 +3,14 @@
 //!
 //! This module does not read data. The caller computes the statistics and applies the operations.
 
+mod embedding;
 mod fitted_step;
 pub mod op;
 mod plan;
+mod planner;
 pub mod pretrained;
 pub mod python;
+mod python_op;
 mod scaling;
 pub mod schema;
 pub mod statistics;
@@ -20,8 +23,8 @@ mod vectors;
 
 pub use fitted_step::FittedStep;
 pub use op::FeatureOp;
-pub use plan::{FeaturePlan, FeaturePlanner, PlannedExpression, PlannedStep, SqlExpressionPlanner, plan_features};
+pub use plan::{FeaturePlan, PlannedStep, plan_features};
+pub use planner::{FeaturePlanner, PlannedExpression, SqlExpressionPlanner, TargetType};
 pub use statistics::{FeatureFitError, FeatureStatistic};
 pub use step::{StepAction, StepDefinition, StepFitResult, StepSyntax, UnfittedStep};
 pub use steps::STEPS;
-pub use supervised::TargetType;

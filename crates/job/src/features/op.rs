@@ -13,7 +13,7 @@ use sheaf_table_spec::JobParam;
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_text::analyzer::AnalyzerConfig;
 
-use super::python::PythonOp;
+use super::python_op::PythonOp;
 
 /// An operation on the columns of a row, including its fitted constants.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

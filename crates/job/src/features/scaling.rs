@@ -4,7 +4,7 @@
 use sheaf_table_spec::feature_type::FeatureType;
 
 use super::op::{AffineOp, FeatureOp};
-use super::plan::FeaturePlanner;
+use super::planner::FeaturePlanner;
 use super::schema::FeatureColumnKind;
 use super::statistics::{FeatureFitError, FeatureStatistic, FiniteMoments, StepStatistics};
 use super::step::StepAction;

@@ -19,8 +19,7 @@ use sheaf_statistics::term_vocabulary::{ColumnTerms, TermSelection, TermVocabula
 use sheaf_statistics::vocabulary::VocabularyOutput;
 use sheaf_statistics::word_vectors::{self, Word2VecParams, WordVectorsOutput};
 
-use super::op::FeatureOp;
-use super::steps::target_encode;
+use super::op::{CROSS_FITTING_PURPOSE, FeatureOp};
 
 /// An error in fitting a feature step. Retrying does not help.
 #[derive(Debug, thiserror::Error)]
@@ -106,7 +105,9 @@ impl FeatureStatistic {
             FeatureStatistic::Covariance => ("covariance", json!({})),
             FeatureStatistic::TargetAssociations { limit, .. } => ("relations", json!({"limit": limit})),
             FeatureStatistic::CategoryTargets { limit, folds, seed, cuts } => {
-                ("category_targets", target_encode::params(*limit, *folds, *seed, cuts))
+                let params =
+                    json!({"limit": limit, "folds": folds, "seed": seed, "cuts": cuts, "purpose": CROSS_FITTING_PURPOSE});
+                ("category_targets", params)
             }
         }
     }

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 
 use super::op::FeatureOp;
-use super::plan::FeaturePlanner;
+use super::planner::FeaturePlanner;
 use super::schema::FeatureColumn;
 use super::statistics::{FeatureFitError, FeatureStatistic, StepStatistics};
 

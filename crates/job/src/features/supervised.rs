@@ -8,20 +8,9 @@ use sheaf_learn::registry;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_table_spec::feature_type::FeatureType;
 
-use super::plan::FeaturePlanner;
+use super::planner::{FeaturePlanner, TargetType};
 use super::schema::FeatureColumn;
 use crate::Job;
-
-/// The type that supervised steps read the target column as.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TargetType {
-    /// Continuous values.
-    Continuous,
-    /// Exactly two class labels, one of which is positive.
-    Binary,
-    /// Two or more class labels.
-    Multiclass,
-}
 
 impl FeaturePlanner<'_> {
     /// Returns how a supervised step reads the target, or records an error at the step's `key` and returns `None`.

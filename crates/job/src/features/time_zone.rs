@@ -5,7 +5,7 @@ use sheaf_errors::suggest::closest_name;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use sheaf_table_spec::time_zone::TimeZoneSpec;
 
-use super::plan::FeaturePlanner;
+use super::planner::FeaturePlanner;
 
 pub(super) const ZONE: ParameterSpec = define_parameter(
     "zone",

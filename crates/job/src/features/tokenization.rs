@@ -7,7 +7,7 @@ use sheaf_text::analyzer::{AnalyzerConfig, MAX_NGRAM_WORDS, TextAnalyzer};
 use sheaf_text::languages::language_stop_words;
 
 use super::op::{BagOfWordsOp, FeatureOp, TermFrequencyMode, TermIndex, VectorNorm};
-use super::plan::FeaturePlanner;
+use super::planner::FeaturePlanner;
 use super::schema::FeatureColumn;
 
 pub(super) const LOWERCASE: ParameterSpec = define_parameter(

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use sheaf_table_spec::feature_type::FeatureType;
 
 use super::op::{FeatureOp, SqlColumn};
+use super::planner::FeaturePlanner;
+use super::schema::FeatureColumn;
 use super::statistics::{FeatureFitError, FeatureStatistic, StepStatistics};
 use super::step::{FeatureSetChange, StepAction};
 
@@ -53,4 +55,18 @@ fn uniform_length(column: &str, length_column: &str, statistics: &StepStatistics
         )));
     }
     Ok(length_moments.max as u32)
+}
+
+/// Replaces the vector feature `column` with the features `<prefix>_1` to `<prefix>_<size>`.
+pub(super) fn split_vector(planner: &mut FeaturePlanner<'_>, column: &str, prefix: &str, size: u32) -> Vec<FeatureOp> {
+    planner.consume(column);
+    let (mut ops, error_count) = (Vec::new(), planner.errors.len());
+    for index in 0..size {
+        let output = format!("{prefix}_{}", index + 1);
+        planner.add(FeatureColumn::plain(&output, FeatureType::Float64));
+        ops.push(FeatureOp::Element { column: column.to_owned(), index, size, output });
+    }
+    // Report only the first name that is taken.
+    planner.errors.truncate(error_count + 1);
+    ops
 }

@@ -1,43 +1,16 @@
 //! Image encoder settings, read from the configuration files of Transformers and timm. The defaults are torchvision's
 //! preprocessing for ImageNet.
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::graph::TensorOutline;
 use super::{ModelFolder, as_count};
+use crate::features::embedding::INTERPOLATIONS;
+use crate::features::python_op::ImageSettings;
 
-/// Pillow's resampling filters, in the order of their numbers.
-pub(crate) const INTERPOLATIONS: &[&str] = &["nearest", "lanczos", "bilinear", "bicubic"];
 /// From this size on, the ConvNeXt processor, which ResNets also use, stretches images instead of cropping them.
 const MIN_STRETCHED_SIZE: u32 = 384;
-
-/// The settings that, with the graph, determine the embedding of an image.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ImageSettings {
-    /// The tensor to compute.
-    pub output: String,
-    /// The length of the embedding.
-    pub dimensions: u32,
-    /// Whether the graph's tensors have the layout NHWC instead of NCHW.
-    pub channels_last: bool,
-    /// The width and height of the graph's input.
-    pub size: u32,
-    /// Whether the graph accepts no other size.
-    pub has_fixed_size: bool,
-    /// The ratio of `size` to the shorter side of the resized image.
-    pub crop_fraction: f64,
-    /// Whether the image is resized to a square.
-    pub stretch: bool,
-    /// The resampling filter.
-    pub interpolation: String,
-    /// The value subtracted from each channel, on a scale from 0 to 1.
-    pub mean: [f64; 3],
-    /// The divisor of each channel.
-    pub std: [f64; 3],
-    /// Whether the embedding is scaled to unit length.
-    pub normalize: bool,
-}
 
 pub(super) fn read_settings(model: &ModelFolder<'_>) -> Result<ImageSettings, String> {
     let (channels_last, fixed_size) = match (model.graph.inputs.len(), model.graph.inputs[0].shape.as_slice()) {

@@ -9,20 +9,10 @@ mod text;
 
 use serde_json::Value;
 use sheaf_errors::suggest::suggest_name;
-use sheaf_model_spec::parameter::{NAME, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use sheaf_model_spec::user_code::PythonEnvironment;
-use sheaf_table_spec::feature_type::FeatureType;
 
 use self::graph::{GraphOutline, TensorOutline};
-pub(super) use self::image::INTERPOLATIONS;
-pub use self::image::ImageSettings;
-pub(super) use self::text::POOLING_MODES;
-pub use self::text::TextSettings;
-use super::op::FeatureOp;
-use super::plan::FeaturePlanner;
-use super::python::{MAX_DIMENSIONS, PythonFunction, PythonOp, split_vector};
-use super::schema::FeatureColumn;
-use super::step::StepAction;
+use super::embedding::{DIMENSIONS, OUTPUT};
+use super::python_op::MAX_DIMENSIONS;
 use super::steps::embed_text;
 use crate::FeatureStep;
 
@@ -49,25 +39,6 @@ pub const HUB_FILES: &[&str] = &[
     "preprocessor_config.json",
 ];
 
-pub(super) const FROM_MODEL: ParameterDefault = ParameterDefault::Depends("from the model");
-
-pub(super) const MODEL: ParameterSpec = define_parameter(
-    "model",
-    ParameterRange::Text("a folder, an .onnx file or a hub name"),
-    ParameterDefault::Required,
-    "the pretrained model; a hub name may end with `@revision`",
-);
-pub(super) const NORMALIZE: ParameterSpec =
-    define_parameter("normalize", ParameterRange::Boolean, FROM_MODEL, "whether to scale each embedding to unit length");
-pub(super) const OUTPUT: ParameterSpec =
-    define_parameter("output", NAME, FROM_MODEL, "the output or intermediate tensor of the ONNX graph that holds the embedding");
-pub(super) const DIMENSIONS: ParameterSpec = define_parameter(
-    "dimensions",
-    ParameterRange::Integer(1, MAX_DIMENSIONS as u64),
-    FROM_MODEL,
-    "length of the embedding, for a model that does not declare it",
-);
-
 /// Returns the content of a file by its path in the model's folder, or `None` if it does not exist.
 pub type ModelFileReader<'a> = &'a dyn Fn(&str) -> Result<Option<Vec<u8>>, String>;
 
@@ -76,7 +47,7 @@ pub type ModelFileReader<'a> = &'a dyn Fn(&str) -> Result<Option<Vec<u8>>, Strin
 pub struct InspectedModel {
     /// The name in the bundle, and the path in the model's folder, of each file to store.
     pub files: Vec<(String, String)>,
-    /// The step's `settings` argument: serialized [`TextSettings`] or [`ImageSettings`].
+    /// The step's `settings` argument: serialized `TextSettings` or `ImageSettings`.
     pub settings: Value,
 }
 
@@ -163,38 +134,4 @@ impl ModelFolder<'_> {
 /// Returns the value if it is a positive 32-bit integer.
 fn as_count(value: &Value) -> Option<u32> {
     u32::try_from(value.as_u64()?).ok().filter(|count| *count > 0)
-}
-
-/// Records the error of a step whose model was not resolved by the client.
-pub(super) fn report_unpinned(planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
-    planner.error(MODEL.name, "the pretrained model has not been stored", "start the job with `sheaf run` or `sheaf submit`");
-    planner.schema_unknown = true;
-    Vec::new()
-}
-
-/// Replaces each column with the features of its embedding.
-pub(super) fn plan_embeddings(
-    planner: &mut FeaturePlanner<'_>,
-    columns: Vec<String>,
-    environment: &PythonEnvironment,
-    function: &PythonFunction,
-    dimensions: u32,
-) -> Vec<StepAction> {
-    if !(1..=MAX_DIMENSIONS).contains(&dimensions) {
-        return report_unpinned(planner);
-    }
-    let mut ops = Vec::new();
-    for column in columns {
-        let vector = format!("{column}_embedding");
-        planner.consume(&column);
-        planner.add(FeatureColumn::plain(&vector, FeatureType::Vector));
-        ops.push(FeatureOp::Python(Box::new(PythonOp {
-            environment: environment.clone(),
-            function: function.clone(),
-            columns: vec![column.clone()],
-            outputs: vec![(vector.clone(), FeatureType::Vector)],
-        })));
-        ops.extend(split_vector(planner, &vector, &column, dimensions));
-    }
-    vec![StepAction::Ready(ops)]
 }

@@ -1,37 +1,15 @@
 //! Text encoder settings, read from the configuration files of sentence-transformers and Transformers.
 
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{ModelFolder, as_count};
+use crate::features::python_op::TextSettings;
 
-pub(crate) const POOLING_MODES: &[&str] = &["mean", "cls", "max", "last"];
 /// The graph inputs that the handler supplies.
 const TOKEN_INPUTS: &[&str] = &["input_ids", "attention_mask", "token_type_ids", "position_ids"];
 /// The output of a graph that contains all modules of a sentence-transformers model.
 const SENTENCE_OUTPUT: &str = "sentence_embedding";
 const DEFAULT_MAX_TOKENS: u32 = 512;
-
-/// The settings that, with the graph and the tokenizer, determine the embedding of a text.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct TextSettings {
-    /// The tensor to compute.
-    pub output: String,
-    /// The length of the embedding.
-    pub dimensions: u32,
-    /// The pooling of the token embeddings, or `None` if the graph pools them.
-    pub pooling: Option<String>,
-    /// Whether the embedding is scaled to unit length.
-    pub normalize: bool,
-    /// The number of tokens that a text is truncated to.
-    pub max_tokens: u32,
-    /// The largest number of tokens that the model accepts, if it is known.
-    pub token_limit: Option<u32>,
-    /// Whether texts are converted to lowercase before they reach the tokenizer.
-    pub lowercase: bool,
-    /// The text that is put before every text.
-    pub prompt: String,
-}
 
 pub(super) fn read_settings(model: &ModelFolder<'_>) -> Result<TextSettings, String> {
     for input in &model.graph.inputs {

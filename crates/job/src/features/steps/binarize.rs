@@ -4,7 +4,7 @@ use serde::Deserialize;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::bucketize;
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 
 const ANY_NUMBER: ParameterRange = ParameterRange::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);

@@ -6,7 +6,7 @@ use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_param
 
 use super::one_hot::MAX_CATEGORIES;
 use crate::features::op::{AffineOp, FeatureOp, OneHotOp, UnknownCategoryPolicy};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::FeatureColumnKind;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};

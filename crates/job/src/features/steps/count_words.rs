@@ -6,7 +6,7 @@ use sheaf_statistics::term_vocabulary::TermSelection;
 use sheaf_text::analyzer::AnalyzerConfig;
 
 use crate::features::op::{FeatureOp, TermIndex};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::FeatureColumnKind;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};

@@ -9,7 +9,7 @@ use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_param
 use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{DatePart, FeatureOp, SqlColumn};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::FeatureColumn;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::time_zone::{ZONE, validate_zone};

@@ -1,6 +1,6 @@
 //! The `drop` step: removes columns.
 
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::step::{
     COLUMNS, ColumnsArgs, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged,
 };

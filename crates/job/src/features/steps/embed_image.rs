@@ -6,11 +6,11 @@ use sheaf_model_spec::parameter::{POSITIVE_FRACTION, ParameterDefault, Parameter
 use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment};
 use sheaf_table_spec::feature_type::FeatureType;
 
-use crate::features::plan::FeaturePlanner;
-use crate::features::pretrained::{
-    DIMENSIONS, FROM_MODEL, INTERPOLATIONS, ImageSettings, MODEL, NORMALIZE, OUTPUT, plan_embeddings, report_unpinned,
+use crate::features::embedding::{
+    DIMENSIONS, FROM_MODEL, INTERPOLATIONS, MODEL, NORMALIZE, OUTPUT, plan_embeddings, report_unpinned,
 };
-use crate::features::python::PythonFunction;
+use crate::features::planner::FeaturePlanner;
+use crate::features::python_op::{ImageSettings, PythonFunction};
 use crate::features::schema::FeatureColumn;
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,

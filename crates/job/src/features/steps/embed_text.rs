@@ -4,11 +4,11 @@ use serde::Deserialize;
 use sheaf_model_spec::parameter::{ParameterRange, define_parameter};
 use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment};
 
-use crate::features::plan::FeaturePlanner;
-use crate::features::pretrained::{
-    DIMENSIONS, FROM_MODEL, MODEL, NORMALIZE, OUTPUT, POOLING_MODES, TextSettings, plan_embeddings, report_unpinned,
+use crate::features::embedding::{
+    DIMENSIONS, FROM_MODEL, MODEL, NORMALIZE, OUTPUT, POOLING_MODES, plan_embeddings, report_unpinned,
 };
-use crate::features::python::PythonFunction;
+use crate::features::planner::FeaturePlanner;
+use crate::features::python_op::{PythonFunction, TextSettings};
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::tokenization::select_text_columns;
 

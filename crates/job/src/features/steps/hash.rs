@@ -9,7 +9,7 @@ use sheaf_model_spec::parameter::{NAME, ParameterDefault, ParameterRange, define
 use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{FeatureOp, HashOp};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,

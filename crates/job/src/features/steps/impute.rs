@@ -7,7 +7,7 @@ use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_param
 use sheaf_table_spec::feature_type::{FeatureType, canonical_float};
 
 use crate::features::op::{FeatureOp, FillOp};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::statistics::{DistinctValueCounts, FeatureFitError, FeatureStatistic, StepStatistics};
 use crate::features::step::{

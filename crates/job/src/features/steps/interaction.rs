@@ -5,7 +5,7 @@ use serde::Deserialize;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::polynomial;
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 
 pub const STEP: StepDefinition = StepDefinition {

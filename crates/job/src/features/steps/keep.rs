@@ -1,7 +1,7 @@
 //! The `keep` step: removes all features except the given columns.
 
 use super::drop::remove;
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::step::{
     COLUMNS, ColumnsArgs, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged,
 };

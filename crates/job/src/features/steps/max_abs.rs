@@ -1,7 +1,7 @@
 //! The `max_abs` step: scales by the maximum absolute value in the training rows and preserves zeros, like
 //! scikit-learn's `MaxAbsScaler`.
 
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::scaling;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{

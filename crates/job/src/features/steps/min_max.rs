@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::scaling;
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,

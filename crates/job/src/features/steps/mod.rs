@@ -34,7 +34,7 @@ mod select;
 mod sparse_vector;
 mod sql;
 mod standardize;
-pub(crate) mod target_encode;
+mod target_encode;
 mod tf_idf;
 mod woe;
 mod word2vec;

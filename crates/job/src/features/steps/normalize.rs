@@ -5,7 +5,7 @@ use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_param
 use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{FeatureOp, NormalizeOp, VectorNorm};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::FeatureColumnKind;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 

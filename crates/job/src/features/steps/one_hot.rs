@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use crate::features::op::{FeatureOp, OneHotOp, UnknownCategoryPolicy};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::FeatureColumnKind;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{

@@ -9,7 +9,7 @@ use sheaf_table_spec::feature_type::{FeatureType, canonical_float};
 
 use super::one_hot::MAX_CATEGORIES;
 use crate::features::op::{CategoryLookupOp, FeatureOp};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{

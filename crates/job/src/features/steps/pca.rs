@@ -6,7 +6,7 @@ use sheaf_statistics::covariance::MAX_COVARIANCE_COLUMNS;
 use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{FeatureOp, ProjectionOp};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::FeatureColumn;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};

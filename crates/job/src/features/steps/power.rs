@@ -7,7 +7,7 @@ use sheaf_statistics::power_transform::PowerTransformFamily;
 use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{AffineOp, FeatureOp, PowerTransformOp};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::FeatureColumnKind;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};

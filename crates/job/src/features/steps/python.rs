@@ -10,12 +10,13 @@ use sheaf_table_spec::feature_type::FeatureType;
 
 use super::sql::put_output_column;
 use crate::features::op::FeatureOp;
-use crate::features::plan::FeaturePlanner;
-use crate::features::python::{MAX_DIMENSIONS, PythonFunction, PythonOp, split_vector};
+use crate::features::planner::FeaturePlanner;
+use crate::features::python_op::{MAX_DIMENSIONS, PythonFunction, PythonOp};
 use crate::features::schema::FeatureColumn;
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
 };
+use crate::features::vectors::split_vector;
 
 /// The `returns` parameter. It is stored as a list of pairs, because the order of the columns matters.
 pub const RETURNS: ParameterSpec = define_parameter(

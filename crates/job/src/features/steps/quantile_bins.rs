@@ -7,7 +7,7 @@ use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_param
 
 use super::bucketize;
 use crate::features::op::{BinningOp, FeatureOp};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,

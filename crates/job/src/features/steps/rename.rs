@@ -6,7 +6,7 @@ use serde::Deserialize;
 use sheaf_errors::JobError;
 
 use crate::features::op::FeatureOp;
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::step::{StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments};
 
 pub const STEP: StepDefinition = StepDefinition {

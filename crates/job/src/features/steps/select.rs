@@ -8,14 +8,13 @@ use sheaf_model_spec::parameter::{
 };
 use sheaf_table_spec::feature_type::FeatureType;
 
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::{FeaturePlanner, TargetType};
 use crate::features::schema::FeatureColumn;
 use crate::features::statistics::{FeatureFitError, FeatureStatistic, StepStatistics};
 use crate::features::step::{
     ArgumentError, COLUMNS, FeatureSetChange, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax,
     plan_arguments,
 };
-use crate::features::supervised::TargetType;
 
 /// Maximum number of categories per column.
 const MAX_CATEGORIES: u64 = 10_000;

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use crate::features::op::FeatureOp;
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::FeatureColumnKind;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::tokenization::select_text_columns;

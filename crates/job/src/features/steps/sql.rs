@@ -6,7 +6,7 @@ use sheaf_errors::{ErrorKind, JobError};
 use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{FeatureOp, SqlColumn};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::step::{StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments};
 

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::scaling;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 

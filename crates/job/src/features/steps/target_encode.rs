@@ -4,7 +4,6 @@
 //! Training rows are encoded by cross-fitting, so that a row's own target does not leak into its features.
 
 use serde::Deserialize;
-use serde_json::json;
 use sheaf_model_spec::parameter::{NAME, NON_NEGATIVE, ParameterDefault, ParameterRange, define_parameter};
 use sheaf_numeric::moments::WeightedMoments;
 use sheaf_statistics::category_targets::{ColumnTargets, MomentsByFold};
@@ -13,11 +12,10 @@ use sheaf_table_spec::feature_type::FeatureType;
 use super::one_hot::MAX_CATEGORIES;
 use crate::SplitSpec;
 use crate::features::op::{CategoryLookupOp, CrossFitting, FeatureOp, FoldEncoding};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::{FeaturePlanner, TargetType};
 use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
-use crate::features::supervised::TargetType;
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "target_encode",
@@ -207,9 +205,4 @@ fn smoothed_mean(category: WeightedMoments, overall: WeightedMoments, smoothing:
     };
     // The weight is NaN if the target is constant, because both variances are then 0.
     if category_weight.is_nan() { overall.mean } else { category_weight * category.mean + (1.0 - category_weight) * overall.mean }
-}
-
-/// Returns the parameters of the distributed algorithm that computes the target statistics.
-pub(crate) fn params(limit: u64, folds: u32, seed: u64, fold_start_times: &[i64]) -> serde_json::Value {
-    json!({"limit": limit, "folds": folds, "seed": seed, "cuts": fold_start_times, "purpose": crate::features::op::CROSS_FITTING_PURPOSE})
 }

@@ -5,7 +5,7 @@ use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_param
 use sheaf_numeric::math;
 
 use super::count_words::{MAX_SHARE, MAX_TERMS, MIN_TEXTS, plan_vocabulary};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::tokenization::{LOWERCASE, NGRAMS, NORM, PATTERN, STOP_WORDS, TextStepArgs};
 

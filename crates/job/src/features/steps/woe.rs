@@ -7,9 +7,8 @@ use sheaf_numeric::math;
 use sheaf_numeric::moments::WeightedMoments;
 
 use super::target_encode;
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::{FeaturePlanner, TargetType};
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
-use crate::features::supervised::TargetType;
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "woe",

@@ -9,7 +9,7 @@ use sheaf_statistics::word_vectors::{MAX_VECTOR_COMPONENTS, MAX_VOCABULARY_WORDS
 use sheaf_table_spec::feature_type::FeatureType;
 
 use crate::features::op::{EmbeddingOp, FeatureOp};
-use crate::features::plan::FeaturePlanner;
+use crate::features::planner::FeaturePlanner;
 use crate::features::schema::FeatureColumn;
 use crate::features::statistics::{FeatureFitError, FeatureStatistic, StepStatistics};
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
