@@ -324,7 +324,6 @@ const MODULES_WITH_CYCLES: &[&str] = &[
     "sql::sql",
     "tests::queries::random",
     // A registry lists its entries, and the entries refer to their definitions or to each other.
-    "job::file",
     "learn::algorithms",
     "learn::metrics",
     "spark::functions",

@@ -3,10 +3,11 @@
 //! The parser is pure. The caller reads the file and supplies the current time, the environment and the base directory.
 //! Unsupported features are rejected by name, never ignored.
 //!
-//! `yaml` builds a tree with source locations, `reader` provides typed accessors that collect errors, and `params`
-//! substitutes `$name`. Each file in `sections` parses one section and defines its JSON Schema. `key_aliases` lists the
-//! deprecated names of keys, and `render` formats the errors.
+//! `yaml` builds a tree with source locations, `reader` provides typed accessors that collect errors, and
+//! `substitution` replaces `$name`. Each file in `sections` parses one section and defines its JSON Schema.
+//! `key_aliases` lists the deprecated names of keys, and `render` formats the errors.
 
+mod job_keys;
 mod key_aliases;
 mod overrides;
 mod params;
@@ -14,6 +15,7 @@ mod reader;
 pub mod render;
 pub mod schema;
 mod sections;
+mod substitution;
 mod suggest;
 mod winner;
 mod yaml;

@@ -4,9 +4,9 @@
 //! List items are addressed by index (`checks[0].name`), and feature steps also by ID or name
 //! (`features.impute.strategy`).
 
+use super::job_keys::JOB;
 use super::key_aliases::standard_key;
 use super::reader::join;
-use super::sections::JOB;
 use super::suggest::did_you_mean;
 use super::yaml::{self, YamlEntry, YamlNode, YamlScalarStyle, YamlValue, shorten};
 use super::{JobDiagnostic, SourceSpan};

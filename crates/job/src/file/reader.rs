@@ -11,7 +11,7 @@ use sheaf_errors::suggest::closest_name;
 use sheaf_table_spec::SqlDialect;
 
 use super::key_aliases::standard_key;
-use super::params::ParamScope;
+use super::substitution::{ParamScope, is_url};
 use super::suggest::{did_you_mean, normalize_name};
 use super::yaml::{YamlEntry, YamlNode, YamlScalar, YamlScalarStyle, YamlValue, describe_scalar, resolve_scalar, shorten};
 use super::{JobDiagnostic, JobOverrides, SourceSpan, SpanMap};
@@ -533,14 +533,6 @@ fn resolve_parent_components(path: &str) -> String {
     }
     let trailing_slash = if path.ends_with('/') && !components.is_empty() { "/" } else { "" };
     format!("/{}{trailing_slash}", components.join("/"))
-}
-
-/// Returns whether the path starts with `scheme://`.
-pub fn is_url(path: &str) -> bool {
-    path.split_once("://").is_some_and(|(scheme, _)| {
-        scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-            && scheme.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '.' | '-'))
-    })
 }
 
 #[cfg(test)]

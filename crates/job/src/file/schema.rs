@@ -38,11 +38,12 @@ fn allow_parameters(schema: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::file::job_keys::JOB;
 
     #[test]
     fn every_documented_key_of_a_job_is_in_the_schema() {
         let schema = schema();
-        for key in sections::JOB.keys {
+        for key in JOB.keys {
             assert!(schema["properties"].get(key).is_some(), "{key}");
         }
     }

@@ -29,90 +29,12 @@ use sheaf_learn::registry;
 use sheaf_model_spec::parameter::ParameterRange;
 use sheaf_table_spec::SqlDialect;
 
+use super::job_keys::JOB;
 use super::key_aliases::POINT_IN_TIME;
 use super::params;
-use super::reader::{JobFileReader, MapFields, MapGrammar};
+use super::reader::{JobFileReader, MapFields};
 use super::yaml::YamlNode;
 use crate::{FOLDS, Job, SplitSpec, TimeSplit};
-
-/// The hint for a key that names a command-line flag.
-const CLI_FLAG_HINT: &str = "this is a command-line flag, not a job file key: see `sheaf run --help`";
-
-/// The keys of a job.
-pub const JOB: MapGrammar = MapGrammar {
-    description: "a job",
-    keys: &[
-        "version",
-        "name",
-        "seed",
-        "params",
-        "dialect",
-        "model",
-        "python",
-        "functions",
-        "tables",
-        "point_in_time",
-        "prepare",
-        "columns",
-        "checks",
-        "split",
-        "features",
-        "train",
-        "tune",
-        "evaluate",
-        "monitor",
-        "publish",
-        "predict",
-        "write",
-    ],
-    hidden: &["shard_rows"],
-    reserved: &[],
-    migration_hints: &[
-        ("random_state", "write `seed`"),
-        ("random_seed", "write `seed`"),
-        ("label", "write `columns: {target: …}`"),
-        ("labelCol", "write `columns: {target: …}`"),
-        ("labels", "write `columns: {target: …}`"),
-        ("target", "write `columns: {target: …}`"),
-        ("weightCol", "write `columns: {weight: …}`"),
-        (
-            "featuresCol",
-            "all prepared columns are features, except role columns and `columns.ignore`; feature steps go in the \
-             `features` section",
-        ),
-        ("inputs", "write `tables`"),
-        ("data", "write `tables`"),
-        ("dataset", "write `tables`"),
-        ("sources", "write `tables`"),
-        ("sql", "write `prepare`"),
-        ("query", "write `prepare`"),
-        ("transform", "write `prepare` for SQL, `features` for fitted steps"),
-        ("preprocessing", "write `prepare` for SQL, `features` for fitted steps"),
-        ("pipeline", "write `features`: a list of steps"),
-        ("steps", "write `features`: a list of steps"),
-        ("stages", "write `features`: a list of steps"),
-        ("udfs", "write `functions`"),
-        ("expectations", "write `checks`"),
-        ("algorithm", "write `train: {algorithm: …}`"),
-        ("estimator", "write `train: {algorithm: …}`"),
-        ("param_grid", "write `tune: {space: …}`"),
-        ("search", "write `tune: {search: …}`"),
-        ("metrics", "write `evaluate: {metrics: […]}`"),
-        ("score", "write `predict: {to: …}`"),
-        ("scoring", "write `predict: {to: …}`"),
-        ("output", "write `write: {prepared: DIR}` or `predict: {to: DIR}`"),
-        ("limits", "write `evaluate: {limits: …}`"),
-        ("test_size", "write `split: {by: random, test: …}`"),
-        ("workers", CLI_FLAG_HINT),
-        ("memory", CLI_FLAG_HINT),
-        ("threads", CLI_FLAG_HINT),
-        ("queue", CLI_FLAG_HINT),
-        ("priority", CLI_FLAG_HINT),
-        ("deadline", CLI_FLAG_HINT),
-        ("include", "includes are not supported: a job is a single file"),
-        ("extends", "includes are not supported: a job is a single file"),
-    ],
-};
 
 /// Parses a job and records all errors. Returns `None` if the errors prevent building a job at all.
 pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> {

@@ -8,8 +8,9 @@ use sheaf_table_spec::TableSpec;
 use sheaf_table_spec::duration::JobDuration;
 use sheaf_table_spec::python::{DEFAULT_MAX_GROUP_ROWS, PythonCall, PythonTable};
 
-use crate::file::reader::{JobFileReader, MapFields, MapGrammar, is_url, join};
+use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::sections::sql_names::{read_type_name, validate_sql_name};
+use crate::file::substitution::is_url;
 use crate::file::yaml::{YamlNode, YamlScalar, shorten};
 use crate::python::{PythonSection, is_object_reference};
 use crate::python_pinning::PRETRAINED_KEY;
