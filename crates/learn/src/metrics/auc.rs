@@ -14,7 +14,7 @@ use sheaf_statistics::{SortedRuns, merge_runs, runs_from_sorted};
 
 use super::class_counts::ClassCountsByKey;
 use super::lift::GainsScan;
-use super::sums::ScoredRows;
+use super::scored_rows::ScoredRows;
 
 /// The keys from `first` to `last`, both inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,7 +1,6 @@
 //! Threshold-based metrics for binary classification, computed from the confusion matrix.
 
-use super::registry::MetricOutcome;
-use super::sums::ratio;
+use super::outcome::{MetricOutcome, ratio};
 
 /// A weighted binary confusion matrix. Every field is a sum of row weights.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -10,7 +10,7 @@ use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_statistics::{SortedRuns, merge_runs};
 
-use super::sums::ScoredRows;
+use super::scored_rows::ScoredRows;
 
 /// The resolution limit, 2⁻³⁰. All probabilities closer than this to 0 share a bin, and so do those this close to 1.
 const MIN_PROBABILITY: f64 = 9.313_225_746_154_785e-10;

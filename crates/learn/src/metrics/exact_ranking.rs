@@ -17,7 +17,7 @@ use sheaf_statistics::{SortedRuns, merge_runs};
 
 use super::auc::{KeyRange, SpanEntries, ThresholdScan};
 use super::score_histogram::{ScoreBucket, count_buckets};
-use super::sums::ScoredRows;
+use super::scored_rows::ScoredRows;
 
 /// A request to build a histogram of one key range, or to collect its distinct keys. The tasks of a step are ordered by
 /// ranking and key, and are numbered in that order.

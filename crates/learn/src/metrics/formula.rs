@@ -8,7 +8,7 @@ use sheaf_numeric::math;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_statistics::compensated::CompensatedSum;
 
-use super::registry::MetricOutcome;
+use super::outcome::MetricOutcome;
 
 /// The expression tree of a custom metric. Aggregates refer to their terms by index.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -14,30 +14,8 @@ use sheaf_statistics::BySplit;
 use sheaf_statistics::compensated::CompensatedSum;
 
 use super::MetricsOutput;
-use super::registry::{MetricDefinition, define_query_metric};
+use super::definition::{MetricDefinition, QueryMetric, QueryMetricKind, define_query_metric};
 use super::scoring::SplitSelection;
-
-/// The kind of a per-query metric.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum QueryMetricKind {
-    /// Normalized discounted cumulative gain, with gains 2^label − 1.
-    Ndcg,
-    /// Average precision.
-    Map,
-    /// 1 / rank of the first relevant row.
-    Mrr,
-    /// The fraction of the relevant rows that are retrieved.
-    Recall,
-}
-
-/// A per-query metric with an optional cutoff.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct QueryMetric {
-    /// The kind of metric.
-    pub kind: QueryMetricKind,
-    /// The number of top ranks to consider, or `None` for all.
-    pub cutoff: Option<u32>,
-}
 
 /// All learning-to-rank metrics.
 #[rustfmt::skip]

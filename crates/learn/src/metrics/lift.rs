@@ -6,8 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::registry::MetricOutcome;
-use super::sums::ratio;
+use super::outcome::{MetricOutcome, ratio};
 
 /// The percentages of top-scoring rows at which gains are reported.
 const PERCENTS: [u8; 5] = [1, 5, 10, 20, 50];

@@ -9,8 +9,9 @@
 //! * `recommendation` has the top-k metrics of recommenders.
 //! * `model_assessment` repeats the evaluation for several models, slices, bootstrap replicates and permuted features.
 //! * `scoring` produces the scores, and `program` is the distributed algorithm that runs the evaluation over the
-//!   shards.
+//!   shards. `program_builder` chooses between it and the evaluators of other tasks.
 
+mod assessment_spec;
 mod auc;
 mod binary_confusion;
 mod class_counts;
@@ -18,6 +19,7 @@ mod clusters;
 mod concordance;
 mod constant_baseline;
 mod curves;
+mod definition;
 mod exact_ranking;
 pub mod fairness;
 pub mod formula;
@@ -27,13 +29,16 @@ mod lift;
 mod losses;
 pub mod model_assessment;
 mod multiclass;
+mod outcome;
 mod perplexity;
 mod prediction_profile;
 mod program;
+mod program_builder;
 mod recommendation;
 mod reduce_scatter;
 mod registry;
 mod score_histogram;
+mod scored_rows;
 mod scoring;
 mod sums;
 
@@ -46,11 +51,13 @@ use sheaf_trees::objective::TreeObjective;
 
 pub use binary_confusion::BinaryConfusion;
 pub use curves::EvaluationCurve;
+pub use definition::MetricDefinition;
 pub use multiclass::{ClassMetrics, ConfusionMatrix, MAX_CONFUSION_CLASSES};
-pub use program::{DEFAULT_PER_PASS, build};
+pub use program::DEFAULT_PER_PASS;
+pub use program_builder::build;
 pub use registry::{
-    LOG_LOSS, MetricDefinition, UNIMPLEMENTED_METRICS, all_metrics, canonical_name, default_metric_names, find_negated_metric,
-    metric_names, metrics_for_task, suggest_metrics,
+    LOG_LOSS, UNIMPLEMENTED_METRICS, all_metrics, canonical_name, default_metric_names, find_negated_metric, metric_names,
+    metrics_for_task, suggest_metrics,
 };
 
 /// Converts a metric value to the mean loss of an objective. Returns `None` if the metric does not determine that loss.

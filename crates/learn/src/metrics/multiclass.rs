@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use sheaf_numeric::partial::MergeablePartial as _;
 use sheaf_statistics::compensated::CompensatedSum;
 
-use super::registry::MetricOutcome;
+use super::outcome::MetricOutcome;
 use super::sums::{MetricSums, negative_log_likelihood};
 use crate::model::most_probable_class;
 

@@ -8,77 +8,13 @@ use sheaf_model_spec::task::PredictionTask::{Anomaly, Binary, Cluster, Multiclas
 
 use super::auc::ThresholdScan;
 use super::binary_confusion::BinaryConfusion;
-use super::learning_to_rank::{self, QueryMetric};
+use super::definition::{HIGHER_IS_BETTER, LOWER_IS_BETTER, MetricComputation, MetricDefinition};
 use super::lift::GainsScan;
-use super::losses;
 use super::multiclass::ConfusionTotals;
-use super::recommendation::{TOP_K_METRICS, TopKFormula};
+use super::outcome::MetricOutcome;
+use super::recommendation::TOP_K_METRICS;
 use super::sums::MetricSums;
-
-/// A metric value, or the reason why it is undefined.
-pub(crate) type MetricOutcome = Result<f64, &'static str>;
-
-/// The definition of a built-in metric.
-#[derive(Debug)]
-pub struct MetricDefinition {
-    /// The name used in job files and results.
-    pub name: &'static str,
-    /// The tasks that this metric applies to.
-    pub tasks: &'static [PredictionTask],
-    /// The tasks that report this metric by default, when the job lists no metrics.
-    pub default_for: &'static [PredictionTask],
-    /// True if a larger value means a better model.
-    pub higher_is_better: bool,
-    /// The names that other tools use for this metric.
-    pub aliases: &'static [&'static str],
-    /// The names that other tools use for the negated metric. They are rejected, because a threshold would have the
-    /// wrong sign.
-    pub negated_aliases: &'static [&'static str],
-    /// The description shown to users.
-    pub doc: &'static str,
-    pub(super) computation: MetricComputation,
-}
-
-/// The input that a metric is computed from, and the function that computes it.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum MetricComputation {
-    /// The sum of the per-row losses.
-    Loss,
-    /// Other sums over rows.
-    Sums(fn(&MetricSums) -> MetricOutcome),
-    /// The binary confusion matrix.
-    Confusion(fn(&BinaryConfusion) -> MetricOutcome),
-    /// The mean of a per-row term. Holds the term as a function of prediction and target, the reason to report if it is
-    /// NaN, and the function that turns the mean into the metric.
-    Term(fn(f64, f64) -> f64, &'static str, fn(&MetricSums, f64) -> MetricOutcome),
-    /// The class weights among the highest-scoring rows (gains, lift and KS).
-    Gains(fn(&GainsScan) -> MetricOutcome),
-    /// The rows sorted by score.
-    Ranks(fn(&ThresholdScan) -> MetricOutcome),
-    /// The multiclass confusion matrix.
-    Classes(fn(&ConfusionTotals) -> MetricOutcome),
-    /// The mean one-vs-rest AUC, optionally weighted by class support.
-    OneVsRestAuc { weighted: bool },
-    /// The ranking within each query group.
-    Queries(QueryMetric),
-    /// The top k recommendations of each user.
-    TopK(usize, TopKFormula),
-    /// The task has an evaluator of its own.
-    Dedicated,
-}
-
-/// Defaults for the entries of [`METRICS`]. Each entry overrides the name, tasks, description and computation.
-const HIGHER_IS_BETTER: MetricDefinition = MetricDefinition {
-    name: "",
-    tasks: &[],
-    default_for: &[],
-    higher_is_better: true,
-    aliases: &[],
-    negated_aliases: &[],
-    doc: "",
-    computation: MetricComputation::OneVsRestAuc { weighted: false },
-};
-const LOWER_IS_BETTER: MetricDefinition = MetricDefinition { higher_is_better: false, ..HIGHER_IS_BETTER };
+use super::{learning_to_rank, losses};
 
 /// The name of the classification metric that is defined even if the rows have only one class.
 pub const LOG_LOSS: &str = "log_loss";
@@ -179,24 +115,6 @@ const METRICS: &[MetricDefinition] = &[
 /// Metric names that are reserved but not implemented yet.
 pub const UNIMPLEMENTED_METRICS: &[&str] = &["auc_ovo", "confusion", "median_absolute_error", "explained_variance"];
 
-/// Defines a learning-to-rank metric.
-pub(super) const fn define_query_metric(
-    name: &'static str,
-    is_default: bool,
-    doc: &'static str,
-    metric: QueryMetric,
-) -> MetricDefinition {
-    let default_for: &[PredictionTask] = if is_default { &[PredictionTask::Ranking] } else { &[] };
-    MetricDefinition {
-        name,
-        tasks: &[PredictionTask::Ranking],
-        default_for,
-        doc,
-        computation: MetricComputation::Queries(metric),
-        ..HIGHER_IS_BETTER
-    }
-}
-
 /// Returns all built-in metrics.
 pub fn all_metrics() -> impl Iterator<Item = &'static MetricDefinition> {
     METRICS.iter().chain(&learning_to_rank::QUERY_METRICS).chain(TOP_K_METRICS.as_flattened())
@@ -265,20 +183,6 @@ impl MetricDefinition {
             false => format!("`{name}` is not a known metric"),
         };
         Err(LearnError::param("metrics", message).hint(format!("use one of: {}", suggest_metrics(task, name).join(", "))))
-    }
-
-    /// Returns the function that computes this metric from a binary confusion matrix, if the metric depends on a
-    /// threshold.
-    pub fn confusion_fn(&self) -> Option<fn(&BinaryConfusion) -> MetricOutcome> {
-        if let MetricComputation::Confusion(compute) = self.computation { Some(compute) } else { None }
-    }
-
-    /// Returns true if this metric needs the rows sorted by score.
-    pub(super) fn is_ranked(&self) -> bool {
-        matches!(
-            self.computation,
-            MetricComputation::Ranks(_) | MetricComputation::Gains(_) | MetricComputation::OneVsRestAuc { .. }
-        )
     }
 }
 

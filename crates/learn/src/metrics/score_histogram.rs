@@ -12,7 +12,7 @@ use sheaf_statistics::compensated::CompensatedSum;
 use sheaf_statistics::sort_key::to_sort_key;
 
 use super::auc::{KeyRange, find_range};
-use super::sums::ScoredRows;
+use super::scored_rows::ScoredRows;
 
 /// The maximum number of bits in a bucket number. For the full key range, these are the sign, the exponent and four
 /// bits of the mantissa.

@@ -13,31 +13,13 @@ use sheaf_statistics::{SortedRuns, merge_runs};
 
 use super::binary_confusion::BinaryConfusion;
 use super::curves::CurveAccumulator;
-use super::registry::MetricOutcome;
+use super::outcome::{MetricOutcome, ratio};
+use super::scored_rows::ScoredRows;
 
 /// The number of probability bins for the calibration error.
 const CALIBRATION_BINS: usize = 10;
 /// The largest k for top-k accuracy.
 const MAX_TOP_K: usize = 5;
-
-/// The scores, targets and weights of one data split in one shard.
-pub(super) struct ScoredRows<'a> {
-    pub scores: &'a [f64],
-    pub target: &'a [f64],
-    /// The target value that counts as positive: 1, or a class index for one-vs-rest.
-    pub positive: f64,
-    /// `None` means that every weight is 1.
-    pub weight: Option<&'a [f64]>,
-}
-
-impl ScoredRows<'_> {
-    /// Returns (score, target, weight) for every row.
-    pub fn rows(&self) -> impl Iterator<Item = (f64, f64, f64)> + Clone + '_ {
-        let weights = self.weight;
-        let weight = move |i: usize| weights.map_or(1.0, |w| w[i]);
-        self.scores.iter().zip(self.target).enumerate().map(move |(i, (s, y))| (*s, *y, weight(i)))
-    }
-}
 
 /// The numbers of rows with an invalid target, score or weight. Any such row fails the job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -338,11 +320,6 @@ impl MetricSums {
 
 /// The reason reported for every metric when the total weight overflows.
 const WEIGHTS_OVERFLOW: &str = "the sum of the weights is too large to represent";
-
-/// Returns `part / total`, or `reason` as the error if `total` is not positive.
-pub(super) fn ratio(part: f64, total: f64, reason: &'static str) -> MetricOutcome {
-    if total > 0.0 { Ok(part / total) } else { Err(reason) }
-}
 
 impl MergeablePartial for MetricSums {
     fn merge(&mut self, right: Self) {

@@ -15,8 +15,8 @@ use sheaf_learn_core::shard::EncodedShard;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_statistics::{SortedRuns, merge_runs};
 
-use super::cases::{AssessmentCase, CaseBuilder, MAX_SLICES, SharedCaseCache};
-use super::{AssessmentResult, CaseMetrics, SliceValues};
+use super::cases::{AssessmentCase, CaseBuilder, SharedCaseCache};
+use super::{AssessmentResult, CaseMetrics, MAX_SLICES, SliceValues};
 use crate::metrics::formula::TermTotal;
 use crate::metrics::program::MetricsEvaluator;
 use crate::metrics::{DEFAULT_PER_PASS, MetricsOutput};

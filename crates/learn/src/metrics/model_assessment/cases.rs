@@ -17,29 +17,9 @@ use sheaf_numeric::simd::SimdLevel;
 
 use super::{AssessmentSpec, NAME, SliceValues};
 use crate::explain::sample::RowSample;
+use crate::metrics::assessment_spec::sample_poisson;
 use crate::metrics::formula::TermTotal;
 use crate::model::Model;
-
-/// The maximum number of slices of one column or combination of columns.
-pub const MAX_SLICES: usize = 2_000;
-
-/// The cumulative distribution function of Poisson(1) at 0, 1, 2 and so on, scaled by 2³².
-const POISSON_CDF: [u32; 12] = {
-    let (mut out, mut term, mut sum, mut k) = ([0; 12], 1.0 / std::f64::consts::E, 0.0, 0);
-    while k < out.len() {
-        sum += term;
-        out[k] = (sum * 4_294_967_296.0) as u32;
-        k += 1;
-        term /= k as f64;
-    }
-    out
-};
-
-/// Samples the number of copies of a key in a bootstrap replicate from Poisson(1), by inverting its distribution function.
-pub(in crate::metrics) fn sample_poisson(stream: RandomStream, key: u128) -> usize {
-    let bits = stream.block(key)[0];
-    POISSON_CDF.iter().filter(|cumulative| bits >= **cumulative).count()
-}
 
 /// One evaluation within an assessment.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

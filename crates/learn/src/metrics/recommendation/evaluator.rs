@@ -21,11 +21,10 @@ use sheaf_numeric::philox::RandomStream;
 use sheaf_numeric::reproducible::ExactSums;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::TopKFormula;
-use crate::metrics::model_assessment::{AssessmentResult, AssessmentSpec, CaseMetrics, MAX_SLICES, SliceValues, sample_poisson};
-use crate::metrics::registry::MetricComputation;
+use crate::metrics::MetricsOutput;
+use crate::metrics::assessment_spec::{AssessmentResult, AssessmentSpec, CaseMetrics, MAX_SLICES, SliceValues, sample_poisson};
+use crate::metrics::definition::{MetricComputation, MetricDefinition, TopKFormula};
 use crate::metrics::scoring::SplitSelection;
-use crate::metrics::{MetricDefinition, MetricsOutput};
 use crate::model::Model;
 use crate::recommender::keys::{KeyColumn, find_block, hash_key};
 use crate::recommender::model::FactorModel;

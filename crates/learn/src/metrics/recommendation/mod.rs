@@ -8,11 +8,7 @@ pub(super) mod evaluator;
 use sheaf_model_spec::task::PredictionTask::Recommendation;
 use sheaf_numeric::math::ln;
 
-use super::registry::{MetricComputation, MetricDefinition};
-
-/// Computes a user's metric from the 1-based ranks of the relevant items in the top k, the number of all relevant items,
-/// and k.
-pub(super) type TopKFormula = fn(&[usize], usize, usize) -> f64;
+use super::definition::{MetricComputation, MetricDefinition};
 
 fn compute_ndcg(ranks: &[usize], relevant: usize, k: usize) -> f64 {
     let add_gain = |sum: f64, rank: usize| sum + 1.0 / ln(rank as f64 + 1.0);
@@ -53,6 +49,7 @@ pub(super) static TOP_K_METRICS: [[MetricDefinition; 6]; 5] = [
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metrics::definition::TopKFormula;
 
     /// The three users of Spark's `RankingMetrics` example. Spark counts the third, who has no relevant item, as zero.
     #[test]
