@@ -325,7 +325,6 @@ const MODULES_WITH_CYCLES: &[&str] = &[
     "tests::queries::random",
     // A registry lists its entries, and the entries refer to their definitions or to each other.
     "learn::algorithms",
-    "spark::functions",
     // Several files implement one state machine.
     "tests::simulation",
     "trees",

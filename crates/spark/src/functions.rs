@@ -10,6 +10,7 @@ mod entry;
 mod formatting;
 mod hashes;
 mod mathematics;
+mod patterns;
 mod regular_expressions;
 mod rounding;
 mod row;

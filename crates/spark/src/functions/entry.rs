@@ -77,9 +77,9 @@ impl Parameter {
             }
         };
         match (self, call.find_string_literal(index)) {
-            (Self::Regex, Some(pattern)) => drop(super::regular_expressions::compile(pattern)?),
-            (Self::ParsePattern, Some(pattern)) => drop(super::timestamps::compile_parser(pattern)?),
-            (Self::PrintPattern, Some(pattern)) => drop(super::timestamps::compile_printer(pattern)?),
+            (Self::Regex, Some(pattern)) => drop(super::patterns::compile(pattern)?),
+            (Self::ParsePattern, Some(pattern)) => drop(super::patterns::compile_parser(pattern)?),
+            (Self::PrintPattern, Some(pattern)) => drop(super::patterns::compile_printer(pattern)?),
             (Self::Date | Self::Time | Self::TimeOrText, _) => call.check_date_literal(index)?,
             _ => {}
         }

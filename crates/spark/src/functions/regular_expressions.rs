@@ -1,12 +1,11 @@
 //! Pattern matching with Java's regular expressions and with `LIKE` patterns.
 
-use std::rc::Rc;
-
 use datafusion::common::Result;
 
 use super::entry::Parameter::{Int, Regex, Text};
 use super::entry::{BOOLEAN, INT, STRING, STRINGS, ScalarEntry, strict};
-use super::row::{PatternCache, Row, RowResult, value};
+use super::patterns::compile;
+use super::row::{Row, RowResult, value};
 use super::substrings::skip_characters;
 use crate::java_regex::JavaRegex;
 
@@ -33,14 +32,6 @@ pub(super) static FUNCTIONS: &[ScalarEntry] = &[
     strict("like(s, pattern[, escape])", &[Text; 3], BOOLEAN, |r| like(r, r.text(0), r.text(1))),
     strict("ilike(s, pattern[, escape])", &[Text; 3], BOOLEAN, |r| like(r, &r.text(0).to_lowercase(), &r.text(1).to_lowercase())),
 ];
-
-thread_local! {
-    static REGEXES: PatternCache<JavaRegex> = const { PatternCache::new() };
-}
-
-pub(super) fn compile(pattern: &str) -> Result<Rc<JavaRegex>> {
-    REGEXES.with(|cache| cache.get(pattern, JavaRegex::compile))
-}
 
 fn find_position<'a>(r: &Row<'a>) -> RowResult<'a> {
     let found = compile(r.text(1))?.matches(r.text(0)).next();

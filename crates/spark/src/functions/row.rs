@@ -1,9 +1,7 @@
 //! Row-at-a-time evaluation of scalar functions: access to arguments, range checks and size limits.
 
 use std::borrow::Cow;
-use std::cell::RefCell;
 use std::fmt::Display;
-use std::rc::Rc;
 
 use arrow::array::{Array, ArrayRef};
 use arrow::datatypes::DataType;
@@ -17,8 +15,6 @@ use crate::types::type_name;
 const MAX_VALUE_BYTES: usize = 64 << 20;
 /// The size of the results that a function may hold for one batch of rows.
 const MAX_BATCH_BYTES: usize = 1 << 30;
-/// The number of compiled patterns of one kind that a thread keeps.
-const CACHED_PATTERNS: usize = 16;
 
 pub(super) type RowResult<'a> = Result<Datum<'a>>;
 pub(super) type RowKernel = for<'a> fn(&Row<'a>) -> RowResult<'a>;
@@ -200,24 +196,4 @@ impl<'a, T: IntoDatum<'a>> IntoDatum<'a> for Option<T> {
 /// Returns a kernel's result. `None` is null.
 pub(super) fn value<'a>(result: impl IntoDatum<'a>) -> RowResult<'a> {
     Ok(result.into_datum())
-}
-
-/// The most recently compiled patterns, so that a pattern is not compiled again for each row or each served request.
-pub(super) struct PatternCache<T>(RefCell<Vec<(String, Rc<T>)>>);
-
-impl<T> PatternCache<T> {
-    pub(super) const fn new() -> Self {
-        Self(RefCell::new(Vec::new()))
-    }
-
-    pub(super) fn get(&self, pattern: &str, compile: fn(&str) -> Result<T>) -> Result<Rc<T>> {
-        let mut entries = self.0.borrow_mut();
-        if let Some((_, compiled)) = entries.iter().find(|(known, _)| known == pattern) {
-            return Ok(Rc::clone(compiled));
-        }
-        let compiled = Rc::new(compile(pattern)?);
-        entries.insert(0, (pattern.to_owned(), Rc::clone(&compiled)));
-        entries.truncate(CACHED_PATTERNS);
-        Ok(compiled)
-    }
 }

@@ -118,7 +118,7 @@ fn mask<'a>(r: &Row<'a>) -> RowResult<'a> {
     if (1..r.values.len()).any(|index| r.text_or(index, " ").chars().count() != 1) {
         return r.fail("each replacement must be one character, or NULL to keep the original");
     }
-    let letter_or_digit = super::regular_expressions::compile(r"[\p{Lu}\p{Ll}\p{Nd}]")?;
+    let letter_or_digit = super::patterns::compile(r"[\p{Lu}\p{Ll}\p{Nd}]")?;
     let replace = |c: char| {
         let (index, default) = match c {
             _ if !c.is_ascii() && !letter_or_digit.is_match(c.encode_utf8(&mut [0; 4])) => (4, c),

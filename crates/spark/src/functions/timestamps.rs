@@ -1,7 +1,5 @@
 //! Conversion of timestamps to and from strings, Unix time, fields and other time zones.
 
-use std::rc::Rc;
-
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
@@ -12,11 +10,11 @@ use super::entry::Parameter::{
     self, Any, Int, Integral, Long, Number, ParsePattern, PrintPattern, Seconds, Text, Time, TimeOrText,
 };
 use super::entry::{BIGINT, DATE, STRING, ScalarEntry, TIMESTAMP, TIMESTAMP_NTZ, columnar, null_aware, strict};
+use super::patterns::{compile_parser, compile_printer};
 use super::rounding::{RoundingMode, ScaledNumber};
-use super::row::{PatternCache, Row, RowResult, evaluate_rows, value};
+use super::row::{Row, RowResult, evaluate_rows, value};
 use crate::cast::{cast_array, to_epoch_days, try_cast_array};
 use crate::datum::{Datum, MICROS_PER_DAY, MICROS_PER_SECOND};
-use crate::java_time::DateTimePattern;
 use crate::polymorphic::CallTypes;
 use crate::time_zones::ZoneRules;
 
@@ -69,19 +67,6 @@ pub(super) static FUNCTIONS: &[ScalarEntry] = &[
     }),
     strict("current_timezone()", &[], STRING, |_| value("UTC")),
 ];
-
-thread_local! {
-    static PRINTERS: PatternCache<DateTimePattern> = const { PatternCache::new() };
-    static PARSERS: PatternCache<DateTimePattern> = const { PatternCache::new() };
-}
-
-pub(super) fn compile_printer(pattern: &str) -> Result<Rc<DateTimePattern>> {
-    PRINTERS.with(|cache| cache.get(pattern, DateTimePattern::for_formatting))
-}
-
-pub(super) fn compile_parser(pattern: &str) -> Result<Rc<DateTimePattern>> {
-    PARSERS.with(|cache| cache.get(pattern, DateTimePattern::for_parsing))
-}
 
 fn resolve_to_char(call: &mut CallTypes<'_>) -> Result<DataType> {
     if !matches!(call.types[0], DataType::Date32 | DataType::Timestamp(..)) {

@@ -6,7 +6,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::entry::Parameter::Text;
 use super::entry::{STRING, ScalarEntry, strict};
-use super::regular_expressions::compile;
+use super::patterns::compile;
 use super::row::{Row, RowResult, value};
 use crate::cast::to_ascii_digits;
 use crate::datum::Datum;
