@@ -319,7 +319,6 @@ fn use_trees_are_split_at_their_top_level() {
 const MODULES_WITH_CYCLES: &[&str] = &[
     // These recurse over nested syntax or values.
     "formats::text",
-    "spark::translate",
     "sql::recursion",
     "sql::sql",
     "tests::queries::random",

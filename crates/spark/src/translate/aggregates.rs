@@ -3,8 +3,8 @@
 use arrow::datatypes::DataType;
 
 use super::Translator;
-use super::calls::{check_plain, to_plain_literal, wrong_argument_count};
-use super::expressions::{case, test_null};
+use super::arguments::{check_plain, to_plain_literal, wrong_argument_count};
+use super::conditionals::{case, test_null};
 use super::predicates::connect;
 use super::scope::Scope;
 use super::value::{Value, check_comparable, join_sql};

@@ -6,7 +6,8 @@
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use sheaf_errors::suggest::closest_name;
 
-use super::expressions::{case, test_null};
+use super::arguments::{check_plain, to_plain_literal, wrong_argument_count};
+use super::conditionals::{case, coalesce, test_null};
 use super::predicates::compare;
 use super::scope::{Column, Scope};
 use super::value::{Form, Value, quote_name, unify};
@@ -206,32 +207,6 @@ impl Translator<'_> {
     }
 }
 
-/// Rejects the clauses that only aggregate and window functions take.
-pub(super) fn check_plain(call: &Call) -> SqlResult<()> {
-    if call.is_distinct || call.ignores_nulls || call.filter.is_some() || call.window.is_some() || !call.within_group.is_empty() {
-        return reject(
-            format!("{} is not an aggregate or window function", call.name),
-            "remove DISTINCT, FILTER, IGNORE NULLS, WITHIN GROUP and OVER",
-        );
-    }
-    Ok(())
-}
-
-pub(super) fn wrong_argument_count<T>(name: &str, count: usize) -> SqlResult<T> {
-    reject(format!("wrong number of arguments for {name}: {count}"), "see the function's description in Spark's documentation")
-}
-
-/// Prints a numeric literal without a cast, so that the planner sees its value.
-pub(super) fn to_plain_literal(value: Value) -> Value {
-    match &value.form {
-        Form::Literal(Literal::Number(digits, DataType::Decimal128(_, 1..) | DataType::Float64)) => {
-            Value { sql: format!("({digits})"), data_type: DataType::Float64, form: value.form.clone() }
-        }
-        _ if value.as_integer().is_some() => value.coerce(&DataType::Int64),
-        _ => value,
-    }
-}
-
 /// Returns the types of the parameters of the lambda that follows the arguments `earlier`.
 fn lambda_parameter_types(function: &str, earlier: &[Value]) -> Option<Vec<DataType>> {
     let element = |index: usize| match &earlier.get(index)?.data_type {
@@ -261,11 +236,6 @@ pub(super) fn read_clock(name: &str) -> Option<Value> {
         _ => return None,
     };
     Some(Value::call("now", &[], DataType::Timestamp(TimeUnit::Nanosecond, Some("UTC".into()))).coerce(&target))
-}
-
-pub(super) fn coalesce(args: Vec<Value>, place: &str) -> SqlResult<Value> {
-    let args = unify(args, place)?;
-    Ok(Value::call("coalesce", &args, args[0].data_type.clone()))
 }
 
 /// Translates a function that is an operator or a conditional expression.

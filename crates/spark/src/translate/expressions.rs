@@ -2,9 +2,10 @@
 
 use arrow::datatypes::{DataType, IntervalUnit};
 
+use super::conditionals::{case, test_null};
 use super::predicates::{compare, negate};
 use super::scope::{Scope, Usage, access_field, unknown_column};
-use super::value::{Form, Value, check_width, unify};
+use super::value::{Form, Value, check_width};
 use super::{Translator, arithmetic, calls};
 use crate::cast::can_cast;
 use crate::error::{SqlResult, reject, unsupported};
@@ -193,34 +194,4 @@ impl Translator<'_> {
         }
         Ok(fields)
     }
-}
-
-/// Evaluates an expression that must be a constant integer.
-pub(super) fn constant_integer(expr: &Expr, place: &str) -> SqlResult<i64> {
-    let number = match &expr.kind {
-        ExprKind::Binary(operator @ ("+" | "-" | "*"), left, right) => {
-            let (left, right) = (constant_integer(left, place)?, constant_integer(right, place)?);
-            match *operator {
-                "+" => left.checked_add(right),
-                "-" => left.checked_sub(right),
-                _ => left.checked_mul(right),
-            }
-        }
-        ExprKind::Literal(literal) => Value::literal(literal.clone()).as_integer(),
-        _ => None,
-    };
-    number.map_or_else(|| reject(format!("{place} must be a constant integer"), "write a number"), Ok)
-}
-
-pub(super) fn test_null(value: &Value, is_negated: bool) -> Value {
-    Value::boolean(format!("({} IS {}NULL)", value.sql, if is_negated { "NOT " } else { "" }))
-}
-
-/// Builds a CASE from one or more conditions. An additional result is the ELSE branch.
-pub(super) fn case(conditions: &[Value], results: Vec<Value>, place: &str) -> SqlResult<Value> {
-    let results = unify(results, place)?;
-    let mut clauses: Vec<String> =
-        conditions.iter().zip(&results).map(|(when, then)| format!("WHEN {} THEN {}", when.sql, then.sql)).collect();
-    clauses.extend(results.get(conditions.len()).map(|otherwise| format!("ELSE {}", otherwise.sql)));
-    Ok(Value::new(format!("CASE {} END", clauses.join(" ")), results[0].data_type.clone()))
 }

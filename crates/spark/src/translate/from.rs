@@ -3,8 +3,8 @@
 use arrow::datatypes::DataType;
 
 use super::Translator;
-use super::calls::{check_plain, coalesce};
-use super::expressions::constant_integer;
+use super::arguments::{check_plain, constant_integer};
+use super::conditionals::coalesce;
 use super::predicates::{compare, connect};
 use super::queries::{OutputColumn, Rows, project};
 use super::scope::{Column, Scope, require_column, suggest};

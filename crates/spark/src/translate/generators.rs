@@ -3,8 +3,7 @@
 use arrow::datatypes::DataType;
 
 use super::Translator;
-use super::calls::{check_plain, wrong_argument_count};
-use super::expressions::constant_integer;
+use super::arguments::{check_plain, constant_integer, wrong_argument_count};
 use super::from::Relation;
 use super::scope::{Column, Scope, to_columns};
 use super::value::{Value, quote_name, unify_rows};

@@ -6,9 +6,11 @@
 //! pruning work as they do for any other query.
 
 mod aggregates;
+mod arguments;
 mod arithmetic;
 mod calls;
 mod column_names;
+mod conditionals;
 mod expressions;
 mod from;
 mod generators;

@@ -4,7 +4,7 @@ use arrow::datatypes::DataType;
 
 use super::Translator;
 use super::column_names::{describe, output_name};
-use super::expressions::{case, test_null};
+use super::conditionals::{case, test_null};
 use super::from::{Relation, check_column_count, rename};
 use super::generators::stack_rows;
 use super::predicates::{compare, connect};

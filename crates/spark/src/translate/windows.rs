@@ -3,8 +3,8 @@
 use arrow::datatypes::DataType;
 
 use super::Translator;
-use super::calls::wrong_argument_count;
-use super::expressions::{case, constant_integer, test_null};
+use super::arguments::{constant_integer, wrong_argument_count};
+use super::conditionals::{case, test_null};
 use super::scope::Scope;
 use super::value::{Form, Value, join_sql};
 use crate::error::{SqlResult, reject, unsupported};
