@@ -13,38 +13,16 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, InputDistributionRequirements, Partitioning, PlanProperties,
     ReplaceChildrenOptions,
 };
-use serde::{Deserialize, Serialize};
 
 use super::iteration::iterate;
+use super::spec::RecursionSpec;
 
 type Plan = Arc<dyn ExecutionPlan>;
-
-/// The serializable settings of a [`RecursionExec`].
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RecursionSpec {
-    pub(super) name: String,
-    /// Whether rows that were already returned are dropped, as for UNION without ALL.
-    pub(super) is_distinct: bool,
-    /// The name of each output column, and whether it is nullable.
-    pub(super) columns: Vec<(String, bool)>,
-    /// The rows that replace each `EmptyExec` of the step, from left to right. With `None`, it stays empty.
-    pub(super) sources: Vec<Option<StepSource>>,
-}
-
-/// The rows of one leaf of the step.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct StepSource {
-    /// The index of a loop invariant among the operator's inputs, or 0 for the previous iteration.
-    pub(super) input: usize,
-    pub(super) columns: Vec<usize>,
-}
 
 /// Returns the rows of its first input, and then applies the step to the latest rows until it returns none.
 #[derive(Debug, Clone)]
 pub struct RecursionExec {
-    pub(super) inputs: Vec<Plan>,
+    inputs: Vec<Plan>,
     step: Plan,
     spec: RecursionSpec,
     properties: Arc<PlanProperties>,
@@ -127,6 +105,6 @@ impl ExecutionPlan for RecursionExec {
     }
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        iterate(self.clone(), context)
+        iterate(self.inputs.clone(), Arc::clone(&self.step), self.spec.clone(), self.schema(), context)
     }
 }

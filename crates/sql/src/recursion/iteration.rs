@@ -21,7 +21,7 @@ use futures::stream::{self, Fuse};
 use futures::{StreamExt, TryStreamExt};
 use sheaf_formats::batches::{canonical_values, cast_strict};
 
-use super::exec::RecursionExec;
+use super::spec::RecursionSpec;
 
 /// The maximum number of iterations that add rows.
 const MAX_ITERATIONS: usize = 10_000;
@@ -32,21 +32,29 @@ const SET_ENTRY_BYTES: usize = 48;
 /// Smaller batches are concatenated until they have this size. A cross join returns one for each row of its left side.
 const MIN_BATCH_BYTES: usize = 256 << 10;
 
-/// Returns the rows of a recursive CTE.
-pub(super) fn iterate(operator: RecursionExec, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-    let schema = operator.schema();
-    let memory = MemoryConsumer::new(format!("WITH RECURSIVE {}", operator.spec().name)).register(context.memory_pool());
+/// Returns the rows of a recursive CTE. `inputs` are the anchor and the loop invariants.
+pub(super) fn iterate(
+    inputs: Vec<Arc<dyn ExecutionPlan>>,
+    step: Arc<dyn ExecutionPlan>,
+    spec: RecursionSpec,
+    schema: SchemaRef,
+    context: Arc<TaskContext>,
+) -> Result<SendableRecordBatchStream> {
+    let memory = MemoryConsumer::new(format!("WITH RECURSIVE {}", spec.name)).register(context.memory_pool());
     let sort_fields = schema.fields().iter().map(|field| SortField::new(field.data_type().clone()));
     let state = IterationState {
-        running: execute_stream(Arc::clone(&operator.inputs[0]), Arc::clone(&context))?.fuse(),
-        converter: operator.spec().is_distinct.then(|| RowConverter::new(sort_fields.collect())).transpose()?,
+        running: execute_stream(Arc::clone(&inputs[0]), Arc::clone(&context))?.fuse(),
+        converter: spec.is_distinct.then(|| RowConverter::new(sort_fields.collect())).transpose()?,
         seen: HashSet::new(),
         tables: vec![BufferedRows::new(&memory)],
         new_rows: BufferedRows::new(&memory),
         iteration: 0,
         step_rows: 0,
         memory,
-        operator,
+        inputs,
+        step,
+        spec,
+        schema: Arc::clone(&schema),
         context,
     };
     Ok(Box::pin(RecordBatchStreamAdapter::new(schema, stream::try_unfold(state, IterationState::advance))))
@@ -71,7 +79,10 @@ impl BufferedRows {
 }
 
 struct IterationState {
-    operator: RecursionExec,
+    inputs: Vec<Arc<dyn ExecutionPlan>>,
+    step: Arc<dyn ExecutionPlan>,
+    spec: RecursionSpec,
+    schema: SchemaRef,
     context: Arc<TaskContext>,
     /// The output of the anchor in iteration 0, and of the step afterwards.
     running: Fuse<SendableRecordBatchStream>,
@@ -122,7 +133,7 @@ impl IterationState {
 
     /// Returns the new rows of a batch, or an error if it exceeds a limit.
     fn accept(&mut self, batch: &RecordBatch) -> Result<RecordBatch> {
-        let mut batch = with_schema(batch, &self.operator.schema())?;
+        let mut batch = with_schema(batch, &self.schema)?;
         self.step_rows += if self.iteration > 0 { batch.num_rows() } else { 0 };
         if let Some(converter) = &self.converter {
             // Equal floats get the same bits, so that it does not matter which of them arrives first.
@@ -141,7 +152,7 @@ impl IterationState {
             () if self.iteration > MAX_ITERATIONS && batch.num_rows() > 0 => format!("{MAX_ITERATIONS} iterations"),
             () => return Ok(batch),
         };
-        let name = &self.operator.spec().name;
+        let name = &self.spec.name;
         exec_err!(
             "the recursive query `{name}` exceeds the limit of {limit}; end it with WHERE, write UNION without ALL if the \
              data has cycles, or use range() for a series"
@@ -150,8 +161,8 @@ impl IterationState {
 
     /// Reads the loop invariants, unless they have been read.
     async fn load_invariants(&mut self) -> Result<()> {
-        for index in self.tables.len()..self.operator.inputs.len() {
-            let mut batches = execute_stream(Arc::clone(&self.operator.inputs[index]), Arc::clone(&self.context))?;
+        for index in self.tables.len()..self.inputs.len() {
+            let mut batches = execute_stream(Arc::clone(&self.inputs[index]), Arc::clone(&self.context))?;
             let mut rows = BufferedRows::new(&self.memory);
             while let Some(batch) = batches.try_next().await? {
                 rows.push(batch)?;
@@ -165,8 +176,8 @@ impl IterationState {
     fn start_iteration(&mut self) -> Result<()> {
         self.iteration += 1;
         self.tables[0] = std::mem::replace(&mut self.new_rows, BufferedRows::new(&self.memory));
-        let mut sources = self.operator.spec().sources.iter();
-        let step = Arc::clone(self.operator.step()).transform_up(|node| {
+        let mut sources = self.spec.sources.iter();
+        let step = Arc::clone(&self.step).transform_up(|node| {
             let source = if node.is::<EmptyExec>() { sources.next() } else { None };
             let Some(Some(source)) = source else { return Ok(Transformed::no(node)) };
             let (schema, mut batches) = (node.schema(), Vec::new());

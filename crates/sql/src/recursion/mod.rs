@@ -7,13 +7,15 @@
 mod exec;
 mod iteration;
 mod planner;
+mod spec;
 
 use datafusion::datasource::cte_worktable::CteWorkTable;
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::TableScan;
 
-pub use exec::{RecursionExec, RecursionSpec};
+pub use exec::RecursionExec;
 pub(crate) use planner::{RecursionPlanner, isolate_steps};
+pub use spec::RecursionSpec;
 
 /// Returns whether a scan reads the previous iteration of a recursive CTE instead of a table.
 pub fn is_work_table(scan: &TableScan) -> bool {

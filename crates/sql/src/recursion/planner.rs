@@ -21,7 +21,8 @@ use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::work_table::WorkTableExec;
 use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 
-use super::exec::{RecursionExec, RecursionSpec, StepSource};
+use super::exec::RecursionExec;
+use super::spec::{RecursionSpec, StepSource};
 use crate::workarounds::decorrelation::{columns, project};
 
 /// Replaces each recursive query of an optimized plan by a node for [`RecursionPlanner`]. Returns `None` if it has none.
