@@ -59,7 +59,7 @@ SELECT k FROM events EXCEPT ALL SELECT k FROM items;
 
 -- case: ignored_clause
 -- Clauses such as PREWHERE are parsed and then ignored. Sheaf rejects them.
--- workaround: crates/sql/src/sql/parse.rs
+-- workaround: crates/sql/src/sql/validation.rs
 -- actual: 1; 2; 3
 -- correct: 1
 SELECT k FROM items PREWHERE k = 1;

@@ -17,6 +17,7 @@ mod params;
 mod parse;
 pub(crate) mod partition_predicates;
 mod planning_cost;
+mod planning_errors;
 pub mod prepare_diff;
 mod python_functions;
 mod recursive_ctes;
@@ -29,6 +30,7 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 mod unsupported;
+mod validation;
 pub mod view_dependencies;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +39,8 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::TableProvider;
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::common::{DFSchema, DataFusionError};
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::prelude::{SQLOptions, SessionContext};
 use datafusion::sql::parser::Statement;
 use futures::future::BoxFuture;
@@ -46,11 +49,12 @@ use sheaf_table_spec::JobParam;
 use sheaf_table_spec::python::PythonTable;
 
 use crate::deadline;
+use crate::workarounds::distinct_from_precedence;
 use bundles::ColumnBundles;
 use catalog::{QueryScope, ViewRegistry};
-use error_messages::planning_error;
-pub use error_messages::{JOB_PATH, message, normalize_error_message};
-pub use parse::plan_expression;
+pub use error_messages::{message, normalize_error_message};
+pub use planning_errors::JOB_PATH;
+use planning_errors::planning_error;
 pub use python_functions::with_python_functions;
 use syntax::wide_table;
 pub use view_dependencies::view_dependencies;
@@ -122,6 +126,14 @@ pub struct PlannedQuery {
     pub params: BTreeSet<String>,
     /// Warnings for the user. Each starts with the path of the SQL that it concerns.
     pub warnings: Vec<String>,
+}
+
+/// Parses and plans one expression over the rows of `schema`, with the meaning that it has in a query.
+pub fn plan_expression(session: &SessionContext, sql: &str, schema: &DFSchema) -> Result<Expr, DataFusionError> {
+    let mut parsed = distinct_from_precedence::parser(sql)?.parse_into_expr()?;
+    distinct_from_precedence::restore(&mut parsed.expr);
+    let planned = session.state_ref().read().create_logical_expr_from_sql_expr(parsed, schema)?;
+    rules::enforce_expr_semantics(planned, schema)
 }
 
 /// Plans a query over `tables` and `views`. `path` identifies the query in error messages.
@@ -258,7 +270,7 @@ async fn plan_as_written(
     job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
-) -> Result<(LogicalPlan, parse::StatementReferences, params::UsedParams), JobError> {
+) -> Result<(LogicalPlan, validation::StatementReferences, params::UsedParams), JobError> {
     let (plan, references, used_params) = plan_without_size_check(scope, view_registry, sql, job_params, now_ns, path).await?;
     limits::check(&plan, path)?;
     Ok((plan, references, used_params))
@@ -272,7 +284,7 @@ async fn plan_without_size_check(
     job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
-) -> Result<(LogicalPlan, parse::StatementReferences, params::UsedParams), JobError> {
+) -> Result<(LogicalPlan, validation::StatementReferences, params::UsedParams), JobError> {
     // Aggregate name collisions are resolved only if planning fails without that, because it changes column names.
     let mut disambiguate = false;
     let (plan, references, used_params) = loop {
@@ -280,7 +292,7 @@ async fn plan_without_size_check(
         if let Some(bundles) = &scope.bundles {
             bundles.bundle_select_lists(&mut statement);
         }
-        let references = parse::inspect(&mut statement, view_registry, path)?;
+        let references = validation::inspect(&mut statement, view_registry, path)?;
         limits::check_windows(&mut statement, path)?;
         planning_cost::check_statement(&mut statement, path)?;
         let used_params = params::bind(&mut statement, job_params, now_ns, path)?;
@@ -380,7 +392,7 @@ impl PlannedQuery {
         match &self.shape {
             QueryShape::RowWise { table, .. } => Ok(table),
             QueryShape::General => {
-                let error = parse::unsupported(path, shape::first_non_row_wise_operation(&self.plan));
+                let error = validation::unsupported(path, shape::first_non_row_wise_operation(&self.plan));
                 Err(error.hint("the query may only filter rows and compute columns of one table: SELECT … FROM table WHERE …"))
             }
         }

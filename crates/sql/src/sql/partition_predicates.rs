@@ -15,7 +15,7 @@ use sheaf_spark::dialect::strip_spark_prefix;
 use sheaf_spark::syntax::is_same_name;
 use sheaf_spark::syntax::outline::QueryOutline;
 
-use super::{SqlView, parse};
+use super::{SqlView, parse, validation};
 use crate::walk::walk;
 use crate::workarounds::asof_syntax::is_asof;
 
@@ -74,7 +74,7 @@ impl MentionFinder<'_> {
         }
         self.reference_count += outline.table_names.iter().filter(|name| is_same_name(name, table)).count();
         // The planner rejects such a query.
-        if self.reference_count as u64 > parse::MAX_TABLE_REFERENCES {
+        if self.reference_count as u64 > validation::MAX_TABLE_REFERENCES {
             return None;
         }
         let columns: Vec<String> = self.columns.iter().map(|column| column.name.to_lowercase()).collect();
