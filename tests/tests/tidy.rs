@@ -319,7 +319,6 @@ fn use_trees_are_split_at_their_top_level() {
 const MODULES_WITH_CYCLES: &[&str] = &[
     // These recurse over nested syntax or values.
     "formats::text",
-    "tests::queries::random",
     // A registry lists its entries, and the entries refer to their definitions or to each other.
     "learn::algorithms",
     // Several files implement one state machine.

@@ -59,6 +59,22 @@ enum FragmentPart {
     },
 }
 
+impl GeneratedType {
+    /// Returns the simplest constant of this type.
+    pub fn simplest_constant(self) -> SqlFragment {
+        let text = match self {
+            GeneratedType::Int => "1",
+            GeneratedType::Decimal => "CAST(1 AS DECIMAL(12, 3))",
+            GeneratedType::Float => "CAST(1 AS DOUBLE)",
+            GeneratedType::Text => "'a'",
+            GeneratedType::Date => "DATE '2024-03-01'",
+            GeneratedType::Time => "TIMESTAMP '2024-03-01 00:00:00'",
+            GeneratedType::Bool => "TRUE",
+        };
+        SqlFragment::text(FragmentKind::Value(self), text)
+    }
+}
+
 impl SqlFragment {
     /// Creates a fragment that the minimizer does not split.
     pub fn text(sort: FragmentKind, text: impl Into<Cow<'static, str>>) -> Self {

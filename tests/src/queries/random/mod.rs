@@ -8,6 +8,7 @@
 //! kind of clause.
 
 mod aggregates;
+mod constants;
 mod expressions;
 mod fragment;
 mod joins;

@@ -9,7 +9,8 @@ use arrow::array::{
     StringArray, TimestampMicrosecondArray,
 };
 
-use super::sql_types::{GeneratedType, WORDS};
+use super::constants::WORDS;
+use super::sql_types::GeneratedType;
 use super::tables::{self, RandomTable};
 use crate::queries::tables::write_file;
 use crate::simulation::rng::SeededRng;
