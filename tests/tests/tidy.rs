@@ -317,9 +317,9 @@ fn use_trees_are_split_at_their_top_level() {
 
 /// The modules whose children still import each other in a cycle. Do not add to this list.
 const MODULES_WITH_CYCLES: &[&str] = &[
-    // These recurse over nested syntax or values.
+    // Its files recurse over nested values.
     "formats::text",
-    // A registry lists its entries, and the entries refer to their definitions or to each other.
+    // `glm` refers to the two regression learners that are built on it.
     "learn::algorithms",
     // Several files implement one state machine.
     "tests::simulation",

@@ -10,7 +10,7 @@ use sheaf_dataflow::plan::plan;
 use sheaf_dataset::plan::DatasetPlan;
 use sheaf_errors::{ExecutionError, JobError, LearnError};
 use sheaf_job::{Job, TrainSpec};
-use sheaf_learn::algorithms::warm_start;
+use sheaf_learn::algorithms::gradient_boosting::check_same_objective;
 use sheaf_learn::model::Model;
 use sheaf_registry::models::{ModelId, ModelRecord, RegistryError};
 use sheaf_storage::error::DataError;
@@ -89,7 +89,7 @@ fn check_learner(train: &TrainSpec, record: &ModelRecord, artifact: &ModelArtifa
         let message = format!("{reference} was trained with `{algorithm}`, so `{}` cannot continue from it", train.algorithm);
         return Some(JobError::at(ERROR_PATH, message).hint("use a model of the same algorithm, or remove `warm_start`"));
     }
-    match warm_start::check_same_objective(&train.params, &previous_train?.params) {
+    match check_same_objective(&train.params, &previous_train?.params) {
         Ok(()) => None,
         Err(LearnError::Param { message, .. }) => Some(JobError::at(ERROR_PATH, format!("{reference}: {message}"))),
         Err(other) => Some(JobError::at(ERROR_PATH, format!("{reference}: {other}"))),

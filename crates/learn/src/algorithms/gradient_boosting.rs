@@ -25,7 +25,7 @@ use sheaf_trees::sparse::algorithm::create_program;
 use sheaf_trees::trial_pruning;
 
 use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
-use super::warm_start;
+use super::warm_start::{self, warm_start_error};
 use crate::registry_entry::RegistryEntry;
 
 /// Hint that names the settings equivalent to another library's classifier.
@@ -329,6 +329,22 @@ fn parse_pairwise_params(params: &ParameterReader<'_>) -> Result<PairwiseParams,
     })
 }
 
+/// Checks that boosting with `params` can continue from a model that was trained with `previous_params`.
+///
+/// # Errors
+/// Returns an error if the objective or one of its parameters differs.
+pub fn check_same_objective(
+    params: &BTreeMap<String, Value>,
+    previous_params: &BTreeMap<String, Value>,
+) -> Result<(), LearnError> {
+    // The number of classes is not compared here. It comes from the data, and the model's schema records it.
+    let objective_of = |values| parse_objective(&ParameterReader::new(values, PARAMS)?, 0);
+    if objective_of(params)? == objective_of(previous_params)? {
+        return Ok(());
+    }
+    Err(warm_start_error("the model was trained with a different objective: the objective and its parameters must stay the same"))
+}
+
 fn task(params: &BTreeMap<String, Value>) -> Option<PredictionTask> {
     let params = ParameterReader::new(params, PARAMS).ok()?;
     // The task does not depend on the number of classes, so pass 0.
@@ -345,6 +361,7 @@ fn check(params: &BTreeMap<String, Value>) -> Result<(), LearnError> {
 
 #[cfg(test)]
 mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
     use serde_json::json;
 
     use super::*;
@@ -361,5 +378,23 @@ mod tests {
             assert_eq!(boosting.settings.prune_above, expected, "{params}");
         }
         Ok(())
+    }
+
+    fn assert_outcome(params: Value, previous_params: Value, expected: &str) {
+        let result = check_same_objective(&to_parameter_map(&params).unwrap(), &to_parameter_map(&previous_params).unwrap());
+        let outcome = result.map_or_else(|e| e.to_string(), |()| "fine".into());
+        assert!(outcome.contains(expected), "{params} {previous_params}: {outcome}");
+    }
+
+    #[test]
+    fn warm_start_requires_only_the_same_objective() {
+        assert_outcome(json!({"task": "binary", "trees": 5}), json!({"objective": "binary", "max_leaves": 3}), "fine");
+        assert_outcome(json!({"objective": "absolute"}), json!({"objective": "huber"}), "different objective");
+        assert_outcome(
+            json!({"objective": "quantile", "probability": 0.9}),
+            json!({"objective": "quantile"}),
+            "different objective",
+        );
+        assert_outcome(json!({"objective": "poisson"}), json!({"objective": "poisson", "warm_start": "m@1"}), "fine");
     }
 }

@@ -3,8 +3,6 @@
 //! In a job file, the `warm_start` parameter is a model reference. It is replaced by the model itself before the
 //! program is built. The first new tree corrects that model's scores, and the new trees are appended to its trees.
 
-use std::collections::BTreeMap;
-
 use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::shard::EncodedSchema;
@@ -12,13 +10,12 @@ use sheaf_model_spec::parameter_reader::ParameterReader;
 use sheaf_trees::model::TreeModel;
 use sheaf_trees::objective::TreeObjective;
 
-use super::gradient_boosting::{PARAMS, parse_objective};
 use crate::model::Model;
 
 /// The name of the parameter.
 pub const NAME: &str = "warm_start";
 
-fn warm_start_error(message: impl Into<String>) -> LearnError {
+pub(super) fn warm_start_error(message: impl Into<String>) -> LearnError {
     LearnError::param(NAME, message)
 }
 
@@ -52,43 +49,4 @@ pub(super) fn parse_initial_model(
         return Err(warm_start_error("the earlier model was trained with a different objective"));
     }
     Ok(Some(model))
-}
-
-/// Checks that boosting with `params` can continue from a model that was trained with `previous_params`.
-///
-/// # Errors
-/// Returns an error if the objective or one of its parameters differs.
-pub fn check_same_objective(
-    params: &BTreeMap<String, Value>,
-    previous_params: &BTreeMap<String, Value>,
-) -> Result<(), LearnError> {
-    // The number of classes is not compared here. It comes from the data, and the model's schema records it.
-    let objective_of = |values| parse_objective(&ParameterReader::new(values, PARAMS)?, 0);
-    if objective_of(params)? == objective_of(previous_params)? {
-        return Ok(());
-    }
-    Err(warm_start_error("the model was trained with a different objective: the objective and its parameters must stay the same"))
-}
-
-#[cfg(test)]
-mod tests {
-    #![expect(clippy::unwrap_used, reason = "tests")]
-    use serde_json::json;
-    use sheaf_model_spec::parameter_reader::to_parameter_map;
-
-    use super::*;
-
-    fn check(params: Value, previous_params: Value, expected: &str) {
-        let result = check_same_objective(&to_parameter_map(&params).unwrap(), &to_parameter_map(&previous_params).unwrap());
-        let outcome = result.map_or_else(|e| e.to_string(), |()| "fine".into());
-        assert!(outcome.contains(expected), "{params} {previous_params}: {outcome}");
-    }
-
-    #[test]
-    fn warm_start_requires_only_the_same_objective() {
-        check(json!({"task": "binary", "trees": 5}), json!({"objective": "binary", "max_leaves": 3}), "fine");
-        check(json!({"objective": "absolute"}), json!({"objective": "huber"}), "different objective");
-        check(json!({"objective": "quantile", "probability": 0.9}), json!({"objective": "quantile"}), "different objective");
-        check(json!({"objective": "poisson"}), json!({"objective": "poisson", "warm_start": "m@1"}), "fine");
-    }
 }
