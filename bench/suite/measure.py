@@ -2,6 +2,7 @@
 
     pip install -r bench/suite/requirements.txt
     python bench/suite/measure.py PROGRAM [WORKLOAD ...] --results results.json
+    python bench/suite/measure.py PROGRAM [WORKLOAD ...] --baseline OLD_PROGRAM --systems sheaf
     python bench/suite/measure.py --results results.json --write-docs
 
 Without PROGRAM, the tables are rendered from the results file. The exit code is 1 if they contain a failed system.
@@ -21,7 +22,8 @@ import report
 import systems
 from peers import PEERS
 from processes import CORES, RunError
-from results import SHEAF, Outcome, Results, load
+from results import BASELINE, SHEAF, Outcome, Results, load
+from systems import Build
 from workloads import WORKLOADS
 
 
@@ -30,8 +32,9 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", nargs="?", type=Path, help="the path of Sheaf's executable")
     parser.add_argument("workloads", nargs="*", help=f"default: {' '.join(WORKLOADS)}")
+    parser.add_argument("--baseline", type=Path, help="a second executable of Sheaf, to compare the first one with")
     parser.add_argument("--data", type=Path, default=Path(__file__).with_name(".work"), help="the data directory")
-    parser.add_argument("--rounds", type=int, default=3, help="default: 3; 0 only writes the data and job files")
+    parser.add_argument("--rounds", type=int, default=5, help="default: 5; 0 only writes the data and job files")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies the number of rows")
     parser.add_argument("--systems", default=",".join(known_systems), help="default: %(default)s")
     parser.add_argument("--results", type=Path, help="a JSON file to update; entries that are not measured are kept")
@@ -41,8 +44,11 @@ def parse_arguments() -> argparse.Namespace:
     for given, known in ((arguments.workloads, list(WORKLOADS)), (arguments.systems, known_systems)):
         for name in set(given) - set(known):
             parser.error(f'unknown name "{name}"; choose from {", ".join(known)}')
-    if arguments.program and not arguments.program.is_file():
-        parser.error(f"{arguments.program} is not a file; give the path of Sheaf's executable")
+    for program in (arguments.program, arguments.baseline):
+        if program and not program.is_file():
+            parser.error(f"{program} is not a file; give the path of Sheaf's executable")
+    if arguments.baseline and not arguments.program:
+        parser.error("give the program to compare with --baseline")
     if not arguments.program and not (arguments.results and arguments.results.exists()):
         parser.error("give a program to measure, or an existing --results file to render")
     return arguments
@@ -55,9 +61,16 @@ def describe_hardware() -> str:
     return f"{len(os.sched_getaffinity(0))} cores, {model[1] if model else 'unknown processor'} ({simd})"
 
 
-def find_version(program: Path, system: str) -> str:
-    if system == SHEAF:
-        return subprocess.check_output([program, "--version"], text=True).strip()
+def list_builds(arguments: argparse.Namespace) -> list[Build]:
+    builds = [Build(SHEAF, arguments.program.resolve())] if SHEAF in arguments.systems else []
+    if arguments.baseline:
+        builds.append(Build(BASELINE, arguments.baseline.resolve()))
+    return builds
+
+
+def find_version(system: Build | str) -> str:
+    if isinstance(system, Build):
+        return subprocess.check_output([system.program, "--version"], text=True).strip()
     package = PEERS[system].package
     try:
         return f"{package} {importlib.metadata.version(package)}"
@@ -65,21 +78,22 @@ def find_version(program: Path, system: str) -> str:
         return f"{package} not installed"
 
 
-def measure_workload(program: Path, job: jobs.Job, selected: list[str], rounds: int) -> dict[str, Outcome]:
+def measure_workload(builds: list[Build], job: jobs.Job, selected: list[str], rounds: int) -> dict[str, Outcome]:
     """Runs the systems in turn in each round, so that a change in the machine's speed affects all of them."""
-    names = [system for system in (SHEAF, *WORKLOADS[job.name].peers) if system in selected]
-    outcomes = {system: Outcome(find_version(program, system)) for system in names}
+    contenders: dict[str, Build | str] = {build.name: build for build in builds}
+    contenders |= {peer: peer for peer in WORKLOADS[job.name].peers if peer in selected}
+    outcomes = {name: Outcome(find_version(system)) for name, system in contenders.items()}
     for _ in range(rounds):
-        for system, outcome in outcomes.items():
+        for name, outcome in outcomes.items():
             if outcome.error:
                 continue
             try:
-                last = systems.measure(program, system, job)
+                last = systems.measure(contenders[name], job)
                 outcome.rounds.append(last)
                 status = f"{last.cpu_s:6.2f} CPU s {last.wall_s:6.2f} s {last.pss_mib:5.0f} MiB  {last.metric:.6g}"
             except RunError as error:
                 outcome.error = status = f"failed with {error}"
-            print(f"{job.name:20}{system:19}{status}", file=sys.stderr)
+            print(f"{job.name:20}{name:19}{status}", file=sys.stderr)
     return outcomes
 
 
@@ -93,7 +107,7 @@ def measure_all(arguments: argparse.Namespace) -> Results:
     for name in arguments.workloads or WORKLOADS:
         job = jobs.prepare(name, arguments.data.resolve(), arguments.scale)
         if arguments.rounds > 0:
-            outcomes = measure_workload(arguments.program.resolve(), job, arguments.systems, arguments.rounds)
+            outcomes = measure_workload(list_builds(arguments), job, arguments.systems, arguments.rounds)
             results.workloads.setdefault(name, {}).update(outcomes)
             if path:
                 results.save(path)
@@ -106,7 +120,7 @@ def main() -> None:
     if not results.workloads:
         return
     tables = report.render(results)
-    print(tables)
+    print("\n\n".join(filter(None, [tables, report.render_comparison(results)])))
     if arguments.write_docs:
         report.write_docs(tables)
     if any(outcome.error for outcomes in results.workloads.values() for outcome in outcomes.values()):

@@ -1,4 +1,4 @@
-"""CPU time, wall time and peak proportional set size (PSS) of a process tree, on Linux."""
+"""CPU time, wall time, page faults, disk writes and peak proportional set size (PSS) of a process tree, on Linux."""
 
 import contextlib
 import os
@@ -7,13 +7,15 @@ import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from pathlib import Path
 
 CORES = 2
 SAMPLE_INTERVAL_S = 0.01
 # The fraction of one core that may be spent on walking page tables.
 PAGE_WALK_BUDGET = 0.02
+# The unit of `ru_oublock`.
+BLOCK_BYTES = 512
 
 
 class RunError(Exception):
@@ -22,9 +24,16 @@ class RunError(Exception):
 
 @dataclass(frozen=True)
 class Usage:
+    """Counters that only grow, or the difference between two readings of them."""
+
     cpu_s: float
     wall_s: float
-    pss_mib: float
+    page_faults: int
+    # This includes files that are deleted before they reach the disk, but not sockets, pipes or tmpfs.
+    bytes_written: int
+
+    def __sub__(self, earlier: "Usage") -> "Usage":
+        return Usage(*(now - then for now, then in zip(astuple(self), astuple(earlier), strict=True)))
 
 
 def list_tree(pid: int) -> list[int]:
@@ -36,7 +45,7 @@ def list_tree(pid: int) -> list[int]:
     return [pid, *(descendant for child in children for descendant in list_tree(int(child)))]
 
 
-def sum_kib(pids: list[int], file: str, *fields: str) -> int:
+def sum_fields(pids: list[int], file: str, *fields: str) -> int:
     """Sums fields of a file in /proc over the processes that still exist."""
     total = 0
     for pid in pids:
@@ -56,21 +65,43 @@ def sample_peak_mib(root: int, done: threading.Event) -> float:
         if time.monotonic() >= next_walk:
             start = time.thread_time()
             pids = list_tree(root)
-            mapped = sum_kib(pids, "smaps_rollup", "Pss_File:", "Pss_Shmem:")
+            mapped = sum_fields(pids, "smaps_rollup", "Pss_File:", "Pss_Shmem:")
             next_walk = time.monotonic() + (time.thread_time() - start) / PAGE_WALK_BUDGET
-        peak = max(peak, mapped + sum_kib(pids, "status", "RssAnon:"))
+        peak = max(peak, mapped + sum_fields(pids, "status", "RssAnon:"))
     return peak / 1024
 
 
-def read_children_cpu_s() -> float:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
+def read_rusage(*whose: int) -> Usage:
+    readings = [resource.getrusage(who) for who in whose]
+    return Usage(
+        sum(reading.ru_utime + reading.ru_stime for reading in readings),
+        time.perf_counter(),
+        sum(reading.ru_minflt + reading.ru_majflt for reading in readings),
+        sum(reading.ru_oublock for reading in readings) * BLOCK_BYTES,
+    )
 
 
-def run(command: list[str], environment: dict[str, str] | None = None) -> tuple[Usage, str]:
-    """Returns a command's usage and output. The CPU time includes all descendants that it waited for."""
+def read_tree_usage() -> Usage:
+    """Returns the usage of this process and its descendants, including those that still run, such as a JVM."""
+    running, ticks, faults = list_tree(os.getpid())[1:], 0, 0
+    for pid in running:
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        # These fields are minflt, cminflt, majflt and cmajflt, and then utime, stime, cutime and cstime.
+        faults += sum(map(int, fields[7:11]))
+        ticks += sum(map(int, fields[11:15]))
+    own = read_rusage(resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)
+    return Usage(
+        own.cpu_s + ticks / os.sysconf("SC_CLK_TCK"),
+        own.wall_s,
+        own.page_faults + faults,
+        own.bytes_written + sum_fields(running, "io", "write_bytes:"),
+    )
+
+
+def run(command: list[str], environment: dict[str, str] | None = None) -> tuple[Usage, float, str]:
+    """Returns a command's usage, peak PSS in MiB and output. The usage includes all descendants that it waited for."""
     done = threading.Event()
-    cpu, start = read_children_cpu_s(), time.perf_counter()
+    start = read_rusage(resource.RUSAGE_CHILDREN)
     process = subprocess.Popen(
         command, env=os.environ | (environment or {}), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     )
@@ -78,9 +109,9 @@ def run(command: list[str], environment: dict[str, str] | None = None) -> tuple[
         peak = sampler.submit(sample_peak_mib, process.pid, done)
         try:
             output, errors = process.communicate()
-            wall = time.perf_counter() - start
+            usage = read_rusage(resource.RUSAGE_CHILDREN) - start
         finally:
             done.set()
     if process.returncode:
         raise RunError(f"exit code {process.returncode}: {(errors or output).strip()[-2000:]}")
-    return Usage(read_children_cpu_s() - cpu, wall, peak.result()), output
+    return usage, peak.result(), output

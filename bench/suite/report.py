@@ -1,14 +1,20 @@
 """The Markdown tables of the results, and their place in docs/benchmarks.md."""
 
+import statistics
 import textwrap
 from pathlib import Path
 
 from peers import PEERS
-from results import SHEAF, Outcome, Results, Round
+from results import BASELINE, SHEAF, Outcome, Results, Round
 from workloads import WORKLOADS
 
 DOCS = Path(__file__).resolve().parents[2] / "docs/benchmarks.md"
 BEGIN, END = "<!-- BEGIN bench/suite -->", "<!-- END bench/suite -->"
+MEASURES = ("cpu_s", "wall_s", "pss_mib")
+RATIO_HEADER = ["CPU ratio", "Wall ratio", "Memory ratio"]
+COUNT_HEADER = ["Page faults", "MiB written", "MiB sent", "Coordinator rounds"]
+# With fewer rounds, the times of two equal builds are often in separate ranges by chance.
+MIN_ROUNDS_FOR_VERDICT = 3
 
 
 def format_table(header: list[str], rows: list[list[str]]) -> str:
@@ -21,28 +27,65 @@ def format_metric(value: float) -> str:
 
 
 def format_system(system: str) -> str:
-    return "Sheaf" if system == SHEAF else PEERS[system].title
+    return PEERS[system].title if system in PEERS else system.capitalize()
 
 
 def compute_medians(outcomes: dict[str, Outcome]) -> dict[str, Round]:
     return {system: outcome.median() for system, outcome in outcomes.items() if not outcome.error}
 
 
+def compute_ratios(outcomes: dict[str, Outcome]) -> list[tuple[float, str]]:
+    """Returns Sheaf's ratio to the best other system, and that system, for each measure. It is empty without either."""
+    others = compute_medians(outcomes)
+    sheaf = others.pop(SHEAF, None)
+    if not sheaf or not others:
+        return []
+    best = [min((getattr(median, measure), system) for system, median in others.items()) for measure in MEASURES]
+    return [(getattr(sheaf, measure) / value, system) for measure, (value, system) in zip(MEASURES, best, strict=True)]
+
+
+def format_geometric_means(workloads: dict[str, dict[str, Outcome]]) -> list[list[str]]:
+    """Returns a row for the training workloads, and one for all workloads if there are others."""
+    ratios = {name: found for name, outcomes in workloads.items() if (found := compute_ratios(outcomes))}
+    groups = {"the training workloads": [name for name in ratios if WORKLOADS[name].times_training]}
+    if not all(WORKLOADS[name].times_training for name in ratios):
+        groups["all workloads"] = list(ratios)
+    rows = []
+    for title, names in groups.items():
+        if names:
+            columns = zip(*(ratios[name] for name in names), strict=True)
+            means = [statistics.geometric_mean(ratio for ratio, _ in column) for column in columns]
+            rows.append([f"**Geometric mean** of {title} ({len(names)})", *(f"**{mean:.2f}**" for mean in means)])
+    return rows
+
+
+def format_failures(outcomes: dict[str, Outcome]) -> str:
+    return "".join(f"; **{format_system(system)} failed**" for system in outcomes if outcomes[system].error)
+
+
 def format_summary(name: str, outcomes: dict[str, Outcome]) -> list[str]:
     """Returns Sheaf's ratio to the best peer by each measure, and the metrics of Sheaf and the fastest peers."""
-    failures = "".join(f"; **{format_system(system)} failed**" for system in outcomes if outcomes[system].error)
-    row = [f"`{name}`: {WORKLOADS[name].title}{failures}"]
-    peers = compute_medians(outcomes)
-    sheaf = peers.pop(SHEAF, None)
-    if not sheaf or not peers:
+    row = [f"`{name}`: {WORKLOADS[name].title}{format_failures(outcomes)}"]
+    ratios, medians = compute_ratios(outcomes), compute_medians(outcomes)
+    if not ratios:
         return row
-    best = []
-    for measure in ("cpu_s", "wall_s", "pss_mib"):
-        value, peer = min((getattr(median, measure), peer) for peer, median in peers.items())
-        row.append(f"{getattr(sheaf, measure) / value:.2f} ({format_system(peer)})")
-        best.append(peer)
-    fastest = [f"{format_metric(peers[peer].metric)} ({format_system(peer)})" for peer in dict.fromkeys(best[:2])]
-    return [*row, f"`{WORKLOADS[name].metric}` {format_metric(sheaf.metric)}", "; ".join(fastest)]
+    fastest = dict.fromkeys(peer for _, peer in ratios[:2])
+    return [
+        *row,
+        *(f"{ratio:.2f} ({format_system(peer)})" for ratio, peer in ratios),
+        f"`{WORKLOADS[name].metric}` {format_metric(medians[SHEAF].metric)}",
+        "; ".join(f"{format_metric(medians[peer].metric)} ({format_system(peer)})" for peer in fastest),
+    ]
+
+
+def format_counts(median: Round) -> list[str]:
+    """Returns the cells under `COUNT_HEADER`."""
+    return [
+        "" if median.page_faults is None else f"{median.page_faults:,.0f}",
+        "" if median.bytes_written is None else f"{median.bytes_written / 2**20:,.1f}",
+        "" if median.bytes_sent is None else f"{median.bytes_sent / 2**20:,.1f}",
+        "" if median.coordinator_rounds is None else f"{median.coordinator_rounds:,.0f}",
+    ]
 
 
 def format_outcome(outcome: Outcome) -> list[str]:
@@ -54,6 +97,7 @@ def format_outcome(outcome: Outcome) -> list[str]:
         f"{median.wall_s:.2f}",
         f"{median.pss_mib:,.0f}",
         format_metric(median.metric),
+        *format_counts(median),
         str(len(outcome.rounds)),
     ]
 
@@ -70,24 +114,65 @@ def format_csv_cost(results: Results) -> str:
     )
 
 
+def select_outcomes(results: Results, systems: list[str]) -> dict[str, dict[str, Outcome]]:
+    """Returns the outcomes of some systems, for the workloads in the order of the registry."""
+    selected = {
+        name: {system: outcome for system, outcome in results.workloads.get(name, {}).items() if system in systems}
+        for name in WORKLOADS
+    }
+    return {name: outcomes for name, outcomes in selected.items() if outcomes}
+
+
 def render(results: Results) -> str:
-    workloads = {name: results.workloads[name] for name in WORKLOADS if name in results.workloads}
+    """Returns the comparison of Sheaf with its peers."""
+    workloads = select_outcomes(results, [SHEAF, *PEERS])
     outcomes = [(name, system, outcome) for name in workloads for system, outcome in workloads[name].items()]
     versions = ", ".join(dict.fromkeys(outcome.version for _, _, outcome in outcomes))
     blocks = [
         textwrap.fill(f"Hardware: {results.hardware}. Versions: {versions}.", 120, break_on_hyphens=False),
         f"**The row counts were multiplied by {results.scale}.**" if results.scale != 1 else "",
         format_table(
-            ["Workload", "CPU ratio", "Wall ratio", "Memory ratio", "Sheaf's metric", "Fastest peer's metric"],
-            [format_summary(name, workloads[name]) for name in workloads],
+            ["Workload", *RATIO_HEADER, "Sheaf's metric", "Fastest peer's metric"],
+            [format_summary(name, workloads[name]) for name in workloads] + format_geometric_means(workloads),
         ),
         textwrap.fill(format_csv_cost(results), 120),
         format_table(
-            ["Workload", "System", "CPU s", "Wall s", "Peak PSS, MiB", "Test metric", "Rounds"],
+            ["Workload", "System", "CPU s", "Wall s", "Peak PSS, MiB", "Test metric", *COUNT_HEADER, "Rounds"],
             [[f"`{name}`", format_system(system), *format_outcome(outcome)] for name, system, outcome in outcomes],
         ),
     ]
     return "\n\n".join(filter(None, blocks))
+
+
+def format_change(name: str, outcomes: dict[str, Outcome]) -> list[str]:
+    """Returns Sheaf's ratios to the baseline, and the figures of both."""
+    row = [f"`{name}`{format_failures(outcomes)}"]
+    ratios = compute_ratios(outcomes)
+    if not ratios:
+        return row
+    old, new = ([one.cpu_s for one in outcomes[system].rounds] for system in (BASELINE, SHEAF))
+    if min(len(old), len(new)) < MIN_ROUNDS_FOR_VERDICT:
+        verdict = "too few rounds"
+    else:
+        verdict = "**slower**" if min(new) > max(old) else "faster" if max(new) < min(old) else "within noise"
+    before, after = (
+        [f"{min(times):.2f} to {max(times):.2f}", format_metric(median.metric), *format_counts(median)]
+        for times, median in ((old, outcomes[BASELINE].median()), (new, outcomes[SHEAF].median()))
+    )
+    changes = [" → ".join(cells) if any(cells) else "" for cells in zip(before, after, strict=True)]
+    return [*row, *(f"{ratio:.2f}" for ratio, _ in ratios), verdict, *changes]
+
+
+def render_comparison(results: Results) -> str:
+    """Returns the comparison of Sheaf with the baseline, or nothing if there is no baseline."""
+    pairs = {name: pair for name, pair in select_outcomes(results, [SHEAF, BASELINE]).items() if BASELINE in pair}
+    if not pairs:
+        return ""
+    table = format_table(
+        ["Workload", *RATIO_HEADER, "CPU time", "Range of CPU s", "Test metric", *COUNT_HEADER],
+        [format_change(name, pair) for name, pair in pairs.items()] + format_geometric_means(pairs),
+    )
+    return f"The ratios below are Sheaf ÷ baseline, and the other figures are baseline → Sheaf.\n\n{table}"
 
 
 def write_docs(tables: str) -> None:

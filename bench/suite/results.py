@@ -4,8 +4,11 @@ import json
 import statistics
 from dataclasses import asdict, astuple, dataclass, field
 from pathlib import Path
+from typing import Any
 
 SHEAF = "sheaf"
+# A second executable of Sheaf, usually an older one.
+BASELINE = "baseline"
 
 
 @dataclass(frozen=True)
@@ -14,6 +17,23 @@ class Round:
     wall_s: float
     pss_mib: float
     metric: float
+    # A count is None where it is not known. Only Sheaf's jobs report the last two.
+    page_faults: int | None = None
+    bytes_written: int | None = None
+    bytes_sent: int | None = None
+    coordinator_rounds: int | None = None
+
+
+def sum_job_counts(job_results: list[Any]) -> dict[str, int]:
+    """Returns the counts of a `Round` that are in Sheaf's job results."""
+    phases = [phase for result in job_results for phase in result.get("work", [])]
+    if not phases:
+        return {}
+    return {
+        "bytes_sent": sum(phase["bytes_sent"] for phase in phases),
+        # In an executable that does not report its rounds, every step is one.
+        "coordinator_rounds": sum(phase.get("rounds", phase["steps"]["count"]) for phase in phases),
+    }
 
 
 @dataclass
@@ -23,7 +43,9 @@ class Outcome:
     error: str | None = None
 
     def median(self) -> Round:
-        return Round(*map(statistics.median, zip(*map(astuple, self.rounds), strict=True)))
+        measures: list[Any] = list(zip(*map(astuple, self.rounds), strict=True))
+        medians: list[Any] = [None if None in values else statistics.median(values) for values in measures]
+        return Round(*medians)
 
 
 @dataclass

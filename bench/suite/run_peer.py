@@ -1,4 +1,4 @@
-"""The process of one peer. It prints its times after imports, and its test metric, as one line of JSON.
+"""The process of one peer. It prints its usage after imports, and its test metric, as one line of JSON.
 
 python run_peer.py PEER WORKLOAD THREADS FILE                trains and evaluates
 python run_peer.py PEER WORKLOAD THREADS FILE MODEL          trains and saves a model
@@ -8,7 +8,7 @@ python run_peer.py PEER WORKLOAD THREADS FILE MODEL OUTPUT   writes the model's 
 import importlib
 import json
 import sys
-import time
+from dataclasses import asdict
 from pathlib import Path
 from types import ModuleType
 
@@ -16,6 +16,7 @@ import polars as pl
 from metrics import METRICS
 from peers import PEERS
 from peers.task import FEATURES, Task
+from processes import read_tree_usage
 from workloads import WORKLOADS
 
 
@@ -38,15 +39,14 @@ def main() -> None:
     library = importlib.import_module(f"peers.{PEERS[name].module}")
     task = Task(WORKLOADS[workload], Path(file), int(threads), PEERS[name].options)
     metric = None
-    read_cpu_s = getattr(library, "read_cpu_s", time.process_time)
-    cpu, start = read_cpu_s(), time.perf_counter()
+    start = read_tree_usage()
     if not paths:
         metric = evaluate(library, task)
     elif len(paths) == 1:
         library.save_model(task, Path(paths[0]))
     else:
         predict(library, task, *map(Path, paths))
-    print(json.dumps({"cpu_s": read_cpu_s() - cpu, "wall_s": time.perf_counter() - start, "metric": metric}))
+    print(json.dumps(asdict(read_tree_usage() - start) | {"metric": metric}))
 
 
 if __name__ == "__main__":

@@ -4,6 +4,7 @@ import json
 import shutil
 import sys
 import tempfile
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -11,35 +12,44 @@ import polars as pl
 import processes
 from jobs import Job
 from metrics import METRICS
-from processes import CORES, RunError, Usage
-from results import SHEAF, Round
+from processes import CORES, RunError
+from results import Round, sum_job_counts
 from workloads import WORKLOADS
 
 THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "POLARS_MAX_THREADS")
 
 
-def run_sheaf(program: Path, file: Path, store: Path) -> tuple[Usage, Any]:
+@dataclass(frozen=True)
+class Build:
+    """One of the builds of Sheaf that are measured."""
+
+    name: str
+    program: Path
+
+
+def run_sheaf(build: Build, file: Path, store: Path) -> tuple[dict[str, Any], Any]:
+    """Returns the fields of a `Round` apart from the metric, and the job result."""
     options = ["--store", str(store), "--workers", str(CORES), "--threads", "1", "--quiet", "-o", "json"]
-    usage, output = processes.run([str(program), "run", str(file), *options])
-    return usage, json.loads(output)
+    usage, pss_mib, output = processes.run([str(build.program), "run", str(file), *options])
+    result = json.loads(output)
+    return asdict(usage) | {"pss_mib": pss_mib} | sum_job_counts([result]), result
 
 
-def run_peer(peer: str, job: Job, threads: int, *paths: Path) -> tuple[Usage, Any]:
+def run_peer(peer: str, job: Job, threads: int, *paths: Path) -> Round:
     script = Path(__file__).with_name("run_peer.py")
     command = [sys.executable, str(script), peer, job.name, str(threads), *map(str, paths)]
-    usage, output = processes.run(command, dict.fromkeys(THREAD_VARIABLES, str(threads)))
-    result = json.loads(output.splitlines()[-1])
-    return Usage(result["cpu_s"], result["wall_s"], usage.pss_mib), result["metric"]
+    _, pss_mib, output = processes.run(command, dict.fromkeys(THREAD_VARIABLES, str(threads)))
+    return Round(pss_mib=pss_mib, **json.loads(output.splitlines()[-1]))
 
 
-def train_once(program: Path, system: str, job: Job) -> Path:
+def train_once(system: Build | str, job: Job) -> Path:
     """Returns the cached model for batch prediction: a store for Sheaf, and a file for a peer."""
-    path = job.model_path(system)
+    path = job.model_path(system.name if isinstance(system, Build) else system)
     if not path.exists():
         with tempfile.TemporaryDirectory(dir=path.parent) as scratch:
             partial = Path(scratch) / "model"
-            if system == SHEAF:
-                run_sheaf(program, job.training_file, partial)
+            if isinstance(system, Build):
+                run_sheaf(system, job.training_file, partial)
             else:
                 run_peer(system, job, CORES, job.training_input, partial)
             partial.rename(path)
@@ -54,34 +64,34 @@ def evaluate_output(job: Job, output: Path) -> float:
     return METRICS[WORKLOADS[job.name].metric](expected["label"].to_numpy(), scored["probability"].to_numpy())
 
 
-def measure_sheaf(program: Path, job: Job, store: Path) -> Round:
+def measure_sheaf(build: Build, job: Job, store: Path) -> Round:
     workload = WORKLOADS[job.name]
     if workload.predict:
-        shutil.copytree(train_once(program, SHEAF, job), store)
+        shutil.copytree(train_once(build, job), store)
         shutil.rmtree(job.output, ignore_errors=True)
-    usage, result = run_sheaf(program, job.file, store)
+    measures, result = run_sheaf(build, job.file, store)
     if workload.predict:
         metric = evaluate_output(job, job.output / "*.parquet")
     else:
         metric = result["metrics"]["test"][workload.metric]
-    return Round(usage.cpu_s, usage.wall_s, usage.pss_mib, metric)
+    return Round(metric=metric, **measures)
 
 
-def measure_peer(program: Path, peer: str, job: Job, output: Path) -> Round:
-    paths = [train_once(program, peer, job), output] if WORKLOADS[job.name].predict else []
-    serial, metric = run_peer(peer, job, 1, job.input, *paths)
-    parallel, _ = run_peer(peer, job, CORES, job.input, *paths)
-    if paths:
-        metric = evaluate_output(job, output)
-    return Round(serial.cpu_s, parallel.wall_s, min(serial.pss_mib, parallel.pss_mib), metric)
+def measure_peer(peer: str, job: Job, output: Path) -> Round:
+    paths = [train_once(peer, job), output] if WORKLOADS[job.name].predict else []
+    serial = run_peer(peer, job, 1, job.input, *paths)
+    parallel = run_peer(peer, job, CORES, job.input, *paths)
+    metric = evaluate_output(job, output) if paths else serial.metric
+    return replace(serial, wall_s=parallel.wall_s, pss_mib=min(serial.pss_mib, parallel.pss_mib), metric=metric)
 
 
-def measure(program: Path, system: str, job: Job) -> Round:
+def measure(system: Build | str, job: Job) -> Round:
+    """Runs a build of Sheaf, or the peer of that name."""
     # Warm the page cache, so that the first system does not pay for the disk.
     with job.input.open("rb") as file:
         while file.read(1 << 20):
             pass
     with tempfile.TemporaryDirectory(dir=job.file.parent) as scratch:
-        if system == SHEAF:
-            return measure_sheaf(program, job, Path(scratch) / "store")
-        return measure_peer(program, system, job, Path(scratch) / "scored.parquet")
+        if isinstance(system, Build):
+            return measure_sheaf(system, job, Path(scratch) / "store")
+        return measure_peer(system, job, Path(scratch) / "scored.parquet")

@@ -31,6 +31,10 @@ class Workload:
     def supervised(self) -> bool:
         return self.metric not in ("sse", "log_likelihood", "perplexity")
 
+    @property
+    def times_training(self) -> bool:
+        return not self.predict
+
 
 LOGISTIC = {"algorithm": "logistic_regression", "l2": 0, "tolerance": 1e-4, "max_iterations": 100}
 BOOSTING = {

@@ -1,8 +1,7 @@
 """The peer registry. Each library has its own module, so that a peer's process loads no other peer.
 
 A module has one function for each algorithm, named as in Sheaf, which takes a `Task` and returns the predictions for
-the test rows. For batch prediction it also has `save_model` and `predict`. A module that computes in another process
-has `read_cpu_s`.
+the test rows. For batch prediction it also has `save_model` and `predict`.
 """
 
 from dataclasses import dataclass, field

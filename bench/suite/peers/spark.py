@@ -4,12 +4,9 @@ Importing this module starts the JVM and runs a first query, so start-up is not 
 """
 
 import os
-import time
-from pathlib import Path
 
 import numpy as np
 from datasets import SEED, Array
-from processes import list_tree
 from pyspark.ml.recommendation import ALS
 from pyspark.sql import SparkSession
 
@@ -29,15 +26,6 @@ SETTINGS = {
 }
 SPARK = SparkSession.builder.config(map=dict(SETTINGS)).getOrCreate()
 SPARK.range(10).repartition(2).toArrow()
-
-
-def read_cpu_s() -> float:
-    """Returns the CPU time of this process and the JVM."""
-    ticks = 0
-    for pid in list_tree(os.getpid())[1:]:
-        # These fields are utime, stime, cutime and cstime.
-        ticks += sum(map(int, Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:15]))
-    return time.process_time() + ticks / os.sysconf("SC_CLK_TCK")
 
 
 def als(task: Task) -> Array:
