@@ -1,13 +1,15 @@
 """Seeded synthetic datasets.
 
 A table has the features `x0`, `x1` and so on, the split column `part`, and `label` unless it is unsupervised. The table
-of a recommender has `user` and `item` instead of features, and that of a topic model has `text`.
+of a recommender has `user` and `item` instead of features, and that of a text model has `text`.
 """
 
+import math
+import shutil
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 import polars as pl
@@ -24,6 +26,11 @@ MAX_ROW_GROUP = 131_072
 RATING_FACTORS = {"fuel": 2, "area": 6, "brand": 11, "power": 12, "region": 22, "occupation": 40}
 TASTE_RANK = 8
 TEST_USERS = 3_000
+PARTITIONS = 8
+SMALL_FILE_ROWS = 100
+CUSTOMERS = 50_000
+# The number of values in each string column of `clicks`.
+CLICK_CATEGORIES = {f"x{13 + index}": round(size) for index, size in enumerate(np.geomspace(10, 100_000, 26))}
 
 
 @dataclass(frozen=True)
@@ -31,16 +38,21 @@ class Dataset:
     generator: Callable[[Generator, int], pl.DataFrame]
     train_rows: int
     format: str = "parquet"
+    # One file, or a directory with the Hive partitions `day=N` or with files of `SMALL_FILE_ROWS` rows.
+    layout: Literal["file", "partitions", "small-files"] = "file"
+    # Generates a table of fixed size, which is joined to the rows on its first column.
+    lookup: Callable[[], pl.DataFrame] | None = None
 
     def count_rows(self, scale: float) -> int:
         """Returns the number of all rows. Every tenth one is a test row, unless the generator writes `part`."""
         return max(MIN_ROWS, round(self.train_rows * scale)) * 10 // 9
 
     def file_name(self, scale: float) -> str:
-        return f"{self.generator.__name__}-{self.count_rows(scale)}.{self.format}"
+        stem = f"{self.generator.__name__}-{self.count_rows(scale)}"
+        return f"{stem}.{self.format}" if self.layout == "file" else f"{stem}-{self.format}-{self.layout}"
 
     def generate(self, directory: Path, scale: float) -> None:
-        """Writes the file atomically, unless it exists."""
+        """Writes the file or directory atomically, unless it exists."""
         path, rows = directory / self.file_name(scale), self.count_rows(scale)
         if path.exists():
             return
@@ -48,13 +60,35 @@ class Dataset:
         table = self.generator(np.random.default_rng(SEED), rows)
         if "part" not in table:
             table = table.with_columns(part=part)
+        if self.lookup:
+            self.write_file(self.lookup(), locate_lookup(path))
         partial = path.with_suffix(".partial")
+        if self.layout == "file":
+            self.write_file(table, partial)
+        else:
+            self.write_directory(table, partial)
+        partial.rename(path)
+
+    def write_file(self, table: pl.DataFrame, path: Path) -> None:
         if self.format == "csv":
-            table.write_csv(partial)
+            table.write_csv(path)
         else:
             discrete = [name for name, dtype in table.schema.items() if not dtype.is_float() and name != "id"]
-            pq.write_table(table.to_arrow(), partial, row_group_size=MAX_ROW_GROUP, use_dictionary=discrete)
-        partial.rename(path)
+            pq.write_table(table.to_arrow(), path, row_group_size=MAX_ROW_GROUP, use_dictionary=discrete)
+
+    def write_directory(self, table: pl.DataFrame, directory: Path) -> None:
+        if directory.exists():
+            shutil.rmtree(directory)
+        is_partitioned = self.layout == "partitions"
+        file_rows = math.ceil(len(table) / PARTITIONS) if is_partitioned else SMALL_FILE_ROWS
+        for index, rows in enumerate(table.iter_slices(file_rows)):
+            parent = directory / f"day={index}" if is_partitioned else directory
+            parent.mkdir(parents=True, exist_ok=True)
+            self.write_file(rows, parent / f"{index:06}.{self.format}")
+
+
+def locate_lookup(rows: Path) -> Path:
+    return rows.with_stem(f"{rows.stem}-lookup")
 
 
 def to_frame(columns: Array) -> pl.DataFrame:
@@ -79,6 +113,18 @@ def dense(random: Generator, rows: int) -> pl.DataFrame:
 def keyed(random: Generator, rows: int) -> pl.DataFrame:
     """Returns the rows of `dense` with the key `id`."""
     return dense(random, rows).with_columns(id=pl.int_range(rows))
+
+
+def validated(random: Generator, rows: int) -> pl.DataFrame:
+    """Returns the rows of `dense`, of which a tenth are validation rows."""
+    parts = np.array(["train"] * 8 + ["validation", "test"])
+    return dense(random, rows).with_columns(part=pl.Series(parts[np.arange(rows) % 10]))
+
+
+def sample(random: Generator, rows: int) -> pl.DataFrame:
+    """Returns 20 features of `dense`. At any scale, the first 1,000 rows are training rows and the others test rows."""
+    part = pl.Series(np.where(np.arange(rows) < 1_000, "train", "test"))
+    return dense(random, rows).select(*(f"x{index}" for index in range(20)), "label", part=part)
 
 
 def wide(random: Generator, rows: int) -> pl.DataFrame:
@@ -108,6 +154,50 @@ def one_hot(random: Generator, rows: int) -> pl.DataFrame:
     codes, labels = sample_categories(random, rows, 10, 50)
     indicators = np.array([column == code for column in codes for code in range(50)], dtype=np.int8)
     return to_frame(indicators).with_columns(label=labels)
+
+
+def sample_strings(random: Generator, rows: int, cardinality: int, exponent: float = 0.6) -> pl.Series:
+    """Returns strings of eight characters with power-law frequencies."""
+    values = pl.Series([f"v{number:07x}" for number in random.choice(16**7, cardinality, replace=False)])
+    frequency = np.arange(1, cardinality + 1) ** -exponent
+    return values.gather(random.choice(cardinality, rows, p=frequency / frequency.sum()))
+
+
+def sample_log_odds(random: Generator, features: pl.DataFrame, deviation: float) -> Array:
+    """Returns the sum of a random effect of each string and a random multiple of each number."""
+    log_odds = np.zeros(len(features))
+    for column in features:
+        if column.dtype == pl.String:
+            log_odds += random.normal(0, deviation, column.n_unique())[column.rank("dense").to_numpy() - 1]
+        else:
+            log_odds += random.normal(0, deviation) * column.to_numpy()
+    return log_odds
+
+
+def customers() -> pl.DataFrame:
+    """Returns the unique string key `customer`, two floats, and strings with 300 and 2,000 values."""
+    random = np.random.default_rng(SEED + 1)
+    keys = [f"customer-{number:09}" for number in random.choice(10**9, CUSTOMERS, replace=False)]
+    floats = {name: random.standard_normal(CUSTOMERS, dtype=np.float32) for name in ("x8", "x9")}
+    strings = {name: sample_strings(random, CUSTOMERS, size) for name, size in (("x10", 300), ("x11", 2_000))}
+    return pl.DataFrame({"customer": keys} | floats | strings)
+
+
+def orders(random: Generator, rows: int) -> pl.DataFrame:
+    """Returns six floats, strings with 1,000 and 20,000 values, and the key of one of the `customers`."""
+    buyers = customers()[random.integers(CUSTOMERS, size=rows)]
+    features = to_frame(random.standard_normal((6, rows), dtype=np.float32)).with_columns(
+        x6=sample_strings(random, rows, 1_000), x7=sample_strings(random, rows, 20_000)
+    )
+    log_odds = sample_log_odds(random, features.hstack(buyers.drop("customer")), 0.35)
+    return features.with_columns(buyers["customer"], label=sample_labels(random, log_odds))
+
+
+def clicks(random: Generator, rows: int) -> pl.DataFrame:
+    """Returns 13 floats and the 26 strings of `CLICK_CATEGORIES`."""
+    strings = {name: sample_strings(random, rows, size, 1.1) for name, size in CLICK_CATEGORIES.items()}
+    features = to_frame(random.standard_normal((13, rows), dtype=np.float32)).with_columns(**strings)
+    return features.with_columns(label=sample_labels(random, sample_log_odds(random, features, 0.25)))
 
 
 def multiclass(random: Generator, rows: int) -> pl.DataFrame:
@@ -146,6 +236,16 @@ def documents(random: Generator, rows: int) -> pl.DataFrame:
     mixtures = random.dirichlet(np.full(topics, 0.1), rows)
     texts = [" ".join(random.choice(terms, random.poisson(100), p=mixture @ frequencies)) for mixture in mixtures]
     return pl.DataFrame({"text": texts})
+
+
+def reviews(random: Generator, rows: int) -> pl.DataFrame:
+    """Returns texts of 60 words out of 50,000, whose frequencies follow Zipf's law. Each word affects the label."""
+    terms = pl.Series([f"w{index}" for index in range(50_000)])
+    effects, frequency = random.normal(0, 0.25, len(terms)), 1 / np.arange(1, len(terms) + 1)
+    words = random.choice(len(terms), (rows, 60), p=frequency / frequency.sum())
+    log_odds = effects[words].sum(axis=1)
+    texts = terms.gather(words.ravel()).reshape(words.shape).arr.join(" ")
+    return pl.DataFrame({"text": texts, "label": sample_labels(random, log_odds - log_odds.mean())})
 
 
 def claims(random: Generator, rows: int) -> pl.DataFrame:

@@ -1,12 +1,13 @@
 """The files of a workload in the data directory: its datasets and Sheaf's job files."""
 
 import json
-from dataclasses import dataclass
+import math
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 import polars as pl
-from datasets import SEED
+from datasets import SEED, locate_lookup
 from workloads import WORKLOADS
 
 
@@ -18,10 +19,16 @@ class Job:
     input: Path
     training_file: Path
     training_input: Path
+    # The number of timed calls from Python, or 0 if the workload is a job.
+    calls: int = 0
 
     @property
     def output(self) -> Path:
         return self.file.with_name(f"{self.name}-output")
+
+    def list_input_files(self) -> list[Path]:
+        paths = [self.input, *self.input.rglob("*"), locate_lookup(self.input)]
+        return [path for path in paths if path.is_file()]
 
     def model_path(self, system: str) -> Path:
         return self.file.with_name(f"{self.name}-{self.training_input.stem}.{system}")
@@ -39,6 +46,8 @@ def prepare(name: str, directory: Path, scale: float) -> Job:
     workload.dataset.generate(directory, scale)
     file, table = directory / f"{name}.json", directory / workload.dataset.file_name(scale)
     job = Job(name, file, table, file, table)
+    if workload.calls:
+        return replace(job, calls=math.ceil(workload.calls.count * scale))
     columns: dict[str, Any] = {"target": "label", **workload.roles} if workload.supervised else {}
     if workload.features == "categorical":
         columns["categorical"] = [column for column in pl.read_parquet_schema(table) if column.startswith("x")]
@@ -53,6 +62,13 @@ def prepare(name: str, directory: Path, scale: float) -> Job:
         "train": workload.train,
         "evaluate": {"metrics": [workload.metric], "splits": ["test"]},
     }
+    if workload.dataset.lookup:
+        lookup = locate_lookup(table)
+        key = next(iter(pl.read_parquet_schema(lookup)))
+        sections["tables"] = {"rows": table.name, "lookup": lookup.name}
+        sections["prepare"] = f"SELECT * EXCLUDE ({key}) FROM rows JOIN lookup USING ({key})"
+    if workload.tune:
+        sections["tune"] = workload.tune
     if workload.steps:
         sections["features"] = workload.steps
     if workload.predict:

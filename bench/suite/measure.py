@@ -33,9 +33,10 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("program", nargs="?", type=Path, help="the path of Sheaf's executable")
     parser.add_argument("workloads", nargs="*", help=f"default: {' '.join(WORKLOADS)}")
     parser.add_argument("--baseline", type=Path, help="a second executable of Sheaf, to compare the first one with")
+    parser.add_argument("--baseline-python", type=Path, help="the directory `python` of the baseline's checkout")
     parser.add_argument("--data", type=Path, default=Path(__file__).with_name(".work"), help="the data directory")
     parser.add_argument("--rounds", type=int, default=5, help="default: 5; 0 only writes the data and job files")
-    parser.add_argument("--scale", type=float, default=1.0, help="multiplies the number of rows")
+    parser.add_argument("--scale", type=float, default=1.0, help="multiplies the number of rows or calls")
     parser.add_argument("--systems", default=",".join(known_systems), help="default: %(default)s")
     parser.add_argument("--results", type=Path, help="a JSON file to update; entries that are not measured are kept")
     parser.add_argument("--write-docs", action="store_true", help="rewrites the tables in docs/benchmarks.md")
@@ -49,6 +50,15 @@ def parse_arguments() -> argparse.Namespace:
             parser.error(f"{program} is not a file; give the path of Sheaf's executable")
     if arguments.baseline and not arguments.program:
         parser.error("give the program to compare with --baseline")
+    if arguments.baseline:
+        # By default, the baseline is taken to be CHECKOUT/target/PROFILE/sheaf.
+        arguments.baseline_python = arguments.baseline_python or arguments.baseline.resolve().parent / "../../python"
+        needs_package = any(WORKLOADS[name].calls for name in arguments.workloads or WORKLOADS)
+        if needs_package and not (arguments.baseline_python / "sheaf/__init__.py").is_file():
+            parser.error(
+                f"{arguments.baseline_python.resolve()} does not contain the baseline's Python package; "
+                "set --baseline-python to the directory `python` of its checkout, or leave out the workloads python-*"
+            )
     if not arguments.program and not (arguments.results and arguments.results.exists()):
         parser.error("give a program to measure, or an existing --results file to render")
     return arguments
@@ -62,9 +72,10 @@ def describe_hardware() -> str:
 
 
 def list_builds(arguments: argparse.Namespace) -> list[Build]:
-    builds = [Build(SHEAF, arguments.program.resolve())] if SHEAF in arguments.systems else []
+    python = Path(__file__).resolve().parents[2] / "python"
+    builds = [Build(SHEAF, arguments.program.resolve(), python)] if SHEAF in arguments.systems else []
     if arguments.baseline:
-        builds.append(Build(BASELINE, arguments.baseline.resolve()))
+        builds.append(Build(BASELINE, arguments.baseline.resolve(), arguments.baseline_python.resolve()))
     return builds
 
 

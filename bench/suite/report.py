@@ -130,7 +130,7 @@ def render(results: Results) -> str:
     versions = ", ".join(dict.fromkeys(outcome.version for _, _, outcome in outcomes))
     blocks = [
         textwrap.fill(f"Hardware: {results.hardware}. Versions: {versions}.", 120, break_on_hyphens=False),
-        f"**The row counts were multiplied by {results.scale}.**" if results.scale != 1 else "",
+        f"**The numbers of rows and calls were multiplied by {results.scale}.**" if results.scale != 1 else "",
         format_table(
             ["Workload", *RATIO_HEADER, "Sheaf's metric", "Fastest peer's metric"],
             [format_summary(name, workloads[name]) for name in workloads] + format_geometric_means(workloads),

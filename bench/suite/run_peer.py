@@ -21,7 +21,8 @@ from workloads import WORKLOADS
 
 
 def evaluate(library: ModuleType, task: Task) -> float:
-    predictions = getattr(library, task.workload.train["algorithm"])(task)
+    algorithm = task.workload.train["algorithm"]
+    predictions = getattr(library, f"search_{algorithm}" if task.workload.tune else algorithm)(task)
     assert task.test_labels is not None
     return METRICS[task.workload.metric](task.test_labels, predictions)
 

@@ -1,6 +1,7 @@
 """One round of one system, Sheaf or a peer, on one workload."""
 
 import json
+import os
 import shutil
 import sys
 import tempfile
@@ -13,7 +14,7 @@ import processes
 from jobs import Job
 from metrics import METRICS
 from processes import CORES, RunError
-from results import Round, sum_job_counts
+from results import SHEAF, Round, sum_job_counts
 from workloads import WORKLOADS
 
 THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "POLARS_MAX_THREADS")
@@ -25,6 +26,8 @@ class Build:
 
     name: str
     program: Path
+    # The directory that contains the Python package of the same version.
+    python: Path
 
 
 def run_sheaf(build: Build, file: Path, store: Path) -> tuple[dict[str, Any], Any]:
@@ -35,11 +38,18 @@ def run_sheaf(build: Build, file: Path, store: Path) -> tuple[dict[str, Any], An
     return asdict(usage) | {"pss_mib": pss_mib} | sum_job_counts([result]), result
 
 
-def run_peer(peer: str, job: Job, threads: int, *paths: Path) -> Round:
-    script = Path(__file__).with_name("run_peer.py")
-    command = [sys.executable, str(script), peer, job.name, str(threads), *map(str, paths)]
-    _, pss_mib, output = processes.run(command, dict.fromkeys(THREAD_VARIABLES, str(threads)))
+def run_script(script: str, arguments: list[object], environment: dict[str, str]) -> Round:
+    """Runs a script that measures itself, apart from its memory."""
+    command = [sys.executable, str(Path(__file__).with_name(script)), *map(str, arguments)]
+    _, pss_mib, output = processes.run(command, environment)
     return Round(pss_mib=pss_mib, **json.loads(output.splitlines()[-1]))
+
+
+def run_peer(peer: str, job: Job, threads: int, *paths: Path) -> Round:
+    arguments, environment = [peer, job.name, threads, *paths], dict.fromkeys(THREAD_VARIABLES, str(threads))
+    if job.calls:
+        return run_script("run_calls.py", [*arguments, job.calls], environment)
+    return run_script("run_peer.py", arguments, environment)
 
 
 def train_once(system: Build | str, job: Job) -> Path:
@@ -66,6 +76,10 @@ def evaluate_output(job: Job, output: Path) -> float:
 
 def measure_sheaf(build: Build, job: Job, store: Path) -> Round:
     workload = WORKLOADS[job.name]
+    if job.calls:
+        search_path = os.pathsep.join(filter(None, [str(build.python), os.environ.get("PYTHONPATH")]))
+        environment = {"PYTHONPATH": search_path, "SHEAF_PROGRAM": str(build.program), "SHEAF_STORE": str(store)}
+        return run_script("run_calls.py", [SHEAF, job.name, CORES, job.input, job.calls], environment)
     if workload.predict:
         shutil.copytree(train_once(build, job), store)
         shutil.rmtree(job.output, ignore_errors=True)
@@ -88,9 +102,10 @@ def measure_peer(peer: str, job: Job, output: Path) -> Round:
 def measure(system: Build | str, job: Job) -> Round:
     """Runs a build of Sheaf, or the peer of that name."""
     # Warm the page cache, so that the first system does not pay for the disk.
-    with job.input.open("rb") as file:
-        while file.read(1 << 20):
-            pass
+    for path in job.list_input_files():
+        with path.open("rb") as file:
+            while file.read(1 << 20):
+                pass
     with tempfile.TemporaryDirectory(dir=job.file.parent) as scratch:
         if isinstance(system, Build):
             return measure_sheaf(system, job, Path(scratch) / "store")

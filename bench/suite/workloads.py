@@ -9,6 +9,14 @@ from metrics import PERCENTILE
 
 
 @dataclass(frozen=True)
+class Calls:
+    """Repeated calls from Python, on arrays in memory. Each call of `predict` scores another single row."""
+
+    method: Literal["fit", "predict"]
+    count: int
+
+
+@dataclass(frozen=True)
 class Workload:
     title: str
     dataset: Dataset
@@ -16,12 +24,16 @@ class Workload:
     train: dict[str, Any]
     peers: tuple[str, ...]
     metric: str = "auc"
-    features: Literal["dense", "categorical", "sparse"] = "dense"
+    features: Literal["dense", "categorical", "sparse", "strings", "hashed", "text"] = "dense"
     # If set, only the batch prediction of these rows is timed.
     predict: Dataset | None = None
     # Additional keys of the `columns` section of Sheaf's job file, and its `features` section.
     roles: dict[str, Any] = field(default_factory=dict)
     steps: tuple[dict[str, Any], ...] = ()
+    # The `tune` section of Sheaf's job file: a grid search that minimizes the cross-validated log loss.
+    tune: dict[str, Any] | None = None
+    # If set, these calls are timed instead of a job.
+    calls: Calls | None = None
 
     @property
     def multiclass(self) -> bool:
@@ -33,7 +45,7 @@ class Workload:
 
     @property
     def times_training(self) -> bool:
-        return not self.predict
+        return self.calls.method == "fit" if self.calls else not self.predict
 
 
 LOGISTIC = {"algorithm": "logistic_regression", "l2": 0, "tolerance": 1e-4, "max_iterations": 100}
@@ -49,6 +61,17 @@ BOOSTING = {
     "l2": 1,
 }
 SHALLOW_BOOSTING = BOOSTING | {"max_depth": 6}
+LEAF_WISE_BOOSTING = {
+    "algorithm": "gradient_boosting",
+    "task": "binary",
+    "trees": 100,
+    "growth": "leaf_wise",
+    "max_leaves": 31,
+    "learning_rate": 0.1,
+    "max_bins": 255,
+    "min_samples_leaf": 20,
+    "l2": 1,
+}
 FOREST = {
     "algorithm": "random_forest",
     "task": "binary",
@@ -72,9 +95,15 @@ ALS = {"algorithm": "als", "rank": 16, "epochs": 10, "l2": 0.05, "cold_start": "
 RECOMMENDER_ROLES = {"user": "user", "item": "item"}
 # scikit-learn penalizes the coefficients of the unscaled features. The default penalty of both systems is C = 1.
 SVM = {"algorithm": "linear_svm", "standardization": False, "tolerance": 1e-4}
+# Each solver stops at its default tolerance, because the definitions differ too much for sparse features.
+SPARSE_LOGISTIC = {"algorithm": "logistic_regression", "max_iterations": 100}
+CROSS_VALIDATION = {"search": "grid", "folds": 5, "metric": "log_loss"}
+SAMPLE = Dataset(datasets.sample, datasets.MIN_ROWS)
 
 LINEAR_PEERS = ("sklearn-newton", "sklearn", "onedal")
 BOOSTING_PEERS = ("lightgbm", "lightgbm-quantized", "xgboost", "catboost")
+# oneDAL cannot grow trees leaf by leaf, and CatBoost is fast only with symmetric trees.
+LEAF_WISE_PEERS = ("lightgbm", "lightgbm-quantized", "xgboost")
 
 WORKLOADS = {
     "logistic": Workload(
@@ -249,5 +278,86 @@ WORKLOADS = {
         ("sklearn",),
         metric="perplexity",
         steps=({"count_words": {"columns": ["text"]}},),
+    ),
+    "join": Workload(
+        "Boosting after a join on a string key, 1,000,000 × 12 with four string features, 20 trees of 31 leaves",
+        Dataset(datasets.orders, 1_000_000, lookup=datasets.customers),
+        LEAF_WISE_BOOSTING | {"trees": 20},
+        LEAF_WISE_PEERS,
+        features="strings",
+    ),
+    # Spark is never the fastest peer, but it is the usual choice for such a table.
+    "partitions": Workload(
+        "Logistic regression from eight Hive partitions, 1,000,000 × 28",
+        Dataset(datasets.dense, 1_000_000, layout="partitions"),
+        LOGISTIC,
+        (*LINEAR_PEERS, "spark"),
+        roles={"ignore": ["day"]},
+    ),
+    # At this learning rate the validation loss still falls at the end, so all systems train the same number of trees.
+    "early-stopping": Workload(
+        "Boosting with early stopping, 17,778 × 28, 1,000 trees of 31 leaves",
+        Dataset(datasets.validated, 20_000),
+        LEAF_WISE_BOOSTING | {"trees": 1_000, "learning_rate": 0.005, "early_stopping": {"rounds": 50}},
+        LEAF_WISE_PEERS,
+    ),
+    "search": Workload(
+        "Grid search for boosting, 20,000 × 28, four candidates × five folds of 40 trees",
+        Dataset(datasets.dense, 20_000),
+        LEAF_WISE_BOOSTING | {"trees": 40},
+        LEAF_WISE_PEERS,
+        tune=CROSS_VALIDATION | {"space": {"train.learning_rate": [0.05, 0.1], "train.max_leaves": [15, 31]}},
+    ),
+    "search-penalties": Workload(
+        "Grid search for logistic regression, 450,000 × 28, 20 penalties × five folds",
+        Dataset(datasets.dense, 450_000),
+        LOGISTIC | {"standardization": False},
+        ("sklearn-newton", "sklearn"),
+        tune=CROSS_VALIDATION | {"space": {"train.l2": [10 ** (-0.4 * step) for step in range(20)]}},
+    ),
+    "parquet-files": Workload(
+        "Logistic regression from 10,000 Parquet files, 900,000 × 28",
+        Dataset(datasets.dense, 900_000, layout="small-files"),
+        LOGISTIC,
+        LINEAR_PEERS,
+    ),
+    "csv-files": Workload(
+        "Logistic regression from 10,000 CSV files, 900,000 × 28",
+        Dataset(datasets.dense, 900_000, "csv", layout="small-files"),
+        LOGISTIC,
+        LINEAR_PEERS,
+    ),
+    "tf-idf": Workload(
+        "TF-IDF and logistic regression, 100,000 texts of 60 words",
+        Dataset(datasets.reviews, 100_000),
+        SPARSE_LOGISTIC | {"l2": 1e-5},
+        ("sklearn", "sklearn-dual"),
+        features="text",
+        steps=({"tf_idf": {"columns": ["text"]}},),
+    ),
+    "hashed": Workload(
+        "Logistic regression, 500,000 × 39, with 26 string columns hashed to 2^18 features",
+        Dataset(datasets.clicks, 500_000),
+        SPARSE_LOGISTIC | {"l2": 5e-5},
+        ("sklearn-dual", "sklearn-newton-cg"),
+        features="hashed",
+        steps=({"hash": {"columns": list(datasets.CLICK_CATEGORIES), "size": 2**18}},),
+    ),
+    "python-boosting": Workload(
+        "Python, 10 fits of 100 trees, 1,000 × 20", SAMPLE, LEAF_WISE_BOOSTING, LEAF_WISE_PEERS, calls=Calls("fit", 10)
+    ),
+    "python-logistic": Workload(
+        "Python, 100 fits of a logistic regression, 1,000 × 20",
+        SAMPLE,
+        LOGISTIC,
+        ("sklearn-newton", "sklearn"),
+        calls=Calls("fit", 100),
+    ),
+    "python-predict": Workload(
+        "Python, 1,000 predictions of one row, 100 trees",
+        SAMPLE,
+        LEAF_WISE_BOOSTING,
+        ("lightgbm", "xgboost"),
+        calls=Calls("predict", 1_000),
     ),
 }

@@ -1,7 +1,8 @@
 """The peer registry. Each library has its own module, so that a peer's process loads no other peer.
 
 A module has one function for each algorithm, named as in Sheaf, which takes a `Task` and returns the predictions for
-the test rows. For batch prediction it also has `save_model` and `predict`.
+the test rows. For a search, that function's name starts with `search_`. For batch prediction the module also has
+`save_model` and `predict`, and for small calls from Python `fit` and `score`.
 """
 
 from dataclasses import dataclass, field
@@ -20,6 +21,11 @@ PEERS = {
     "onedal": Peer("oneDAL", "onedal", "scikit-learn-intelex"),
     "sklearn": Peer("scikit-learn", "sklearn", "scikit-learn"),
     "sklearn-newton": Peer("scikit-learn, Newton", "sklearn", "scikit-learn", {"solver": "newton-cholesky"}),
+    "sklearn-newton-cg": Peer("scikit-learn, Newton-CG", "sklearn", "scikit-learn", {"solver": "newton-cg"}),
+    # The tolerance is LIBLINEAR's own default for this solver.
+    "sklearn-dual": Peer(
+        "scikit-learn, dual", "sklearn", "scikit-learn", {"solver": "liblinear", "dual": True, "tol": 0.1}
+    ),
     "sklearn-sgd": Peer("scikit-learn, SGD", "sklearn", "scikit-learn", {"solver": "sgd"}),
     "lightgbm": Peer("LightGBM", "lightgbm", "lightgbm"),
     "lightgbm-quantized": Peer(

@@ -16,7 +16,7 @@ def gradient_boosting(task: Task) -> Array:
         learning_rate=train["learning_rate"],
         border_count=train["max_bins"] - 1,
         l2_leaf_reg=train["l2"],
-        cat_features=list(range(x.shape[1])) if task.workload.features == "categorical" else None,
+        cat_features=task.categorical or None,
         # Like the other systems, use all rows, one Newton step per leaf, and no feature combinations.
         boosting_type="Plain",
         bootstrap_type="No",

@@ -6,20 +6,29 @@ import numpy as np
 import polars as pl
 import sklearn
 from datasets import RATING_FACTORS, SEED, Array
+from scipy import sparse
 from scipy.special import digamma, gammaln
 from sklearn.cluster import BisectingKMeans, KMeans, kmeans_plusplus
 from sklearn.decomposition import LatentDirichletAllocation
 from sklearn.ensemble import HistGradientBoostingClassifier
-from sklearn.feature_extraction.text import CountVectorizer
+from sklearn.feature_extraction.text import CountVectorizer, TfidfTransformer
 from sklearn.isotonic import IsotonicRegression
-from sklearn.linear_model import HuberRegressor, LogisticRegression, PoissonRegressor, QuantileRegressor, SGDClassifier
+from sklearn.linear_model import (
+    HuberRegressor,
+    LogisticRegression,
+    LogisticRegressionCV,
+    PoissonRegressor,
+    QuantileRegressor,
+    SGDClassifier,
+)
 from sklearn.mixture import GaussianMixture
 from sklearn.multiclass import OneVsRestClassifier
 from sklearn.naive_bayes import GaussianNB
 from sklearn.svm import LinearSVC
 
-from peers.task import FEATURES, Task, read_table
+from peers.task import FEATURES, Task, list_string_features, read_table, to_codes
 
+DEFAULT_TOLERANCE = 1e-4
 KMEANS_INIT_ROWS = 16_384
 # LIBLINEAR's own default for its dual solver. scikit-learn's default, 1e-4, is much stricter.
 DUAL_TOLERANCE = 0.1
@@ -29,14 +38,85 @@ SGD_LEARNING_RATE = 0.001
 sklearn.set_config(assume_finite=True)
 
 
-def logistic_regression(task: Task, estimator: Any = LogisticRegression) -> Array:
+def fit(task: Task, x: Any, y: Array, estimator: Any = LogisticRegression) -> Any:
+    """Fits a logistic regression."""
     train = task.workload.train
-    x, y, test = task.read("fortran" if estimator is LogisticRegression else "c")
     # oneDAL falls back to scikit-learn if C is infinite, whereas a huge C makes a multiclass Hessian singular.
     no_penalty = np.inf if estimator is LogisticRegression else 1e12
     inverse_penalty = 1 / (train["l2"] * len(y)) if train["l2"] else no_penalty
-    model = estimator(C=inverse_penalty, tol=train["tolerance"], max_iter=train["max_iterations"], **task.options)
-    return task.select_scores(model.fit(x, y).predict_proba(test))
+    parameters = {"tol": train.get("tolerance", DEFAULT_TOLERANCE), "max_iter": train["max_iterations"]} | task.options
+    if parameters.get("dual"):
+        parameters["random_state"] = SEED
+    return estimator(C=inverse_penalty, **parameters).fit(x, y)
+
+
+def score(task: Task, model: Any, x: Any) -> Array:
+    return task.select_scores(model.predict_proba(x))
+
+
+def read_tf_idf(task: Task) -> tuple[Any, Array, Any]:
+    """Like `Task.read`, for texts. polars splits them and numbers the words much faster than `TfidfVectorizer`."""
+    rows, test = task.read_frames()
+    words = pl.concat([rows["text"], test["text"]]).str.to_lowercase().str.split(" ")
+    codes = to_codes(words.explode()).to_numpy()
+    offsets = np.concatenate([[0], words.list.len().to_numpy()]).cumsum()
+    del words
+    counts = sparse.csr_matrix((np.ones(len(codes), dtype=np.float32), codes.astype(np.int32), offsets))
+    counts.sum_duplicates()
+    weighting = TfidfTransformer()
+    x = weighting.fit_transform(counts[: len(rows)])
+    return x, rows["label"].to_numpy(), weighting.transform(counts[len(rows) :])
+
+
+def hash_strings(rows: pl.DataFrame, size: int) -> Any:
+    """Returns the numeric features and then the hash buckets. polars hashes much faster than `FeatureHasher`."""
+    strings = list_string_features(rows)
+    numbers = rows.select(FEATURES).drop(strings)
+    buckets = rows.select((pl.col(name).hash(seed) % size).cast(pl.Int32) for seed, name in enumerate(strings))
+    # Every row has one entry for each column.
+    shape = len(rows), numbers.width + buckets.width
+    values, indices = np.ones(shape, dtype=np.float32), np.empty(shape, dtype=np.int32)
+    values[:, : numbers.width] = numbers.to_numpy()
+    indices[:, : numbers.width] = np.arange(numbers.width)
+    indices[:, numbers.width :] = buckets.to_numpy() + numbers.width
+    offsets = np.arange(len(rows) + 1) * shape[1]
+    return sparse.csr_matrix((values.ravel(), indices.ravel(), offsets), (len(rows), numbers.width + size))
+
+
+def read_hashed(task: Task) -> tuple[Any, Array, Any]:
+    """Like `Task.read`, with the string features hashed."""
+    rows, test = task.read_frames()
+    size = task.workload.steps[0]["hash"]["size"]
+    return hash_strings(rows, size), rows["label"].to_numpy(), hash_strings(test, size)
+
+
+def logistic_regression(task: Task, estimator: Any = LogisticRegression) -> Array:
+    if task.workload.features == "text":
+        x, y, test = read_tf_idf(task)
+    elif task.workload.features == "hashed":
+        x, y, test = read_hashed(task)
+    else:
+        x, y, test = task.read("fortran" if estimator is LogisticRegression else "c")
+    return score(task, fit(task, x, y, estimator), test)
+
+
+def search_logistic_regression(task: Task) -> Array:
+    """Searches the penalties in their order, from strong to weak. Each fit starts from the previous solution."""
+    train, tune = task.workload.train, task.workload.tune
+    assert tune
+    x, y, test = task.read("c")
+    fold_rows = len(y) * (1 - 1 / tune["folds"])
+    model = LogisticRegressionCV(
+        Cs=[1 / (l2 * fold_rows) for l2 in tune["space"]["train.l2"]],
+        l1_ratios=(0,),
+        cv=tune["folds"],
+        scoring="neg_log_loss",
+        tol=train["tolerance"],
+        max_iter=train["max_iterations"],
+        use_legacy_attributes=False,
+        **task.options,
+    )
+    return score(task, model.fit(x, y), test)
 
 
 def kmeans(task: Task, estimator: Any = KMeans) -> Array:

@@ -7,6 +7,9 @@ import os
 
 import numpy as np
 from datasets import SEED, Array
+from pyspark.ml.classification import LogisticRegression
+from pyspark.ml.feature import VectorAssembler
+from pyspark.ml.functions import vector_to_array
 from pyspark.ml.recommendation import ALS
 from pyspark.sql import SparkSession
 
@@ -26,6 +29,18 @@ SETTINGS = {
 }
 SPARK = SparkSession.builder.config(map=dict(SETTINGS)).getOrCreate()
 SPARK.range(10).repartition(2).toArrow()
+
+
+def logistic_regression(task: Task) -> Array:
+    train = task.workload.train
+    rows = SPARK.read.parquet(str(task.path))
+    names = [name for name in rows.columns if name.startswith("x")]
+    rows = VectorAssembler(inputCols=names, outputCol="features").transform(rows)
+    learner = LogisticRegression(regParam=train["l2"], tol=train["tolerance"], maxIter=train["max_iterations"])
+    scored = learner.fit(rows.where("part = 'train'")).transform(rows.where("part = 'test'"))
+    table = scored.select("label", vector_to_array(scored["probability"])[1].alias("score")).toArrow()
+    task.test_labels = table["label"].to_numpy()
+    return np.asarray(table["score"])
 
 
 def als(task: Task) -> Array:
