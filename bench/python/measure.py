@@ -1,4 +1,4 @@
-"""What the Python package costs beside the command. Run it where the wheel, pandas and scikit-learn are installed:
+"""What the Python package costs beside the command. Run it where the wheel and pandas are installed:
 
     python measure.py
 
@@ -15,10 +15,8 @@ import timeit
 from collections.abc import Callable
 
 import pandas as pd
-from sklearn.datasets import load_iris
 
 import sheaf
-from sheaf.estimators import LogisticRegression
 
 PROGRAM = os.environ.get("SHEAF_PROGRAM") or str(pathlib.Path(sys.executable).with_name("sheaf"))
 JOB = "sheaf-demo/card-fraud/job.yaml"
@@ -33,11 +31,6 @@ def measure(name: str, work: Callable[[], object]) -> None:
     print(f"{name:36} {statistics.median(timeit.repeat(work, number=1, repeat=3)):6.2f} s", flush=True)
 
 
-def fits(x: object, y: object) -> None:
-    for _ in range(100):
-        LogisticRegression(l2=0.01).fit(x, y)
-
-
 def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         os.chdir(folder)
@@ -50,9 +43,6 @@ def main() -> None:
             lambda: command("predict", "card-fraud", "--table", f"transactions={ROWS}", "--to", "scored"),
         )
         measure("model.predict(frame)", lambda: sheaf.model("card-fraud").predict(frame))
-        x, y = load_iris(return_X_y=True)
-        measure("100 fits on 150 rows, two classes", lambda: fits(x, y == 2))
-        measure("100 fits on 150 rows, three classes", lambda: fits(x, y))
 
 
 if __name__ == "__main__":

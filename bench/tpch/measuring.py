@@ -13,12 +13,21 @@ import time
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(HERE.parent / "logistic"))
-from compare import cpu_s, tree  # noqa: E402
+sys.path.insert(0, str(HERE.parent))
+from suite.processes import list_tree  # noqa: E402
 
 THREADS = 1
 MEMORY = "2GiB"
 WORKERS = 2
+
+
+def cpu_s(pid: int) -> float:
+    try:
+        with open(f"/proc/{pid}/stat") as stat:
+            fields = stat.read().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    except OSError:
+        return 0.0
 
 
 def measure(command: list[str]) -> dict:
@@ -31,7 +40,7 @@ def measure(command: list[str]) -> dict:
 
         def sample() -> None:
             while not done.wait(0.1):
-                seen.update({pid: max(seen.get(pid, 0), cpu_s(pid)) for pid in tree(process.pid)})
+                seen.update({pid: max(seen.get(pid, 0), cpu_s(pid)) for pid in list_tree(process.pid)})
 
         sampler = threading.Thread(target=sample)
         sampler.start()

@@ -2,7 +2,7 @@
 //!
 //! Run `cargo run --release -p sheaf-learn --features tools --example clusters_speed [ROWS [COLUMNS [FILE]]]`. It
 //! reports the wall time of each fit; the k-means results are averaged over eight seeds. If FILE is given, the rows are
-//! written to it as row-major f32 values with the class last, for `bench/clusters/peer_sklearn.py`.
+//! written to it as row-major f32 values with the class last, for comparison with other libraries.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock and writes a file")]
 
