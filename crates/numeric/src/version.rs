@@ -4,7 +4,7 @@
 ///
 /// It is incremented, with a changelog entry, whenever the same job may no longer produce a bit-for-bit identical
 /// result.
-pub const NUMERIC_VERSION: u32 = 11;
+pub const NUMERIC_VERSION: u32 = 12;
 
 /// Describes what changed in each numeric version, starting with version 1.
 pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
@@ -26,4 +26,6 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
     "the loss of k-means differs in its last bits, and small tree nodes ignore bins whose rows all have weight zero",
     "boosted classifiers limit their leaf values and penalize rare classes; factorization machines do not inflate columns \
      that are almost constant; wrong results of some queries, workbooks, Parquet files and Python functions were fixed",
+    "CSV, partitioned Parquet and joins with small tables keep the order of the rows in their files; wide linear models use \
+     integer sums and vector-free L-BFGS; multiclass forests ignore rows of weight zero when they search splits",
 ];
