@@ -126,7 +126,7 @@ impl IterativeStage {
         calls: Arc<AlgorithmCalls>,
         resources: &WorkerResources,
     ) -> Result<Self, ExecutionError> {
-        let mut fingerprint = dataset.without_paged_files().fingerprint();
+        let mut fingerprint = dataset.without_paged_files().cache_key();
         // A job with Python code shares no cached parts. Their values may depend on its namespace or on the installed
         // packages, and a call that hangs would keep other jobs waiting for their encoding locks.
         let python_job = resources.execution.user_code.scope.job.as_deref();

@@ -21,6 +21,7 @@ use sheaf_dataflow::microseconds;
 use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::stage_spec::{StageSpecification, TaskOutput, encode_outputs, merge_outputs};
+use sheaf_dataset::content_ids::{ContentIds, PrefixCounts, WORKING_BYTES_PER_ROW};
 use sheaf_dataset::paged_file_list::StageDataset;
 use sheaf_dataset::sink::materialize;
 use sheaf_errors::ExecutionError;
@@ -59,6 +60,10 @@ enum StageKind {
     DescribeEnvironment(PythonEnvironment),
     /// Counts the rows of each load unit.
     CountRows(ShardReader),
+    /// Writes the content hashes of each block of rows.
+    HashRows(ShardReader),
+    /// Finds the equal content hashes in each range of hashes.
+    FindDuplicates { ids: ContentIds, prefix_counts: Vec<PrefixCounts> },
     /// Checks whether microsecond precision suffices for some timestamp columns.
     CheckTimestampPrecision { reader: ShardReader, chunks: Vec<u32> },
     /// Writes the prepared rows to the directory `area`, which belongs to the job, in a single task.
@@ -89,6 +94,14 @@ impl StageRunner {
                     dataset.without_paged_files().unit_count(),
                     StageKind::CountRows(ShardReader::open(dataset, resources.execution.stores.clone(), None).await?),
                 )
+            }
+            StageSpecification::HashRows { dataset } => {
+                let blocks = dataset.extras.content_ids.as_ref().map_or(0, ContentIds::count_blocks);
+                let reader = ShardReader::open_for_hashing(pages.attach(dataset)?, resources.execution.stores.clone()).await?;
+                (blocks, StageKind::HashRows(reader))
+            }
+            StageSpecification::FindDuplicates { ids, prefix_counts } => {
+                (ids.count_duplicate_tasks(), StageKind::FindDuplicates { ids, prefix_counts })
             }
             StageSpecification::CheckTimestamps { dataset, columns, chunk_bounds: chunks } => {
                 let reader = ShardReader::open(pages.attach(dataset)?, resources.execution.stores.clone(), Some(columns)).await?;
@@ -307,6 +320,18 @@ impl StageRunner {
             StageKind::CountRows(reader) => {
                 let rows = reader.count_unit_rows(task).await?;
                 Ok((rows.to_string(), (rows, None)))
+            }
+            StageKind::HashRows(reader) => {
+                let bytes = reader.estimate_working_bytes(reader.block_shards(task)?).await?;
+                let _grant = self.resources.cache.budget().reserve_working(bytes).await;
+                let counts = reader.write_content_hashes(task).await?;
+                let rows = counts.iter().copied().map(u64::from).sum();
+                Ok((serde_json::to_string(&counts).map_err(ExecutionError::internal)?, (rows, None)))
+            }
+            StageKind::FindDuplicates { ids, prefix_counts } => {
+                let bytes = ids.rows() / u64::from(self.leaf_count) * WORKING_BYTES_PER_ROW;
+                let _grant = self.resources.cache.budget().reserve_working(bytes).await;
+                Ok((ids.write_duplicates(&self.resources.execution.stores, task, prefix_counts).await?.to_string(), (0, None)))
             }
             StageKind::CheckTimestampPrecision { reader, chunks } => {
                 let shards = chunks[task as usize]..chunks[task as usize + 1];

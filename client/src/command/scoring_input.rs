@@ -4,13 +4,10 @@
 //! `sheaf predict`, `sheaf monitor` and `sheaf models compare`.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use sheaf_dataflow::reader::ShardReader;
+use sheaf_dataflow::local_prepare::prepare_locally;
 use sheaf_dataset::Dataset;
-use sheaf_dataset::descriptor::CountOutcome;
-use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
-use sheaf_dataset::sink::materialize;
+use sheaf_dataset::plan::DatasetPlan;
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_job::Job;
 use sheaf_registry::models::ModelRecord;
@@ -130,35 +127,10 @@ pub fn implicit_root(path: &str) -> Option<PathBuf> {
     if path.is_dir() { Some(path.to_owned()) } else { path.parent().map(Path::to_owned) }
 }
 
-/// Returns the dataset, or an error if it has no rows.
-fn require_rows(dataset: Dataset) -> Result<Dataset, CommandError> {
+/// Builds the prepared dataset of a plan in this process, and fails if it has no rows. Rows are materialized in `scratch` if
+/// necessary.
+pub async fn prepare_dataset(plan: &DatasetPlan, execution: &ExecutionContext, scratch: &Path) -> Result<Dataset, CommandError> {
+    let dataset = prepare_locally(plan, execution, &scratch.to_string_lossy()).await?;
     dataset.check_rows()?;
     Ok(dataset)
-}
-
-/// Builds the prepared dataset of a plan in this process. Rows are materialized in `scratch` if necessary.
-pub async fn prepare_dataset(plan: &DatasetPlan, execution: &ExecutionContext, scratch: &Path) -> Result<Dataset, CommandError> {
-    let dataset = plan.dataset.clone();
-    let materialize_rows = async |dataset: Dataset| -> Result<Dataset, CommandError> {
-        require_rows(materialize(&dataset, &execution.stores, &scratch.to_string_lossy()).await?)
-    };
-    // The plan states which pass over the data is needed before the dataset's shard boundaries are known.
-    match plan.required_pass {
-        RequiredPass::NotNeeded => Ok(dataset),
-        RequiredPass::Materialize => materialize_rows(dataset).await,
-        RequiredPass::Query => require_rows(plan.materialize_locally(execution, &scratch.to_string_lossy()).await?),
-        // Count the rows of each load unit (Parquet row group). The counts decide whether the source files can be read
-        // directly.
-        RequiredPass::Count => {
-            let reader = ShardReader::open(Arc::new(dataset.clone()), execution.stores.clone(), None).await?;
-            let mut counts = Vec::new();
-            for unit in 0..dataset.unit_count() {
-                counts.push(reader.count_unit_rows(unit).await?);
-            }
-            match dataset.with_counts(counts) {
-                CountOutcome::Ready(dataset) => Ok(dataset),
-                CountOutcome::Materialize(dataset) => materialize_rows(dataset).await,
-            }
-        }
-    }
 }

@@ -12,8 +12,7 @@ use sheaf_dataflow::pipeline::FitRequest;
 use sheaf_dataflow::plan::{MATERIALIZED_SPLIT_WARNING, without_nested_training_types};
 use sheaf_dataflow::stage_spec::{StageSpecification, decode_outputs};
 use sheaf_dataset::Dataset;
-use sheaf_dataset::descriptor::CountOutcome;
-use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
+use sheaf_dataset::plan::{CountOutcome, DatasetPlan, RequiredPass};
 use sheaf_dataset::query::QueryProgress;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job::Job;
@@ -82,12 +81,11 @@ pub async fn prepare_allowing_empty(driver: &mut JobDriver, job: &Job, planned: 
         RequiredPass::Count => {
             // Count the rows that pass the filter, with one task per row group.
             let plan = StagePlan::tasks(source.unit_count());
-            let finished_stage = driver
-                .run_next_stage(plan, StageSpecification::Count { dataset: source.clone() }, /* use_checkpoints */ false)
-                .await?;
-            let counts: Vec<u64> = task_outputs(&finished_stage)?;
-            match source.with_counts(counts) {
+            let finished_stage =
+                driver.run_next_stage(plan, StageSpecification::Count { dataset: source }, /* use_checkpoints */ false).await?;
+            match planned.apply_counts(task_outputs(&finished_stage)?) {
                 CountOutcome::Ready(dataset) => dataset,
+                CountOutcome::Query(fallback) => Box::pin(run_prepare_query(driver, &fallback, None)).await?,
                 // An empty dataset needs no materialization. It is valid for checks and monitoring.
                 CountOutcome::Materialize(dataset) if dataset.rows() == 0 => dataset,
                 CountOutcome::Materialize(dataset) => {
@@ -99,7 +97,21 @@ pub async fn prepare_allowing_empty(driver: &mut JobDriver, job: &Job, planned: 
             }
         }
     };
+    let dataset = Box::pin(write_content_ids(driver, dataset)).await?;
     driver.finish_phase(&dataset).await?;
+    Ok(dataset)
+}
+
+/// Computes the row IDs of a dataset that is read in place, if they depend on the rows' content.
+async fn write_content_ids(driver: &mut JobDriver, mut dataset: Dataset) -> Result<Dataset, ExecutionError> {
+    let output_dir = join(&driver.context.store_root, &driver.prepared_directory());
+    let Some(mut ids) = dataset.plan_content_ids(&output_dir) else { return Ok(dataset) };
+    let spec = StageSpecification::HashRows { dataset: dataset.clone() };
+    let hashed = driver.run_next_stage(StagePlan::tasks(ids.count_blocks()), spec, /* use_checkpoints */ false).await?;
+    let spec = StageSpecification::FindDuplicates { ids: ids.clone(), prefix_counts: task_outputs(&hashed)? };
+    let plan = StagePlan::tasks(ids.count_duplicate_tasks());
+    ids.duplicate_file_sizes = task_outputs(&driver.run_next_stage(plan, spec, /* use_checkpoints */ false).await?)?;
+    dataset.extras.content_ids = Some(ids);
     Ok(dataset)
 }
 

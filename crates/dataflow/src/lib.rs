@@ -15,6 +15,7 @@ pub mod encoding;
 pub mod features;
 mod fitted_pipeline;
 pub mod group_folds;
+pub mod local_prepare;
 pub mod matrix;
 pub mod microseconds;
 pub mod output_rows;

@@ -5,6 +5,7 @@
 //! before any row is read. An invalid job therefore fails immediately instead of partway through a run.
 
 mod distributed_query;
+mod in_place;
 mod libsvm;
 mod removed_columns;
 mod shard_size;
@@ -80,7 +81,7 @@ pub fn replan<'a>(
 ) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
     Box::pin(async move {
         let expanded = job.expand_model_calls()?;
-        if let DatasetSource::Query(tables) = &previous.dataset.source
+        if let DatasetSource::Query(tables) = &previous.fallback.as_deref().unwrap_or(&previous).dataset.source
             && let Ok(inputs) = QueryInputs::open(&expanded, execution, previous.now_ns).await
             && distributed_query::query_tables(inputs.open_tables, |name| tables.iter().any(|table| table.name == *name))
                 == *tables
@@ -196,16 +197,16 @@ async fn plan_once(job: &Job, execution: &ExecutionContext, now_ns: i64, shuffle
     // Ranking groups must be contiguous, which requires a shuffle. Python and models must run once, and not whenever a
     // shard is read.
     let must_materialize = shuffled || job.columns.query.is_some() || !functions.is_empty() || !sql_models.is_empty();
-    let needs_engine =
-        |source_table: &String| open_tables.iter().any(|(name, table)| name == source_table && table.needs_datafusion_scan());
-    // A row-wise query over one table reads its shards directly from the files. Any other query needs the distributed
-    // query engine.
+    let is_flat = |source_table: &String| open_tables.iter().any(|(name, table)| name == source_table && table.is_flat_parquet());
+    // A row-wise query over one flat Parquet table identifies its rows by their positions. Any other query is planned for
+    // the distributed query engine, and is then read in place if possible.
     let source_table = match &query.shape {
-        QueryShape::RowWise { table, .. } if !must_materialize && !needs_engine(table) => Some(table),
+        QueryShape::RowWise { table, .. } if !must_materialize && is_flat(table) => Some(table),
         _ => None,
     };
     let Some(source_table) = source_table else {
-        return distributed_query::plan(
+        let in_place_table = in_place::find_source_table(&query, &open_tables).filter(|_| !must_materialize);
+        let materialized = distributed_query::plan(
             job,
             execution,
             open_tables,
@@ -222,7 +223,11 @@ async fn plan_once(job: &Job, execution: &ExecutionContext, now_ns: i64, shuffle
             },
             &query,
         )
-        .await;
+        .await?;
+        return Ok(match in_place_table {
+            Some(table) => in_place::plan(job, &session, &query, table, materialized),
+            None => materialized,
+        });
     };
     let table_warnings = warnings_of_tables(&open_tables, &query);
     let table_index = open_tables.iter().position(|(name, _)| name == source_table).expect("the query reads a table of the job");
@@ -230,7 +235,6 @@ async fn plan_once(job: &Job, execution: &ExecutionContext, now_ns: i64, shuffle
     let compiled = compile(&session, &query, &table, &path)?;
     check_key(job, &compiled.schema)?;
     let dataset = build_dataset(job, &query, &compiled, (source_table, table), (text, views), now_ns)?;
-    // Only plain Parquet gets here. Other formats go through the distributed query engine.
     let required_pass = if query.is_filtered() { RequiredPass::Count } else { RequiredPass::NotNeeded };
     dataset.check_rows()?;
     let explain = explain(&dataset, &session, &query, &compiled, required_pass);
@@ -246,6 +250,7 @@ async fn plan_once(job: &Job, execution: &ExecutionContext, now_ns: i64, shuffle
         warnings,
         now_ns,
         distributed_query: None,
+        fallback: None,
     })
 }
 
@@ -334,6 +339,7 @@ fn build_dataset(
         shard_rows: shard_rows(job, &compiled.schema, input_size)?,
         units: table.units,
         origin: None,
+        extras: Default::default(),
     })
 }
 

@@ -16,8 +16,10 @@ use arrow::datatypes::SchemaRef;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, try_unfold};
 use futures::{StreamExt, TryStreamExt};
+use sheaf_dataset::content_ids::{ContentIds, PrefixCounts, WORKING_BYTES_PER_ROW};
 use sheaf_dataset::loader::{BUFFERED_BATCHES, CompiledPrepare, DecodedBatches, PreparedBatch, UnitLoader};
 use sheaf_dataset::paged_file_list::StageDataset;
+use sheaf_dataset::sink::content_hashes;
 use sheaf_formats::batches::BATCH_ROWS;
 use sheaf_formats::source::{DatasetSource, LoadUnit};
 use sheaf_storage::error::DataError;
@@ -35,6 +37,8 @@ const MAX_OPEN_PAGE_BYTES: u64 = 64 << 20;
 pub struct ShardReader {
     loader: Arc<UnitLoader>,
     prepare: Arc<CompiledPrepare>,
+    /// Whether row IDs are read from the dataset's files of content-based IDs.
+    reads_content_ids: bool,
 }
 
 impl ShardReader {
@@ -58,6 +62,11 @@ impl ShardReader {
         Self::open_with(dataset.into(), stores, Some(encoding.inputs()), encoding.reads_row_ids()).await
     }
 
+    /// Opens a dataset to write the content hashes from which its row IDs are derived.
+    pub async fn open_for_hashing(dataset: impl Into<StageDataset>, stores: StoreRegistry) -> Result<Self, DataError> {
+        Self::open_with(dataset.into(), stores, None, /* with_row_ids */ false).await
+    }
+
     #[inline(never)]
     fn open_with(
         dataset: StageDataset,
@@ -76,10 +85,12 @@ impl ShardReader {
                     "text files and query results must be materialized before they are read as shards",
                 ));
             }
+            let reads_content_ids = with_row_ids && dataset.without_paged_files().extras.content_ids.is_some();
+            let computes_ids = with_row_ids && !reads_content_ids;
             let query =
-                CompiledPrepare::compile(dataset.without_paged_files(), &stores, columns.as_deref(), with_row_ids).await?;
+                CompiledPrepare::compile(dataset.without_paged_files(), &stores, columns.as_deref(), computes_ids).await?;
             let loader = UnitLoader::new(dataset, stores);
-            Ok(Self { loader: Arc::new(loader), prepare: Arc::new(query) })
+            Ok(Self { loader: Arc::new(loader), prepare: Arc::new(query), reads_content_ids })
         })
     }
 
@@ -93,6 +104,21 @@ impl ShardReader {
         let missing = || DataError::internal("reader", format!("load unit {unit} not found"));
         let unit = *self.loader.dataset.units.get(unit as usize).ok_or_else(missing)?;
         self.loader.count(unit).await
+    }
+
+    /// Returns the shards of a block of content-based row IDs.
+    pub fn block_shards(&self, block: u32) -> Result<Range<u32>, DataError> {
+        let (rows, size) = (content_ids(&self.loader)?.block_rows(block), u64::from(self.loader.dataset.shard_rows));
+        Ok((rows.start / size) as u32..rows.end.div_ceil(size) as u32)
+    }
+
+    /// Writes the content hashes of a block's rows. The reader must come from [`Self::open_for_hashing`].
+    pub async fn write_content_hashes(&self, block: u32) -> Result<PrefixCounts, DataError> {
+        let (mut shards, mut hashes) = (self.shards(self.block_shards(block)?), Vec::new());
+        while let Some(shard) = shards.try_next().await? {
+            hashes.extend(content_hashes(&shard.batch)?);
+        }
+        content_ids(&self.loader)?.write_hashes(&self.loader.stores, block, &hashes).await
     }
 
     /// Estimates the peak memory for reading a range of shards, not including what the caller builds from them.
@@ -130,15 +156,21 @@ impl ShardReader {
             // The first unit is not prefetched, and neither is a unit above the prefetch limit.
             prefetched_bytes += remote_bytes.filter(|bytes| index > 0 && *bytes <= PREFETCH_BYTES).unwrap_or(0);
         }
-        Ok(peak_bytes + prefetched_bytes.min(PREFETCH_BYTES))
+        let id_bytes = dataset.extras.content_ids.as_ref().map_or(0, ContentIds::max_block_rows) * WORKING_BYTES_PER_ROW;
+        Ok(peak_bytes + prefetched_bytes.min(PREFETCH_BYTES) + id_bytes)
     }
 
     /// Streams the shards of a range in order, ignoring any beyond the end of the dataset. The dataset's rows must have
     /// been counted.
     pub fn shards(&self, range: Range<u32>) -> BoxStream<'static, Result<PreparedShard, DataError>> {
-        let cursor = ShardCursor::new(Arc::clone(&self.loader), Arc::clone(&self.prepare), range);
+        let cursor = ShardCursor::new(self.clone(), range);
         try_unfold(cursor, |mut cursor| async move { Ok(cursor.next().await?.map(|shard| (shard, cursor))) }).boxed()
     }
+}
+
+fn content_ids(loader: &UnitLoader) -> Result<&ContentIds, DataError> {
+    let ids = loader.dataset.extras.content_ids.as_ref();
+    ids.ok_or_else(|| DataError::internal("reader", "the dataset has no content-based row IDs"))
 }
 
 /// Iterates over load units and regroups their batches into shards.
@@ -157,10 +189,13 @@ struct ShardCursor {
     /// Decoded batches that are not yet part of a shard.
     pending: VecDeque<PreparedBatch>,
     pending_rows: usize,
+    reads_content_ids: bool,
+    /// The block of content-based row IDs that was read last, and its IDs.
+    id_block: Option<(u32, Vec<u128>)>,
 }
 
 impl ShardCursor {
-    fn new(loader: Arc<UnitLoader>, query: Arc<CompiledPrepare>, range: Range<u32>) -> Self {
+    fn new(ShardReader { loader, prepare: query, reads_content_ids }: ShardReader, range: Range<u32>) -> Self {
         let dataset = &loader.dataset;
         let end = range.end.min(dataset.shard_count());
         let rows = dataset.shard_row_range(range.start..end);
@@ -176,6 +211,8 @@ impl ShardCursor {
             batches: None,
             pending: VecDeque::new(),
             pending_rows: 0,
+            reads_content_ids,
+            id_block: None,
         }
     }
 
@@ -193,10 +230,25 @@ impl ShardCursor {
             self.pending_rows += batch.rows();
             self.pending.push_back(batch);
         }
-        let shard = self.take_shard(rows)?;
+        let mut shard = self.take_shard(rows)?;
+        if self.reads_content_ids {
+            shard.row_ids = self.read_content_ids(rows).await?;
+        }
         self.next_shard += 1;
         self.first_row += rows as u64;
         Ok(Some(shard))
+    }
+
+    /// Returns the IDs of the current shard's rows.
+    async fn read_content_ids(&mut self, rows: usize) -> Result<Vec<u128>, DataError> {
+        let ids = content_ids(&self.loader)?;
+        let block = ids.find_block(self.first_row)?;
+        let block_ids = match self.id_block.take() {
+            Some((last_block, block_ids)) if last_block == block => block_ids,
+            _ => ids.read_block(&self.loader.stores, block).await?,
+        };
+        let start = (self.first_row - ids.block_rows(block).start) as usize;
+        Ok(self.id_block.insert((block, block_ids)).1[start..start + rows].to_vec())
     }
 
     /// Returns the next batch, and starts the next load unit when the current one is exhausted.

@@ -11,6 +11,7 @@ mod paging;
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataset::Dataset;
+use sheaf_dataset::content_ids::{ContentIds, PrefixCounts};
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::program::{ProgramSpec, decode, encode};
 use sheaf_model_spec::user_code::PythonEnvironment;
@@ -33,6 +34,20 @@ pub enum StageSpecification {
     Count {
         /// The input rows.
         dataset: Dataset,
+    },
+    /// Writes the content hashes of the rows. There is one task per block of [`ContentIds`], and its output is the block's
+    /// [`PrefixCounts`].
+    HashRows {
+        /// The input rows.
+        dataset: Dataset,
+    },
+    /// Finds the rows with equal content hashes. There is one task per range of hashes, and its output is the size of the
+    /// file that it wrote.
+    FindDuplicates {
+        /// The files of the hashes.
+        ids: ContentIds,
+        /// The outputs of [`Self::HashRows`].
+        prefix_counts: Vec<PrefixCounts>,
     },
     /// Writes the prepared rows to files, in shard order. There is one task, and its output is the new dataset.
     #[serde(rename = "materialise")]
@@ -124,7 +139,17 @@ impl StageSpecification {
             StageSpecification::Count { dataset } => dataset.describe_unit(leaf).unwrap_or_default(),
             StageSpecification::Materialize { dataset, .. } => format!("all rows of table {}", dataset.table),
             StageSpecification::Algorithm { dataset, .. } => dataset.describe_shard(leaf),
-            StageSpecification::DescribeEnvironment { .. } | StageSpecification::Paged { .. } => String::new(),
+            StageSpecification::HashRows { dataset } => {
+                let rows =
+                    dataset.extras.content_ids.as_ref().filter(|ids| leaf < ids.count_blocks()).map(|ids| ids.block_rows(leaf));
+                rows.map_or_else(String::new, |rows| {
+                    let first_shard = (rows.start / u64::from(dataset.shard_rows)) as u32;
+                    format!("{} rows, from {}", rows.end - rows.start, dataset.describe_shard(first_shard))
+                })
+            }
+            StageSpecification::FindDuplicates { .. }
+            | StageSpecification::DescribeEnvironment { .. }
+            | StageSpecification::Paged { .. } => String::new(),
             StageSpecification::Write { dataset, chunk_bounds: chunks, .. }
             | StageSpecification::CheckTimestamps { dataset, chunk_bounds: chunks, .. } => {
                 let chunk = chunks.get(leaf as usize).zip(chunks.get(leaf as usize + 1));

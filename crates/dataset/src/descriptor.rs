@@ -5,7 +5,7 @@
 //! size. Nothing in the descriptor depends on the cluster.
 //!
 //! Shards are read from [`LoadUnit`]s (Parquet row groups) of [`PinnedFile`]s (files fixed at the version that the job
-//! first saw). A *materialized* dataset ([`DatasetSource::Sink`]) points to files into which the prepared rows were
+//! first saw). A *materialized* dataset ([`DatasetSource::Materialized`]) points to files into which the prepared rows were
 //! written, instead of to the source files.
 
 use std::collections::BTreeMap;
@@ -25,6 +25,8 @@ use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::read_rules::ReadRules;
 use sheaf_table_spec::{CsvOptions, JobParam, TableFormat, TableSpec};
+
+use crate::content_ids::ContentIds;
 
 /// Format version of the dataset descriptor.
 pub const FORMAT: u32 = 1;
@@ -49,7 +51,7 @@ pub struct Dataset {
     pub source: DatasetSource,
     /// Files in global order.
     pub files: Vec<PinnedFile>,
-    /// Columns of the files.
+    /// Columns of the table.
     pub table_columns: Vec<ColumnSpec>,
     /// The `prepare` query, or `None` for all rows and columns of the table. It is row-wise unless the distributed
     /// query engine runs it.
@@ -80,17 +82,27 @@ pub struct Dataset {
     pub is_counted: bool,
     /// Load units in global order.
     pub units: Vec<LoadUnit>,
-    /// Fingerprint of the dataset that this one was materialized from.
+    /// Fingerprint of the dataset that this one was materialized from, or whose query it reads in place.
     pub origin: Option<String>,
+    /// What the shard reader adds to the rows of the files.
+    #[serde(default, skip_serializing_if = "ScanExtras::is_empty")]
+    pub extras: ScanExtras,
 }
 
-/// The next step for a filtered dataset once its rows have been counted.
-#[derive(Debug, Clone, PartialEq)]
-pub enum CountOutcome {
-    /// Shards can be read directly from the source files.
-    Ready(Dataset),
-    /// The filter retains less than an eighth of the rows, so they are materialized first.
-    Materialize(Dataset),
+/// The values of a dataset that is read in place which do not come from the rows of its files.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ScanExtras {
+    /// The number of partition columns. They are the last table columns, and their values are in the files' paths.
+    pub partition_columns: usize,
+    /// The row IDs, if they depend on the rows' content instead of on a key or on the rows' positions.
+    pub content_ids: Option<ContentIds>,
+}
+
+impl ScanExtras {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Dataset {
@@ -101,7 +113,7 @@ impl Dataset {
     }
 
     /// Returns the number of rows before filtering.
-    fn source_rows(&self) -> u64 {
+    pub(crate) fn source_rows(&self) -> u64 {
         self.units.iter().fold(0, |rows, u| u64::saturating_add(rows, u.source_rows))
     }
 
@@ -233,34 +245,48 @@ impl Dataset {
         Sha256::digest(bytes).iter().map(|b| format!("{b:02x}")).collect()
     }
 
+    /// Returns the key under which workers cache the shards. Besides the fingerprint, it covers the order of the rows and
+    /// the kind of their IDs, which depend on how they were prepared.
+    pub fn cache_key(&self) -> String {
+        let order = if self.source == DatasetSource::Materialized { "sorted" } else { "in place" };
+        let ids = if self.extras.content_ids.is_some() { "content" } else { "default" };
+        format!("{}/{order}/{ids}/", self.fingerprint())
+    }
+
+    /// Plans the files of content-based row IDs under `output_dir`. Returns `None` if the dataset needs none.
+    pub fn plan_content_ids(&mut self, output_dir: &str) -> Option<ContentIds> {
+        self.extras.content_ids.as_ref()?;
+        let directory = format!("{}/row-ids-{:.16}", output_dir.trim_end_matches('/'), self.fingerprint());
+        self.extras.content_ids = Some(ContentIds::plan(directory, self.rows(), self.shard_rows, &self.boundaries()));
+        self.extras.content_ids.clone()
+    }
+
     /// Records the number of rows that pass the filter in each load unit, in order.
     ///
     /// # Panics
     /// Panics if there is not exactly one count per unit.
-    pub fn with_counts(mut self, counts: Vec<u64>) -> CountOutcome {
+    pub(crate) fn with_counts(mut self, counts: Vec<u64>) -> Self {
         assert_eq!(counts.len(), self.units.len(), "one count for each load unit");
-        let unfiltered_rows = self.source_rows();
         for (unit, rows) in self.units.iter_mut().zip(counts) {
             unit.rows = rows;
         }
         self.is_counted = true;
-        // Materialize if the filter retains less than an eighth of the rows.
-        match self.rows().saturating_mul(8) < unfiltered_rows {
-            true => CountOutcome::Materialize(self),
-            false => CountOutcome::Ready(self),
-        }
+        self
     }
 
-    /// Points a materialized dataset to its files in a store that may have been copied or moved since they were
-    /// written. Any other dataset is returned unchanged.
+    /// Points a dataset to its materialized rows or its row IDs in a store that may have been copied or moved since they
+    /// were written. Any other dataset is returned unchanged.
     ///
     /// `directory` is the path below `store_root` that the files were written to. Files with checksums are not
     /// accessed. Those of an older release are pinned again, because a copy has another ETag.
     pub async fn relocate(mut self, stores: &StoreRegistry, store_root: &str, directory: &str) -> Result<Self, DataError> {
+        let root = format!("{}/{directory}", store_root.trim_end_matches('/'));
+        if let Some(ids) = &mut self.extras.content_ids {
+            ids.directory = format!("{root}/{}", ids.directory.rsplit('/').next().unwrap_or_default());
+        }
         if self.source != DatasetSource::Materialized {
             return Ok(self);
         }
-        let root = format!("{}/{directory}", store_root.trim_end_matches('/'));
         let (root, separator) = (stores.canonical(&root)?, format!("/{directory}/"));
         let mut files = Vec::with_capacity(self.files.len());
         for file in std::mem::take(&mut self.files) {
@@ -309,6 +335,9 @@ impl Dataset {
         }
         if self.units.iter().any(|u| u.file as usize >= self.files.len() || u.rows > u.source_rows) {
             return invalid("a load unit has an invalid file index or row count");
+        }
+        if self.extras.partition_columns > self.table_columns.len() {
+            return invalid("there are more partition columns than columns");
         }
         Ok(())
     }
@@ -371,7 +400,7 @@ pub(crate) mod tests {
     use std::sync::Arc;
 
     /// Returns a counted dataset whose load units have the given row counts.
-    fn dataset(rows: &[u64], shard_rows: u32) -> Dataset {
+    pub(crate) fn dataset(rows: &[u64], shard_rows: u32) -> Dataset {
         let unit =
             |(i, rows): (usize, &u64)| LoadUnit { file: 0, group: i as u32, first_row: 0, source_rows: *rows, rows: *rows };
         Dataset {
@@ -392,6 +421,7 @@ pub(crate) mod tests {
             is_counted: true,
             units: rows.iter().enumerate().map(unit).collect(),
             origin: None,
+            extras: ScanExtras::default(),
         }
     }
 
@@ -440,10 +470,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn filter_retaining_less_than_an_eighth_is_materialized() {
-        assert!(matches!(dataset(&[80, 80], 10).with_counts(vec![20, 0]), CountOutcome::Ready(_)));
-        assert!(matches!(dataset(&[80, 80], 10).with_counts(vec![19, 0]), CountOutcome::Materialize(_)));
-        assert!(matches!(dataset(&[3], 10).with_counts(vec![0]), CountOutcome::Materialize(_)));
+    fn rows_in_another_order_or_with_other_ids_have_another_cache_key() {
+        let in_place = Dataset { origin: Some("query".into()), ..dataset(&[8], 4) };
+        let materialized = Dataset { source: DatasetSource::Materialized, ..in_place.clone() };
+        let mut with_ids = in_place.clone();
+        with_ids.extras.content_ids = Some(ContentIds::default());
+        let datasets = [in_place, materialized, with_ids];
+        assert!(datasets.iter().all(|dataset| dataset.fingerprint() == "query"));
+        assert_eq!(datasets.iter().map(Dataset::cache_key).collect::<std::collections::BTreeSet<_>>().len(), 3);
     }
 
     #[test]
@@ -458,9 +492,7 @@ pub(crate) mod tests {
     #[test]
     fn counts_do_not_change_the_fingerprint_and_shard_size_does() {
         let plain = dataset(&[80, 80], 10);
-        let CountOutcome::Ready(counted) = plain.clone().with_counts(vec![40, 0]) else {
-            panic!("the filter retains enough rows to read the source files directly")
-        };
+        let counted = plain.clone().with_counts(vec![40, 0]);
         assert_eq!(plain.fingerprint(), counted.fingerprint());
         assert_ne!(plain.fingerprint(), dataset(&[80, 80], 20).fingerprint());
     }

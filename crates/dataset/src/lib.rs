@@ -4,6 +4,7 @@
 //! dataset, writes and loads its rows, and defines the interface to a query engine. It knows nothing about features or
 //! learners.
 
+pub mod content_ids;
 pub mod descriptor;
 pub mod inspect;
 pub mod loader;

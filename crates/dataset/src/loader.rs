@@ -11,10 +11,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::ScalarValue;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_formats::batches::BATCH_ROWS;
 use sheaf_formats::parquet_file::{ParquetFile, RowGroupReader, SegmentedFile};
 use sheaf_formats::source::{DatasetSource, LoadUnit};
+use sheaf_formats::table::TablePartitions;
 use sheaf_formats::{rowid, table, types};
 use sheaf_numeric::hash::FileRowIds;
 use sheaf_sql::rowwise::RowwiseQuery;
@@ -72,8 +74,8 @@ enum RowIdSource {
 #[derive(Debug)]
 pub struct CompiledPrepare {
     query: RowwiseQuery,
-    /// The types of the table columns that the query reads.
-    source_types: Vec<DataType>,
+    /// The indexes of the columns that the query reads from the files, and their types.
+    file_columns: (Vec<usize>, Vec<DataType>),
     ids: RowIdSource,
     /// The indexes of the output columns in the query's result.
     output_indices: Vec<usize>,
@@ -110,8 +112,9 @@ impl CompiledPrepare {
         let output_indices = output_columns.iter().map(position).collect::<Result<Vec<_>, _>>()?;
         let schema = Arc::new(query.schema.project(&output_indices).map_err(|e| DataError::internal("prepared columns", e))?);
         let table_types = source_types(dataset);
-        let input_types = query.source_columns.iter().map(|i| table_types[*i].clone()).collect();
-        Ok(Self { query, source_types: input_types, ids, output_indices, schema })
+        let stored_columns = query.source_columns.iter().filter(|i| **i < table_types.len() - dataset.extras.partition_columns);
+        let file_columns = stored_columns.map(|i| (*i, table_types[*i].clone())).unzip();
+        Ok(Self { query, file_columns, ids, output_indices, schema })
     }
 
     /// Returns whether the query can drop rows.
@@ -247,7 +250,8 @@ pub struct UnitLoader {
     /// The dataset. Its file list is empty if it is loaded lazily in pages, so files are looked up in `files` instead.
     pub dataset: Arc<Dataset>,
     files: StageDataset,
-    stores: StoreRegistry,
+    /// The stores that the files are read from.
+    pub stores: StoreRegistry,
     /// The opened files by index.
     open_files: Mutex<BTreeMap<u32, Arc<SegmentedFile>>>,
     /// The query without output columns, which reads only the inputs of the filter. It is compiled when rows are first
@@ -286,31 +290,45 @@ impl UnitLoader {
             }
         };
         let skip = if query.has_filter() { requested_rows.start } else { requested_rows.start - rows.start };
+        let job = self.fetch_source_rows(query, unit, rows).await?;
+        Ok(DecodeJob { skip, take: Some(requested_rows.end - requested_rows.start), ..job })
+    }
+
+    /// Fetches a range of a unit's rows before the filter.
+    async fn fetch_source_rows(
+        &self,
+        query: &Arc<CompiledPrepare>,
+        unit: LoadUnit,
+        rows: Range<u64>,
+    ) -> Result<DecodeJob, DataError> {
+        let pinned = self.files.load_file(unit.file).await?;
+        let first_partition_column = self.dataset.table_columns.len() - self.dataset.extras.partition_columns;
+        let partition_columns = self.dataset.table_columns[first_partition_column..].to_vec();
+        let values = TablePartitions::from_paths([pinned.path.as_str()].into_iter(), partition_columns).values.concat();
+        let partition_value = |(position, column): (usize, &usize)| {
+            Some((position, values.get(column.checked_sub(first_partition_column)?)?.clone()))
+        };
+        let partition_values = query.source_columns().iter().enumerate().filter_map(partition_value).collect();
         let (file, group) = self.open_unit(&unit).await?;
-        let group = file.fetch(group, rows.clone(), query.source_columns()).await?;
+        let group = file.fetch(group, rows.clone(), &query.file_columns.0).await?;
         Ok(DecodeJob {
             query: Arc::clone(query),
             group,
-            origin: self.load_origin(unit.file).await?,
+            partition_values,
+            origin: FileOrigin {
+                table: self.dataset.table.clone(),
+                path: pinned.path.clone(),
+                location: pinned.location.clone(),
+            },
             first_row: unit.first_row + rows.start,
-            skip,
-            take: Some(requested_rows.end - requested_rows.start),
+            skip: 0,
+            take: None,
         })
     }
 
     /// Starts to read all rows of a unit that pass the filter.
     pub(crate) async fn load_all(&self, query: &Arc<CompiledPrepare>, unit: LoadUnit) -> Result<DecodedBatches, DataError> {
-        let (file, group) = self.open_unit(&unit).await?;
-        let group = file.fetch(group, 0..unit.source_rows, query.source_columns()).await?;
-        let origin = self.load_origin(unit.file).await?;
-        Ok(DecodedBatches::spawn(DecodeJob {
-            query: Arc::clone(query),
-            group,
-            origin,
-            first_row: unit.first_row,
-            skip: 0,
-            take: None,
-        }))
+        Ok(DecodedBatches::spawn(self.fetch_source_rows(query, unit, 0..unit.source_rows).await?))
     }
 
     /// Counts the rows of a unit that pass the filter.
@@ -334,7 +352,7 @@ impl UnitLoader {
     /// Returns the compressed and the uncompressed size of the columns that a query reads from a unit.
     pub async fn column_sizes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Result<(u64, u64), DataError> {
         let (file, group) = self.open_unit(unit).await?;
-        Ok(file.column_sizes(group, query.source_columns()))
+        Ok(file.column_sizes(group, &query.file_columns.0))
     }
 
     /// Returns an upper bound on the memory that fetching a unit takes, without any I/O. Returns `None` for a local
@@ -342,7 +360,7 @@ impl UnitLoader {
     pub fn estimate_remote_bytes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Option<u64> {
         let pinned = self.files.find_loaded_file(unit.file).filter(|file| is_remote(&file.location))?;
         let known = self.open_files().get(&unit.file).and_then(|file| file.find_row_group(unit.group as usize));
-        Some(known.map_or(pinned.size, |(file, group)| file.estimate_fetch_bytes(group, query.source_columns())))
+        Some(known.map_or(pinned.size, |(file, group)| file.estimate_fetch_bytes(group, &query.file_columns.0)))
     }
 
     /// Returns a view of a unit's file and the index of the unit's row group in it. The file is opened on first use.
@@ -357,11 +375,6 @@ impl UnitLoader {
         file.load_row_group(unit.group as usize).await
     }
 
-    async fn load_origin(&self, index: u32) -> Result<FileOrigin, DataError> {
-        let pinned = self.files.load_file(index).await?;
-        Ok(FileOrigin { table: self.dataset.table.clone(), path: pinned.path.clone(), location: pinned.location.clone() })
-    }
-
     fn open_files(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<SegmentedFile>>> {
         self.open_files.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -371,6 +384,8 @@ impl UnitLoader {
 pub struct DecodeJob {
     query: Arc<CompiledPrepare>,
     group: RowGroupReader,
+    /// The values of the partition columns that the query reads, each with its position among the query's inputs.
+    partition_values: Vec<(usize, ScalarValue)>,
     origin: FileOrigin,
     /// The position in the file of the first fetched row.
     first_row: u64,
@@ -412,7 +427,10 @@ impl DecodedBatches {
 fn decode(mut job: DecodeJob, sender: &mpsc::Sender<Result<PreparedBatch, DataError>>) -> Result<(), DataError> {
     let mut row = job.first_row;
     while job.take != Some(0) {
-        let Some((rows, columns)) = job.group.next(&job.query.source_types)? else { break };
+        let Some((rows, mut columns)) = job.group.next(&job.query.file_columns.1)? else { break };
+        for (position, value) in &job.partition_values {
+            columns.insert(*position, value.to_array_of_size(rows).map_err(|e| DataError::internal("partition column", e))?);
+        }
         let batch = job.query.evaluate_batch(columns, rows, &job.origin, row)?;
         row += rows as u64;
         let skipped = job.skip.min(batch.rows() as u64);

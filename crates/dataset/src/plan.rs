@@ -31,12 +31,46 @@ pub struct DatasetPlan {
     pub now_ns: i64,
     /// The query, if the distributed query engine computes the rows.
     pub distributed_query: Option<Arc<DistributedQuery>>,
+    /// For a query that is read in place, the plan in which the query engine computes the same rows and row IDs. It is
+    /// used if the counting pass finds that reading in place does not pay.
+    pub fallback: Option<Arc<DatasetPlan>>,
+}
+
+/// The next step for a filtered dataset once its rows have been counted.
+#[derive(Debug, Clone)]
+pub enum CountOutcome {
+    /// Shards can be read directly from the source files.
+    Ready(Dataset),
+    /// The filter retains less than an eighth of the rows, so they are materialized first.
+    Materialize(Dataset),
+    /// The query engine must run this plan instead.
+    Query(Arc<DatasetPlan>),
 }
 
 impl DatasetPlan {
     /// Returns the number of shards, assuming that no row is filtered out.
     pub fn shard_count(&self) -> u32 {
         u32::try_from(self.rows.div_ceil(u64::from(self.dataset.shard_rows))).unwrap_or(u32::MAX)
+    }
+
+    /// Decides how to continue, given the number of rows that pass the filter in each load unit.
+    pub fn apply_counts(&self, counts: Vec<u64>) -> CountOutcome {
+        let dataset = self.dataset.clone().with_counts(counts);
+        let is_selective = |source_rows: u64| dataset.rows().saturating_mul(8) < source_rows;
+        let Some(fallback) = &self.fallback else {
+            // Materializing changes the row IDs of a flat Parquet table, so its rule must stay as it was released.
+            return if is_selective(dataset.source_rows()) {
+                CountOutcome::Materialize(dataset)
+            } else {
+                CountOutcome::Ready(dataset)
+            };
+        };
+        // Load units without a matching row, such as those of other partitions, are never read again.
+        let read_rows = dataset.units.iter().filter(|unit| unit.rows > 0).map(|unit| unit.source_rows).sum();
+        match dataset.rows() == 0 || is_selective(read_rows) {
+            true => CountOutcome::Query(Arc::clone(fallback)),
+            false => CountOutcome::Ready(dataset),
+        }
     }
 }
 
@@ -45,10 +79,46 @@ impl DatasetPlan {
 pub enum RequiredPass {
     /// No pass is needed: shards are read directly from the files.
     NotNeeded,
-    /// The rows that pass the filter are counted per load unit (see [`Dataset::with_counts`]).
+    /// The rows that pass the filter are counted per load unit (see [`DatasetPlan::apply_counts`]).
     Count,
     /// The rows are materialized: written once, in order, to files in the job's directory.
     Materialize,
     /// The distributed query engine computes and materializes the rows.
     Query,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::descriptor::tests::dataset;
+
+    fn plan(unit_rows: &[u64], fallback: Option<DatasetPlan>) -> DatasetPlan {
+        let dataset = dataset(unit_rows, 10);
+        DatasetPlan {
+            schema: dataset.schema(),
+            rows: dataset.rows(),
+            dataset,
+            required_pass: RequiredPass::Count,
+            explain: String::new(),
+            warnings: Vec::new(),
+            now_ns: 0,
+            distributed_query: None,
+            fallback: fallback.map(Arc::new),
+        }
+    }
+
+    #[test]
+    fn filter_retaining_less_than_an_eighth_is_materialized() {
+        assert!(matches!(plan(&[80, 80], None).apply_counts(vec![20, 0]), CountOutcome::Ready(_)));
+        assert!(matches!(plan(&[80, 80], None).apply_counts(vec![19, 0]), CountOutcome::Materialize(_)));
+        assert!(matches!(plan(&[3], None).apply_counts(vec![0]), CountOutcome::Materialize(_)));
+    }
+
+    #[test]
+    fn empty_load_units_do_not_count_against_reading_in_place() {
+        let in_place = plan(&[80, 80], Some(plan(&[], None)));
+        assert!(matches!(in_place.apply_counts(vec![10, 0]), CountOutcome::Ready(_)));
+        assert!(matches!(in_place.apply_counts(vec![10, 1]), CountOutcome::Query(_)));
+        assert!(matches!(in_place.apply_counts(vec![0, 0]), CountOutcome::Query(_)));
+    }
 }

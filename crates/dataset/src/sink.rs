@@ -353,7 +353,7 @@ pub fn canonicalize_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<Rec
 }
 
 /// Returns the hash of all values of each row.
-fn content_hashes(batch: &RecordBatch) -> Result<Vec<u128>, DataError> {
+pub fn content_hashes(batch: &RecordBatch) -> Result<Vec<u128>, DataError> {
     let values = RowValues::new(batch.columns())?;
     Ok(values.hash_rows(batch.num_rows()))
 }
@@ -389,6 +389,7 @@ impl MaterializedDatasetBuilder {
             is_counted: true,
             units: Vec::new(),
             origin: Some(source_dataset.fingerprint()),
+            extras: Default::default(),
             ..source_dataset.clone()
         };
         Self { dataset, output_dir: output_dir.trim_end_matches('/').to_owned() }

@@ -60,10 +60,14 @@ impl OpenTable {
         self.columns.iter().find(|column| column.name == name)
     }
 
-    /// Returns whether the table must be read through DataFusion. The shard reader only handles Parquet files that have
-    /// exactly the table's columns.
-    pub fn needs_datafusion_scan(&self) -> bool {
-        self.has_mixed_schemas || !self.partitions.is_empty() || self.source != DatasetSource::Parquet
+    /// Returns whether the table consists of Parquet files that have exactly its columns.
+    pub fn is_flat_parquet(&self) -> bool {
+        self.source == DatasetSource::Parquet && !self.has_mixed_schemas && self.partitions.is_empty()
+    }
+
+    /// Returns whether the shard reader can read the table's files. Any other table must be read through DataFusion.
+    pub fn is_readable_in_place(&self) -> bool {
+        self.source == DatasetSource::Parquet && !self.has_mixed_schemas
     }
 
     /// Returns the total number of rows.

@@ -79,9 +79,14 @@ impl PinnedFile {
     pub async fn pin_written(stores: &StoreRegistry, location: &str, path: String) -> Result<Self, DataError> {
         let sidecar = format!("{location}{SIDECAR_SUFFIX}");
         Ok(match futures::future::try_join(Self::pin(stores, location, path), stores.size(&sidecar)).await? {
-            (pinned, Some(_)) => Self { etag: Some(CHECKSUM_TAG.to_owned()), modified_ns: 0, ..pinned },
+            (pinned, Some(_)) => Self::with_checksums(pinned.location, pinned.path, pinned.size),
             (pinned, None) => pinned,
         })
+    }
+
+    /// Pins a file of a known size that Sheaf wrote with block checksums, without any request.
+    pub fn with_checksums(location: String, path: String, size: u64) -> Self {
+        Self { path, location, size, etag: Some(CHECKSUM_TAG.to_owned()), modified_ns: 0, decoding: None }
     }
 
     /// Returns whether the file is pinned by its block checksums, so that the pin also holds for a copy of it.

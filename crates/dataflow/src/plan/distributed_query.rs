@@ -78,6 +78,7 @@ pub(super) async fn plan(
         is_counted: true,
         units: Vec::new(),
         origin: None,
+        extras: Default::default(),
     };
     let warnings =
         [table_warnings, query.warnings.clone(), warnings(job, query, dataset.key.is_empty(), RequiredPass::Query)].concat();
@@ -92,6 +93,7 @@ pub(super) async fn plan(
         warnings,
         now_ns,
         distributed_query: distributed,
+        fallback: None,
     })
 }
 

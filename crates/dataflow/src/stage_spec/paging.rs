@@ -107,6 +107,7 @@ impl StageSpecification {
     fn dataset(&self) -> Option<&Dataset> {
         match self {
             StageSpecification::Count { dataset }
+            | StageSpecification::HashRows { dataset }
             | StageSpecification::Materialize { dataset, .. }
             | StageSpecification::Algorithm { dataset, .. }
             | StageSpecification::CheckTimestamps { dataset, .. }
@@ -118,6 +119,7 @@ impl StageSpecification {
     fn dataset_mut(&mut self) -> Option<&mut Dataset> {
         match self {
             StageSpecification::Count { dataset }
+            | StageSpecification::HashRows { dataset }
             | StageSpecification::Materialize { dataset, .. }
             | StageSpecification::Algorithm { dataset, .. }
             | StageSpecification::CheckTimestamps { dataset, .. }

@@ -14,12 +14,12 @@ use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use futures::TryStreamExt;
 use serde_json::{Value, json};
+use sheaf_dataflow::local_prepare::prepare_locally;
 use sheaf_dataflow::plan;
 use sheaf_dataflow::prepared::PreparedShard;
 use sheaf_dataflow::reader::ShardReader;
-use sheaf_dataset::descriptor::CountOutcome;
-use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
-use sheaf_dataset::{Dataset, sink};
+use sheaf_dataset::Dataset;
+use sheaf_dataset::plan::DatasetPlan;
 use sheaf_job::Job;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
@@ -51,22 +51,7 @@ pub async fn prepare_dataset(folder: &TestDirectory, job: &Job) -> Dataset {
 
 /// Runs the counting or materialization pass that `planned` requires.
 pub async fn run_required_pass(planned: DatasetPlan, stores: &StoreRegistry, area: &str) -> Result<Dataset, DataError> {
-    match planned.required_pass {
-        RequiredPass::NotNeeded => Ok(planned.dataset),
-        RequiredPass::Materialize => sink::materialize(&planned.dataset, stores, area).await,
-        RequiredPass::Query => planned.materialize_locally(&ExecutionContext::new(stores.clone()), area).await,
-        RequiredPass::Count => {
-            let reader = ShardReader::open(Arc::new(planned.dataset.clone()), stores.clone(), None).await?;
-            let mut counts = Vec::new();
-            for unit in 0..planned.dataset.unit_count() {
-                counts.push(reader.count_unit_rows(unit).await?);
-            }
-            match planned.dataset.with_counts(counts) {
-                CountOutcome::Ready(dataset) => Ok(dataset),
-                CountOutcome::Materialize(dataset) => sink::materialize(&dataset, stores, area).await,
-            }
-        }
-    }
+    prepare_locally(&planned, &ExecutionContext::new(stores.clone()), area).await
 }
 
 pub async fn read(
