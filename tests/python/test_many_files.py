@@ -31,10 +31,13 @@ def encode(table):
     return sink.getvalue()
 
 
-def create_file(seed):
+def create_file(seed, padding=1 << 20):
+    """Returns a Parquet file. The padding before its footer makes it too large to be read whole."""
     rng = np.random.default_rng(seed)
     x = rng.normal(size=(2, ROWS))
-    return encode(pa.table({"a": x[0], "b": x[1], "y": 2 * x[0] - 3 * x[1] + 1}))
+    content = encode(pa.table({"a": x[0], "b": x[1], "y": 2 * x[0] - 3 * x[1] + 1}))
+    footer = len(content) - 8 - int.from_bytes(content[-8:-4], "little")
+    return content[:footer] + bytes(padding) + content[footer:]
 
 
 class MockBucket:
@@ -71,10 +74,11 @@ class MockBucket:
         if request.method == "HEAD":
             self.heads.append(key)
         elif wanted := re.fullmatch(r"bytes=(\d+)-(\d+)", request.headers.get("range", "")):
+            # A small file is read whole: first for its footer, and then for its data.
+            if int(wanted[2]) < last or (int(wanted[1]) == 0 and key in self.footer_reads):
+                self.before_data(key)
             if int(wanted[2]) >= last:
                 self.footer_reads.append(key)
-            else:
-                self.before_data(key)
             first, last = int(wanted[1]), min(int(wanted[2]), last)
         body, etag = self.objects[key], self.etag(key)
         if request.headers.get("if-match", etag) != etag:
@@ -124,6 +128,14 @@ class ObjectStoreRequests(Case):
                 bucket = MockBucket(list_etag)
                 self.assertEqual(self.fingerprint(bucket), expected)
                 self.assertEqual(len(set(bucket.heads)), files_with_head)
+
+    def test_a_small_file_is_requested_once_per_process(self):
+        data_reads = []
+        bucket = MockBucket(before_data=data_reads.append)
+        bucket.objects = {key: create_file(index, padding=0) for index, key in enumerate(bucket.objects)}
+        self.run_job(bucket)
+        self.assertEqual(Counter(bucket.footer_reads), dict.fromkeys(bucket.objects, 2))
+        self.assertCountEqual(data_reads, bucket.objects)
 
     def create_delta_bucket(self, name, **options):
         """Returns a bucket whose folder `t` is a Delta table of six files, and the keys of those files."""

@@ -197,13 +197,13 @@ class UnavailableWorkers(Case):
             cluster.start_coordinator()
             cluster.add_worker(self.folder / "elsewhere")
             self.assertEqual(cluster.sql("first", "SELECT * FROM t", "--explain").returncode, 0)
-            # One task detects the dialect of each file, and another reads its records.
-            self.assertEqual((cluster.tasks("failed"), cluster.tasks("local")), (2 * FILES, 2 * FILES))
+            # One task detects the dialects of each batch of 32 files, and another reads their records.
+            self.assertEqual((cluster.tasks("failed"), cluster.tasks("local")), (6, 6))
             self.assertEqual(cluster.metric("bytes_total"), 0)
 
             cluster.add_worker()
             self.assertEqual(cluster.sql("second", "SELECT * FROM t", "--explain").returncode, 0)
-            self.assertEqual((cluster.tasks("completed"), cluster.tasks("local")), (2 * FILES, 2 * FILES))
+            self.assertEqual((cluster.tasks("completed"), cluster.tasks("local")), (6, 6))
 
     def test_the_task_of_a_lost_worker_goes_to_another(self):
         is_reading, is_killed = threading.Event(), threading.Event()

@@ -6,18 +6,21 @@
 //!
 //! The shards that are inserted first stay in memory. Training scans all shards repeatedly, so LRU eviction would
 //! always evict the shard that is needed next. Everything in the cache can be recomputed from the source data.
+//!
+//! The process's input cache, which holds small files and parsed text, uses the same budget, and is evicted first.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{Hash, Hasher};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::shard::EncodedColumn;
 use sheaf_numeric::canonical_json;
 use sheaf_runtime::memory::{MemoryBudget, MemoryGrant};
+use sheaf_storage::stores::metadata_cache::{InputCache, Reservation};
 
 use crate::heap::{HeapTrimmer, release_free_pages};
 use crate::shard_parts::PartValues;
@@ -59,6 +62,7 @@ struct ShardCacheState {
     eviction_count: AtomicU64,
     state_directory: Arc<StateDirectory>,
     parts: Mutex<HashMap<PartKey, CachedPart>>,
+    input_cache: OnceLock<Arc<InputCache>>,
 }
 
 /// The cached values of one part for all shards.
@@ -197,8 +201,19 @@ impl ShardCache {
                 eviction_count: AtomicU64::new(0),
                 state_directory,
                 parts: Mutex::default(),
+                input_cache: OnceLock::new(),
             }),
         }
+    }
+
+    /// Lets the input cache use up to half of the budget, for as long as nothing else needs it.
+    #[must_use]
+    pub(crate) fn sharing_budget_with(self, input_cache: &Arc<InputCache>) -> Self {
+        let budget = self.inner.budget.clone();
+        let limit = usize::try_from(budget.limit() / 2).unwrap_or(usize::MAX);
+        let reserve = move |bytes| budget.try_reserve_cached(bytes).map(|grant| Box::new(grant) as Reservation);
+        self.inner.input_cache.get_or_init(|| Arc::clone(input_cache)).set_budget(limit, reserve);
+        self
     }
 
     /// Returns the directory for spilled per-shard state.
@@ -349,6 +364,9 @@ impl ShardCache {
             if grants.is_some() {
                 return grants;
             }
+            if self.inner.input_cache.get().is_some_and(|input_cache| input_cache.evict_one()) {
+                continue;
+            }
             let mut parts = self.parts();
             let unused_key = parts.iter().filter(|(_, part)| part.user_count == 0).map(|(key, _)| *key).min()?;
             // The strings of different columns share memory pages, so evict all unused string columns together to free
@@ -443,6 +461,21 @@ mod tests {
         assert!(cache.missing(&other_keys, 0..1).is_empty());
         assert_eq!(cache.sizes(), (BYTES * 3, BYTES * 3));
         assert_eq!(std::fs::read_dir(spill_dir.path()).unwrap().count(), 3);
+    }
+
+    #[test]
+    fn cached_input_gives_way_to_encoded_shards() {
+        use sheaf_storage::stores::metadata_cache::ContentKey;
+        use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+        let spill_dir = tempfile::tempdir().unwrap();
+        let stores = StoreRegistry::new(StoreOptions::default()).unwrap();
+        let cache = ShardCache::new(MemoryBudget::new(BYTES * 4), spill_dir.path()).sharing_budget_with(stores.input_cache());
+        let (input_key, part_keys) = (ContentKey::for_description("input"), keys(&["a"]));
+        stores.input_cache().insert(input_key, Arc::new(()), BYTES as usize);
+        insert(&cache, &part_keys, 0);
+        assert!(cache.sizes().0 > 2 * BYTES && stores.input_cache().get(input_key).is_some());
+        insert(&cache, &part_keys, 1);
+        assert!(cache.sizes() == (2 * BYTES, 0) && stores.input_cache().get(input_key).is_none());
     }
 
     #[test]

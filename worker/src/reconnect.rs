@@ -83,10 +83,11 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<WorkerExit> {
     let python = WorkerPython::new(&options, stores.clone(), io_runtime.handle().clone());
     let models = StoredModelLoader::new(stores.clone(), io_runtime.handle().clone()).into_source("");
     let user_code = UserCodeRunner { host: Some(python.clone()), ..UserCodeRunner::default() };
+    let cache = ShardCache::new(budget.clone(), spill_dir.path()).sharing_budget_with(stores.input_cache());
     let resources = WorkerResources {
         execution: ExecutionContext { user_code, models, ..ExecutionContext::new(stores) },
         python,
-        cache: ShardCache::new(budget.clone(), spill_dir.path()),
+        cache,
         pool: Arc::new(pool),
         io_runtime: io_runtime.handle().clone(),
         network_runtime: network_runtime.handle().clone(),

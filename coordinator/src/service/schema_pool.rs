@@ -2,7 +2,8 @@
 //! `InferSchemas` stream per worker.
 //!
 //! Inference happens before a job exists and has no side effects, so it bypasses the Raft log and the scheduler. A task
-//! goes to the least loaded worker. If that worker is lost or cannot read the file, the task goes to another one.
+//! goes to the least loaded worker, or to the one that will probably get the shards of its input. If that worker is lost or
+//! cannot read the file, the task goes to another one.
 //!
 //! The inspection tasks of remote clients have no side effects either, and use the same streams.
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sheaf_cluster::WorkerCapabilities;
+use sheaf_cluster::id::WorkerId;
 use sheaf_formats::schema_tasks::TASK_PROTOCOL;
 use sheaf_formats::schema_workers::SchemaWorkers;
 use sheaf_proto::v1;
@@ -51,6 +53,23 @@ struct PoolState {
     last_id: u64,
     /// The number of workers that are starting, and the time until which they are awaited.
     expected_workers: Option<(usize, Instant)>,
+    /// The scheduler's ID of each member of the cluster, by name.
+    member_ids: HashMap<String, WorkerId>,
+}
+
+impl PoolState {
+    /// Returns the worker at a position from 0 to 1, if the workers divide that range as the scheduler divides shards: in
+    /// the order of their IDs, and in proportion to their sizes.
+    fn find_worker_at(&self, position: f64) -> Option<u64> {
+        let mut workers: Vec<(&u64, &PoolWorker)> = self.workers.iter().collect();
+        workers.sort_by_key(|(_, worker)| self.member_ids.get(&worker.name));
+        let slot = (position * workers.iter().map(|(_, worker)| worker.slots).sum::<usize>() as f64) as usize;
+        let mut slots_so_far = 0;
+        workers.into_iter().find_map(|(id, worker)| {
+            slots_so_far += worker.slots;
+            (slot < slots_so_far).then_some(*id)
+        })
+    }
 }
 
 struct PoolWorker {
@@ -106,6 +125,16 @@ impl SchemaPool {
         self.lock().expected_workers = Some((count, Instant::now() + STARTUP_TIMEOUT));
     }
 
+    /// Records that a worker has joined the cluster.
+    pub(crate) fn add_member(&self, name: String, id: WorkerId) {
+        self.lock().member_ids.insert(name, id);
+    }
+
+    /// Records that a worker has left the cluster.
+    pub(crate) fn remove_member(&self, id: WorkerId) {
+        self.lock().member_ids.retain(|_, member| *member != id);
+    }
+
     /// Adds the worker of a new stream until the stream ends. Its tasks are sent to `commands`.
     pub(crate) async fn accept(
         self: Arc<Self>,
@@ -152,7 +181,7 @@ impl SchemaPool {
                 loop {
                     let connected = self.connected.notified();
                     let avoided = python_namespace.map(|namespace| self.list_workers_to_avoid(namespace)).unwrap_or_default();
-                    match self.assign(INSPECTION_TASK_KIND, &task, &avoided) {
+                    match self.assign(INSPECTION_TASK_KIND, &task, &avoided, None) {
                         Some(attempt) => return attempt,
                         None => connected.await,
                     }
@@ -220,12 +249,14 @@ impl SchemaPool {
         }
     }
 
-    /// Sends a task to the least loaded worker that has not tried it.
-    fn assign(&self, kind: &str, task: &Bytes, tried_workers: &[u64]) -> Option<TaskAttempt<'_>> {
+    /// Sends a task to a worker that has not tried it: the one at `position`, or else the least loaded one.
+    fn assign(&self, kind: &str, task: &Bytes, tried_workers: &[u64], position: Option<f64>) -> Option<TaskAttempt<'_>> {
         let mut state = self.lock();
         state.last_id += 1;
         let id = state.last_id;
-        let candidates = state.workers.iter_mut().filter(|(worker_id, _)| !tried_workers.contains(*worker_id));
+        let preferred = position.and_then(|position| state.find_worker_at(position)).filter(|id| !tried_workers.contains(id));
+        let is_candidate = |worker_id: &u64| preferred.map_or(!tried_workers.contains(worker_id), |id| id == *worker_id);
+        let candidates = state.workers.iter_mut().filter(|(worker_id, _)| is_candidate(worker_id));
         // Compare pending tasks per slot, cross-multiplied to avoid a division.
         let (worker_id, worker) =
             candidates.min_by(|(_, a), (_, b)| (a.pending.len() * b.slots).cmp(&(b.pending.len() * a.slots)))?;
@@ -259,10 +290,10 @@ impl SchemaWorkers for SchemaPool {
         self.lock().workers.values().map(|worker| worker.slots).sum()
     }
 
-    async fn run(&self, kind: &'static str, task: Bytes) -> Result<Option<Bytes>, String> {
+    async fn run(&self, kind: &'static str, task: Bytes, position: Option<f64>) -> Result<Option<Bytes>, String> {
         let (mut tried_workers, mut losses, mut failures) = (Vec::new(), 0, 0);
         while failures < MAX_FAILURES {
-            let Some(mut attempt) = self.assign(kind, &task, &tried_workers) else { break };
+            let Some(mut attempt) = self.assign(kind, &task, &tried_workers, position) else { break };
             tried_workers.push(attempt.worker);
             let Ok(result) = (&mut attempt.result).await else {
                 self.metrics.tasks.with_label("lost").inc();

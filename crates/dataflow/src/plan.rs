@@ -144,7 +144,11 @@ impl QueryInputs {
             now_ns,
             unpruned_tables: checked_tables(job),
         };
-        let mut open_tables = open_table::open_for_query(execution, &file_tables, &pruning_query).await?;
+        let mut execution = execution.clone();
+        if in_place::is_likely(job, &query) {
+            execution.stores = execution.stores.with_input_caching();
+        }
+        let mut open_tables = open_table::open_for_query(&execution, &file_tables, &pruning_query).await?;
         libsvm::add_absent_features(job, &mut open_tables);
         Ok(Self { query, open_tables })
     }

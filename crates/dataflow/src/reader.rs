@@ -137,13 +137,18 @@ impl ShardReader {
                 units.push(*unit);
             }
         }
-        // The sizes are in the footers, which are read concurrently.
+        let (mut measured_units, mut small_units) = (Vec::new(), Vec::new());
+        for unit in &units {
+            if self.loader.is_small(unit).await? { &mut small_units } else { &mut measured_units }.push(*unit);
+        }
+        // The sizes are in the footers, which are read concurrently. A sample of the small files stands for all of them.
+        measured_units.extend(small_units.iter().step_by(small_units.len().div_ceil(PREFETCH_UNITS).max(1)));
         let fetch_sizes =
             |unit: LoadUnit| async move { self.loader.column_sizes(&self.prepare, &unit).await.map(|sizes| (unit, sizes)) };
-        let sizes: Vec<_> = futures::stream::iter(units).map(fetch_sizes).buffered(PREFETCH_UNITS).try_collect().await?;
+        let sizes: Vec<_> = futures::stream::iter(measured_units).map(fetch_sizes).buffered(PREFETCH_UNITS).try_collect().await?;
         let has_binary = sheaf_formats::types::has_binary(&self.schema());
-        let (mut peak_bytes, mut prefetched_bytes) = (0, 0);
-        for (index, (unit, (compressed, uncompressed))) in sizes.into_iter().enumerate() {
+        let mut peak_bytes = 0;
+        for (unit, (compressed, uncompressed)) in sizes {
             // Each row also has a 128-bit row ID.
             let row_bytes = uncompressed.div_ceil(unit.source_rows.max(1)) + size_of::<u128>() as u64;
             // Binary values are large, and their row groups are often much shorter than a batch.
@@ -152,10 +157,10 @@ impl ShardReader {
             // buffered ones.
             let rows_in_flight = 2 * shard_rows + (BUFFERED_BATCHES as u64 + 2) * batch_rows;
             peak_bytes = peak_bytes.max(compressed + uncompressed.min(MAX_OPEN_PAGE_BYTES) + row_bytes * rows_in_flight);
-            let remote_bytes = self.loader.estimate_remote_bytes(&self.prepare, &unit);
-            // The first unit is not prefetched, and neither is a unit above the prefetch limit.
-            prefetched_bytes += remote_bytes.filter(|bytes| index > 0 && *bytes <= PREFETCH_BYTES).unwrap_or(0);
         }
+        // The first unit is not prefetched, and neither is a unit above the prefetch limit.
+        let remote_bytes = units.iter().skip(1).filter_map(|unit| self.loader.estimate_remote_bytes(&self.prepare, unit));
+        let prefetched_bytes: u64 = remote_bytes.filter(|bytes| *bytes <= PREFETCH_BYTES).sum();
         let id_bytes = dataset.extras.content_ids.as_ref().map_or(0, ContentIds::max_block_rows) * WORKING_BYTES_PER_ROW;
         Ok(peak_bytes + prefetched_bytes.min(PREFETCH_BYTES) + id_bytes)
     }
@@ -191,7 +196,7 @@ struct ShardCursor {
     pending_rows: usize,
     reads_content_ids: bool,
     /// The block of content-based row IDs that was read last, and its IDs.
-    id_block: Option<(u32, Vec<u128>)>,
+    id_block: Option<(u32, Arc<Vec<u128>>)>,
 }
 
 impl ShardCursor {

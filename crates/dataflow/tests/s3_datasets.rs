@@ -34,6 +34,9 @@ async fn s3_dataset_matches_the_local_one_and_is_pinned() {
     let mut bytes = stores.get(changed).await.unwrap().to_vec();
     bytes[1000] ^= 1;
     stores.put_atomic(changed, bytes.into()).await.unwrap();
+    // A process that holds the pinned version of a small file still reads that version.
+    assert_eq!(read_all(&remote, &stores).await, read_all(&local, &folder.stores).await);
+    while stores.input_cache().evict_one() {}
     let error = read(&remote, &stores, 0..remote.shard_count()).await.unwrap_err();
     assert!(matches!(&error, DataError::InputChanged { file } if file == changed), "{error}");
 }

@@ -12,6 +12,7 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
@@ -20,6 +21,7 @@ use sheaf_numeric::hash::content_row_id;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_storage::stores::metadata_cache::ContentKey;
 
 /// The number of distinct prefixes.
 const PREFIXES: usize = 256;
@@ -163,8 +165,13 @@ impl ContentIds {
     }
 
     /// Returns the IDs of a block's rows, in row order.
-    pub async fn read_block(&self, stores: &StoreRegistry, block: u32) -> Result<Vec<u128>, DataError> {
+    pub async fn read_block(&self, stores: &StoreRegistry, block: u32) -> Result<Arc<Vec<u128>>, DataError> {
         let file = self.hash_file(block);
+        // The location contains the fingerprint of the dataset.
+        let key = ContentKey::for_description(&file.location);
+        if let Some(ids) = stores.input_cache().get(key).and_then(|ids| ids.downcast().ok()) {
+            return Ok(ids);
+        }
         let bytes = file.open(stores)?.read(0..file.size).await?;
         let (prefixes, suffixes) = bytes.split_at(bytes.len() / (1 + SUFFIX_BYTES));
         let suffixes = suffixes.as_chunks::<SUFFIX_BYTES>().0;
@@ -179,7 +186,9 @@ impl ContentIds {
             occurrences.extend(first_repetitions.get(&index).map(|earlier_rows| (hash, *earlier_rows)));
             content_row_id(hash, occurrences.get_mut(&hash).map_or(0, |rows| std::mem::replace(rows, *rows + 1)))
         };
-        Ok(prefixes.iter().map(row_id).collect())
+        let ids = Arc::new(prefixes.iter().map(row_id).collect::<Vec<_>>());
+        stores.input_cache().insert(key, Arc::<Vec<u128>>::clone(&ids), size_of_val(&ids[..]));
+        Ok(ids)
     }
 
     /// Reads a block's entries from all files of duplicates.
@@ -276,7 +285,7 @@ mod tests {
         assert_eq!([699, 700, 701].map(|row| ids.find_block(row).unwrap()), [0, 1, 2]);
         let mut found = Vec::new();
         for block in 0..3 {
-            found.extend(ids.read_block(&stores, block).await.unwrap());
+            found.extend_from_slice(&ids.read_block(&stores, block).await.unwrap());
         }
         let identical_before = |row: usize| hashes[..row].iter().filter(|hash| **hash == hashes[row]).count() as u64;
         assert_eq!(found, (0..2000).map(|row| content_row_id(hashes[row], identical_before(row))).collect::<Vec<_>>());

@@ -1,10 +1,10 @@
 //! Row group loading: fetches a load unit (one Parquet row group), decodes it, applies the job's row-wise `prepare`
 //! query and computes row ids. The shard reader builds shards from the resulting batches.
 //!
-//! Decoding and evaluation run on a blocking thread, which sends batches to the reader through a bounded channel.
+//! Decoding and evaluation run on a blocking thread, which sends batches to the reader through a bounded channel. The
+//! reader decodes small files itself, because waking a thread for each would cost more than their rows.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,6 +23,7 @@ use sheaf_sql::rowwise::RowwiseQuery;
 use sheaf_sql::session::create_session;
 use sheaf_sql::sql::{self, SqlTable};
 use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 use tokio::sync::{OnceCell, mpsc};
 
@@ -31,6 +32,8 @@ use crate::paged_file_list::StageDataset;
 
 /// The number of batches that are buffered between the decoder and the reader.
 pub const BUFFERED_BATCHES: usize = 2;
+/// The number of small files that a loader keeps open. Each holds its content in memory.
+const MAX_OPEN_SMALL_FILES: usize = 32;
 
 /// A batch of prepared rows with their row ids. `ids` is empty if row ids were not requested.
 #[derive(Debug, Clone)]
@@ -244,7 +247,7 @@ async fn compile_query(dataset: &Dataset, stores: &StoreRegistry, names: &[Strin
     RowwiseQuery::compile(&session, &query.plan, Some(names), &path)
 }
 
-/// Fetches the load units of a dataset. The footer of each file is read at most once.
+/// Fetches the load units of a dataset. The footer of each large file is read at most once.
 #[derive(Debug)]
 pub struct UnitLoader {
     /// The dataset. Its file list is empty if it is loaded lazily in pages, so files are looked up in `files` instead.
@@ -252,11 +255,18 @@ pub struct UnitLoader {
     files: StageDataset,
     /// The stores that the files are read from.
     pub stores: StoreRegistry,
-    /// The opened files by index.
-    open_files: Mutex<BTreeMap<u32, Arc<SegmentedFile>>>,
+    open_files: Mutex<OpenFiles>,
     /// The query without output columns, which reads only the inputs of the filter. It is compiled when rows are first
     /// counted.
     count_query: OnceCell<Arc<CompiledPrepare>>,
+}
+
+/// The files that a loader has opened.
+#[derive(Debug, Default)]
+struct OpenFiles {
+    by_index: BTreeMap<u32, Arc<SegmentedFile>>,
+    /// The indexes of the small files, in the order in which they were opened.
+    small_files: VecDeque<u32>,
 }
 
 impl UnitLoader {
@@ -266,7 +276,7 @@ impl UnitLoader {
         Self {
             dataset: Arc::clone(files.without_paged_files()),
             files,
-            stores,
+            stores: stores.with_input_caching(),
             open_files: Mutex::default(),
             count_query: OnceCell::new(),
         }
@@ -315,6 +325,7 @@ impl UnitLoader {
             query: Arc::clone(query),
             group,
             partition_values,
+            is_small: pinned.is_small(),
             origin: FileOrigin {
                 table: self.dataset.table.clone(),
                 path: pinned.path.clone(),
@@ -328,7 +339,7 @@ impl UnitLoader {
 
     /// Starts to read all rows of a unit that pass the filter.
     pub(crate) async fn load_all(&self, query: &Arc<CompiledPrepare>, unit: LoadUnit) -> Result<DecodedBatches, DataError> {
-        Ok(DecodedBatches::spawn(self.fetch_source_rows(query, unit, 0..unit.source_rows).await?))
+        Ok(DecodedBatches::start(self.fetch_source_rows(query, unit, 0..unit.source_rows).await?))
     }
 
     /// Counts the rows of a unit that pass the filter.
@@ -349,6 +360,11 @@ impl UnitLoader {
         Ok(rows)
     }
 
+    /// Returns whether a unit is part of a small file.
+    pub async fn is_small(&self, unit: &LoadUnit) -> Result<bool, DataError> {
+        Ok(self.files.load_file(unit.file).await?.is_small())
+    }
+
     /// Returns the compressed and the uncompressed size of the columns that a query reads from a unit.
     pub async fn column_sizes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Result<(u64, u64), DataError> {
         let (file, group) = self.open_unit(unit).await?;
@@ -359,23 +375,33 @@ impl UnitLoader {
     /// file, and for a file whose page of the file list has not been fetched.
     pub fn estimate_remote_bytes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Option<u64> {
         let pinned = self.files.find_loaded_file(unit.file).filter(|file| is_remote(&file.location))?;
-        let known = self.open_files().get(&unit.file).and_then(|file| file.find_row_group(unit.group as usize));
+        let known = self.open_files().by_index.get(&unit.file).and_then(|file| file.find_row_group(unit.group as usize));
         Some(known.map_or(pinned.size, |(file, group)| file.estimate_fetch_bytes(group, &query.file_columns.0)))
     }
 
     /// Returns a view of a unit's file and the index of the unit's row group in it. The file is opened on first use.
     async fn open_unit(&self, unit: &LoadUnit) -> Result<(ParquetFile, usize), DataError> {
         let pinned = self.files.load_file(unit.file).await?;
-        let file = match self.open_files().entry(unit.file) {
-            Entry::Occupied(entry) => Arc::clone(entry.get()),
-            Entry::Vacant(entry) => {
-                Arc::clone(entry.insert(Arc::new(SegmentedFile::open(&self.stores, pinned, self.dataset.table_columns.len())?)))
-            }
-        };
-        file.load_row_group(unit.group as usize).await
+        self.open_file(unit.file, pinned)?.load_row_group(unit.group as usize).await
     }
 
-    fn open_files(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<SegmentedFile>>> {
+    fn open_file(&self, index: u32, pinned: &PinnedFile) -> Result<Arc<SegmentedFile>, DataError> {
+        let mut open_files = self.open_files();
+        if let Some(file) = open_files.by_index.get(&index) {
+            return Ok(Arc::clone(file));
+        }
+        let file = Arc::new(SegmentedFile::open(&self.stores, pinned, self.dataset.table_columns.len())?);
+        open_files.by_index.insert(index, Arc::clone(&file));
+        open_files.small_files.extend(pinned.is_small().then_some(index));
+        if open_files.small_files.len() > MAX_OPEN_SMALL_FILES
+            && let Some(oldest) = open_files.small_files.pop_front()
+        {
+            open_files.by_index.remove(&oldest);
+        }
+        Ok(file)
+    }
+
+    fn open_files(&self) -> MutexGuard<'_, OpenFiles> {
         self.open_files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -386,8 +412,10 @@ pub struct DecodeJob {
     group: RowGroupReader,
     /// The values of the partition columns that the query reads, each with its position among the query's inputs.
     partition_values: Vec<(usize, ScalarValue)>,
+    /// Whether decoding is too little work for another thread.
+    is_small: bool,
     origin: FileOrigin,
-    /// The position in the file of the first fetched row.
+    /// The position in the file of the next row to decode.
     first_row: u64,
     /// The number of rows to skip after filtering.
     skip: u64,
@@ -395,57 +423,76 @@ pub struct DecodeJob {
     take: Option<u64>,
 }
 
+impl DecodeJob {
+    /// Decodes the next non-empty batch of the requested rows.
+    fn next(&mut self) -> Result<Option<PreparedBatch>, DataError> {
+        // The file is untrusted input, so a panic in the decoder is reported as a corrupt file.
+        catch_unwind(AssertUnwindSafe(|| self.decode_next()))
+            .unwrap_or_else(|_| Err(DataError::input(&self.origin.location, "not a readable Parquet file: decoding failed")))
+    }
+
+    fn decode_next(&mut self) -> Result<Option<PreparedBatch>, DataError> {
+        while self.take != Some(0) {
+            let Some((rows, mut columns)) = self.group.next(&self.query.file_columns.1)? else { break };
+            for (position, value) in &self.partition_values {
+                columns.insert(*position, value.to_array_of_size(rows).map_err(|e| DataError::internal("partition column", e))?);
+            }
+            let batch = self.query.evaluate_batch(columns, rows, &self.origin, self.first_row)?;
+            self.first_row += rows as u64;
+            let skipped = self.skip.min(batch.rows() as u64);
+            let available = batch.rows() as u64 - skipped;
+            let taken = self.take.map_or(available, |take| take.min(available));
+            self.skip -= skipped;
+            self.take = self.take.map(|take| take - taken);
+            if taken > 0 {
+                return Ok(Some(batch.slice(skipped as usize, taken as usize)));
+            }
+        }
+        match self.take {
+            None | Some(0) => Ok(None),
+            Some(missing) => Err(DataError::internal(
+                &self.origin.location,
+                format!("the row group has {missing} fewer rows than were counted"),
+            )),
+        }
+    }
+}
+
 /// The batches of a load unit, in the order in which they are decoded. Dropping it stops the decoder.
-#[derive(Debug)]
-pub struct DecodedBatches {
-    receiver: mpsc::Receiver<Result<PreparedBatch, DataError>>,
+pub enum DecodedBatches {
+    /// Each batch is decoded when it is requested.
+    Inline(Box<DecodeJob>),
+    /// A blocking thread decodes the batches ahead of the reader.
+    Spawned(mpsc::Receiver<Result<PreparedBatch, DataError>>),
 }
 
 impl DecodedBatches {
-    /// Starts to decode on a blocking thread.
-    pub fn spawn(job: DecodeJob) -> Self {
+    /// Starts to decode a unit.
+    pub fn start(mut job: DecodeJob) -> Self {
+        if job.is_small {
+            return Self::Inline(Box::new(job));
+        }
         let (sender, receiver) = mpsc::channel(BUFFERED_BATCHES);
         tokio::task::spawn_blocking(move || {
-            let location = job.origin.location.clone();
-            // The file is untrusted input, so a panic in the decoder is reported as a corrupt file.
-            let corrupt_file = |_| Err(DataError::input(location, "not a readable Parquet file: decoding failed"));
-            if let Err(e) = catch_unwind(AssertUnwindSafe(|| decode(job, &sender))).unwrap_or_else(corrupt_file) {
-                // Sending fails only if the receiver was dropped, and then the error is not needed.
-                let _ = sender.blocking_send(Err(e));
+            while let Some(batch) = job.next().transpose() {
+                // Stop after an error, or if the receiver was dropped. `|` does not short-circuit, so the error is still sent.
+                if batch.is_err() | sender.blocking_send(batch).is_err() {
+                    break;
+                }
             }
         });
-        Self { receiver }
+        Self::Spawned(receiver)
     }
 
     /// Returns the next non-empty batch, or `None` at the end of the unit.
     pub async fn next(&mut self) -> Result<Option<PreparedBatch>, DataError> {
-        self.receiver.recv().await.transpose()
-    }
-}
-
-/// Decodes a row group batch by batch and sends the requested rows. Stops early if the receiver is dropped.
-fn decode(mut job: DecodeJob, sender: &mpsc::Sender<Result<PreparedBatch, DataError>>) -> Result<(), DataError> {
-    let mut row = job.first_row;
-    while job.take != Some(0) {
-        let Some((rows, mut columns)) = job.group.next(&job.query.file_columns.1)? else { break };
-        for (position, value) in &job.partition_values {
-            columns.insert(*position, value.to_array_of_size(rows).map_err(|e| DataError::internal("partition column", e))?);
-        }
-        let batch = job.query.evaluate_batch(columns, rows, &job.origin, row)?;
-        row += rows as u64;
-        let skipped = job.skip.min(batch.rows() as u64);
-        let available = batch.rows() as u64 - skipped;
-        let rows_to_send = job.take.map_or(available, |take| take.min(available));
-        job.skip -= skipped;
-        job.take = job.take.map(|take| take - rows_to_send);
-        if rows_to_send > 0 && sender.blocking_send(Ok(batch.slice(skipped as usize, rows_to_send as usize))).is_err() {
-            return Ok(());
-        }
-    }
-    match job.take {
-        None | Some(0) => Ok(()),
-        Some(missing) => {
-            Err(DataError::internal(&job.origin.location, format!("the row group has {missing} fewer rows than were counted")))
+        match self {
+            Self::Inline(job) => {
+                // Cached input never waits, so give other tasks and cancellation a turn now and then.
+                tokio::task::coop::consume_budget().await;
+                job.next()
+            }
+            Self::Spawned(receiver) => receiver.recv().await.transpose(),
         }
     }
 }

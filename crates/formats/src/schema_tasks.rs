@@ -2,6 +2,9 @@
 //!
 //! The process that plans a query merges the summaries in file order. A coordinator sends the tasks to its workers; other
 //! processes run the same tasks themselves. Schemas and errors therefore do not depend on where the files were read.
+//!
+//! Consecutive small files are sent as one batch. If the table is likely to be read in place, the workers keep what they
+//! read in their input caches, and each gets the part of the table whose shards it is likely to get later.
 
 mod ranges;
 
@@ -11,11 +14,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sheaf_storage::error::DataError;
-use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
 use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
@@ -25,7 +28,7 @@ pub(crate) use ranges::{FilePass, FileTask, RangeSummary, RangeTask, read_partia
 
 /// Identifies the encoding of tasks and summaries. A worker with a different value gets no tasks. Increase the number
 /// after the slash when a task, a summary or a rule of inference changes.
-pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/3");
+pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/4");
 
 /// Tables up to this size are read by the planning process, which is faster than a round trip to a worker.
 const MAX_LOCAL_BYTES: u64 = 2 << 20;
@@ -36,6 +39,12 @@ const MAX_LOCAL_FILES: usize = 64;
 const TASKS_PER_SLOT: usize = 4;
 /// The maximum number of tasks of one table that the planning process runs concurrently when no worker is available.
 const FALLBACK_TASKS: usize = 2;
+/// The maximum number of tasks in a batch.
+const MAX_BATCH_TASKS: usize = 2 * MAX_CONCURRENT_OPENS;
+/// The maximum number of bytes that a batch of several tasks reads.
+const MAX_BATCH_BYTES: u64 = 4 << 20;
+/// The maximum number of batches that are placed by their position in the table. They must all be in flight at once.
+const MAX_PLACED_BATCHES: usize = 1024;
 
 /// A unit of schema inference. Tasks are sent as JSON, and outputs with postcard, which does not support skipped fields.
 #[async_trait]
@@ -45,11 +54,50 @@ pub(crate) trait SchemaTask: Serialize + DeserializeOwned + Send + Sync + 'stati
     /// The summary.
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Returns the location of the first file that the task reads.
-    fn location(&self) -> &str;
+    /// Returns the file that the task reads.
+    fn file(&self) -> &PinnedFile;
+
+    /// Returns the size of the part of the table that the task stands for.
+    fn input_bytes(&self) -> u64 {
+        self.file().size
+    }
+
+    /// Returns an estimate of the number of bytes that the task reads.
+    fn read_bytes(&self) -> u64 {
+        self.input_bytes()
+    }
 
     /// Reads the input.
     async fn run(&self, stores: &StoreRegistry) -> Result<Self::Output, DataError>;
+}
+
+/// Consecutive tasks that one worker runs together.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct TaskBatch<T> {
+    tasks: Vec<T>,
+    /// Whether the worker keeps what it reads in its input cache.
+    caches_input: bool,
+}
+
+/// The results of the tasks of a batch, in order.
+type BatchOutput<T> = Vec<Result<<T as SchemaTask>::Output, InputError>>;
+
+impl<T: SchemaTask> TaskBatch<T> {
+    /// Runs the tasks concurrently.
+    pub(crate) async fn run(&self, stores: &StoreRegistry) -> Result<BatchOutput<T>, DataError> {
+        let stores = if self.caches_input { stores.with_input_caching() } else { stores.clone() };
+        let runs: Vec<_> = self.tasks.iter().map(|task| task.run(&stores)).collect();
+        stream::iter(runs).buffered(MAX_CONCURRENT_OPENS).map(InputError::capture).boxed().try_collect().await
+    }
+
+    /// Returns the location of the first file that the batch reads.
+    pub(crate) fn location(&self) -> &str {
+        self.tasks.first().map_or("", |task| &task.file().location)
+    }
+
+    fn input_bytes(&self) -> f64 {
+        self.tasks.iter().map(|task| task.input_bytes() as f64).sum()
+    }
 }
 
 /// A serializable [`DataError::Input`]. Every process would find the same error, so it counts as a task's result.
@@ -126,23 +174,31 @@ impl TaskRunner {
 
     /// Runs a task. Dropping the future cancels it.
     pub(crate) fn run<T: SchemaTask>(&self, task: T) -> BoxFuture<'static, Result<T::Output, DataError>> {
+        let batch = self.run_batch(TaskBatch { tasks: vec![task], caches_input: self.stores.caches_input() }, None);
+        let missing_result = || DataError::internal("schema inference", "a task returned no result");
+        async move { Ok(batch.await?.pop().ok_or_else(missing_result)??) }.boxed()
+    }
+
+    /// Runs a batch. `position` is passed to [`SchemaWorkers::run`].
+    fn run_batch<T: SchemaTask>(
+        &self,
+        batch: TaskBatch<T>,
+        position: Option<f64>,
+    ) -> BoxFuture<'static, Result<BatchOutput<T>, DataError>> {
         let (stores, fallback) = (self.stores.clone(), Arc::clone(&self.fallback_permits));
-        let Some(workers) = self.workers.clone() else { return async move { task.run(&stores).await }.boxed() };
+        let Some(workers) = self.workers.clone() else { return async move { batch.run(&stores).await }.boxed() };
         let delegated = async move {
-            let encoded = serde_json::to_vec(&task).map_err(|error| DataError::internal(task.location(), error))?;
-            let reply =
-                workers.run(T::KIND, encoded.into()).await.map_err(|reason| DataError::internal(task.location(), reason))?;
-            // No worker could take the task, so run it in this process.
-            let Some(reply) = reply else {
+            let encoded = serde_json::to_vec(&batch).map_err(|error| DataError::internal(batch.location(), error))?;
+            let reply = workers.run(T::KIND, encoded.into(), position).await;
+            // No worker could take the batch, so run it in this process.
+            let Some(reply) = reply.map_err(|reason| DataError::internal(batch.location(), reason))? else {
                 let _permit = fallback.acquire().await;
-                return task.run(&stores).await;
+                return batch.run(&stores).await;
             };
-            let result: Result<T::Output, InputError> =
-                postcard::from_bytes(&reply).map_err(|error| DataError::internal(task.location(), error))?;
-            result.map_err(DataError::from)
+            postcard::from_bytes(&reply).map_err(|error| DataError::internal(batch.location(), error))
         };
-        // Spawn the task, so that retries continue and fallback slots are released while the consumer waits for another
-        // task.
+        // Spawn the batch, so that retries continue and fallback slots are released while the consumer waits for another
+        // one.
         let spawned = async move {
             let joined = AbortOnDropHandle::new(tokio::spawn(delegated)).await;
             joined.map_err(|error| DataError::internal("schema inference", error))?
@@ -150,9 +206,39 @@ impl TaskRunner {
         spawned.boxed()
     }
 
-    /// Runs tasks in parallel and returns their outputs in order.
+    /// Runs the tasks of consecutive parts of a table in parallel, and returns their outputs in order.
     pub(crate) fn run_all<T: SchemaTask>(&self, tasks: Vec<T>) -> BoxStream<'static, Result<T::Output, DataError>> {
-        let runner = self.clone();
-        stream::iter(tasks).map(move |task| runner.run(task)).buffered(self.max_in_flight).boxed()
+        let batches = self.group_into_batches(tasks);
+        let is_placed = self.is_distributed() && self.stores.caches_input() && batches.len() <= MAX_PLACED_BATCHES;
+        let max_in_flight = if is_placed { MAX_PLACED_BATCHES } else { self.max_in_flight };
+        let total_bytes = batches.iter().map(TaskBatch::input_bytes).sum::<f64>().max(1.0);
+        let (runner, mut bytes_before) = (self.clone(), 0.0);
+        let start = move |batch: TaskBatch<T>| {
+            let midpoint = (bytes_before + batch.input_bytes() / 2.0) / total_bytes;
+            bytes_before += batch.input_bytes();
+            runner.run_batch(batch, is_placed.then_some(midpoint))
+        };
+        let task_results = |batch: Result<BatchOutput<T>, DataError>| match batch {
+            Ok(results) => stream::iter(results.into_iter().map(|result| result.map_err(DataError::from)).collect::<Vec<_>>()),
+            Err(error) => stream::iter(vec![Err(error)]),
+        };
+        stream::iter(batches).map(start).buffered(max_in_flight).flat_map(task_results).boxed()
+    }
+
+    /// Groups the tasks for workers. This process runs them one at a time, so that it stops at the first error.
+    fn group_into_batches<T: SchemaTask>(&self, tasks: Vec<T>) -> Vec<TaskBatch<T>> {
+        let max_tasks = if self.is_distributed() { MAX_BATCH_TASKS } else { 1 };
+        let (mut batches, mut batch_bytes) = (Vec::<TaskBatch<T>>::new(), 0_u64);
+        for task in tasks {
+            batch_bytes = batch_bytes.saturating_add(task.read_bytes());
+            match batches.last_mut() {
+                Some(batch) if batch.tasks.len() < max_tasks && batch_bytes <= MAX_BATCH_BYTES => batch.tasks.push(task),
+                _ => {
+                    batch_bytes = task.read_bytes();
+                    batches.push(TaskBatch { tasks: vec![task], caches_input: self.stores.caches_input() });
+                }
+            }
+        }
+        batches
     }
 }

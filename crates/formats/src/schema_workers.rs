@@ -19,9 +19,12 @@ pub trait SchemaWorkers: Debug + Send + Sync {
     /// Runs a serialized task of the given kind on a worker, and returns its serialized result. Returns `None` if no
     /// worker could run it.
     ///
+    /// `position` is the place of the task's input in its table, from 0 to 1. If it is given, the task should go to the
+    /// worker that is likely to get the shards at that place.
+    ///
     /// # Errors
     /// Returns the reason if the task failed and must not be retried.
-    async fn run(&self, kind: &'static str, task: Bytes) -> Result<Option<Bytes>, String>;
+    async fn run(&self, kind: &'static str, task: Bytes, position: Option<f64>) -> Result<Option<Bytes>, String>;
 }
 
 /// The stores that a table is read from, and the workers that can infer its schema.

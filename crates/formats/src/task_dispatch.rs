@@ -8,10 +8,10 @@ use sheaf_storage::stores::StoreRegistry;
 
 use crate::formats::RowSchemaPass;
 use crate::parquet_file::{FooterTask, LargeFooterTask};
-use crate::schema_tasks::{FilePass, FileTask, InputError, RangeTask, SchemaTask};
+use crate::schema_tasks::{FilePass, FileTask, RangeTask, SchemaTask, TaskBatch};
 use crate::text::{ColumnCountTask, CsvSchemaPass, SniffTask, TypeCheckTask};
 
-/// Runs a task from the coordinator and returns the encoded result. Files are read through `stores`, so the worker's own
+/// Runs a batch of tasks from the coordinator and returns the encoded result. Files are read through `stores`, so the worker's own
 /// allow list applies.
 ///
 /// # Errors
@@ -31,9 +31,9 @@ pub async fn execute(stores: &StoreRegistry, kind: &str, task: &[u8]) -> Result<
     }
 }
 
-/// Decodes a JSON task of type `T`, runs it, and encodes its result with postcard.
-async fn execute_as<T: SchemaTask>(stores: &StoreRegistry, task: &[u8]) -> Result<Bytes, DataError> {
-    let task: T = serde_json::from_slice(task).map_err(|error| DataError::internal("schema inference", error))?;
-    let result = InputError::capture(task.run(stores).await)?;
-    postcard::to_stdvec(&result).map(Bytes::from).map_err(|error| DataError::internal(task.location(), error))
+/// Decodes a JSON batch of tasks of type `T`, runs it, and encodes its results with postcard.
+async fn execute_as<T: SchemaTask>(stores: &StoreRegistry, batch: &[u8]) -> Result<Bytes, DataError> {
+    let batch: TaskBatch<T> = serde_json::from_slice(batch).map_err(|error| DataError::internal("schema inference", error))?;
+    let results = batch.run(stores).await?;
+    postcard::to_stdvec(&results).map(Bytes::from).map_err(|error| DataError::internal(batch.location(), error))
 }

@@ -5,20 +5,29 @@
 //! each read, which also detects a rewrite during the read. A local file counts as unchanged if its inode, size and
 //! modification time (in microseconds, as far as the file system records them) are the same.
 //!
+//! With [input caching](StoreRegistry::with_input_caching), a small file is read whole, once. Later reads are served
+//! from memory, and those of a local file still check its version.
+//!
 //! A file that Sheaf wrote for itself is pinned by its content instead: every read is verified against the file's block
 //! checksums. This detects corruption, and it accepts a copy of the file, such as one that was restored from a backup.
 
+use std::any::Any;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{GetOptions, GetRange, GetResultPayload, OBJECT_STORE_COALESCE_DEFAULT, ObjectStore, ObjectStoreExt};
+use object_store::{
+    GetOptions, GetRange, GetResultPayload, OBJECT_STORE_COALESCE_DEFAULT, ObjectMeta, ObjectStore, ObjectStoreExt,
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::sync::OnceCell;
@@ -26,7 +35,7 @@ use tokio::sync::OnceCell;
 use crate::checksum::{self, BlockChecksums, SIDECAR_SUFFIX};
 use crate::error::DataError;
 use crate::read_transform::FileDecoding;
-use crate::stores::metadata_cache::{ContentKey, EncodedFooter, MetadataCache};
+use crate::stores::metadata_cache::{ContentKey, EncodedFooter, InputCache, MetadataCache};
 use crate::stores::{StoreRegistry, is_remote};
 
 /// The number of files that are opened concurrently.
@@ -34,6 +43,9 @@ pub const MAX_CONCURRENT_OPENS: usize = 16;
 
 /// The size of one read when a large range is streamed.
 pub const READ_CHUNK_BYTES: u64 = 4 << 20;
+
+/// The size up to which opening a file costs more than reading the parts of it that are not needed.
+const MAX_SMALL_FILE_BYTES: u64 = 1 << 20;
 
 /// The value of [`PinnedFile::etag`] for a file that is pinned by its block checksums. No store uses it as an ETag.
 const CHECKSUM_TAG: &str = "sheaf-block-crc32";
@@ -63,7 +75,10 @@ impl PinnedFile {
     /// Pins the object at a canonical location.
     pub async fn pin(stores: &StoreRegistry, location: &str, path: String) -> Result<Self, DataError> {
         let (store, key) = stores.resolve(location)?;
-        let meta = store.head(&key).await.map_err(|e| DataError::store("read", location, e))?;
+        let meta = match (!is_remote(location)).then(|| stat_local_file(&key)).flatten() {
+            Some(meta) => meta,
+            None => store.head(&key).await.map_err(|e| DataError::store("read", location, e))?,
+        };
         Ok(Self {
             path,
             location: location.to_owned(),
@@ -94,10 +109,20 @@ impl PinnedFile {
         self.etag.as_deref() == Some(CHECKSUM_TAG)
     }
 
+    /// Returns whether the file is an input that is small enough to be read whole.
+    pub fn is_small(&self) -> bool {
+        self.size <= MAX_SMALL_FILE_BYTES && !self.has_checksums()
+    }
+
     /// Opens the file for reading; nothing is read yet.
     pub fn open(&self, stores: &StoreRegistry) -> Result<PinnedObject, DataError> {
         let (store, path) = stores.resolve(&self.location)?;
-        Ok(PinnedObject { footer_cache: Some(stores.footer_cache()), ..self.open_in(store, path, stores.byte_counter()) })
+        let input_cache = stores.caches_input().then(|| Arc::clone(stores.input_cache()));
+        Ok(PinnedObject {
+            footer_cache: Some(stores.footer_cache()),
+            input_cache,
+            ..self.open_in(store, path, stores.byte_counter())
+        })
     }
 
     /// Opens the file at `path` in `store`, which its location must resolve to. The number of bytes read is added to
@@ -111,9 +136,21 @@ impl PinnedFile {
             file: Arc::new(self.clone()),
             bytes_read,
             footer_cache: None,
+            input_cache: None,
+            content: Arc::default(),
             checksums: Arc::default(),
         }
     }
+}
+
+/// Returns what a HEAD request for a regular local file would, without opening the file as `object_store` does. Returns
+/// `None` if that fails, so that the store can report why.
+fn stat_local_file(path: &Path) -> Option<ObjectMeta> {
+    let metadata = std::fs::metadata(LocalFileSystem::new().path_to_filesystem(path).ok()?).ok().filter(|file| file.is_file())?;
+    let (modified, size) = (metadata.modified().ok()?, metadata.len());
+    let micros = modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+    let e_tag = Some(format!("{:x}-{micros:x}-{size:x}", metadata.ino()));
+    Some(ObjectMeta { location: path.clone(), last_modified: modified.into(), size, e_tag, version: None })
 }
 
 /// Reads exactly the bytes of a range, without zeroing the buffer first.
@@ -138,6 +175,9 @@ pub struct PinnedObject {
     /// A shared counter of the bytes that have been read.
     bytes_read: Arc<AtomicU64>,
     footer_cache: Option<Arc<MetadataCache<EncodedFooter>>>,
+    input_cache: Option<Arc<InputCache>>,
+    /// The content of a small file that uses the input cache, once it has been read.
+    content: Arc<OnceCell<Bytes>>,
     /// The block checksums of a file that has them, once they have been read.
     checksums: Arc<OnceCell<BlockChecksums>>,
 }
@@ -158,8 +198,54 @@ impl PinnedObject {
         Arc::clone(&self.store)
     }
 
+    /// Returns the size of the input cache, or 0 if the file was opened without it.
+    pub fn cache_limit(&self) -> u64 {
+        self.input_cache.as_ref().map_or(0, |cache| cache.limit() as u64)
+    }
+
+    /// Returns the value that is cached for a part of this version of the file. Fails if a local file has changed.
+    pub async fn find_cached<T: Any + Send + Sync>(&self, part: &str) -> Result<Option<Arc<T>>, DataError> {
+        let cached = self.input_cache.as_ref().and_then(|cache| cache.get(ContentKey::for_part(&self.file, part)?));
+        let Some(value) = cached.and_then(|value| value.downcast().ok()) else { return Ok(None) };
+        self.verify_unchanged().await?;
+        Ok(Some(value))
+    }
+
+    /// Offers a value of `bytes` bytes to the input cache. `part` must describe everything besides the file that it depends on.
+    pub fn cache<T: Any + Send + Sync>(&self, part: &str, value: T, bytes: usize) {
+        if let Some((cache, key)) = self.input_cache.as_ref().zip(ContentKey::for_part(&self.file, part)) {
+            cache.insert(key, Arc::new(value), bytes);
+        }
+    }
+
+    /// Returns a range of a small file that uses the input cache.
+    async fn read_small(&self, range: &Range<u64>) -> Result<Bytes, DataError> {
+        let load = || async {
+            if let Some(content) = self.find_cached::<Bytes>("content").await? {
+                return Ok(Bytes::clone(&content));
+            }
+            // The copy does not keep the larger buffer of a connection in memory.
+            let content = Bytes::copy_from_slice(&self.fetch(0..self.file.size).await?);
+            self.verify_unchanged().await?;
+            self.cache("content", content.clone(), content.len());
+            Ok::<_, DataError>(content)
+        };
+        match range {
+            _ if range.is_empty() => Ok(Bytes::new()),
+            _ if range.end > self.file.size => Err(self.changed_error()),
+            _ => Ok(self.content.get_or_try_init(load).await?.slice(range.start as usize..range.end as usize)),
+        }
+    }
+
+    fn is_read_whole(&self) -> bool {
+        self.input_cache.is_some() && self.file.is_small()
+    }
+
     /// Reads a byte range. Fails if the file has changed.
     pub async fn read(&self, range: Range<u64>) -> Result<Bytes, DataError> {
+        if self.is_read_whole() {
+            return self.read_small(&range).await;
+        }
         if self.file.has_checksums() {
             return Ok(self.read_verified(&[range]).await?.pop().unwrap_or_default());
         }
@@ -183,6 +269,13 @@ impl PinnedObject {
 
     /// Reads several byte ranges. For a remote file, nearby ranges are coalesced into one request.
     pub async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, DataError> {
+        if self.is_read_whole() {
+            let mut buffers = Vec::with_capacity(ranges.len());
+            for range in ranges {
+                buffers.push(self.read_small(range).await?);
+            }
+            return Ok(buffers);
+        }
         if self.file.has_checksums() {
             return self.read_verified(ranges).await;
         }
@@ -281,6 +374,9 @@ impl PinnedObject {
         if !self.is_local {
             return Ok(());
         }
+        if let Some(meta) = stat_local_file(&self.path).filter(|_| self.file.etag.is_some()) {
+            return self.check_version(meta.size, meta.e_tag.as_deref());
+        }
         let options = GetOptions { head: true, ..self.preconditions() };
         let result = self.store.get_opts(&self.path, options).await.map_err(|e| self.to_data_error(e))?;
         self.check_version(result.meta.size, result.meta.e_tag.as_deref())
@@ -336,8 +432,17 @@ impl ContentKey {
     /// Returns a key for the decoded metadata of some row groups of a local or remote file, or `None` if the file has no
     /// ETag that identifies its version.
     pub fn for_row_groups(file: &PinnedFile, groups: &Range<usize>) -> Option<Self> {
-        let prefix = Sha256::new_with_prefix(format!("row groups {groups:?};"));
+        Self::for_part(file, &format!("row groups {groups:?}"))
+    }
+
+    fn for_part(file: &PinnedFile, part: &str) -> Option<Self> {
+        let prefix = Sha256::new_with_prefix(part.len().to_le_bytes()).chain_update(part);
         Self::from_versions(prefix, std::slice::from_ref(file)).filter(|_| !file.has_checksums())
+    }
+
+    /// Returns the key of a value that is identified by a description alone.
+    pub fn for_description(description: &str) -> Self {
+        Self(Sha256::digest(description).into())
     }
 
     fn from_versions(mut digest: Sha256, files: &[PinnedFile]) -> Option<Self> {
@@ -376,6 +481,32 @@ mod tests {
         assert!(matches!(pinned.read_ranges(&[0..1, 9..11]).await, Err(DataError::InputChanged { .. })));
         std::fs::write(&path, b"0123456789 and more").unwrap();
         assert!(matches!(pinned.read_ranges(&[0..1, 2..3]).await, Err(DataError::InputChanged { .. })));
+    }
+
+    #[tokio::test]
+    async fn a_small_file_is_read_once_while_it_is_cached_and_unchanged() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().canonicalize().unwrap().join("file");
+        std::fs::write(&path, b"0123456789").unwrap();
+        let options = StoreOptions { local_roots: vec![directory.path().to_owned()], ..StoreOptions::default() };
+        let stores = StoreRegistry::new(options).unwrap().with_input_caching();
+        let (store, key) = stores.resolve(path.to_str().unwrap()).unwrap();
+        assert_eq!(stat_local_file(&key), Some(store.head(&key).await.unwrap()));
+        let file = PinnedFile::pin(&stores, path.to_str().unwrap(), String::new()).await.unwrap();
+        let read = async || file.open(&stores).unwrap().read_ranges(&[7..10, 1..3, 5..5]).await;
+        for expected_bytes in [10, 0] {
+            assert_eq!(read().await.unwrap(), ["789", "12", ""]);
+            assert_eq!(stores.take_bytes_read(), expected_bytes);
+        }
+        assert!(stores.input_cache().evict_one() && !stores.input_cache().evict_one());
+        // Nothing is cached without memory for it.
+        stores.input_cache().set_budget(1 << 20, |_| None);
+        assert!(read().await.is_ok() && read().await.is_ok());
+        assert_eq!(stores.take_bytes_read(), 20);
+        stores.input_cache().set_budget(1 << 20, |_| Some(Box::new(())));
+        assert!(read().await.is_ok());
+        std::fs::write(&path, b"0123456789 and more").unwrap();
+        assert!(matches!(read().await, Err(DataError::InputChanged { .. })));
     }
 
     #[tokio::test]

@@ -44,7 +44,7 @@ use crate::fence::{FencedStore, WriteFence};
 use crate::sandbox::{self, SandboxedStore};
 pub use backends::StoreSettings;
 pub use location::{bucket_root, canonical_location, is_remote};
-use metadata_cache::{EncodedFooter, MetadataCache};
+use metadata_cache::{EncodedFooter, InputCache, MetadataCache};
 pub use object_entries::{ObjectEntry, ObjectVersion};
 pub use uploads::StagedUpload;
 
@@ -61,6 +61,8 @@ const MAX_CONFLICT_BACKOFF: Duration = Duration::from_secs(3);
 const FOOTER_CACHE_BYTES: usize = 32 << 20;
 /// The size of the cache of decoded metadata: table summaries in planners, and footer segments in workers.
 const SUMMARY_CACHE_BYTES: usize = 64 << 20;
+/// The size of the input cache in a process that does not give it a share of a memory budget.
+const INPUT_CACHE_BYTES: usize = 64 << 20;
 
 /// The result of listing a directory.
 #[derive(Debug, Default)]
@@ -125,6 +127,8 @@ pub struct StoreRegistry {
     bytes_read: Arc<AtomicU64>,
     /// The check that precedes every change made through this handle and its clones. Only a coordinator has one.
     write_fence: Option<Arc<dyn WriteFence>>,
+    /// Whether files that are opened through this handle use the input cache.
+    caches_input: bool,
 }
 
 #[derive(Debug)]
@@ -138,6 +142,7 @@ struct RegistryState {
     remotes: BTreeMap<String, RemoteBucket>,
     footer_cache: Arc<MetadataCache<EncodedFooter>>,
     summary_cache: Arc<MetadataCache<dyn Any + Send + Sync>>,
+    input_cache: Arc<InputCache>,
     /// Whether this state was derived from another one by [`StoreRegistry::narrow_to`].
     is_narrowed: bool,
 }
@@ -182,11 +187,39 @@ impl StoreRegistry {
         let (footer_cache, summary_cache) =
             (Arc::new(MetadataCache::new(FOOTER_CACHE_BYTES)), Arc::new(MetadataCache::new(SUMMARY_CACHE_BYTES)));
         let remedy = options.remedy;
+        let input_cache = Arc::new(MetadataCache::new(INPUT_CACHE_BYTES));
         Ok(Self {
-            inner: Arc::new(RegistryState { roots, remedy, local, remotes, footer_cache, summary_cache, is_narrowed: false }),
+            inner: Arc::new(RegistryState {
+                roots,
+                remedy,
+                local,
+                remotes,
+                footer_cache,
+                summary_cache,
+                input_cache,
+                is_narrowed: false,
+            }),
             bytes_read: Arc::default(),
             write_fence: None,
+            caches_input: false,
         })
+    }
+
+    /// Returns a handle through which small files are read whole and kept in the input cache. It is for tables that
+    /// this process is likely to read again.
+    #[must_use]
+    pub fn with_input_caching(&self) -> Self {
+        Self { caches_input: true, ..self.clone() }
+    }
+
+    /// Returns whether this handle comes from [`Self::with_input_caching`].
+    pub fn caches_input(&self) -> bool {
+        self.caches_input
+    }
+
+    /// Returns the input cache, which all handles share.
+    pub fn input_cache(&self) -> &Arc<InputCache> {
+        &self.inner.input_cache
     }
 
     /// Returns a handle to the same stores with its own counter of bytes read.

@@ -16,12 +16,24 @@ use sheaf_job::Job;
 use sheaf_job::features::StepAction;
 use sheaf_job::features::statistics::FeatureStatistic;
 use sheaf_sql::rowwise::RowwiseQuery;
+use sheaf_sql::sql::scoring::JobQuery;
 use sheaf_sql::sql::{PlannedQuery, QueryShape};
 use sheaf_table_spec::LabelUse;
 
 use super::explain;
 use crate::roles;
 use crate::split::SplitRule;
+
+/// Words that occur in most queries that need the query engine.
+const ENGINE_KEYWORDS: [&str; 8] = ["GROUP", "OVER", "UNION", "DISTINCT", "LIMIT", "UNNEST", "ASOF", "PIVOT"];
+
+/// Guesses, before the tables are opened, whether a query will be read in place. The guess only decides whether it pays to
+/// keep the input that schema inference reads.
+pub(super) fn is_likely(job: &Job, query: &JobQuery) -> bool {
+    let statements = query.views.iter().map(|view| view.sql.as_str()).chain([query.text.as_str()]);
+    let mut words = statements.flat_map(|sql| sql.split(|c: char| !c.is_alphanumeric() && c != '_'));
+    job.columns.query.is_none() && !words.any(|word| ENGINE_KEYWORDS.iter().any(|keyword| word.eq_ignore_ascii_case(keyword)))
+}
 
 /// Returns the table in whose files the query's rows can be read, with its name.
 pub(super) fn find_source_table(query: &PlannedQuery, tables: &[(String, OpenTable)]) -> Option<(String, OpenTable)> {

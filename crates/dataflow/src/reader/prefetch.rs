@@ -58,7 +58,7 @@ impl UnitQueue {
                 self.loader.fetch(&self.prepare, unit, row_range).await?
             }
         };
-        Ok(Some(DecodedBatches::spawn(job)))
+        Ok(Some(DecodedBatches::start(job)))
     }
 
     /// Starts fetches until a limit is reached.

@@ -18,7 +18,7 @@ use sheaf_storage::stores::metadata_cache::{ContentKey, EncodedFooter};
 use super::to_parquet_error;
 
 /// The number of bytes read from the end of a file in the first request, which usually includes the whole footer.
-const FOOTER_PREFETCH_BYTES: u64 = 64 << 10;
+pub(super) const FOOTER_PREFETCH_BYTES: u64 = 64 << 10;
 
 /// Serves the metadata decoder from bytes that are already in memory where possible, and records the ranges that it
 /// requests.

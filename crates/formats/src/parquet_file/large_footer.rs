@@ -67,8 +67,8 @@ impl SchemaTask for LargeFooterTask {
     /// The exact statistics, and an encoded footer with a sample of the row groups.
     type Output = (FooterStats, Vec<u8>);
 
-    fn location(&self) -> &str {
-        &self.0.location
+    fn file(&self) -> &PinnedFile {
+        &self.0
     }
 
     async fn run(&self, stores: &StoreRegistry) -> Result<Self::Output, DataError> {

@@ -95,22 +95,20 @@ impl FooterSummary {
             return Ok(Self { sample, ..summary });
         }
         // Workers return only statistics. For the visitor, open one example file for each distinct schema.
-        let mut batches = runner.run_all(FooterTask::partition_files(files));
+        let mut reports = runner.run_all(files.iter().cloned().map(FooterTask).collect());
         let mut examples: HashMap<[u8; 32], ParquetFile> = HashMap::new();
-        while let Some(batch) = batches.try_next().await? {
-            for report in batch {
-                let (report, file) = (report?, &files[summary.file_columns.len()]);
-                summary.add(report.stats);
-                let Some(visit) = &mut visit else { continue };
-                if examples.len() > MAX_SCHEMA_EXAMPLES {
-                    examples.clear();
-                }
-                let example = match examples.entry(report.schema_digest) {
-                    Entry::Occupied(entry) => entry.into_mut(),
-                    Entry::Vacant(entry) => entry.insert(open_for_planning(context, file).await?.1),
-                };
-                visit(file, example)?;
+        while let Some(report) = reports.try_next().await? {
+            let file = &files[summary.file_columns.len()];
+            summary.add(report.stats);
+            let Some(visit) = &mut visit else { continue };
+            if examples.len() > MAX_SCHEMA_EXAMPLES {
+                examples.clear();
             }
+            let example = match examples.entry(report.schema_digest) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => entry.insert(open_for_planning(context, file).await?.1),
+            };
+            visit(file, example)?;
         }
         // Sample evenly spaced files, from the first to the last.
         let position = |index: usize| index * (files.len() - 1) / (DISTRIBUTED_SAMPLE_FILES - 1);

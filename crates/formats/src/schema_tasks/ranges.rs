@@ -79,8 +79,8 @@ impl<P: FilePass> SchemaTask for FileTask<P> {
     const KIND: &'static str = P::FILE_KIND;
     type Output = P::Summary;
 
-    fn location(&self) -> &str {
-        &self.file.location
+    fn file(&self) -> &PinnedFile {
+        &self.file
     }
 
     async fn run(&self, stores: &StoreRegistry) -> Result<Self::Output, DataError> {
@@ -101,8 +101,17 @@ impl<P: FilePass> SchemaTask for RangeTask<P> {
     const KIND: &'static str = P::RANGE_KIND;
     type Output = Option<RangeSummary<P::Summary>>;
 
-    fn location(&self) -> &str {
-        &self.file.location
+    fn file(&self) -> &PinnedFile {
+        &self.file
+    }
+
+    fn input_bytes(&self) -> u64 {
+        self.range.end - self.range.start
+    }
+
+    /// A range is worth a batch of its own, even the short last one of a file.
+    fn read_bytes(&self) -> u64 {
+        self.input_bytes().max(READ_CHUNK_BYTES)
     }
 
     async fn run(&self, stores: &StoreRegistry) -> Result<Self::Output, DataError> {
@@ -126,24 +135,29 @@ impl TaskRunner {
         pass: P,
         files: &[PinnedFile],
     ) -> BoxStream<'static, Result<P::Summary, DataError>> {
-        let (mut range_tasks, mut file_tasks) = (Vec::new(), Vec::new());
+        let (mut range_tasks, mut file_tasks, mut split_files) = (Vec::new(), Vec::new(), Vec::new());
         for file in files {
-            let ranges = if self.would_split(file) && pass.can_split(file) { split_into_ranges(file.size) } else { Vec::new() };
-            file_tasks.push((FileTask { pass: pass.clone(), file: file.clone() }, ranges.len()));
-            range_tasks.extend(ranges.into_iter().map(|range| RangeTask { pass: pass.clone(), file: file.clone(), range }));
+            let file_task = FileTask { pass: pass.clone(), file: file.clone() };
+            if self.would_split(file) && pass.can_split(file) {
+                let ranges = split_into_ranges(file.size);
+                split_files.push(Some((file_task, ranges.len())));
+                range_tasks.extend(ranges.into_iter().map(|range| RangeTask { pass: pass.clone(), file: file.clone(), range }));
+            } else {
+                split_files.push(None);
+                file_tasks.push(file_task);
+            }
         }
-        // Merge the range outputs of each file. A file that was not split, or whose ranges cannot be merged, falls back
-        // to its whole-file task.
-        let state = (self.run_all(range_tasks), file_tasks.into_iter());
-        let merged = stream::unfold(state, |(mut outputs, mut file_tasks)| async move {
-            let (task, range_count) = file_tasks.next()?;
-            let merged = merge_ranges(&task.pass, &mut outputs, range_count).await;
-            Some(((task, merged), (outputs, file_tasks)))
-        });
-        let runner = self.clone();
-        let summaries = merged.map(move |(task, merged)| match merged.transpose() {
-            Some(result) => future::ready(result).boxed(),
-            None => runner.run(task),
+        // Merge the range outputs of each split file. If they cannot be merged, it falls back to its whole-file task.
+        let state = (self.clone(), self.run_all(range_tasks), self.run_all(file_tasks), split_files.into_iter());
+        let summaries = stream::unfold(state, |(runner, mut range_outputs, mut file_outputs, mut split_files)| async move {
+            let summary = match split_files.next()? {
+                None => future::ready(file_outputs.next().await?).boxed(),
+                Some((task, range_count)) => match merge_ranges(&task.pass, &mut range_outputs, range_count).await.transpose() {
+                    Some(result) => future::ready(result).boxed(),
+                    None => runner.run(task),
+                },
+            };
+            Some((summary, (runner, range_outputs, file_outputs, split_files)))
         });
         summaries.buffered(self.max_in_flight).boxed()
     }

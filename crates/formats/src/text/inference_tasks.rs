@@ -158,8 +158,8 @@ impl SchemaTask for ColumnCountTask {
     const KIND: &'static str = "csv_width";
     type Output = usize;
 
-    fn location(&self) -> &str {
-        &self.file.location
+    fn file(&self) -> &PinnedFile {
+        &self.file
     }
 
     async fn run(&self, stores: &StoreRegistry) -> Result<usize, DataError> {
@@ -180,8 +180,8 @@ impl SchemaTask for TypeCheckTask {
     const KIND: &'static str = "csv_types";
     type Output = ();
 
-    fn location(&self) -> &str {
-        &self.file.location
+    fn file(&self) -> &PinnedFile {
+        &self.file
     }
 
     async fn run(&self, stores: &StoreRegistry) -> Result<(), DataError> {

@@ -75,8 +75,8 @@ impl SchemaTask for SniffTask {
     const KIND: &'static str = "csv_dialect";
     type Output = FileDialect;
 
-    fn location(&self) -> &str {
-        &self.file.location
+    fn file(&self) -> &PinnedFile {
+        &self.file
     }
 
     async fn run(&self, stores: &StoreRegistry) -> Result<FileDialect, DataError> {

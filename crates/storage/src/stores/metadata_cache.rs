@@ -1,9 +1,10 @@
-//! A size-limited cache of metadata of remote files, such as Parquet footers, which saves requests to object stores.
+//! A size-limited cache of what has been read from files, such as Parquet footers, which saves requests to object stores.
 //!
 //! Keys are digests of the files' locations and versions, including their ETags, so a changed file never finds an
 //! outdated entry. Callers read the same files in the same order again and again. LRU eviction would then miss every
 //! time once the cache is full, so the cache evicts a pseudorandom entry instead.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
@@ -20,43 +21,80 @@ pub struct ContentKey(pub(crate) [u8; 32]);
 
 /// A size-limited cache with pseudorandom eviction, keyed by file contents.
 pub struct MetadataCache<T: ?Sized> {
-    /// The maximum total size of the entries, in bytes.
-    limit: usize,
     entries: Mutex<CacheEntries<T>>,
 }
 
+/// The cache of the contents of small files and of decoded columns, whose users define the types of the values.
+pub type InputCache = MetadataCache<dyn Any + Send + Sync>;
+
+/// A reservation of memory, which is released when it is dropped.
+pub type Reservation = Box<dyn Send + Sync>;
+
+/// Reserves a number of bytes from a memory budget, unless they do not fit.
+type Reserve = Box<dyn Fn(u64) -> Option<Reservation> + Send + Sync>;
+
 struct CacheEntries<T: ?Sized> {
     /// Values with their sizes.
-    values: BTreeMap<ContentKey, (Arc<T>, usize)>,
+    values: BTreeMap<ContentKey, (Arc<T>, usize, Reservation)>,
     bytes: usize,
+    /// The maximum total size of the entries, in bytes.
+    limit: usize,
+    reserve: Reserve,
+}
+
+impl<T: ?Sized> CacheEntries<T> {
+    fn remove(&mut self, key: ContentKey) {
+        self.bytes -= self.values.remove(&key).map_or(0, |(_, bytes, _)| bytes);
+    }
 }
 
 impl<T: ?Sized> MetadataCache<T> {
     /// Creates a cache that holds at most `limit` bytes.
     pub(crate) fn new(limit: usize) -> Self {
-        Self { limit, entries: Mutex::new(CacheEntries { values: BTreeMap::new(), bytes: 0 }) }
+        let reserve: Reserve = Box::new(|_| Some(Box::new(())));
+        Self { entries: Mutex::new(CacheEntries { values: BTreeMap::new(), bytes: 0, limit, reserve }) }
+    }
+
+    /// Sets the limit, and makes every later entry reserve its memory. An entry for which `reserve` fails is not stored.
+    pub fn set_budget(&self, limit: usize, reserve: impl Fn(u64) -> Option<Reservation> + Send + Sync + 'static) {
+        let mut entries = self.entries();
+        (entries.limit, entries.reserve) = (limit, Box::new(reserve));
+    }
+
+    /// Returns the maximum total size of the entries, in bytes.
+    pub fn limit(&self) -> usize {
+        self.entries().limit
+    }
+
+    /// Removes an entry to free its memory. Returns whether there was one.
+    pub fn evict_one(&self) -> bool {
+        let mut entries = self.entries();
+        entries.values.keys().next().copied().map(|key| entries.remove(key)).is_some()
     }
 
     /// Returns the cached value.
     pub fn get(&self, key: ContentKey) -> Option<Arc<T>> {
-        self.entries().values.get(&key).map(|(value, _)| Arc::clone(value))
+        self.entries().values.get(&key).map(|(value, _, _)| Arc::clone(value))
     }
 
-    /// Stores a value of `bytes` bytes, unless it is larger than the whole cache.
+    /// Stores a value of `bytes` bytes in place of any earlier one, unless it is larger than the whole cache.
     pub fn insert(&self, key: ContentKey, value: Arc<T>, bytes: usize) {
         let (bytes, mut entries) = (bytes.saturating_add(ENTRY_OVERHEAD_BYTES), self.entries());
-        if bytes > self.limit || entries.values.contains_key(&key) {
+        if bytes > entries.limit {
             return;
         }
-        while entries.bytes + bytes > self.limit {
+        entries.remove(key);
+        while entries.bytes + bytes > entries.limit {
             // Evict the entry that follows the new key, wrapping around. Keys are digests, so this choice is unrelated
             // to the order of use.
             let next = entries.values.range(key..).chain(&entries.values).next().map(|(key, _)| *key);
-            let Some((_, freed_bytes)) = next.and_then(|key| entries.values.remove(&key)) else { break };
-            entries.bytes -= freed_bytes;
+            let Some(next) = next else { break };
+            entries.remove(next);
         }
-        entries.bytes += bytes;
-        entries.values.insert(key, (value, bytes));
+        if let Some(reservation) = (entries.reserve)(bytes as u64) {
+            entries.bytes += bytes;
+            entries.values.insert(key, (value, bytes, reservation));
+        }
     }
 
     fn entries(&self) -> MutexGuard<'_, CacheEntries<T>> {
@@ -66,7 +104,7 @@ impl<T: ?Sized> MetadataCache<T> {
 
 impl<T: ?Sized> fmt::Debug for MetadataCache<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MetadataCache").field("limit", &self.limit).finish_non_exhaustive()
+        f.debug_struct("MetadataCache").field("limit", &self.limit()).finish_non_exhaustive()
     }
 }
 

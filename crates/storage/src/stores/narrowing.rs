@@ -44,6 +44,7 @@ impl StoreRegistry {
             remotes: prefixes_by_bucket.into_iter().filter_map(narrow_bucket).collect(),
             footer_cache: Arc::clone(&self.inner.footer_cache),
             summary_cache: Arc::clone(&self.inner.summary_cache),
+            input_cache: Arc::clone(&self.inner.input_cache),
             is_narrowed: true,
         };
         Self { inner: Arc::new(state), ..self.clone() }
