@@ -1,7 +1,7 @@
 //! Shard reader: reads a range of a dataset's shards in order, on any worker. A shard is a fixed range of prepared rows
 //! (see [`Dataset`](sheaf_dataset::Dataset)).
 //!
-//! Each load unit (Parquet row group) is fetched and decoded once per call. Shard boundaries do not align with units,
+//! Each load unit (a Parquet row group or a run of CSV records) is fetched and decoded once per call. Shard boundaries do not align with units,
 //! so the last shard of a range may also read the start of the following unit.
 
 mod prefetch;
@@ -76,13 +76,10 @@ impl ShardReader {
     ) -> BoxFuture<'static, Result<Self, DataError>> {
         Box::pin(async move {
             dataset.validate()?;
-            if matches!(
-                dataset.without_paged_files().source,
-                DatasetSource::Csv(_) | DatasetSource::Rows(_) | DatasetSource::Query(_)
-            ) {
+            if matches!(dataset.without_paged_files().source, DatasetSource::Rows(_) | DatasetSource::Query(_)) {
                 return Err(DataError::internal(
                     "reader",
-                    "text files and query results must be materialized before they are read as shards",
+                    "row-oriented files and query results must be materialized before they are read as shards",
                 ));
             }
             let reads_content_ids = with_row_ids && dataset.without_paged_files().extras.content_ids.is_some();

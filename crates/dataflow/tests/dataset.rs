@@ -70,8 +70,9 @@ async fn shards_are_the_rows_of_a_plain_read() {
 async fn a_large_footer_is_read_once_for_each_version_of_the_file() {
     let folder = TestDirectory::new();
     for first_id in [0, 5_000] {
-        write_parquet(&folder.path("data/rows.parquet"), &rows(first_id, 1_500 + first_id / 100), 2);
+        write_parquet(&folder.path("data/rows.parquet"), &rows(first_id, 2_000 + first_id / 100), 2);
         let dataset = prepare_dataset(&folder, &folder.job("data", json!({"shard_rows": 64}))).await;
+        assert!(!dataset.files[0].is_small());
         let expected = reference_rows(&folder, &dataset, "SELECT * FROM t").await;
         let (stores, mut bytes) = (folder.stores.with_new_byte_counter(), Vec::new());
         for _ in 0..2 {
@@ -268,9 +269,10 @@ fn with_null(folder: &TestDirectory, table: &str) -> sheaf_job::Job {
 
 /// Returns the dataset of a row-wise job over delimited text as version 0.1 planned it, to be read by a single process.
 fn legacy_csv_dataset(planned: &DatasetPlan, sql: &str) -> Dataset {
+    let planned = planned.with_all_tables();
     let DatasetSource::Query(tables) = &planned.dataset.source else { panic!("{:?}", planned.dataset.source) };
     let table = tables[0].clone();
-    let unit = |file: usize| LoadUnit { file: file as u32, group: 0, first_row: 0, source_rows: 1, rows: 1 };
+    let unit = |file: usize| LoadUnit { file: file as u32, group: 0, first_row: 0, source_rows: 1, rows: 1, text: None };
     Dataset {
         table: table.name,
         source: DatasetSource::Csv(table.csv.unwrap()),
@@ -284,7 +286,7 @@ fn legacy_csv_dataset(planned: &DatasetPlan, sql: &str) -> Dataset {
 }
 
 #[tokio::test]
-async fn delimited_text_gives_the_same_shards_for_every_file_order_and_cut() {
+async fn materialized_text_gives_the_same_shards_for_every_file_order_and_cut() {
     let folder = TestDirectory::new();
     csv(&folder, "one/all.csv", 0..4001);
     csv(&folder, "many/a.csv", (2000..4001).rev());
@@ -293,6 +295,7 @@ async fn delimited_text_gives_the_same_shards_for_every_file_order_and_cut() {
     let mut found = Vec::new();
     for (table, bucket) in [("one", 1 << 30), ("many", 1 << 30), ("many", 20_000)] {
         let planned = plan::plan(&with_null(&folder, table), &folder.execution(), NOW_NS).await.unwrap();
+        let planned = planned.fallback.unwrap();
         assert_eq!(planned.required_pass, RequiredPass::Query);
         let before = legacy_csv_dataset(&planned, csv_job()["prepare"].as_str().unwrap());
         let area = folder.location(&format!("area/{table}-{bucket}"));

@@ -415,7 +415,7 @@ async fn csv_types_are_inferred_from_all_rows_and_errors_are_located() {
     let planned = plan::plan(&text_job(&folder, json!({})), &folder.execution(), 0).await.unwrap();
     let kinds: Vec<_> = planned.dataset.columns.iter().map(|c| (c.name.as_str(), c.kind.as_str())).collect();
     assert_eq!(kinds, [("n", "float64"), ("s", "utf8")]);
-    assert_eq!((planned.required_pass, planned.rows), (RequiredPass::Query, 9002));
+    assert_eq!((planned.required_pass, planned.rows), (RequiredPass::NotNeeded, 9002));
 
     let error = plan_error(&folder, &text_job(&folder, json!({"n": "int64"}))).await.to_string();
     assert!(error.contains("b.csv") && error.contains("record 1, column `n`: cannot parse `0.5` as int64"), "{error}");

@@ -4,7 +4,7 @@
 //! row, after filtering), and shard `i` consists of rows `[i * R, (i + 1) * R)` in that order, where `R` is the shard
 //! size. Nothing in the descriptor depends on the cluster.
 //!
-//! Shards are read from [`LoadUnit`]s (Parquet row groups) of [`PinnedFile`]s (files fixed at the version that the job
+//! Shards are read from [`LoadUnit`]s (Parquet row groups or runs of CSV records) of [`PinnedFile`]s (files fixed at the version that the job
 //! first saw). A *materialized* dataset ([`DatasetSource::Materialized`]) points to files into which the prepared rows were
 //! written, instead of to the source files.
 
@@ -401,8 +401,14 @@ pub(crate) mod tests {
 
     /// Returns a counted dataset whose load units have the given row counts.
     pub(crate) fn dataset(rows: &[u64], shard_rows: u32) -> Dataset {
-        let unit =
-            |(i, rows): (usize, &u64)| LoadUnit { file: 0, group: i as u32, first_row: 0, source_rows: *rows, rows: *rows };
+        let unit = |(i, rows): (usize, &u64)| LoadUnit {
+            file: 0,
+            group: i as u32,
+            first_row: 0,
+            source_rows: *rows,
+            rows: *rows,
+            text: None,
+        };
         Dataset {
             format: FORMAT,
             table: "t".into(),

@@ -1,4 +1,4 @@
-//! Row group loading: fetches a load unit (one Parquet row group), decodes it, applies the job's row-wise `prepare`
+//! Load unit reading: fetches a Parquet row group or a run of CSV records, decodes it, applies the job's row-wise `prepare`
 //! query and computes row ids. The shard reader builds shards from the resulting batches.
 //!
 //! Decoding and evaluation run on a blocking thread, which sends batches to the reader through a bounded channel. The
@@ -17,7 +17,7 @@ use sheaf_formats::batches::BATCH_ROWS;
 use sheaf_formats::parquet_file::{ParquetFile, RowGroupReader, SegmentedFile};
 use sheaf_formats::source::{DatasetSource, LoadUnit};
 use sheaf_formats::table::TablePartitions;
-use sheaf_formats::{rowid, table, types};
+use sheaf_formats::{rowid, table, text, types};
 use sheaf_numeric::hash::FileRowIds;
 use sheaf_sql::rowwise::RowwiseQuery;
 use sheaf_sql::session::create_session;
@@ -253,6 +253,7 @@ pub struct UnitLoader {
     /// The dataset. Its file list is empty if it is loaded lazily in pages, so files are looked up in `files` instead.
     pub dataset: Arc<Dataset>,
     files: StageDataset,
+    table_schema: SchemaRef,
     /// The stores that the files are read from.
     pub stores: StoreRegistry,
     open_files: Mutex<OpenFiles>,
@@ -275,6 +276,7 @@ impl UnitLoader {
         let files: StageDataset = dataset.into();
         Self {
             dataset: Arc::clone(files.without_paged_files()),
+            table_schema: table::planning_schema(&files.without_paged_files().table_columns),
             files,
             stores: stores.with_input_caching(),
             open_files: Mutex::default(),
@@ -319,13 +321,21 @@ impl UnitLoader {
             Some((position, values.get(column.checked_sub(first_partition_column)?)?.clone()))
         };
         let partition_values = query.source_columns().iter().enumerate().filter_map(partition_value).collect();
-        let (file, group) = self.open_unit(&unit).await?;
-        let group = file.fetch(group, rows.clone(), &query.file_columns.0).await?;
+        let columns = &query.file_columns.0;
+        let source = if let DatasetSource::Csv(options) = &self.dataset.source {
+            let fields = &self.table_schema.fields()[..first_partition_column];
+            let columns = text::read_unit(&pinned.open(&self.stores)?, &unit, options, fields, columns).await?;
+            SourceRows::Parsed { columns, rows: rows.start as usize..rows.end as usize }
+        } else {
+            let (file, group) = self.open_unit(&unit).await?;
+            SourceRows::RowGroup(Box::new(file.fetch(group, rows.clone(), columns).await?))
+        };
+        let is_small = pinned.is_small() || unit.text.is_some();
         Ok(DecodeJob {
             query: Arc::clone(query),
-            group,
+            source,
             partition_values,
-            is_small: pinned.is_small(),
+            is_small,
             origin: FileOrigin {
                 table: self.dataset.table.clone(),
                 path: pinned.path.clone(),
@@ -367,6 +377,11 @@ impl UnitLoader {
 
     /// Returns the compressed and the uncompressed size of the columns that a query reads from a unit.
     pub async fn column_sizes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Result<(u64, u64), DataError> {
+        if unit.text.is_some() {
+            // A unit's columns are parsed as a whole, and exist twice while their batches are concatenated.
+            let bytes = text::estimate_parsed_bytes(unit, query.file_columns.0.len());
+            return Ok((bytes, bytes));
+        }
         let (file, group) = self.open_unit(unit).await?;
         Ok(file.column_sizes(group, &query.file_columns.0))
     }
@@ -375,6 +390,9 @@ impl UnitLoader {
     /// file, and for a file whose page of the file list has not been fetched.
     pub fn estimate_remote_bytes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Option<u64> {
         let pinned = self.files.find_loaded_file(unit.file).filter(|file| is_remote(&file.location))?;
+        if unit.text.is_some() {
+            return Some(text::estimate_parsed_bytes(unit, query.file_columns.0.len()));
+        }
         let known = self.open_files().by_index.get(&unit.file).and_then(|file| file.find_row_group(unit.group as usize));
         Some(known.map_or(pinned.size, |(file, group)| file.estimate_fetch_bytes(group, &query.file_columns.0)))
     }
@@ -406,10 +424,34 @@ impl UnitLoader {
     }
 }
 
-/// A fetched row group and the rows that are wanted from it.
+/// The fetched rows of a load unit.
+enum SourceRows {
+    RowGroup(Box<RowGroupReader>),
+    /// The parsed columns of delimited text, and the rows of them that remain to be returned.
+    Parsed {
+        columns: Vec<ArrayRef>,
+        rows: Range<usize>,
+    },
+}
+
+impl SourceRows {
+    /// Returns the number of rows and the columns of the next batch.
+    fn next(&mut self, types: &[DataType]) -> Result<Option<(usize, Vec<ArrayRef>)>, DataError> {
+        match self {
+            Self::RowGroup(group) => group.next(types),
+            Self::Parsed { columns, rows } => {
+                let (start, length) = (rows.start, rows.len().min(BATCH_ROWS));
+                rows.start += length;
+                Ok((length > 0).then(|| (length, columns.iter().map(|column| column.slice(start, length)).collect())))
+            }
+        }
+    }
+}
+
+/// A fetched load unit and the rows that are wanted from it.
 pub struct DecodeJob {
     query: Arc<CompiledPrepare>,
-    group: RowGroupReader,
+    source: SourceRows,
     /// The values of the partition columns that the query reads, each with its position among the query's inputs.
     partition_values: Vec<(usize, ScalarValue)>,
     /// Whether decoding is too little work for another thread.
@@ -433,7 +475,7 @@ impl DecodeJob {
 
     fn decode_next(&mut self) -> Result<Option<PreparedBatch>, DataError> {
         while self.take != Some(0) {
-            let Some((rows, mut columns)) = self.group.next(&self.query.file_columns.1)? else { break };
+            let Some((rows, mut columns)) = self.source.next(&self.query.file_columns.1)? else { break };
             for (position, value) in &self.partition_values {
                 columns.insert(*position, value.to_array_of_size(rows).map_err(|e| DataError::internal("partition column", e))?);
             }

@@ -43,6 +43,9 @@ pub struct PageIndex {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "kept_rows")]
     filtered_rows: Option<Vec<u64>>,
+    /// For delimited text, the position in its file at which each load unit ends.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    text_ends: Vec<u64>,
 }
 
 impl PageIndex {
@@ -63,7 +66,8 @@ impl PageIndex {
         let is_filtered = dataset.units.iter().any(|unit| unit.rows != unit.source_rows);
         let filtered_rows = is_filtered.then(|| dataset.units.iter().map(|unit| unit.rows).collect());
         let files_per_page = dataset.files.len().div_ceil(MAX_PAGES).max(MIN_PAGE_FILES);
-        let index = Self { files_per_page, pages: Vec::new(), source_rows, filtered_rows };
+        let text_ends = dataset.units.iter().filter_map(|unit| unit.text).map(|[_, end]| end).collect();
+        let index = Self { files_per_page, pages: Vec::new(), source_rows, filtered_rows, text_ends };
         // The index can only describe units that are all the row groups of their files, in order.
         (index.expand_units() == dataset.units).then_some(index)
     }
@@ -72,10 +76,11 @@ impl PageIndex {
     fn expand_units(&self) -> Vec<LoadUnit> {
         let mut units = Vec::new();
         for (file, runs) in (0..).zip(&self.source_rows) {
-            let mut first_row = 0;
+            let (mut first_row, mut text_start) = (0, 0);
             for (group, source_rows) in (0..).zip(runs.iter().flat_map(|&(rows, count)| std::iter::repeat_n(rows, count))) {
                 let rows = self.filtered_rows.as_ref().and_then(|counts| counts.get(units.len()).copied()).unwrap_or(source_rows);
-                units.push(LoadUnit { file, group, first_row, source_rows, rows });
+                let text = self.text_ends.get(units.len()).map(|end| [std::mem::replace(&mut text_start, *end), *end]);
+                units.push(LoadUnit { file, group, first_row, source_rows, rows, text });
                 first_row += source_rows;
             }
         }

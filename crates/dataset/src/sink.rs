@@ -415,7 +415,7 @@ impl MaterializedDatasetBuilder {
         self.dataset.files.push(pinned);
         let mut first_row = 0;
         for (group, rows) in row_group_sizes.iter().copied().enumerate() {
-            self.dataset.units.push(LoadUnit { file, group: group as u32, first_row, source_rows: rows, rows });
+            self.dataset.units.push(LoadUnit { file, group: group as u32, first_row, source_rows: rows, rows, text: None });
             first_row += rows;
         }
     }

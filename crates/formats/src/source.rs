@@ -17,7 +17,7 @@ use crate::types::ColumnSpec;
 pub enum DatasetSource {
     /// The user's Parquet files; shards point into them.
     Parquet,
-    /// The user's delimited text files, which are materialized before shards are read.
+    /// The user's delimited text files; shards point into them.
     Csv(CsvOptions),
     /// The user's files in a row-oriented format, which the distributed query engine reads.
     Rows(TableFormat),
@@ -140,14 +140,14 @@ pub struct StoredView {
     pub python: Option<Box<PythonTable>>,
 }
 
-/// The part of a table that a worker reads and decodes at once: one Parquet row group, or a whole file of another
-/// format.
+/// The part of a table that a worker reads and decodes at once: one Parquet row group, a run of CSV records, or a whole
+/// file of another format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoadUnit {
     /// Index of the file.
     pub file: u32,
-    /// Row group of the file.
+    /// Index of the unit among those of its file.
     pub group: u32,
     /// Index of the unit's first row within its file.
     pub first_row: u64,
@@ -155,4 +155,7 @@ pub struct LoadUnit {
     pub source_rows: u64,
     /// The number of rows after the query's filter. Equal to `source_rows` until they have been counted.
     pub rows: u64,
+    /// For delimited text, the start and the end of the unit in the file's decoded text, in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub text: Option<[u64; 2]>,
 }

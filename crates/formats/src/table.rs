@@ -15,6 +15,7 @@ use sheaf_storage::pin::PinnedFile;
 use sheaf_table_spec::TableFormat;
 
 use crate::source::{DatasetSource, LoadUnit, MetadataColumns, TableInferenceStats};
+use crate::text;
 use crate::types::{self, ColumnSpec};
 pub use discovery::{check_path_allowed, find_table_files};
 pub use partitions::TablePartitions;
@@ -32,7 +33,7 @@ pub struct OpenTable {
     pub files: Vec<PinnedFile>,
     /// All columns, with the partition columns last.
     pub columns: Vec<ColumnSpec>,
-    /// The load units: row groups of Parquet files, or whole files of other formats.
+    /// The load units: row groups of Parquet files, runs of CSV records, or whole files of other formats.
     pub units: Vec<LoadUnit>,
     /// The partition columns, which are last in `columns` and are not read from the files.
     pub partitions: TablePartitions,
@@ -67,7 +68,13 @@ impl OpenTable {
 
     /// Returns whether the shard reader can read the table's files. Any other table must be read through DataFusion.
     pub fn is_readable_in_place(&self) -> bool {
-        self.source == DatasetSource::Parquet && !self.has_mixed_schemas
+        match self.source {
+            DatasetSource::Parquet => !self.has_mixed_schemas,
+            DatasetSource::Csv(_) => {
+                self.units.iter().all(|unit| text::estimate_parsed_bytes(unit, self.columns.len()) <= text::MAX_UNIT_BYTES)
+            }
+            _ => false,
+        }
     }
 
     /// Returns the total number of rows.

@@ -18,6 +18,7 @@ mod header;
 mod inference_tasks;
 mod magic_bytes;
 mod nested_json;
+mod parsed_columns;
 mod sniff;
 mod type_inference;
 pub(crate) mod value;
@@ -41,6 +42,7 @@ use crate::batches::BATCH_ROWS;
 use crate::inference_cache::{self, InferenceCache};
 use crate::schema_tasks::TaskRunner;
 use crate::schema_workers::InferenceContext;
+use crate::source::LoadUnit;
 use crate::types::{self, ColumnSpec};
 pub use batch_decoder::CsvBatchDecoder;
 use blocks::CsvRecordSummary;
@@ -50,6 +52,8 @@ use header::{ParsedHeader, read_header};
 pub(crate) use header::{describe_renames, make_unique, missing_header_warning};
 use inference_tasks::CsvSummary;
 pub(crate) use inference_tasks::{ColumnCountTask, CsvSchemaPass, TypeCheckTask};
+pub(crate) use parsed_columns::MAX_UNIT_BYTES;
+pub use parsed_columns::{estimate_parsed_bytes, read_unit};
 pub(crate) use sniff::{DetectedDecoding, SniffTask, detect_csv_options};
 pub(crate) use type_inference::TypeInference;
 
@@ -67,8 +71,8 @@ pub(crate) struct InferredCsvTable {
     /// The CSV options, including the detected ones.
     pub(crate) options: CsvOptions,
     pub(crate) columns: Vec<ColumnSpec>,
-    /// The number of rows in each file.
-    pub(crate) rows: Vec<u64>,
+    /// The runs of records that can be read on their own.
+    pub(crate) units: Vec<LoadUnit>,
     /// The number of nulls in each column.
     pub(crate) nulls: Vec<u64>,
     /// Whether any name or value contains a line break, so that files cannot be split at line boundaries.
@@ -181,7 +185,7 @@ pub(crate) async fn infer_csv_table(
     if summary.names.iter().zip(&summary.inferences).any(violates_declared_type) {
         check_declared_types(context, &files, &options, &columns).await?;
     }
-    Ok(InferredCsvTable { files, options, columns, rows: summary.rows.clone(), nulls, multiline: summary.multiline, warnings })
+    Ok(InferredCsvTable { files, options, columns, units: summary.units.clone(), nulls, multiline: summary.multiline, warnings })
 }
 
 /// Parses all files with the given types, and fails with the position of the first value that cannot be parsed.
@@ -211,7 +215,9 @@ async fn check_declared_types(
 struct CsvTableSummary {
     names: Vec<String>,
     inferences: Vec<TypeInference>,
-    rows: Vec<u64>,
+    /// The number of files so far.
+    file_count: usize,
+    units: Vec<LoadUnit>,
     nulls: Vec<u64>,
     multiline: bool,
     /// The number of rows in which every field is empty.
@@ -245,13 +251,13 @@ impl CsvTableSummary {
         let mut summary = Self::default();
         while let Some(CsvSummary { header, records }) = summaries.try_next().await? {
             // The first file defines the columns.
-            if summary.rows.is_empty() {
+            if summary.file_count == 0 {
                 summary.inferences = vec![TypeInference::default(); header.names.len()];
                 summary.nulls = vec![0; header.names.len()];
                 (summary.names, summary.warnings) = (header.names, header.warnings);
             } else if summary.names != header.names {
                 let message = format!("the columns {} differ from those of {}", header.names.join(", "), files[0].location);
-                return Err(DataError::input(&files[summary.rows.len()].location, format!("{message}; {SEPARATE_TABLES_HINT}")));
+                return Err(DataError::input(&files[summary.file_count].location, format!("{message}; {SEPARATE_TABLES_HINT}")));
             }
             summary.multiline |= header.multiline;
             if summary.partition_warning.is_none() {
@@ -274,7 +280,13 @@ impl CsvTableSummary {
 
     /// Adds the summary of the next file.
     fn add_file(&mut self, file: CsvRecordSummary) {
-        self.rows.push(file.rows);
+        let (mut first_row, mut start) = (0, 0);
+        for (group, (rows, end)) in (0..).zip(file.units) {
+            let text = Some([std::mem::replace(&mut start, end), end]);
+            self.units.push(LoadUnit { file: self.file_count as u32, group, first_row, source_rows: rows, rows, text });
+            first_row += rows;
+        }
+        self.file_count += 1;
         self.multiline |= file.multiline;
         self.empty_rows += file.empty_rows;
         self.inferences.iter_mut().zip(file.inferences).for_each(|(inference, next)| inference.merge(next));
@@ -304,6 +316,8 @@ pub(crate) struct CsvStringReader {
     /// The part of the current chunk that the decoder has not consumed.
     pending: Bytes,
     records_read: u64,
+    /// The size of the text that has been received.
+    text_bytes: u64,
     is_eof: bool,
     /// Whether a name or value with a line break has been read.
     multiline: bool,
@@ -334,6 +348,7 @@ impl CsvStringReader {
             bytes,
             pending,
             records_read: 0,
+            text_bytes: first_chunk.len() as u64,
             is_eof: false,
             multiline,
             has_escaped_quotes: false,
@@ -348,6 +363,7 @@ impl CsvStringReader {
             if self.pending.is_empty()
                 && let Some(chunk) = self.bytes.next().await.transpose()?
             {
+                self.text_bytes += chunk.len() as u64;
                 self.pending = chunk;
                 self.detect_escaped_quotes();
             }

@@ -1,4 +1,4 @@
-//! Planning of queries that are read in place instead of being materialized: row-wise queries over partitioned Parquet.
+//! Planning of queries that are read in place instead of being materialized: row-wise queries over CSV files or partitioned Parquet.
 //!
 //! Such a query is first planned for the query engine. The plan that is derived here has the same rows, row IDs and data
 //! fingerprint, but keeps the rows in the order of the files.

@@ -9,7 +9,7 @@ use sheaf_table_spec::{CsvOptions, TableFormat, TableSpec};
 
 use super::{FileFormat, drop_empty_files};
 use crate::schema_workers::InferenceContext;
-use crate::source::{DatasetSource, LoadUnit, QueryTable, TableInferenceStats};
+use crate::source::{DatasetSource, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats, TablePartitions};
 use crate::text::{self, schema_hints};
 
@@ -81,10 +81,6 @@ async fn open_with_dialect(
 ) -> Result<OpenTable, DataError> {
     let hints = schema_hints(table, job_path)?;
     let scan = text::infer_csv_table(context, files, options, &hints, job_path).await?;
-    // Each file is one load unit, the smallest part of a table that a worker loads.
-    let load_unit =
-        |(i, rows): (usize, &u64)| LoadUnit { file: i as u32, group: 0, first_row: 0, source_rows: *rows, rows: *rows };
-    let units = scan.rows.iter().enumerate().map(load_unit).collect();
     let stats = TableFileStats::from_csv(&scan);
     let warnings = scan.warnings.iter().map(|warning| format!("{job_path}: {warning}")).collect();
     let (source, partitions) = (DatasetSource::Csv(scan.options), TablePartitions::default());
@@ -93,7 +89,7 @@ async fn open_with_dialect(
         source,
         files: scan.files,
         columns: scan.columns,
-        units,
+        units: scan.units,
         partitions,
         has_log_metadata: false,
         has_mixed_schemas: false,

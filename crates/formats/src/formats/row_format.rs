@@ -64,8 +64,14 @@ async fn open_rows(
         }
     }
     // Each file is one load unit, the smallest part of a table that a worker loads.
-    let load_unit =
-        |(i, rows): (usize, &u64)| LoadUnit { file: i as u32, group: 0, first_row: 0, source_rows: *rows, rows: *rows };
+    let load_unit = |(i, rows): (usize, &u64)| LoadUnit {
+        file: i as u32,
+        group: 0,
+        first_row: 0,
+        source_rows: *rows,
+        rows: *rows,
+        text: None,
+    };
     let open_table = OpenTable {
         format,
         source: DatasetSource::Rows(format),

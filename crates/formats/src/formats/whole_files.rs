@@ -33,7 +33,7 @@ impl FileFormat for WholeFilesFormat {
         }
         let columns = [("path", DataType::Utf8), ("size", DataType::Int64), ("bytes", DataType::Binary)];
         let columns = columns.map(|(name, data_type)| ColumnSpec::new(name.to_owned(), types::name(&data_type)));
-        let load_unit = |file: u32| LoadUnit { file, group: 0, first_row: 0, source_rows: 1, rows: 1 };
+        let load_unit = |file: u32| LoadUnit { file, group: 0, first_row: 0, source_rows: 1, rows: 1, text: None };
         Ok(OpenTable {
             format: TableFormat::Files,
             source: DatasetSource::Rows(TableFormat::Files),

@@ -150,7 +150,7 @@ impl FooterSummary {
     fn add(&mut self, FooterStats { row_groups, specs, columns, is_retyped }: FooterStats) {
         let (index, mut first_row) = (self.file_columns.len() as u32, 0);
         for (group, rows) in (0..).zip(row_groups) {
-            self.units.push(LoadUnit { file: index, group, first_row, source_rows: rows, rows });
+            self.units.push(LoadUnit { file: index, group, first_row, source_rows: rows, rows, text: None });
             first_row += rows;
         }
         if index == 0 {

@@ -30,7 +30,7 @@ pub enum TableFileStats {
 impl TableFileStats {
     /// Returns the statistics from a pass over all CSV files of a table.
     pub(crate) fn from_csv(scan: &InferredCsvTable) -> Self {
-        let rows = scan.rows.iter().fold(0u64, |rows, file_rows| rows.saturating_add(*file_rows));
+        let rows = scan.units.iter().fold(0u64, |rows, unit| rows.saturating_add(unit.source_rows));
         // A file that is decompressed, transcoded or rewritten cannot be read from a byte offset.
         let is_decoded = scan.files.iter().any(|file| file.decoding.is_some());
         Self::Text { rows, nulls: scan.nulls.clone(), splittable: !scan.multiline && !is_decoded }

@@ -85,6 +85,11 @@ impl CsvBatchDecoder {
         })
     }
 
+    /// Makes the decoder treat a leading byte order mark as part of a value, for text that does not start a file.
+    pub(super) fn keep_byte_order_mark(&mut self) {
+        self.has_started = true;
+    }
+
     /// Appends the next chunk of text. The first one may begin with a byte order mark.
     pub fn push(&mut self, mut chunk: Bytes) {
         if !chunk.is_empty() && !std::mem::replace(&mut self.has_started, true) && chunk.starts_with(BOM) {

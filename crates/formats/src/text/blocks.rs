@@ -1,7 +1,7 @@
 //! Parallel CSV type inference: splits a file into blocks at record boundaries, and summarizes the blocks in parallel.
 //!
 //! Boundaries are found by tracking quotes, without parsing the fields. The merged summary does not depend on where the
-//! blocks are split.
+//! blocks are split. The blocks of a file that needs no decoding become its load units.
 
 use std::ops::Range;
 
@@ -13,12 +13,13 @@ use futures::stream::{self, BoxStream};
 use rayon::prelude::*;
 use serde::{Deserialize, Serialize};
 use sheaf_storage::error::DataError;
-use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::pin::{PinnedFile, PinnedObject};
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::CsvOptions;
 use tokio::sync::mpsc::Receiver;
 
 use super::field_decoder::string_schema;
+use super::parsed_columns::{MAX_UNIT_BYTES, SpeculativeColumns};
 use super::{BOM, CsvBatchDecoder, TypeInference, batch_rows, decode, value};
 use crate::schema_tasks::read_partial_record;
 
@@ -41,6 +42,8 @@ pub(super) struct CsvRecordSummary {
     /// The number of rows in which every field is empty.
     #[serde(rename = "empty")]
     pub(super) empty_rows: u64,
+    /// The number of rows of each load unit, and the position in the file's text at which it ends.
+    pub(super) units: Vec<(u64, u64)>,
 }
 
 /// Counts the rows of a batch in which every field is empty.
@@ -60,6 +63,7 @@ impl CsvRecordSummary {
             nulls: vec![0; columns],
             multiline: false,
             empty_rows: 0,
+            units: Vec::new(),
         }
     }
 
@@ -79,6 +83,7 @@ impl CsvRecordSummary {
         self.rows += next.rows;
         self.multiline |= next.multiline;
         self.empty_rows += next.empty_rows;
+        self.units.extend(next.units);
         self.inferences.iter_mut().zip(next.inferences).for_each(|(inference, next)| inference.merge(next));
         self.nulls.iter_mut().zip(next.nulls).for_each(|(nulls, next)| *nulls += next);
     }
@@ -93,9 +98,10 @@ pub(super) async fn summarize_file(
     names: &[String],
     threads: usize,
 ) -> Result<Option<CsvRecordSummary>, DataError> {
-    let text = decode::decoded_text(&file.open(stores)?, &file.decoding.clone().unwrap_or_default());
-    let span = TextSpan { text, is_first: true, is_last: true };
-    Ok(read_blocks(span, file, options, names, threads).await?.map(|(summary, _)| summary))
+    let object = file.open(stores)?;
+    let text = decode::decoded_text(&object, &file.decoding.clone().unwrap_or_default());
+    let span = TextSpan { text, start: 0, is_first: true, is_last: true };
+    Ok(read_blocks(span, &object, options, names, threads).await?.map(|(summary, _)| summary))
 }
 
 /// Reads the records that end within a range of an uncompressed UTF-8 file, and returns their byte range and their
@@ -113,10 +119,10 @@ pub(super) async fn summarize_range(
     let Some(partial_record) = read_partial_record(&object, range.start, &find_start).await? else { return Ok(None) };
     let start = range.start - partial_record.len() as u64;
     let text = stream::iter((!partial_record.is_empty()).then_some(Ok(partial_record)))
-        .chain(object.stream_range(range.clone()))
+        .chain(object.clone().stream_range(range.clone()))
         .boxed();
-    let span = TextSpan { text, is_first: range.start == 0, is_last: range.end == file.size };
-    let result = read_blocks(span, file, options, names, 1).await?;
+    let span = TextSpan { text, start, is_first: range.start == 0, is_last: range.end == file.size };
+    let result = read_blocks(span, &object, options, names, 1).await?;
     Ok(result.map(|(summary, leftover_bytes)| (start..range.end - leftover_bytes as u64, summary)))
 }
 
@@ -134,6 +140,8 @@ fn guess_record_start(window: &[u8], options: &CsvOptions) -> Option<usize> {
 /// A part of a file's text that begins at the start of a record.
 struct TextSpan {
     text: BoxStream<'static, Result<Bytes, DataError>>,
+    /// The position of the span in the file's text.
+    start: u64,
     /// Whether the span includes the start of the file.
     is_first: bool,
     /// Whether the span includes the end of the file.
@@ -142,18 +150,25 @@ struct TextSpan {
 
 /// Decodes `threads` blocks at a time. Returns their summary, and the number of bytes that are left for the next span.
 async fn read_blocks(
-    TextSpan { text, is_first, is_last }: TextSpan,
-    file: &PinnedFile,
+    TextSpan { text, start, is_first, is_last }: TextSpan,
+    object: &PinnedObject,
     options: &CsvOptions,
     names: &[String],
     threads: usize,
 ) -> Result<Option<(CsvRecordSummary, usize)>, DataError> {
-    let mut chunks = prefetch_chunks(text, threads, is_first);
+    let file = object.file();
+    let mut chunks = prefetch_chunks(text, threads);
     let mut quotes = QuoteTracker::new(options);
     let mut summary = CsvRecordSummary::with_columns(names.len());
     // The chunks that are not part of a block yet, and their total size.
     let (mut pending_chunks, mut pending_bytes) = (Vec::new(), 0);
     let (mut blocks, mut is_past_header, mut is_finished) = (Vec::new(), !is_first, false);
+    // The positions at which the next block starts, and up to which the text has been received.
+    let (mut block_start, mut position) = (start, start);
+    // Parse the columns if the cache may keep them. A worker that reads a range may hold only a part of the file.
+    let mut parses_columns = object.cache_limit() >= if is_first && is_last { file.size } else { 1 };
+    // A file that must be decoded is one unit, so the columns of its blocks are collected.
+    let mut file_columns = SpeculativeColumns::new(names.len());
     let unterminated_quote = |text: String| {
         let message = format!("unterminated quoted field starting with `{text}`; it would include the rows that follow");
         let remedy =
@@ -161,7 +176,12 @@ async fn read_blocks(
         DataError::input(&file.location, format!("{message}; {remedy}"))
     };
     while !is_finished {
-        match chunks.recv().await.transpose()? {
+        let chunk = chunks.recv().await.transpose()?.map(|chunk| {
+            let has_byte_order_mark = is_first && position == 0 && chunk.starts_with(BOM);
+            position += chunk.len() as u64;
+            if has_byte_order_mark { chunk.slice(BOM.len()..) } else { chunk }
+        });
+        match chunk {
             // The bytes after the last complete record belong to the next span.
             None if !is_last => is_finished = true,
             None => {
@@ -169,7 +189,7 @@ async fn read_blocks(
                 if let Some(text) = quotes.unterminated_field().filter(|_| options.lenient) {
                     return Err(unterminated_quote(text));
                 }
-                blocks.push(std::mem::take(&mut pending_chunks));
+                blocks.extend((block_start < position).then(|| (block_start..position, std::mem::take(&mut pending_chunks))));
             }
             Some(chunk) => match quotes.last_record_end(&chunk) {
                 Err(IrregularQuote::Unterminated(text)) if options.lenient => return Err(unterminated_quote(text)),
@@ -178,7 +198,9 @@ async fn read_blocks(
                     let next = chunk.slice(end + 1..);
                     pending_chunks.push(chunk.slice(..=end));
                     pending_bytes = next.len();
-                    blocks.push(std::mem::replace(&mut pending_chunks, vec![next]));
+                    let block_end = position - next.len() as u64;
+                    blocks.push((block_start..block_end, std::mem::replace(&mut pending_chunks, vec![next])));
+                    block_start = block_end;
                 }
                 Ok(None) if pending_bytes > MAX_BYTES_WITHOUT_BOUNDARY => return Ok(None),
                 Ok(_) => {
@@ -191,33 +213,41 @@ async fn read_blocks(
         if !is_finished && blocks.len() < threads {
             continue;
         }
-        let summarize =
-            |(index, block): (usize, &Vec<Bytes>)| summarize_block(block, options, names, !is_past_header && index == 0);
-        let Ok(block_summaries) = blocks.par_iter().enumerate().map(summarize).collect::<Result<Vec<_>, _>>() else {
+        parses_columns &= file.decoding.is_none() || position <= MAX_UNIT_BYTES;
+        let summarize = |(index, (text, chunks)): (usize, &(Range<u64>, Vec<Bytes>))| {
+            let mut columns = parses_columns.then(|| SpeculativeColumns::new(names.len()));
+            let mut summary = summarize_block(chunks, options, names, !is_past_header && index == 0, columns.as_mut())?;
+            summary.units.push((summary.rows, text.end));
+            if let Some(columns) = columns.take_if(|_| file.decoding.is_none()) {
+                columns.cache(object, text.clone(), options);
+            }
+            Ok((summary, columns))
+        };
+        let Ok(block_summaries) = blocks.par_iter().enumerate().map(summarize).collect::<Result<Vec<_>, ArrowError>>() else {
             return Ok(None);
         };
-        block_summaries.into_iter().for_each(|block_summary| summary.merge(block_summary));
+        for (block_summary, columns) in block_summaries {
+            summary.merge(block_summary);
+            columns.into_iter().for_each(|columns| file_columns.append(columns));
+        }
+        parses_columns &= file.decoding.is_none() || summary.rows * (names.len() * size_of::<f64>()) as u64 <= MAX_UNIT_BYTES;
         is_past_header = true;
         blocks.clear();
+    }
+    if file.decoding.is_some() {
+        summary.units = vec![(summary.rows, position)];
+        if parses_columns {
+            file_columns.cache(object, 0..position, options);
+        }
     }
     Ok(Some((summary, pending_bytes)))
 }
 
-/// Prefetches up to `count` chunks in a background task, and strips a leading byte order mark.
-fn prefetch_chunks(
-    mut chunks: BoxStream<'static, Result<Bytes, DataError>>,
-    count: usize,
-    mut is_first: bool,
-) -> Receiver<Result<Bytes, DataError>> {
+/// Prefetches up to `count` chunks in a background task.
+fn prefetch_chunks(mut chunks: BoxStream<'static, Result<Bytes, DataError>>, count: usize) -> Receiver<Result<Bytes, DataError>> {
     let (sender, receiver) = tokio::sync::mpsc::channel(count);
     tokio::spawn(async move {
-        while let Some(mut chunk) = chunks.next().await {
-            if let Ok(chunk) = &mut chunk
-                && std::mem::take(&mut is_first)
-                && chunk.starts_with(BOM)
-            {
-                *chunk = chunk.slice(BOM.len()..);
-            }
+        while let Some(chunk) = chunks.next().await {
             // The receiver is dropped if the pass ends early.
             if sender.send(chunk).await.is_err() {
                 break;
@@ -347,21 +377,26 @@ impl QuoteTracker {
     }
 }
 
-/// Decodes and summarizes a block. The first block of a file may begin with a header.
+/// Decodes and summarizes a block, and parses it into `columns`. The first block of a file may begin with a header.
 fn summarize_block(
     block: &[Bytes],
     options: &CsvOptions,
     names: &[String],
     is_first: bool,
+    mut columns: Option<&mut SpeculativeColumns>,
 ) -> Result<CsvRecordSummary, ArrowError> {
     let block_options = CsvOptions { header: is_first && options.header, ..options.clone() };
     let projection = (0..names.len()).collect();
     let mut decoder = CsvBatchDecoder::try_new(string_schema(names), projection, block_options, batch_rows(names.len()))?;
+    decoder.keep_byte_order_mark();
     block.iter().for_each(|chunk| decoder.push(chunk.clone()));
     decoder.finish();
     let mut summary = CsvRecordSummary::with_columns(names.len());
     while let Some(batch) = decoder.next_batch()? {
         summary.add_batch(&batch, options);
+        if let Some(columns) = &mut columns {
+            columns.add_batch(&batch, &summary.inferences, options);
+        }
     }
     Ok(summary)
 }
@@ -407,7 +442,7 @@ mod tests {
             (CsvOptions { header: true, lenient: true, ..CsvOptions::default() }, ["id", "x", "note"].map(str::to_owned));
         let read = |chunks: &[&str], is_first| {
             let chunks: Vec<Bytes> = chunks.iter().map(|piece| Bytes::copy_from_slice(piece.as_bytes())).collect();
-            summarize_block(&chunks, &options, &names, is_first).unwrap()
+            summarize_block(&chunks, &options, &names, is_first, None).unwrap()
         };
         let single_block = read(&[text], /* is_first */ true);
         assert_eq!(

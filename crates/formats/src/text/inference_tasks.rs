@@ -104,6 +104,7 @@ impl CsvSchemaPass {
             });
         }
         summary.multiline = reader.multiline;
+        summary.units = vec![(summary.rows, reader.text_bytes)];
         Ok(Some(summary))
     }
 }
