@@ -319,7 +319,7 @@ impl StageRunner {
             }
             StageKind::CountRows(reader) => {
                 let rows = reader.count_unit_rows(task).await?;
-                Ok((rows.to_string(), (rows, None)))
+                Ok((serde_json::to_string(&rows).map_err(ExecutionError::internal)?, (rows.unwrap_or(0), None)))
             }
             StageKind::HashRows(reader) => {
                 let bytes = reader.estimate_working_bytes(reader.block_shards(task)?).await?;

@@ -394,7 +394,7 @@ async fn publish(
         blobs: artifact.list_blobs(job),
         has_imported_code,
         exports: BTreeMap::new(),
-        tables: table_read_options(&job.tables, &dataset_plan.dataset),
+        tables: table_read_options(&job.tables, &dataset_plan.with_all_tables().dataset),
         training_profile: Some(training_profile.clone()),
     };
     let registry = driver.context.registry.clone();

@@ -78,7 +78,7 @@ pub async fn plan_scoring_after_training(
 /// The section is planned before and after training, and both plans must agree. The feature columns are therefore taken
 /// from the job, not from the fitted model.
 pub fn scoring_job(job: &Job, training_plan: &DatasetPlan) -> Job {
-    let table_options = table_read_options(&job.tables, &training_plan.dataset);
+    let table_options = table_read_options(&job.tables, &training_plan.with_all_tables().dataset);
     let feature_names: HashSet<String> = match PipelineFitter::new(job, &training_plan.schema) {
         Ok(fitter) => fitter
             .column_uses()

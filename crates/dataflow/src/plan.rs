@@ -81,7 +81,7 @@ pub fn replan<'a>(
 ) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
     Box::pin(async move {
         let expanded = job.expand_model_calls()?;
-        if let DatasetSource::Query(tables) = &previous.fallback.as_deref().unwrap_or(&previous).dataset.source
+        if let DatasetSource::Query(tables) = &previous.with_all_tables().dataset.source
             && let Ok(inputs) = QueryInputs::open(&expanded, execution, previous.now_ns).await
             && distributed_query::query_tables(inputs.open_tables, |name| tables.iter().any(|table| table.name == *name))
                 == *tables
@@ -363,6 +363,9 @@ fn explain(
     let (files, units) = (dataset.files.len(), dataset.units.len());
     let strategy = match required_pass {
         RequiredPass::NotNeeded => "pass-through: shards are read directly from the files",
+        RequiredPass::Count if !dataset.extras.lookup_tables.is_empty() => {
+            "pass-through with lookups: a counting pass comes first, and checks that the small tables' keys are unique"
+        }
         RequiredPass::Count => "pass-through with a filter: a counting pass comes first",
         RequiredPass::Materialize | RequiredPass::Query => "materialized: the rows are written once in canonical order",
     };

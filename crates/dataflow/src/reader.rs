@@ -96,11 +96,14 @@ impl ShardReader {
         Arc::clone(&self.prepare.schema)
     }
 
-    /// Counts the rows of a load unit that pass the filter.
-    pub async fn count_unit_rows(&self, unit: u32) -> Result<u64, DataError> {
+    /// Counts the rows of a load unit that pass the filter. Returns `None` if the query joins a table whose key is not unique.
+    pub async fn count_unit_rows(&self, unit: u32) -> Result<Option<u64>, DataError> {
+        if !self.prepare.has_unique_lookup_keys {
+            return Ok(None);
+        }
         let missing = || DataError::internal("reader", format!("load unit {unit} not found"));
         let unit = *self.loader.dataset.units.get(unit as usize).ok_or_else(missing)?;
-        self.loader.count(unit).await
+        self.loader.count(unit).await.map(Some)
     }
 
     /// Returns the shards of a block of content-based row IDs.

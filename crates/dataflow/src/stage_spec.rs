@@ -30,7 +30,7 @@ use crate::output_rows::OutputRows;
 #[serde(rename_all = "snake_case")]
 pub enum StageSpecification {
     /// Counts the rows that pass the filters. There is one task per load unit (Parquet row group), and its output is
-    /// the count.
+    /// the count, or null if the key of a lookup is not unique.
     Count {
         /// The input rows.
         dataset: Dataset,

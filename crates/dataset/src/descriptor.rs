@@ -97,6 +97,18 @@ pub struct ScanExtras {
     pub partition_columns: usize,
     /// The row IDs, if they depend on the rows' content instead of on a key or on the rows' positions.
     pub content_ids: Option<ContentIds>,
+    /// The small tables that the query joins.
+    pub lookup_tables: Vec<LookupTable>,
+}
+
+/// A small table in which a query looks up rows by a unique key.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LookupTable {
+    /// The table and its files.
+    pub table: QueryTable,
+    /// The indexes of the columns that the query reads, in ascending order.
+    pub columns: Vec<usize>,
 }
 
 impl ScanExtras {

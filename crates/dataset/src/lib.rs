@@ -8,6 +8,7 @@ pub mod content_ids;
 pub mod descriptor;
 pub mod inspect;
 pub mod loader;
+mod lookup_tables;
 pub mod paged_file_list;
 pub mod plan;
 pub mod query;

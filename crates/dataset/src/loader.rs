@@ -28,6 +28,7 @@ use sheaf_storage::stores::{StoreRegistry, is_remote};
 use tokio::sync::{OnceCell, mpsc};
 
 use crate::Dataset;
+use crate::lookup_tables::load_lookups;
 use crate::paged_file_list::StageDataset;
 
 /// The number of batches that are buffered between the decoder and the reader.
@@ -84,6 +85,8 @@ pub struct CompiledPrepare {
     output_indices: Vec<usize>,
     /// The schema of the output.
     pub schema: SchemaRef,
+    /// Whether every small table that the query joins has at most one row for each key. The query fails otherwise.
+    pub has_unique_lookup_keys: bool,
 }
 
 impl CompiledPrepare {
@@ -100,10 +103,11 @@ impl CompiledPrepare {
         let mut names = output_columns.clone();
         names.extend(key.iter().filter(|k| !output_columns.contains(k)).cloned());
         let is_materialized = dataset.source == DatasetSource::Materialized;
-        let query = match is_materialized {
+        let mut query = match is_materialized {
             true => materialized_query(dataset, &names, ids)?,
             false => compile_query(dataset, stores, &names).await?,
         };
+        let has_unique_lookup_keys = query.lookups_mut().all(|join| join.has_unique_keys());
         let positions = types::index_by_name(&query.schema);
         let position = |name: &String| find_position(&positions, name);
         let ids = match (ids, is_materialized) {
@@ -117,7 +121,7 @@ impl CompiledPrepare {
         let table_types = source_types(dataset);
         let stored_columns = query.source_columns.iter().filter(|i| **i < table_types.len() - dataset.extras.partition_columns);
         let file_columns = stored_columns.map(|i| (*i, table_types[*i].clone())).unzip();
-        Ok(Self { query, file_columns, ids, output_indices, schema })
+        Ok(Self { query, file_columns, ids, output_indices, schema, has_unique_lookup_keys })
     }
 
     /// Returns whether the query can drop rows.
@@ -232,8 +236,11 @@ fn materialized_query(dataset: &Dataset, names: &[String], ids: bool) -> Result<
 async fn compile_query(dataset: &Dataset, stores: &StoreRegistry, names: &[String]) -> Result<RowwiseQuery, DataError> {
     let now_ns = dataset.now_ns.unwrap_or_default();
     let session = create_session(stores, now_ns);
-    let sql_table =
-        SqlTable { name: dataset.table.clone(), schema: table::planning_schema(&dataset.table_columns), provider: None };
+    let lookup_tables = dataset.extras.lookup_tables.iter().map(|lookup| (&lookup.table.name, &lookup.table.columns));
+    let sql_tables: Vec<SqlTable> = std::iter::once((&dataset.table, &dataset.table_columns))
+        .chain(lookup_tables)
+        .map(|(name, columns)| SqlTable { name: name.clone(), schema: table::planning_schema(columns), provider: None })
+        .collect();
     let (path, text) = match &dataset.sql {
         Some(text) => ("prepare".to_owned(), text.clone()),
         None => {
@@ -242,9 +249,14 @@ async fn compile_query(dataset: &Dataset, stores: &StoreRegistry, names: &[Strin
         }
     };
     let views = sql::to_sql_views(&dataset.views);
-    let query = sql::plan(&session, &[sql_table], &views, &text, &dataset.params, now_ns, &path).await?.without_ordering(&path);
-    query.row_wise_table(&path)?;
-    RowwiseQuery::compile(&session, &query.plan, Some(names), &path)
+    let query = sql::plan(&session, &sql_tables, &views, &text, &dataset.params, now_ns, &path).await?.without_ordering(&path);
+    if dataset.extras.lookup_tables.is_empty() {
+        query.row_wise_table(&path)?;
+        return RowwiseQuery::compile(&session, &query.plan, Some(names), &path);
+    }
+    let mut compiled = RowwiseQuery::compile_with_lookups(&session, &query.plan, &dataset.table, Some(names), &path)?;
+    load_lookups(&mut compiled, dataset, &session, stores).await?;
+    Ok(compiled)
 }
 
 /// Fetches the load units of a dataset. The footer of each large file is read at most once.

@@ -32,7 +32,7 @@ pub struct DatasetPlan {
     /// The query, if the distributed query engine computes the rows.
     pub distributed_query: Option<Arc<DistributedQuery>>,
     /// For a query that is read in place, the plan in which the query engine computes the same rows and row IDs. It is
-    /// used if the counting pass finds that reading in place does not pay.
+    /// used if the counting pass finds that reading in place does not pay, or that a join is not a lookup.
     pub fallback: Option<Arc<DatasetPlan>>,
 }
 
@@ -53,9 +53,16 @@ impl DatasetPlan {
         u32::try_from(self.rows.div_ceil(u64::from(self.dataset.shard_rows))).unwrap_or(u32::MAX)
     }
 
-    /// Decides how to continue, given the number of rows that pass the filter in each load unit.
-    pub fn apply_counts(&self, counts: Vec<u64>) -> CountOutcome {
-        let dataset = self.dataset.clone().with_counts(counts);
+    /// Returns the plan that lists every table of the query: the fallback if there is one, and otherwise this plan.
+    pub fn with_all_tables(&self) -> &Self {
+        self.fallback.as_deref().unwrap_or(self)
+    }
+
+    /// Decides how to continue, given the number of rows that pass the filter in each load unit. A count is `None` if
+    /// the key of a lookup is not unique.
+    pub fn apply_counts(&self, counts: Vec<Option<u64>>) -> CountOutcome {
+        let has_repeated_key = counts.contains(&None);
+        let dataset = self.dataset.clone().with_counts(counts.into_iter().map(Option::unwrap_or_default).collect());
         let is_selective = |source_rows: u64| dataset.rows().saturating_mul(8) < source_rows;
         let Some(fallback) = &self.fallback else {
             // Materializing changes the row IDs of a flat Parquet table, so its rule must stay as it was released.
@@ -67,7 +74,7 @@ impl DatasetPlan {
         };
         // Load units without a matching row, such as those of other partitions, are never read again.
         let read_rows = dataset.units.iter().filter(|unit| unit.rows > 0).map(|unit| unit.source_rows).sum();
-        match dataset.rows() == 0 || is_selective(read_rows) {
+        match has_repeated_key || dataset.rows() == 0 || is_selective(read_rows) {
             true => CountOutcome::Query(Arc::clone(fallback)),
             false => CountOutcome::Ready(dataset),
         }
@@ -109,16 +116,16 @@ mod tests {
 
     #[test]
     fn filter_retaining_less_than_an_eighth_is_materialized() {
-        assert!(matches!(plan(&[80, 80], None).apply_counts(vec![20, 0]), CountOutcome::Ready(_)));
-        assert!(matches!(plan(&[80, 80], None).apply_counts(vec![19, 0]), CountOutcome::Materialize(_)));
-        assert!(matches!(plan(&[3], None).apply_counts(vec![0]), CountOutcome::Materialize(_)));
+        assert!(matches!(plan(&[80, 80], None).apply_counts(vec![Some(20), Some(0)]), CountOutcome::Ready(_)));
+        assert!(matches!(plan(&[80, 80], None).apply_counts(vec![Some(19), Some(0)]), CountOutcome::Materialize(_)));
+        assert!(matches!(plan(&[3], None).apply_counts(vec![Some(0)]), CountOutcome::Materialize(_)));
     }
 
     #[test]
     fn empty_load_units_do_not_count_against_reading_in_place() {
         let in_place = plan(&[80, 80], Some(plan(&[], None)));
-        assert!(matches!(in_place.apply_counts(vec![10, 0]), CountOutcome::Ready(_)));
-        assert!(matches!(in_place.apply_counts(vec![10, 1]), CountOutcome::Query(_)));
-        assert!(matches!(in_place.apply_counts(vec![0, 0]), CountOutcome::Query(_)));
+        assert!(matches!(in_place.apply_counts(vec![Some(10), Some(0)]), CountOutcome::Ready(_)));
+        assert!(matches!(in_place.apply_counts(vec![Some(10), Some(1)]), CountOutcome::Query(_)));
+        assert!(matches!(in_place.apply_counts(vec![Some(0), Some(0)]), CountOutcome::Query(_)));
     }
 }

@@ -1,10 +1,11 @@
-//! Row-wise queries (filters and projections), compiled to DataFusion physical expressions.
+//! Row-wise queries (filters, projections and lookups in small tables), compiled to DataFusion physical expressions.
 //!
 //! A compiled query lists the table columns that it reads, and turns a batch of them into *prepared columns*: the
 //! result of the job's `prepare` query, in the types that training uses. Every worker compiles the same query to the
 //! same steps.
 
 mod bundled;
+mod lookup;
 
 use std::sync::Arc;
 
@@ -23,12 +24,15 @@ use sheaf_storage::error::DataError;
 
 use crate::physical::short_circuit::short_circuit;
 use crate::sql;
+pub use lookup::{LookupJoin, has_only_joins};
 
 /// A compiled row-wise query.
 #[derive(Debug)]
 pub struct RowwiseQuery {
     /// Indices of the table columns that the query reads, in the order in which it expects them.
     pub source_columns: Vec<usize>,
+    /// The name of the table, unless the query was compiled without a plan.
+    table: String,
     input: SchemaRef,
     steps: Vec<RowwiseStep>,
     /// Schema of the prepared columns that the query returns.
@@ -40,6 +44,7 @@ pub struct RowwiseQuery {
 enum RowwiseStep {
     Filter(Arc<dyn PhysicalExpr>),
     Project(Vec<Arc<dyn PhysicalExpr>>, SchemaRef),
+    Lookup(Box<LookupJoin>),
 }
 
 /// The result of evaluating a row-wise query on one batch.
@@ -62,7 +67,23 @@ impl RowwiseQuery {
     ) -> Result<Self, DataError> {
         match bundled::find_table(plan) {
             Some(table) => bundled::compile(session, plan, &table, columns, path),
-            None => Self::compile_columns(session, plan, columns, path),
+            None => Self::compile_columns(session, plan, None, columns, path),
+        }
+    }
+
+    /// Like [`Self::compile`], for a plan without bundles that joins `probe_table` with small tables. It fails unless
+    /// every join can be a lookup. The [`Self::lookups_mut`] must be loaded before the query is evaluated.
+    pub fn compile_with_lookups(
+        session: &SessionContext,
+        plan: &LogicalPlan,
+        probe_table: &str,
+        columns: Option<&[String]>,
+        path: &str,
+    ) -> Result<Self, DataError> {
+        let compiled = Self::compile_columns(session, plan, Some(probe_table), columns, path)?;
+        match compiled.table == probe_table {
+            true => Ok(compiled),
+            false => Err(DataError::internal(path, format!("the optimized query does not read table `{probe_table}`"))),
         }
     }
 
@@ -71,6 +92,7 @@ impl RowwiseQuery {
     fn compile_columns(
         session: &SessionContext,
         plan: &LogicalPlan,
+        probe_table: Option<&str>,
         columns: Option<&[String]>,
         path: &str,
     ) -> Result<Self, DataError> {
@@ -83,13 +105,8 @@ impl RowwiseQuery {
             Some(names) => project_columns(plan, names).map_err(to_data_error)?,
         };
         let plan = crate::deadline::optimize(session, &plan).map_err(to_data_error)?;
-        let mut compiled = Self {
-            source_columns: Vec::new(),
-            input: Arc::new(Schema::empty()),
-            steps: Vec::new(),
-            schema: prepared_schema(plan.schema().as_arrow(), path)?,
-        };
-        compiled.add_steps(&plan, path).map_err(|e| match e {
+        let mut compiled = Self::identity(Vec::new(), prepared_schema(plan.schema().as_arrow(), path)?);
+        compiled.add_steps(&plan, probe_table, path).map_err(|e| match e {
             CompileError::Query(e) => to_data_error(e),
             CompileError::Job(e) => DataError::Job(e),
         })?;
@@ -111,6 +128,7 @@ impl RowwiseQuery {
         let selected = Schema::new(source_columns.iter().map(|index| table.field(*index).clone()).collect::<Vec<_>>());
         Ok(Some(Self {
             source_columns,
+            table: scan.table_name.table().to_owned(),
             input: with_nullable_fields(&selected),
             steps: Vec::new(),
             schema: prepared_schema(&selected, path)?,
@@ -119,57 +137,90 @@ impl RowwiseQuery {
 
     /// Returns a query that passes `source_columns` through unchanged.
     pub fn identity(source_columns: Vec<usize>, schema: SchemaRef) -> Self {
-        Self { source_columns, input: Arc::clone(&schema), steps: Vec::new(), schema }
+        Self { source_columns, table: String::new(), input: Arc::clone(&schema), steps: Vec::new(), schema }
     }
 
     /// Returns whether the query may drop rows.
     pub fn has_filter(&self) -> bool {
-        self.steps.iter().any(|s| matches!(s, RowwiseStep::Filter(_)))
+        self.steps.iter().any(|step| match step {
+            RowwiseStep::Filter(_) => true,
+            RowwiseStep::Project(..) => false,
+            RowwiseStep::Lookup(join) => !join.keeps_unmatched,
+        })
+    }
+
+    /// Returns the joins with small tables.
+    pub fn lookups_mut(&mut self) -> impl Iterator<Item = &mut LookupJoin> {
+        self.steps.iter_mut().filter_map(|step| if let RowwiseStep::Lookup(join) = step { Some(&mut **join) } else { None })
     }
 
     /// Computes the prepared columns of `rows` rows. `columns` must be in the order of `source_columns`, with the
     /// table's types.
     pub fn evaluate(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<EvaluatedBatch, DataFusionError> {
+        let EvaluatedBatch { batch, source_rows } = self.run_steps(columns, rows)?;
+        Ok(EvaluatedBatch { batch: cast_to_prepared(&batch, &self.schema)?, source_rows })
+    }
+
+    /// Like [`Self::evaluate`], but leaves the columns in the types of the plan.
+    fn run_steps(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<EvaluatedBatch, DataFusionError> {
         let mut batch = new_batch(&self.input, columns, rows)?;
         let mut source_rows = UInt32Array::from_iter_values(0..rows as u32);
         for step in &self.steps {
-            match step {
-                RowwiseStep::Filter(predicate) => {
-                    let mask = evaluate_predicate(predicate.as_ref(), &batch)?;
-                    batch = filter_record_batch(&batch, &mask)?;
-                    let rows = filter(&source_rows, &mask)?;
-                    source_rows = rows.as_any().downcast_ref::<UInt32Array>().expect("filter keeps the type").clone();
-                }
+            let mask = match step {
+                RowwiseStep::Filter(predicate) => Some(evaluate_predicate(predicate.as_ref(), &batch)?),
                 RowwiseStep::Project(exprs, schema) => {
                     let rows = batch.num_rows();
                     let evaluate = |e: &Arc<dyn PhysicalExpr>| e.evaluate(&batch)?.into_array(rows);
                     let columns = exprs.iter().map(evaluate).collect::<Result<Vec<_>, _>>()?;
-                    batch = sheaf_formats::batches::new_batch(schema, columns, rows)?;
+                    batch = new_batch(schema, columns, rows)?;
+                    None
                 }
+                RowwiseStep::Lookup(join) => {
+                    let (joined, has_match) = join.probe(&batch)?;
+                    batch = joined;
+                    (!join.keeps_unmatched).then_some(has_match)
+                }
+            };
+            if let Some(mask) = mask {
+                batch = filter_record_batch(&batch, &mask)?;
+                let rows = filter(&source_rows, &mask)?;
+                source_rows = rows.as_any().downcast_ref::<UInt32Array>().expect("filter keeps the type").clone();
             }
         }
-        Ok(EvaluatedBatch { batch: cast_to_prepared(&batch, &self.schema)?, source_rows })
+        Ok(EvaluatedBatch { batch, source_rows })
     }
 
-    /// Appends the steps of `plan`, from the table scan upward.
-    fn add_steps(&mut self, plan: &LogicalPlan, path: &str) -> Result<(), CompileError> {
+    /// Appends the steps of `plan`, from the table scan upward. It may have joins only if `probe_table` is given.
+    fn add_steps(&mut self, plan: &LogicalPlan, probe_table: Option<&str>, path: &str) -> Result<(), CompileError> {
         match plan {
-            LogicalPlan::SubqueryAlias(alias) => self.add_steps(&alias.input, path),
+            LogicalPlan::SubqueryAlias(alias) => self.add_steps(&alias.input, probe_table, path),
             LogicalPlan::Filter(node) => {
-                self.add_steps(&node.input, path)?;
+                self.add_steps(&node.input, probe_table, path)?;
                 self.steps.push(RowwiseStep::Filter(short_circuit(to_physical(&node.predicate, node.input.schema())?)?.data));
                 Ok(())
             }
             LogicalPlan::Projection(node) => {
-                self.add_steps(&node.input, path)?;
+                self.add_steps(&node.input, probe_table, path)?;
                 let compile = |e: &Expr| to_physical(e, node.input.schema());
                 let exprs = node.expr.iter().map(compile).collect::<Result<Vec<_>, _>>()?;
                 self.steps.push(RowwiseStep::Project(exprs, with_nullable_fields(node.schema.as_arrow())));
                 Ok(())
             }
+            LogicalPlan::Join(join) if probe_table.is_some() => {
+                let (probe, other) = LookupJoin::split(join, probe_table.unwrap_or_default())?;
+                self.add_steps(probe, probe_table, path)?;
+                let mut build = Self::identity(Vec::new(), with_nullable_fields(other.schema().as_arrow()));
+                build.add_steps(other, None, path)?;
+                self.steps.push(RowwiseStep::Lookup(Box::new(LookupJoin::try_new(join, (probe, other), build)?)));
+                if let Some(predicate) = &join.filter {
+                    self.steps.push(RowwiseStep::Filter(short_circuit(to_physical(predicate, &join.schema)?)?.data));
+                }
+                Ok(())
+            }
             LogicalPlan::TableScan(scan) if scan.filters.is_empty() && scan.fetch.is_none() => {
                 let column_count = scan.source.schema().fields().len();
                 self.source_columns = scan.projection.clone().unwrap_or_else(|| (0..column_count).collect());
+                scan.table_name.table().clone_into(&mut self.table);
                 self.input = with_nullable_fields(scan.projected_schema.as_arrow());
                 Ok(())
             }

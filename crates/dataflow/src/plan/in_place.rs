@@ -1,21 +1,25 @@
-//! Planning of queries that are read in place instead of being materialized: row-wise queries over CSV files or partitioned Parquet.
+//! Planning of queries that are read in place instead of being materialized: row-wise queries over CSV files or
+//! partitioned Parquet, and joins of a large table with small ones.
 //!
 //! Such a query is first planned for the query engine. The plan that is derived here has the same rows, row IDs and data
 //! fingerprint, but keeps the rows in the order of the files.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::datatypes::Schema;
 use datafusion::prelude::SessionContext;
 use sheaf_dataset::Dataset;
 use sheaf_dataset::content_ids::ContentIds;
-use sheaf_dataset::descriptor::ScanExtras;
+use sheaf_dataset::descriptor::{DEFAULT_SHARD_ROWS, DatasetSource, LookupTable, ScanExtras};
 use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
-use sheaf_formats::table::OpenTable;
+use sheaf_formats::table::{OpenTable, planning_schema};
+use sheaf_formats::types::WIDE_COLUMNS;
 use sheaf_job::Job;
 use sheaf_job::features::StepAction;
 use sheaf_job::features::statistics::FeatureStatistic;
-use sheaf_sql::rowwise::RowwiseQuery;
+use sheaf_sql::physical::estimate_row_width;
+use sheaf_sql::rowwise::{RowwiseQuery, has_only_joins};
 use sheaf_sql::sql::scoring::JobQuery;
 use sheaf_sql::sql::{PlannedQuery, QueryShape};
 use sheaf_table_spec::LabelUse;
@@ -23,6 +27,13 @@ use sheaf_table_spec::LabelUse;
 use super::explain;
 use crate::roles;
 use crate::split::SplitRule;
+
+/// The maximum size of all small tables of a query together, in bytes, both as files and decoded. Every worker reads them.
+const MAX_LOOKUP_BYTES: u64 = 32 << 20;
+/// The maximum number of their files, which every stage specification lists.
+const MAX_LOOKUP_FILES: usize = 64;
+/// The minimum ratio of the large table's rows to those of the small tables, which are indexed in every phase.
+const MIN_LOOKUP_RATIO: u64 = 4;
 
 /// Words that occur in most queries that need the query engine.
 const ENGINE_KEYWORDS: [&str; 8] = ["GROUP", "OVER", "UNION", "DISTINCT", "LIMIT", "UNNEST", "ASOF", "PIVOT"];
@@ -37,8 +48,42 @@ pub(super) fn is_likely(job: &Job, query: &JobQuery) -> bool {
 
 /// Returns the table in whose files the query's rows can be read, with its name.
 pub(super) fn find_source_table(query: &PlannedQuery, tables: &[(String, OpenTable)]) -> Option<(String, OpenTable)> {
-    let QueryShape::RowWise { table: source, .. } = &query.shape else { return None };
-    tables.iter().find(|(name, table)| name == source && table.is_readable_in_place() && table.rows() > 0).cloned()
+    let mut tables: Vec<&(String, OpenTable)> = tables.iter().filter(|(name, _)| query.tables.contains(name)).collect();
+    tables.sort_by_key(|(_, table)| table.rows());
+    let (source @ (_, largest), others) = tables.split_last()?;
+    let is_supported = match query.shape {
+        QueryShape::RowWise { .. } => true,
+        QueryShape::General => has_only_joins(&query.plan) && suits_lookups(largest, others),
+    };
+    (is_supported && largest.is_readable_in_place() && largest.rows() > 0).then(|| (*source).clone())
+}
+
+/// Returns whether the rows of `large` should be looked up in the other tables. A table of one shard is quick to shuffle.
+fn suits_lookups(large: &OpenTable, others: &[&(String, OpenTable)]) -> bool {
+    let small_tables = || others.iter().map(|(_, table)| table);
+    let bytes = |table: &OpenTable| {
+        let decoded_bytes = table.rows().saturating_mul(estimate_row_width(&planning_schema(&table.columns)) as u64);
+        decoded_bytes.max(table.files.iter().fold(0, |bytes, file| u64::saturating_add(bytes, file.size)))
+    };
+    // Wide tables are planned with bundles of columns, which a lookup cannot carry.
+    !others.is_empty()
+        && small_tables().chain([large]).all(|table| table.columns.len() < WIDE_COLUMNS)
+        && small_tables().map(|table| table.files.len()).sum::<usize>() <= MAX_LOOKUP_FILES
+        && small_tables().map(bytes).fold(0, u64::saturating_add) <= MAX_LOOKUP_BYTES
+        && large.rows() > u64::from(DEFAULT_SHARD_ROWS).max(small_tables().map(OpenTable::rows).sum::<u64>() * MIN_LOOKUP_RATIO)
+}
+
+/// Returns the tables of the query's lookups, each with all columns that they read.
+fn list_lookup_tables(compiled: &mut RowwiseQuery, materialized: &Dataset) -> Vec<LookupTable> {
+    let DatasetSource::Query(tables) = &materialized.source else { return Vec::new() };
+    let mut lookup_tables = Vec::new();
+    for table in tables {
+        let joins = compiled.lookups_mut().filter(|join| join.table == table.name);
+        let columns: BTreeSet<usize> = joins.flat_map(|join| join.source_columns().to_vec()).collect();
+        lookup_tables
+            .extend((!columns.is_empty()).then(|| LookupTable { table: table.clone(), columns: Vec::from_iter(columns) }));
+    }
+    lookup_tables
 }
 
 /// Returns the plan that reads the rows of `materialized` from the files of a table, or `materialized` itself if the shard
@@ -50,11 +95,21 @@ pub(super) fn plan(
     (name, table): (String, OpenTable),
     materialized: DatasetPlan,
 ) -> DatasetPlan {
-    // The query is valid, so an error only means that it needs the engine, as a filter that is always false does.
-    let compiled = RowwiseQuery::compile(session, &query.plan, None, "prepare");
-    let Some(compiled) = compiled.ok().filter(|compiled| compiled.schema == materialized.schema) else { return materialized };
+    // The query is valid, so an error only means that it needs the engine, as a full outer join does.
+    let compiled = match query.shape {
+        QueryShape::RowWise { .. } => RowwiseQuery::compile(session, &query.plan, None, "prepare"),
+        QueryShape::General => RowwiseQuery::compile_with_lookups(session, &query.plan, &name, None, "prepare"),
+    };
+    let Some(mut compiled) = compiled.ok().filter(|compiled| compiled.schema == materialized.schema) else { return materialized };
     let has_content_ids = job.columns.key.is_empty() && may_read_row_ids(job, &materialized.schema);
-    let required_pass = if query.is_filtered() { RequiredPass::Count } else { RequiredPass::NotNeeded };
+    let lookup_tables = list_lookup_tables(&mut compiled, &materialized.dataset);
+    // Workers plan the query with these tables only, so the optimizer must not have removed a join.
+    if lookup_tables.len() + 1 != query.tables.len() {
+        return materialized;
+    }
+    // The counting pass also checks that the keys of lookups are unique.
+    let required_pass =
+        if query.is_filtered() || !lookup_tables.is_empty() { RequiredPass::Count } else { RequiredPass::NotNeeded };
     let dataset = Dataset {
         table: name,
         source: table.source,
@@ -66,6 +121,7 @@ pub(super) fn plan(
         extras: ScanExtras {
             partition_columns: table.partitions.columns.len(),
             content_ids: has_content_ids.then(ContentIds::default),
+            lookup_tables,
         },
         ..materialized.dataset.clone()
     };

@@ -50,7 +50,7 @@ pub(super) fn compile(
     let (pass_through_names, computed_names): (Vec<String>, Vec<String>) =
         requested_names.iter().cloned().partition(|name| bundled_names.contains(name));
 
-    let mut compiled = RowwiseQuery::compile_columns(session, plan, Some(&computed_names), path)?;
+    let mut compiled = RowwiseQuery::compile_columns(session, plan, None, Some(&computed_names), path)?;
     compiled.source_columns = table.inner_positions(&compiled.source_columns);
     if compiled.source_columns.len() != compiled.input.fields().len() {
         return Err(DataError::internal(path, "a computed column reads a bundle"));
