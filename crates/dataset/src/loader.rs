@@ -326,16 +326,9 @@ impl UnitLoader {
         rows: Range<u64>,
     ) -> Result<DecodeJob, DataError> {
         let pinned = self.files.load_file(unit.file).await?;
-        let first_partition_column = self.dataset.table_columns.len() - self.dataset.extras.partition_columns;
-        let partition_columns = self.dataset.table_columns[first_partition_column..].to_vec();
-        let values = TablePartitions::from_paths([pinned.path.as_str()].into_iter(), partition_columns).values.concat();
-        let partition_value = |(position, column): (usize, &usize)| {
-            Some((position, values.get(column.checked_sub(first_partition_column)?)?.clone()))
-        };
-        let partition_values = query.source_columns().iter().enumerate().filter_map(partition_value).collect();
         let columns = &query.file_columns.0;
         let source = if let DatasetSource::Csv(options) = &self.dataset.source {
-            let fields = &self.table_schema.fields()[..first_partition_column];
+            let fields = &self.table_schema.fields()[..self.first_partition_column()];
             let columns = text::read_unit(&pinned.open(&self.stores)?, &unit, options, fields, columns).await?;
             SourceRows::Parsed { columns, rows: rows.start as usize..rows.end as usize }
         } else {
@@ -346,7 +339,7 @@ impl UnitLoader {
         Ok(DecodeJob {
             query: Arc::clone(query),
             source,
-            partition_values,
+            partition_values: self.partition_values(query, pinned),
             is_small,
             origin: FileOrigin {
                 table: self.dataset.table.clone(),
@@ -357,6 +350,20 @@ impl UnitLoader {
             skip: 0,
             take: None,
         })
+    }
+
+    fn first_partition_column(&self) -> usize {
+        self.dataset.table_columns.len() - self.dataset.extras.partition_columns
+    }
+
+    /// Returns a file's values of the partition columns that a query reads, each with its position among the query's inputs.
+    fn partition_values(&self, query: &CompiledPrepare, file: &PinnedFile) -> Vec<(usize, ScalarValue)> {
+        let columns = self.dataset.table_columns[self.first_partition_column()..].to_vec();
+        let values = TablePartitions::from_paths([file.path.as_str()].into_iter(), columns).values.concat();
+        let value = |(position, column): (usize, &usize)| {
+            Some((position, values.get(column.checked_sub(self.first_partition_column())?)?.clone()))
+        };
+        query.source_columns().iter().enumerate().filter_map(value).collect()
     }
 
     /// Starts to read all rows of a unit that pass the filter.
@@ -373,6 +380,10 @@ impl UnitLoader {
         let query = self.count_query.get_or_try_init(compile).await?;
         if !query.has_filter() {
             return Ok(unit.source_rows);
+        }
+        // Planning prunes partitions only if the skipped files cannot affect the schema. The others are pruned here.
+        if query.query.excludes(&self.partition_values(query, self.files.load_file(unit.file).await?)) {
+            return Ok(0);
         }
         let mut batches = self.load_all(query, unit).await?;
         let mut rows = 0;

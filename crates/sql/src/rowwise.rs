@@ -9,12 +9,14 @@ mod lookup;
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array};
+use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array, new_null_array};
 use arrow::compute::{filter, filter_record_batch, prep_null_mask_filter};
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use datafusion::common::{Column, DFSchema, DataFusionError};
+use datafusion::common::{Column, DFSchema, DataFusionError, ScalarValue};
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use datafusion::prelude::SessionContext;
 use sheaf_errors::JobError;
@@ -34,6 +36,8 @@ pub struct RowwiseQuery {
     /// The name of the table, unless the query was compiled without a plan.
     table: String,
     input: SchemaRef,
+    /// The conjuncts of the filter that directly follows the table scan.
+    scan_predicates: Vec<Arc<dyn PhysicalExpr>>,
     steps: Vec<RowwiseStep>,
     /// Schema of the prepared columns that the query returns.
     pub schema: SchemaRef,
@@ -130,6 +134,7 @@ impl RowwiseQuery {
             source_columns,
             table: scan.table_name.table().to_owned(),
             input: with_nullable_fields(&selected),
+            scan_predicates: Vec::new(),
             steps: Vec::new(),
             schema: prepared_schema(&selected, path)?,
         }))
@@ -137,7 +142,14 @@ impl RowwiseQuery {
 
     /// Returns a query that passes `source_columns` through unchanged.
     pub fn identity(source_columns: Vec<usize>, schema: SchemaRef) -> Self {
-        Self { source_columns, table: String::new(), input: Arc::clone(&schema), steps: Vec::new(), schema }
+        Self {
+            source_columns,
+            table: String::new(),
+            input: Arc::clone(&schema),
+            scan_predicates: Vec::new(),
+            steps: Vec::new(),
+            schema,
+        }
     }
 
     /// Returns whether the query may drop rows.
@@ -146,6 +158,23 @@ impl RowwiseQuery {
             RowwiseStep::Filter(_) => true,
             RowwiseStep::Project(..) => false,
             RowwiseStep::Lookup(join) => !join.keeps_unmatched,
+        })
+    }
+
+    /// Returns whether the filter drops every row that has these values, each given with its position in `source_columns`.
+    pub fn excludes(&self, constants: &[(usize, ScalarValue)]) -> bool {
+        let is_constant = |index: usize| constants.iter().any(|(position, _)| *position == index);
+        let rejects = |predicate: &Arc<dyn PhysicalExpr>| -> Result<bool, DataFusionError> {
+            let mut columns: Vec<ArrayRef> =
+                self.input.fields().iter().map(|field| new_null_array(field.data_type(), 1)).collect();
+            for (position, value) in constants {
+                columns[*position] = value.to_array()?;
+            }
+            Ok(!evaluate_predicate(predicate.as_ref(), &new_batch(&self.input, columns, 1)?)?.value(0))
+        };
+        // A predicate that fails excludes nothing. If a row reaches it, evaluating the query reports the error.
+        self.scan_predicates.iter().any(|predicate| {
+            collect_columns(predicate).iter().all(|column| is_constant(column.index())) && matches!(rejects(predicate), Ok(true))
         })
     }
 
@@ -196,6 +225,11 @@ impl RowwiseQuery {
             LogicalPlan::SubqueryAlias(alias) => self.add_steps(&alias.input, probe_table, path),
             LogicalPlan::Filter(node) => {
                 self.add_steps(&node.input, probe_table, path)?;
+                if self.steps.is_empty() {
+                    let compile = |e: &Expr| to_physical(e, node.input.schema());
+                    self.scan_predicates =
+                        split_conjunction(&node.predicate).into_iter().map(compile).collect::<Result<_, _>>()?;
+                }
                 self.steps.push(RowwiseStep::Filter(short_circuit(to_physical(&node.predicate, node.input.schema())?)?.data));
                 Ok(())
             }
