@@ -258,12 +258,12 @@ async fn delta_table_follows_its_log() {
 }
 
 /// Computes the CRC-32 used by gzip, one bit at a time.
-fn crc32(bytes: &[u8]) -> u32 {
+pub fn crc32(bytes: &[u8]) -> u32 {
     let step = |crc: u32| if crc & 1 == 1 { (crc >> 1) ^ 0xEDB8_8320 } else { crc >> 1 };
     !bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), |crc, _| step(crc)))
 }
 
-fn put(folder: &TestDirectory, path: &str, bytes: impl AsRef<[u8]>) {
+pub fn put(folder: &TestDirectory, path: &str, bytes: impl AsRef<[u8]>) {
     fs::create_dir_all(folder.path(path).parent().unwrap()).unwrap();
     fs::write(folder.path(path), bytes).unwrap();
 }

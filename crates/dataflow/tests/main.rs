@@ -10,6 +10,7 @@ mod features;
 mod features_fitted;
 mod features_reference;
 mod formats;
+mod in_place;
 mod multiclass;
 mod planning;
 mod ranking_groups;
