@@ -90,6 +90,21 @@ impl BundledBins {
         3 * self.first_slots.len() + size_of_val(self.row_starts.as_slice()) + size_of_val(self.words.as_slice())
     }
 
+    pub fn default_bins(&self) -> &[u8] {
+        &self.default_bins
+    }
+
+    /// Returns the features of a row that are not in their default bins, with their bins.
+    pub fn other_bins(&self, row: usize) -> impl Iterator<Item = (usize, u8)> {
+        let words = &self.words[self.row_starts[row] as usize..self.row_starts[row + 1] as usize];
+        let slots = words.iter().flat_map(|word| (0..SLOTS_PER_WORD).map(move |position| (word >> (16 * position)) as u16));
+        slots.filter_map(|slot| {
+            // Padding lies before the first feature.
+            let feature = self.first_slots.partition_point(|first_slot| *first_slot <= slot).checked_sub(1)?;
+            Some((feature, (slot - self.first_slots[feature]) as u8))
+        })
+    }
+
     fn slot_count(&self) -> usize {
         usize::from(self.first_slots[self.default_bins.len()])
     }

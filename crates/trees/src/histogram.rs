@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use sheaf_numeric::simd::prefetch;
 
+use super::bundled_bins::BundledBins;
 use super::cell_layout::CellLayout;
 use super::histogram_kernels::{CELLS_PER_LINE, RowMajorBins, SEQUENTIAL_ROWS, add_all, add_to_layout};
 use super::layout::{BINS_PER_WORD, BinnedShard, bin_swizzle};
@@ -157,6 +158,13 @@ impl Histogram {
         if rows.is_empty() {
             return;
         }
+        if let Some(bundle) = binned.bundle().filter(|bundle| self.needs_only_few_rows(bundle, rows.len())) {
+            for rows in rows.chunks(SEQUENTIAL_ROWS.len()) {
+                let pairs: Vec<u64> = rows.iter().map(|&row| pairs[usize::from(row)]).collect();
+                self.add(&BinnedShard::from_bundled_rows(bundle, rows), &pairs, &SEQUENTIAL_ROWS[..rows.len()]);
+            }
+            return;
+        }
         self.rows += rows.len() as u64;
         if self.is_small(rows.len()) {
             return self.small_rows.add(binned, self.first_feature, pairs, rows);
@@ -174,16 +182,23 @@ impl Histogram {
             return self.enqueue(binned, pairs, rows);
         }
         let first_word = self.first_feature / BINS_PER_WORD;
-        let bins = RowMajorBins { words: binned.words(), stride: binned.stride(), first_word, is_swizzled: true };
+        let bins = || RowMajorBins { words: binned.words(), stride: binned.stride(), first_word, is_swizzled: true };
         for rows in rows.chunks(MAX_PACKED_ROWS) {
             // Only the dense kernel leaves the bins swizzled.
             self.reserve_packed(rows.len(), /* is_swizzled */ is_dense);
             match bundle {
                 Some(bundle) => bundle.add(self.first_feature, &self.layout, pairs, rows, &mut self.packed),
-                None if is_dense => add_all(self.layout.features(), bins, pairs, rows, &mut self.packed),
-                None => add_to_layout(&self.layout, bins, pairs, rows, &mut self.packed),
+                None if is_dense => add_all(self.layout.features(), bins(), pairs, rows, &mut self.packed),
+                None => add_to_layout(&self.layout, bins(), pairs, rows, &mut self.packed),
             }
         }
+    }
+
+    /// Returns whether new rows of a bundled shard are needed in row-major form only because they are few. Expanding
+    /// just these rows saves building that layout for the whole shard.
+    fn needs_only_few_rows(&self, bundle: &BundledBins, rows: usize) -> bool {
+        self.rows + rows as u64 <= self.layout.max_small_rows() as u64
+            || (!bundle.is_faster(&self.layout, rows) && bundle.is_faster(&self.layout, MAX_SHARD_ROWS))
     }
 
     /// Returns whether all rows can stay in row form, `new_rows` of which are not in `small_rows` yet.
@@ -523,6 +538,21 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn histograms_of_a_bundled_shard_need_no_row_major_bins() {
+        let (rows, features) = (2_000, 200);
+        let columns = (0..features).flat_map(|j| (0..rows).map(move |i| u8::from(i % 50 == j % 50)));
+        let binned = BinnedShard::from_columns(rows, features, columns.collect());
+        for max_small_rows in [0, 40] {
+            let mut histogram = Histogram::new(0, CellLayout::compact((0..features).map(|_| 2)).limit_small_rows(max_small_rows));
+            [0..1, 1..30, 30..2_000]
+                .into_iter()
+                .for_each(|part| histogram.add(&binned, &[pack(0, 1); 2_000], &SEQUENTIAL_ROWS[part]));
+            assert_eq!(into_pairs(histogram)[7 * CELLS_PER_FEATURE..][..2], [[0, 1_960], [0, 40]]);
+        }
+        assert!(binned.bytes() < rows * features * 11 / 10);
     }
 
     #[test]

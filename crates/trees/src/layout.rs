@@ -1,9 +1,11 @@
 //! Memory layout of a binned shard, in which every feature value is replaced by its one-byte bin.
 //!
 //! The bins are stored twice: row-major for building histograms, and column-major for partitioning rows. The row-major
-//! layout packs the bins of eight features into each 64-bit word.
+//! layout packs the bins of eight features into each 64-bit word. A shard with [`BundledBins`] builds its histograms
+//! from those, and has no row-major bins unless they are asked for.
 
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use sheaf_errors::LearnError;
 use sheaf_learn_core::kernels::DesignMatrix;
@@ -46,7 +48,7 @@ pub struct BinnedShard {
     /// The number of words per row.
     stride: usize,
     /// The row-major bins.
-    lines: Vec<CacheLine>,
+    lines: OnceLock<Vec<CacheLine>>,
     /// The column-major bins.
     columns: Vec<u8>,
     /// The bins other than the most frequent ones, if they are few.
@@ -86,21 +88,49 @@ impl BinnedShard {
         Ok(Self::from_columns(rows, features, columns))
     }
 
-    /// Builds the row-major layout from the column-major one, which is the only one that is spilled.
+    /// Builds the bundle or the row-major layout from the column-major one, which is the only one that is spilled.
     pub(super) fn from_columns(rows: usize, features: usize, columns: Vec<u8>) -> Self {
-        let stride = stride(features);
+        let bundle = BundledBins::new(rows, &columns);
+        let mut binned = Self { rows, features, stride: stride(features), lines: OnceLock::new(), columns, bundle, sparse: None };
+        if binned.bundle.is_none() {
+            binned.lines = binned.build_lines().into();
+        }
+        binned
+    }
+
+    fn build_lines(&self) -> Vec<CacheLine> {
+        let Self { rows, stride, ref columns, .. } = *self;
         let mut lines = vec![CacheLine([0; 8]); (rows * stride).div_ceil(8)];
         for first_row in (0..rows).step_by(TILE_ROWS) {
             for (word_index, group) in columns.chunks(rows * BINS_PER_WORD).enumerate() {
                 transpose(group, rows, first_row..rows.min(first_row + TILE_ROWS), word_index, stride, &mut lines);
             }
         }
-        Self { rows, features, stride, lines, bundle: BundledBins::new(rows, &columns), columns, sparse: None }
+        lines
+    }
+
+    /// Expands some rows of a bundle to a shard that has only row-major bins.
+    pub(super) fn from_bundled_rows(bundle: &BundledBins, rows: &[u16]) -> Self {
+        let default_bins = bundle.default_bins();
+        let (features, stride) = (default_bins.len(), stride(default_bins.len()));
+        let to_word = |feature: usize, byte: u8| u64::from(byte) << (8 * (feature % BINS_PER_WORD));
+        let mut default_row = vec![0; stride];
+        for (feature, bin) in default_bins.iter().enumerate() {
+            default_row[feature / BINS_PER_WORD] |= to_word(feature, bin ^ bin_swizzle(feature));
+        }
+        let mut lines = vec![CacheLine([0; 8]); (rows.len() * stride).div_ceil(8)];
+        for (words, row) in flatten_lines_mut(&mut lines).chunks_exact_mut(stride).zip(rows) {
+            words.copy_from_slice(&default_row);
+            for (feature, bin) in bundle.other_bins(usize::from(*row)) {
+                words[feature / BINS_PER_WORD] ^= to_word(feature, bin ^ default_bins[feature]);
+            }
+        }
+        Self { rows: rows.len(), features, stride, lines: lines.into(), columns: Vec::new(), bundle: None, sparse: None }
     }
 
     /// Wraps the bins of sparse features.
     pub(super) fn from_sparse(rows: usize, sparse: SparseBins) -> Self {
-        Self { rows, features: 0, stride: 0, lines: Vec::new(), columns: Vec::new(), bundle: None, sparse: Some(sparse) }
+        Self { rows, features: 0, stride: 0, lines: Vec::new().into(), columns: Vec::new(), bundle: None, sparse: Some(sparse) }
     }
 
     pub(super) fn bundle(&self) -> Option<&BundledBins> {
@@ -128,9 +158,9 @@ impl BinnedShard {
     }
 
     /// Returns the row-major bins. Byte `j % 8` of word `stride * row + j / 8` is the bin of feature `j`, XORed with
-    /// [`bin_swizzle`].
+    /// [`bin_swizzle`]. A bundled shard builds them in the first call.
     pub(super) fn words(&self) -> &[u64] {
-        flatten_lines(&self.lines)
+        flatten_lines(self.lines.get_or_init(|| self.build_lines()))
     }
 
     /// Returns the bins of one feature.
@@ -145,7 +175,7 @@ impl BinnedShard {
 
     /// Returns the heap size in bytes.
     pub fn bytes(&self) -> usize {
-        self.lines.len() * 64
+        self.lines.get().map_or(0, Vec::len) * 64
             + self.columns.len()
             + self.bundle.as_ref().map_or(0, BundledBins::bytes)
             + self.sparse.as_ref().map_or(0, SparseBins::bytes)
@@ -156,6 +186,11 @@ impl BinnedShard {
 fn flatten_lines(lines: &[CacheLine]) -> &[u64] {
     // SAFETY: a `CacheLine` is exactly eight words, with stricter alignment and no padding.
     unsafe { std::slice::from_raw_parts(lines.as_ptr().cast(), lines.len() * 8) }
+}
+
+fn flatten_lines_mut(lines: &mut [CacheLine]) -> &mut [u64] {
+    // SAFETY: see `flatten_lines`.
+    unsafe { std::slice::from_raw_parts_mut(lines.as_mut_ptr().cast(), lines.len() * 8) }
 }
 
 /// Returns the number of words per row, including padding.
@@ -221,6 +256,20 @@ mod tests {
                     "row {row}, feature {feature}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn expanded_rows_of_a_bundle_equal_the_row_major_bins() {
+        let (rows, features) = (700, 75);
+        let bin = |row: usize, feature: usize| if (row * 7 + feature).is_multiple_of(31) { row as u8 } else { feature as u8 % 3 };
+        let columns = (0..features).flat_map(|feature| (0..rows).map(move |row| bin(row, feature))).collect();
+        let binned = BinnedShard::from_columns(rows, features, columns);
+        let selected = [699, 0, 255, 255, 31];
+        let expanded = BinnedShard::from_bundled_rows(binned.bundle().expect("few bins differ"), &selected);
+        assert!(binned.lines.get().is_none());
+        for (words, row) in expanded.words().chunks(binned.stride()).zip(selected) {
+            assert_eq!(words, &binned.words()[usize::from(row) * binned.stride()..][..binned.stride()]);
         }
     }
 }
