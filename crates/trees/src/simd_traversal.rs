@@ -19,8 +19,6 @@ const MAX_SIMD_LEAVES: usize = 256;
 const CHUNK_ROWS: usize = 2_048;
 /// The minimum number of rows for which SIMD traversal is faster.
 pub(super) const MIN_SIMD_ROWS: usize = 128;
-/// The minimum average number of splits per column for which binning the input pays off.
-const MIN_SPLITS_PER_COLUMN: usize = 8;
 
 /// A split of the rows at `position`. Rows that go left keep their position, and rows that go right at split `i` move
 /// to position `i + 1`.
@@ -135,8 +133,7 @@ pub(super) struct SimdEnsemble {
 impl SimdEnsemble {
     /// Converts validated trees.
     ///
-    /// Returns `None` unless all trees are small and numeric, the bins of every column fit in a byte, and there are
-    /// enough splits for binning to pay off.
+    /// Returns `None` unless all trees are small and numeric, and the bins of every column fit in a byte.
     pub(super) fn new(trees: &[DecisionTree], schema: &EncodedSchema) -> Option<Self> {
         let mut edges = vec![Vec::new(); schema.features.len()];
         for tree in trees {
@@ -153,9 +150,7 @@ impl SimdEnsemble {
             edges.dedup();
         }
         let fits = |j: &usize| edges[*j].len() < MAX_BINS && matches!(schema.features[*j].kind, FeatureKind::Numeric { .. });
-        if !used_features.iter().all(fits)
-            || trees.iter().map(DecisionTree::splits).sum::<usize>() < MIN_SPLITS_PER_COLUMN * used_features.len()
-        {
+        if !used_features.iter().all(fits) {
             return None;
         }
         let rule = |tree: &DecisionTree, split: usize| {
