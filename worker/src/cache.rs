@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use sheaf_errors::ExecutionError;
-use sheaf_learn_core::shard::EncodedColumn;
+use sheaf_learn_core::shard::{EncodedColumn, F32Column, NarrowColumn};
 use sheaf_numeric::canonical_json;
 use sheaf_runtime::memory::{MemoryBudget, MemoryGrant};
 use sheaf_storage::stores::metadata_cache::{InputCache, Reservation};
@@ -311,6 +311,44 @@ impl ShardCache {
         Ok(Some(CachedShard { values, grant }))
     }
 
+    /// Accounts for the narrow columns of a shard that a step has widened to floats. If the floats fit, they replace the
+    /// columns. Otherwise they are dropped, because widening them again is cheaper than reading them from disk.
+    pub(crate) fn settle_widened(&self, keys: &[PartKey], shard: u32) {
+        let widened: Vec<_> = {
+            let parts = self.parts();
+            let find = |key: &PartKey| match parts.get(key)?.shards.get(&shard)? {
+                CacheEntry::Memory { values: PartValues::Column(EncodedColumn::F32(F32Column::Narrow(column))), .. } => {
+                    column.widened().map(|floats| (*key, column.clone(), floats))
+                }
+                _ => None,
+            };
+            keys.iter().filter_map(find).collect()
+        };
+        if widened.is_empty() {
+            return;
+        }
+        let bytes: Vec<u64> = widened.iter().map(|(_, _, floats)| size_of_val(&**floats) as u64).collect();
+        let mut grants = self.reserve_all(&bytes).into_iter().flatten();
+        // `widened` outlives the lock, so nothing large is freed while it is held.
+        let mut parts = self.parts();
+        for (key, column, floats) in &widened {
+            let new_grant = grants.next();
+            // The entry may have been evicted or spilled in the meantime.
+            let entry = parts.get_mut(key).and_then(|part| part.shards.get_mut(&shard));
+            let Some(CacheEntry::Memory { values, _grant: grant }) = entry else { continue };
+            *values = PartValues::Column(EncodedColumn::F32(match new_grant {
+                Some(new_grant) => {
+                    *grant = new_grant;
+                    F32Column::Plain(floats.clone())
+                }
+                None => {
+                    let (layout, codes) = column.parts();
+                    F32Column::Narrow(NarrowColumn::from_parts(layout, codes.to_vec()))
+                }
+            }));
+        }
+    }
+
     /// Reserves memory for data that replaces these parts of a shard, spilling the parts first if necessary. Returns
     /// `None` if it still does not fit.
     pub fn displace(&self, keys: &[PartKey], shard: u32, bytes: u64) -> Result<Option<MemoryGrant>, ExecutionError> {
@@ -426,6 +464,32 @@ mod tests {
 
     fn insert(cache: &ShardCache, keys: &[PartKey], index: u32) {
         cache.insert(index, keys.iter().map(|key| (*key, column(index))).collect()).unwrap();
+    }
+
+    #[test]
+    fn widened_columns_are_kept_only_within_the_budget() {
+        let spill_dir = tempfile::tempdir().unwrap();
+        // Three quarters of this hold the bytes of both shards, but the floats of only one.
+        let cache = ShardCache::new(MemoryBudget::new(1_000), spill_dir.path());
+        let part_keys = keys(&["a"]);
+        let _usage_guard = cache.mark_in_use(&part_keys);
+        let get = |shard: u32| match cache.get(&part_keys, shard).unwrap().unwrap().values.remove(0) {
+            PartValues::Column(EncodedColumn::F32(column)) => column,
+            other => panic!("{other:?}"),
+        };
+        for shard in 0..2 {
+            let column = EncodedColumn::F32(F32Column::from_bytes(0, (0..100).collect()));
+            cache.insert(shard, vec![(part_keys[0], PartValues::Column(column))]).unwrap();
+            cache.settle_widened(&part_keys, shard);
+        }
+        assert_eq!(cache.sizes(), (200, 0));
+        for shard in [0, 1, 0, 1] {
+            assert_eq!(get(shard).iter().sum::<f32>(), 4_950.0);
+            cache.settle_widened(&part_keys, shard);
+            assert_eq!(cache.sizes(), (500, 0));
+        }
+        assert!(matches!(get(0), F32Column::Plain(_)));
+        assert!(matches!(get(1), F32Column::Narrow(column) if column.widened().is_none()));
     }
 
     #[test]

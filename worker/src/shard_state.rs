@@ -123,7 +123,12 @@ impl ShardStates {
                 (context.restore(shard, &mut file), None, working_grant)
             }
         };
-        let value = update(&mut state)?;
+        let reads_columns = context.step.reads_columns(&state);
+        let value = update(&mut state);
+        if reads_columns {
+            context.cache.settle_widened(context.column_keys, shard);
+        }
+        let value = value?;
         drop(working_grant);
 
         let bytes = context.step.shard_state_bytes(&state) as u64;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use arrow::buffer::{Buffer, MutableBuffer};
 use arrow::datatypes::{ArrowNativeType, ToByteSlice};
 use sheaf_errors::ExecutionError;
-use sheaf_learn_core::shard::{EncodedColumn, ShardRowLayout, SharedSlice};
+use sheaf_learn_core::shard::{EncodedColumn, F32Column, NarrowColumn, NarrowLayout, ShardRowLayout, SharedSlice};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::shard_parts::PartValues;
@@ -62,6 +62,7 @@ enum PartLayout {
     /// A row layout is small, so it stays in memory and nothing is written.
     RowLayout(ShardRowLayout),
     F32(usize),
+    Narrow(NarrowLayout, usize),
     F64(usize),
     Code(usize),
     Sparse {
@@ -144,7 +145,11 @@ impl PartWriter {
     fn write_part(&mut self, values: &PartValues) -> std::io::Result<PartLayout> {
         Ok(match values {
             PartValues::RowLayout(row_layout) => PartLayout::RowLayout(row_layout.clone()),
-            PartValues::Column(EncodedColumn::F32(v)) => PartLayout::F32(self.write_slice(v)?),
+            PartValues::Column(EncodedColumn::F32(F32Column::Plain(v))) => PartLayout::F32(self.write_slice(v)?),
+            PartValues::Column(EncodedColumn::F32(F32Column::Narrow(column))) => {
+                let (layout, codes) = column.parts();
+                PartLayout::Narrow(layout, self.write_slice(codes)?)
+            }
             PartValues::Column(EncodedColumn::F64(v)) => PartLayout::F64(self.write_slice(v)?),
             PartValues::Column(EncodedColumn::Code(v)) => PartLayout::Code(self.write_slice(v)?),
             PartValues::Column(EncodedColumn::Sparse { offsets, entries }) => {
@@ -194,6 +199,10 @@ impl PartReader {
         Ok(match layout {
             PartLayout::RowLayout(row_layout) => PartValues::RowLayout(row_layout.clone()),
             PartLayout::F32(n) => PartValues::Column(EncodedColumn::F32(self.read_vec(*n)?.into())),
+            PartLayout::Narrow(layout, n) => {
+                let column = NarrowColumn::from_parts(layout.clone(), self.read_vec(*n)?);
+                PartValues::Column(EncodedColumn::F32(F32Column::Narrow(column)))
+            }
             PartLayout::F64(n) => PartValues::Column(EncodedColumn::F64(self.read_vec(*n)?.into())),
             PartLayout::Code(n) => PartValues::Column(EncodedColumn::Code(self.read_vec(*n)?.into())),
             PartLayout::Sparse { offsets, entries } => {
@@ -249,6 +258,8 @@ mod tests {
             PartValues::Numbers(vec![0.0, 1.0, 1.0].into()),
             PartValues::Ids(vec![0, u128::MAX, 1 << 100].into()),
             PartValues::Column(EncodedColumn::F32(Vec::new().into())),
+            PartValues::Column(EncodedColumn::F32(F32Column::from_bytes(-1, [0, 1, 1].repeat(30)))),
+            PartValues::Column(EncodedColumn::F32(F32Column::narrow([-3.0, f32::NAN, 200.0].repeat(30)))),
         ]
     }
 

@@ -4,6 +4,8 @@
 //! the rows are stably grouped by data split. This module has no knowledge of files or Arrow; `sheaf-dataflow` encodes
 //! the shards.
 
+mod f32_column;
+mod narrow_column;
 mod row_selection;
 mod shared_slice;
 
@@ -12,6 +14,8 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 
+pub use self::f32_column::F32Column;
+pub use self::narrow_column::{NarrowColumn, NarrowLayout};
 pub use self::shared_slice::SharedSlice;
 use crate::sparse_entry::{pack_entry, unpack_entry};
 
@@ -50,7 +54,7 @@ impl DataSplit {
 #[derive(Debug, Clone, PartialEq)]
 pub enum EncodedColumn {
     /// Numbers that all round-trip through f32. A missing value is NaN.
-    F32(SharedSlice<f32>),
+    F32(F32Column),
     /// Numbers. A missing value is NaN.
     F64(SharedSlice<f64>),
     /// Category indices. An index at or above the schema's number of categories means missing or unknown.
@@ -111,7 +115,7 @@ impl EncodedColumn {
     #[inline]
     pub fn number(&self, i: usize) -> Option<f64> {
         match self {
-            EncodedColumn::F32(v) => Some(f64::from(v[i])),
+            EncodedColumn::F32(v) => Some(f64::from(v.value(i))),
             EncodedColumn::F64(v) => Some(v[i]),
             _ => None,
         }
@@ -157,7 +161,7 @@ impl EncodedColumn {
     /// Returns the column's size in memory.
     pub fn bytes(&self) -> usize {
         match self {
-            EncodedColumn::F32(v) => v.len() * 4,
+            EncodedColumn::F32(v) => v.bytes(),
             EncodedColumn::F64(v) => v.len() * 8,
             EncodedColumn::Code(v) => v.len() * 4,
             EncodedColumn::Sparse { offsets, entries } => offsets.len() * 4 + entries.len() * 8,

@@ -111,7 +111,7 @@ impl SinglePass for PredictionProfiler {
         let rows = self.sampler.sample_rows_with_size(shard, self.sample_size());
         let offsets_match = shard.offset.as_ref().is_none_or(|offsets| offsets.len() == shard.rows);
         // Skip a shard that does not match the model's schema. Model evaluation reports that error.
-        if rows.is_empty() || !offsets_match || DesignMatrix::new(&self.schema, shard, 0..shard.rows).is_err() {
+        if rows.is_empty() || !offsets_match || !DesignMatrix::accepts(&self.schema, shard) {
             return None;
         }
         let scores = self.model.predict(&shard.take_rows(&rows, DataSplit::Train), 0..rows.len());

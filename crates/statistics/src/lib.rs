@@ -84,7 +84,7 @@ pub(crate) fn column_names(spec: &ProgramSpec) -> Vec<String> {
 pub fn numeric_values(column: &EncodedColumn, rows: Range<usize>) -> Option<Cow<'_, [f64]>> {
     match column {
         EncodedColumn::F64(values) => Some(Cow::Borrowed(&values[rows])),
-        EncodedColumn::F32(values) => Some(Cow::Owned(values[rows].iter().map(|v| f64::from(*v)).collect())),
+        EncodedColumn::F32(values) => Some(Cow::Owned(values.read(rows).iter().map(|v| f64::from(*v)).collect())),
         EncodedColumn::Code(_) | EncodedColumn::Sparse { .. } | EncodedColumn::Packed { .. } | EncodedColumn::Bytes { .. } => {
             None
         }

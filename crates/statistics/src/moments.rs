@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::kernels::{ColumnFloat, lane_sum};
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard, F32Column, NarrowColumn};
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector};
 
@@ -43,8 +43,9 @@ impl NumericMoments {
     }
 
     /// Computes the moments of a range of rows of a column. Returns `None` if the column is not numeric.
-    fn from_column(simd: SimdLevel, column: &EncodedColumn, rows: Range<usize>) -> Option<Self> {
+    pub(crate) fn from_column(simd: SimdLevel, column: &EncodedColumn, rows: Range<usize>) -> Option<Self> {
         match column {
+            EncodedColumn::F32(F32Column::Narrow(column)) => Some(Self::from_narrow(simd, column, rows)),
             EncodedColumn::F32(values) => Some(simd.run(MomentsKernel(&values[rows]))),
             EncodedColumn::F64(values) => Some(simd.run(MomentsKernel(&values[rows]))),
             EncodedColumn::Code(_)
@@ -52,6 +53,26 @@ impl NumericMoments {
             | EncodedColumn::Packed { .. }
             | EncodedColumn::Bytes { .. } => None,
         }
+    }
+
+    /// Takes all but the deviations from the value counts. A sum of small integers is exact, so its order does not
+    /// matter.
+    fn from_narrow(simd: SimdLevel, column: &NarrowColumn, rows: Range<usize>) -> Self {
+        let (mut out, mut sum) = (Self::empty(), 0.0);
+        for (value, count) in column.count_values(rows.clone()) {
+            let value = f64::from(value);
+            if value.is_nan() {
+                out.missing = count;
+            } else {
+                (out.min, out.max) = (out.min.min(value), value);
+                out.finite += count;
+                sum += value * count as f64;
+            }
+        }
+        if out.finite > 0 {
+            (out.mean, out.m2) = simd.run(DeviationsKernel { values: &column.decode(rows), extremes: out, sum });
+        }
+        out
     }
 
     fn empty() -> Self {
@@ -73,9 +94,26 @@ impl<T: ColumnFloat + 'static> SimdKernel for MomentsKernel<'_, T> {
     fn run<V: SimdVector>(self) -> NumericMoments {
         let mut out = counts_and_extremes(self.0);
         if out.finite > 0 {
-            (out.mean, out.m2) = mean_and_m2(self.0, &out);
+            let [sum, _] = sum_in_lanes(self.0, |v| [v, 0.0]);
+            (out.mean, out.m2) = mean_and_m2(self.0, &out, sum);
         }
         out
+    }
+}
+
+/// Runs [`mean_and_m2`] on its own.
+struct DeviationsKernel<'a> {
+    values: &'a [f32],
+    extremes: NumericMoments,
+    sum: f64,
+}
+
+impl SimdKernel for DeviationsKernel<'_> {
+    type Output = (f64, f64);
+
+    #[inline(always)]
+    fn run<V: SimdVector>(self) -> (f64, f64) {
+        mean_and_m2(self.values, &self.extremes, self.sum)
     }
 }
 
@@ -126,15 +164,14 @@ fn first_equal_value<T: ColumnFloat>(values: &[T], value: f64) -> f64 {
     value
 }
 
-/// Computes the mean and the sum of squared deviations with the corrected two-pass algorithm. A constant column gets
-/// exactly its value as the mean and zero variance.
+/// Computes the mean and the sum of squared deviations with the corrected two-pass algorithm, whose first pass gave
+/// `sum`. A constant column gets exactly its value as the mean and zero variance.
 #[inline(always)]
-fn mean_and_m2<T: ColumnFloat>(values: &[T], extremes: &NumericMoments) -> (f64, f64) {
+fn mean_and_m2<T: ColumnFloat>(values: &[T], extremes: &NumericMoments, sum: f64) -> (f64, f64) {
     if extremes.min == extremes.max {
         return (extremes.min, 0.0);
     }
     let n = extremes.finite as f64;
-    let [sum, _] = sum_in_lanes(values, |v| [v, 0.0]);
     let initial_mean = sum / n;
     let [residual_sum, squares] = sum_in_lanes(values, |v| [v - initial_mean, (v - initial_mean) * (v - initial_mean)]);
     let m2 = squares - residual_sum * residual_sum / n;

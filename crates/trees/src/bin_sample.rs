@@ -71,6 +71,17 @@ impl ColumnSample {
         }
     }
 
+    /// Adds a value `count` times.
+    pub fn add_repeated(&mut self, x: f64, count: u64) {
+        if x == 0.0 {
+            self.zeros += count;
+        } else if x.is_nan() {
+            self.missing += count;
+        } else {
+            self.keys.extend(std::iter::repeat_n(key_of(clamp_to_f32_range(x)), count as usize));
+        }
+    }
+
     /// Adds another sample.
     pub fn merge(&mut self, other: Self) {
         if self.keys.is_empty() {

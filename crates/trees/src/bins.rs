@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
-use sheaf_learn_core::shard::EncodedColumn;
+use sheaf_learn_core::shard::{EncodedColumn, F32Column};
 use sheaf_numeric::simd::SimdLevel;
 
 use super::bin_search::BinningKernel;
@@ -167,6 +167,9 @@ pub(super) fn bin_rows(
 ) -> Result<(), LearnError> {
     let end = first + out.len();
     match (feature, column) {
+        (FeatureBins::Numeric { edges, .. }, EncodedColumn::F32(x @ F32Column::Narrow(narrow))) if x.len() >= end => {
+            narrow.map_to_bytes(first, out, |values, table| bin_numeric(simd_level, edges, values, |x| x, table));
+        }
         (FeatureBins::Numeric { edges, .. }, EncodedColumn::F32(x)) if x.len() >= end => {
             bin_numeric(simd_level, edges, &x[first..end], |x| x.clamp(f32::MIN, f32::MAX), out);
         }

@@ -5,7 +5,7 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::AlgorithmProgress;
 use sheaf_learn_core::parallel::map_in_pool;
 use sheaf_learn_core::scaling::ClassWeight;
-use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard, FeatureKind};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard, F32Column, FeatureKind};
 
 use super::bin_edges::{MIN_DATA_IN_BIN, find_bins};
 use super::bin_sample::{COLUMNS_PER_STEP, ColumnSample, sample_rows, value_of};
@@ -46,7 +46,13 @@ impl TreeBoosting {
         let sample_column = |&column: &u32| {
             let mut sample = ColumnSample::default();
             match shard.columns.get(column as usize) {
-                Some(EncodedColumn::F32(x)) => rows.iter().for_each(|&row| sample.add(f64::from(x[row as usize]))),
+                Some(EncodedColumn::F32(F32Column::Narrow(x))) => {
+                    let counts = x.count_values_at(rows.iter().map(|&row| row as usize));
+                    counts.into_iter().for_each(|(value, count)| sample.add_repeated(value.into(), count));
+                }
+                Some(EncodedColumn::F32(F32Column::Plain(x))) => {
+                    rows.iter().for_each(|&row| sample.add(f64::from(x[row as usize])))
+                }
                 Some(EncodedColumn::F64(x)) => rows.iter().for_each(|&row| sample.add(x[row as usize])),
                 _ => return Err(LearnError::Data(format!("column {column} of shard {} is not numeric", shard.index))),
             }

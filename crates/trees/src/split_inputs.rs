@@ -90,13 +90,13 @@ impl<'a> SplitInputEncoder<'a> {
                 out.zip(rows).for_each(|(encoded, row)| *encoded = rank(row).to_bits());
             }
             (EncodedColumn::F32(x), FeatureKind::Numeric { .. }) if self.single => {
-                out.zip(&x[rows]).for_each(|(encoded, x)| *encoded = x.to_bits())
+                out.zip(&*x.read(rows)).for_each(|(encoded, x)| *encoded = x.to_bits())
             }
             (EncodedColumn::F64(x), FeatureKind::Numeric { .. }) if self.single => {
                 out.zip(&x[rows]).for_each(|(encoded, &x)| *encoded = (x as f32).to_bits());
             }
             (EncodedColumn::F32(x), FeatureKind::Numeric { .. }) => {
-                out.zip(&x[rows]).for_each(|(encoded, &x)| *encoded = round_up(f64::from(x)).to_bits());
+                out.zip(&*x.read(rows)).for_each(|(encoded, &x)| *encoded = round_up(f64::from(x)).to_bits());
             }
             (EncodedColumn::F64(x), FeatureKind::Numeric { .. }) => {
                 out.zip(&x[rows]).for_each(|(encoded, &x)| *encoded = round_up(x).to_bits());

@@ -1,11 +1,11 @@
 //! Encoding of numeric columns: as `f32` if that is lossless, and otherwise as `f64`, with the canonical NaN for
-//! missing values.
+//! missing values. Small integers of any type take one byte or bit each; see [`F32Column`].
 //!
 //! Values are reordered in their source type and converted in a separate loop, which the compiler vectorizes.
 
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type};
-use sheaf_learn_core::shard::EncodedColumn;
+use sheaf_learn_core::shard::{EncodedColumn, F32Column};
 
 use crate::features::FeatureType;
 use crate::features::column_types::to_f64;
@@ -28,9 +28,12 @@ pub(super) fn encode_numeric(array: &ArrayRef, ty: FeatureType, permutation: &Sp
             encode_f32(permutation.gather(raw.len(), |row| if nulls.is_null(row) { f32::NAN } else { raw[row] }))
         }
         (FeatureType::Float64, None) => encode_f64(gather!(Float64Type)),
-        (FeatureType::Int(8), None) => encode_short_integers(&gather!(Int8Type)),
+        (FeatureType::Bool, None) => encode_bytes(0, permutation.gather_slice(&unpack_booleans(array))),
+        (FeatureType::Int(8), None) => {
+            encode_bytes(i8::MIN, gather!(Int8Type).into_iter().map(|v| v.wrapping_sub(i8::MIN) as u8).collect())
+        }
         (FeatureType::Int(16), None) => encode_short_integers(&gather!(Int16Type)),
-        (FeatureType::UInt(8), None) => encode_short_integers(&gather!(UInt8Type)),
+        (FeatureType::UInt(8), None) => encode_bytes(0, gather!(UInt8Type)),
         (FeatureType::UInt(16), None) => encode_short_integers(&gather!(UInt16Type)),
         (FeatureType::Int(32), None) => encode_integers(&gather!(Int32Type)),
         (FeatureType::Int(64), None) => encode_integers(&gather!(Int64Type)),
@@ -39,23 +42,39 @@ pub(super) fn encode_numeric(array: &ArrayRef, ty: FeatureType, permutation: &Sp
     }
 }
 
+/// Returns one byte for each value of a Boolean array.
+fn unpack_booleans(array: &ArrayRef) -> Vec<u8> {
+    let mut bytes = vec![0; array.len()];
+    array.as_boolean().values().set_indices().for_each(|row| bytes[row] = 1);
+    bytes
+}
+
+fn encode_bytes(base: i8, bytes: Vec<u8>) -> EncodedColumn {
+    EncodedColumn::F32(F32Column::from_bytes(base.into(), bytes))
+}
+
+/// Encodes floats whose missing values are all the canonical NaN.
+fn encode_canonical_f32(values: Vec<f32>) -> EncodedColumn {
+    EncodedColumn::F32(F32Column::narrow(values))
+}
+
 fn encode_f32(mut values: Vec<f32>) -> EncodedColumn {
     if values.iter().fold(false, |has_nan, v| has_nan | v.is_nan()) {
         values.iter_mut().for_each(|v| *v = if v.is_nan() { f32::NAN } else { *v });
     }
-    EncodedColumn::F32(values.into())
+    encode_canonical_f32(values)
 }
 
 fn encode_f64(values: Vec<f64>) -> EncodedColumn {
     let fits_f32 = |chunk: &[f64]| chunk.iter().fold(true, |fits, v| fits & (v.is_nan() | (f64::from(*v as f32) == *v)));
     if values.chunks(TEST_CHUNK_ROWS).all(fits_f32) {
-        return EncodedColumn::F32(values.into_iter().map(|v| if v.is_nan() { f32::NAN } else { v as f32 }).collect());
+        return encode_canonical_f32(values.into_iter().map(|v| if v.is_nan() { f32::NAN } else { v as f32 }).collect());
     }
     EncodedColumn::F64(values.into_iter().map(|v| if v.is_nan() { f64::NAN } else { v }).collect())
 }
 
 fn encode_short_integers<T: Copy + Into<f32>>(values: &[T]) -> EncodedColumn {
-    EncodedColumn::F32(values.iter().map(|v| (*v).into()).collect())
+    encode_canonical_f32(values.iter().map(|v| (*v).into()).collect())
 }
 
 fn encode_integers<T: Copy + Into<i64>>(values: &[T]) -> EncodedColumn {
@@ -64,7 +83,7 @@ fn encode_integers<T: Copy + Into<i64>>(values: &[T]) -> EncodedColumn {
     // An `f32` holds every integer in `-EXACT_LIMIT..EXACT_LIMIT`. After the shift, exactly those have no higher bit set.
     let bits = integers().fold(0, |bits, v| bits | v.wrapping_add(EXACT_LIMIT));
     if (0..2 * EXACT_LIMIT).contains(&bits) {
-        return EncodedColumn::F32(integers().map(|v| v as i32 as f32).collect());
+        return encode_canonical_f32(integers().map(|v| v as i32 as f32).collect());
     }
     encode_f64(integers().map(|v| v as f64).collect())
 }
@@ -114,6 +133,20 @@ mod tests {
                 // A row that is left out does not affect the type.
                 check(&array, ty, Some((0..200).collect()));
             }
+        }
+    }
+
+    #[test]
+    fn small_integers_of_every_type_take_a_bit_or_a_byte() {
+        let permutation = SplitPermutation::new(None, ShardRowLayout { split_rows: [800, 0, 0], folds: Vec::new() });
+        let integer_types = [8, 16, 32, 64].into_iter().flat_map(|bits| [FeatureType::Int(bits), FeatureType::UInt(bits)]);
+        for ty in integer_types.chain([FeatureType::Bool, FeatureType::Float32, FeatureType::Float64]) {
+            let encoded_bytes = |odd_rows: Option<f64>| {
+                let numbers: Float64Array = (0..800).map(|row| if row % 2 == 1 { odd_rows } else { Some(0.0) }).collect();
+                encode_numeric(&cast(&numbers, &ty.to_arrow()).unwrap(), ty, &permutation).bytes()
+            };
+            let expected = [100, 800, if ty == FeatureType::Bool { 100 } else { 800 }];
+            assert_eq!([Some(1.0), None, Some(99.0)].map(encoded_bytes), expected, "{ty:?}");
         }
     }
 }

@@ -89,6 +89,11 @@ impl<'a> DesignMatrix<'a> {
         Ok(Self { columns, rows: rows.len(), width: first_feature })
     }
 
+    /// Returns whether a shard matches the schema. Unlike a view of its rows, this does not widen narrow columns.
+    pub fn accepts(schema: &EncodedSchema, shard: &'a EncodedShard) -> bool {
+        Self::new(schema, shard, 0..0).is_ok()
+    }
+
     /// Returns whether there is at least one column and all columns are sparse.
     pub fn is_all_sparse(&self) -> bool {
         !self.columns.is_empty() && self.columns.iter().all(|(_, column)| column.is_sparse())
@@ -146,7 +151,10 @@ fn view_column<'a>(
     range: &Range<usize>,
 ) -> Result<DesignColumn<'a>, String> {
     let full_column = match (column, kind) {
-        (EncodedColumn::F32(x), FeatureKind::Numeric { .. }) if x.len() == shard_rows => DesignColumn::F32(x),
+        (EncodedColumn::F32(x), FeatureKind::Numeric { .. }) if x.len() == shard_rows => {
+            // An empty view must not widen a narrow column.
+            return Ok(DesignColumn::F32(if range.is_empty() { &[] } else { &x[range.clone()] }));
+        }
         (EncodedColumn::F64(x), FeatureKind::Numeric { .. }) if x.len() == shard_rows => DesignColumn::F64(x),
         (EncodedColumn::Code(codes), FeatureKind::Categorical { names }) if codes.len() == shard_rows => {
             DesignColumn::Code { codes, width: names.len() }

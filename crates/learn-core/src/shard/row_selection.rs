@@ -23,7 +23,7 @@ impl EncodedColumn {
     #[must_use]
     pub fn take_rows(&self, rows: &[usize]) -> Self {
         match self {
-            EncodedColumn::F32(values) => EncodedColumn::F32(take_values(values, rows)),
+            EncodedColumn::F32(values) => EncodedColumn::F32(rows.iter().map(|row| values.value(*row)).collect()),
             EncodedColumn::F64(values) => EncodedColumn::F64(take_values(values, rows)),
             EncodedColumn::Code(codes) => EncodedColumn::Code(take_values(codes, rows)),
             EncodedColumn::Bytes { codes, values } => {

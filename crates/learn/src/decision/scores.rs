@@ -144,7 +144,7 @@ impl SinglePass for ScoresPass {
         let mut distribution =
             ScoreDistribution { rows: rows.len() as u64, invalid_rows: rows.len() as u64, ..ScoreDistribution::default() };
         let features = shard.with_columns(shard.columns.iter().take(self.feature_schema.features.len()).cloned().collect());
-        let (Some(target), Ok(_)) = (&shard.target, DesignMatrix::new(&self.feature_schema, &features, rows.clone())) else {
+        let (Some(target), true) = (&shard.target, DesignMatrix::accepts(&self.feature_schema, &features)) else {
             return Some(distribution);
         };
         let to_keyed_bin = |(row, score): (usize, f64)| {

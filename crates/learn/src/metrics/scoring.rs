@@ -193,7 +193,7 @@ impl EvaluationScorer {
 
     fn matches_schema(&self, shard: &EncodedShard) -> bool {
         let offsets_match = shard.offset.as_ref().is_none_or(|o| o.len() == shard.rows);
-        offsets_match && DesignMatrix::new(&self.schema, shard, 0..shard.rows).is_ok()
+        offsets_match && DesignMatrix::accepts(&self.schema, shard)
     }
 }
 

@@ -62,7 +62,7 @@ fn pick<T: Clone>(values: &[T], rows: &[usize]) -> SharedSlice<T> {
 
 fn pick_column(column: &EncodedColumn, rows: &[usize]) -> EncodedColumn {
     match column {
-        EncodedColumn::F32(v) => EncodedColumn::F32(pick(v, rows)),
+        EncodedColumn::F32(v) => EncodedColumn::F32(rows.iter().map(|row| v[*row]).collect()),
         EncodedColumn::F64(v) => EncodedColumn::F64(pick(v, rows)),
         EncodedColumn::Code(v) => EncodedColumn::Code(pick(v, rows)),
         EncodedColumn::Bytes { codes, values } => EncodedColumn::Bytes { codes: pick(codes, rows), values: values.clone() },

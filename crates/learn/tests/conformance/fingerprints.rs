@@ -9,7 +9,7 @@ use sheaf_learn::registry::learner;
 use sheaf_learn_core::algorithm::AlgorithmProgress;
 use sheaf_learn_core::kernels::self_test_at;
 use sheaf_learn_core::program::{DistributedProgram, sync_broadcast_variables};
-use sheaf_learn_core::shard::{EncodedColumn, EncodedShard};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedShard, F32Column};
 use sheaf_numeric::reduction_tree::reduce;
 use sheaf_numeric::simd::SimdLevel;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
@@ -82,6 +82,32 @@ fn check_and_print(label: &str, compute: impl Fn(SimdLevel) -> String) {
         assert_eq!(compute(level), expected, "{label} with {}", level.name());
     }
     println!("fingerprint: {expected} {label}");
+}
+
+#[test]
+fn narrow_columns_give_the_same_fingerprints_as_floats() {
+    each_case(|case| {
+        let accepts_missing =
+            matches!(case, ConformanceCase::Registered(spec) if learner(&spec.name).is_ok_and(|entry| entry.accepts_missing));
+        let (mut plain, mut narrow) = (case.shards(1_536), case.shards(1_536));
+        for (plain, narrow) in plain.iter_mut().zip(&mut narrow) {
+            for (index, column) in plain.columns.iter_mut().enumerate().filter(|(_, column)| is_numeric(column)) {
+                // The columns need bits, bytes, and bytes with a code for missing values.
+                let round = |row: usize| match (index % 3, column.number(row).unwrap()) {
+                    (0, x) => f32::from(x > 0.0),
+                    (2, _) if accepts_missing && row.is_multiple_of(7) => f32::NAN,
+                    (_, x) => f32::from((x * 3.0) as i8 / 2),
+                };
+                let values: Vec<f32> = (0..plain.rows).map(round).collect();
+                narrow.columns[index] = EncodedColumn::F32(F32Column::narrow(values.clone()));
+                assert!(plain.rows < 64 || narrow.columns[index].bytes() <= plain.rows, "column {index} of {case}");
+                *column = EncodedColumn::F32(values.into());
+            }
+        }
+        if plain[0].columns.iter().any(is_numeric) {
+            assert_eq!(fingerprint(case, &narrow, SimdLevel::detect()), fingerprint(case, &plain, SimdLevel::detect()), "{case}");
+        }
+    });
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use sheaf_learn_core::kernels::ColumnFloat;
-use sheaf_learn_core::shard::EncodedColumn;
+use sheaf_learn_core::shard::{EncodedColumn, F32Column, NarrowColumn};
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 use xxhash_rust::xxh3::xxh3_64;
@@ -16,7 +16,7 @@ use super::{ColumnProfile, NumberProfile, ProfileValue, SortedRuns};
 use crate::histogram::ColumnDistribution;
 use crate::moments::{ColumnMoments, NumericMoments};
 use crate::runs_from_sorted;
-use crate::sort_key::from_sort_key;
+use crate::sort_key::{from_sort_key, to_sort_key};
 use crate::vocabulary::VocabularyValue;
 
 /// The maximum length in bytes of a string that is stored in full.
@@ -90,6 +90,7 @@ impl ColumnProfilePartial {
     /// column is neither numeric nor a string column.
     pub(super) fn from_column(column: &EncodedColumn, rows: Range<usize>, sampled_rows: &[usize]) -> Option<Self> {
         match column {
+            EncodedColumn::F32(F32Column::Narrow(column)) => Some(Self::from_narrow(column, rows, sampled_rows)),
             EncodedColumn::F32(values) => Some(Self::from_numbers(values, rows, sampled_rows)),
             EncodedColumn::F64(values) => Some(Self::from_numbers(values, rows, sampled_rows)),
             EncodedColumn::Bytes { codes, values } => Some(Self::from_strings(codes, values, rows, sampled_rows)),
@@ -104,6 +105,20 @@ impl ColumnProfilePartial {
         ColumnProfilePartial::Numbers {
             zeros,
             values: ColumnValues { distinct: distinct_numbers(all_values), sample_counts: count_finite_numbers(sampled_values) },
+        }
+    }
+
+    fn from_narrow(column: &NarrowColumn, rows: Range<usize>, sampled_rows: &[usize]) -> Self {
+        let to_runs = |counts: Vec<(f32, u64)>| -> SortedRuns<u64, u64> {
+            let numbers = counts.into_iter().filter(|(value, _)| !value.is_nan());
+            numbers.map(|(value, count)| (to_sort_key(value.into()), count)).collect()
+        };
+        let counts = column.count_values(rows);
+        let zeros = counts.iter().find(|(value, _)| *value == 0.0).map_or(0, |(_, count)| *count);
+        let sample_counts = to_runs(column.count_values_at(sampled_rows.iter().copied()));
+        ColumnProfilePartial::Numbers {
+            zeros,
+            values: ColumnValues { distinct: DistinctValues::from_runs(to_runs(counts)), sample_counts },
         }
     }
 
@@ -283,6 +298,28 @@ mod tests {
                 panic!("expected a string column")
             };
             assert_eq!(values.distinct, DistinctValues::from_runs(to_sorted_runs(&count_strings(codes.iter(), &strings))));
+        }
+    }
+
+    #[test]
+    fn narrow_columns_have_the_partials_and_moments_of_their_floats() {
+        let patterns: [fn(u16) -> f32; 5] = [
+            |row| f32::from(row.is_multiple_of(47)),
+            |row| f32::from(row * 7 % 256) - 100.0,
+            |row| if row.is_multiple_of(3) { f32::NAN } else { f32::from(row % 29) + 2_000.0 },
+            |row| if row < 990 { f32::NAN } else { -1.0 },
+            |_| 0.0,
+        ];
+        for (pattern, rows) in patterns.iter().flat_map(|pattern| [0..1_000, 37..901].map(|rows| (pattern, rows))) {
+            let values: Vec<f32> = (0..1_000).map(pattern).collect();
+            let sampled_rows: Vec<usize> = rows.clone().step_by(11).collect();
+            let narrow = F32Column::narrow(values.clone());
+            assert!(matches!(narrow, F32Column::Narrow(_)));
+            let [found, expected] = [narrow, values.into()].map(EncodedColumn::F32).map(|column| {
+                let moments = NumericMoments::from_column(SimdLevel::detect(), &column, rows.clone());
+                format!("{moments:?} {:?}", ColumnProfilePartial::from_column(&column, rows.clone(), &sampled_rows))
+            });
+            assert_eq!(found, expected);
         }
     }
 }

@@ -154,7 +154,7 @@ fn encode_row(schema: &EncodedSchema, shard: &EncodedShard, row: usize) -> Vec<u
         return values;
     }
     let encode_value = |(column, kind): (&EncodedColumn, &FeatureKind)| match (column, kind) {
-        (EncodedColumn::F32(x), _) => canonical_bits(f64::from(x[row])),
+        (EncodedColumn::F32(x), _) => canonical_bits(f64::from(x.value(row))),
         (EncodedColumn::F64(x), _) => canonical_bits(x[row]),
         (EncodedColumn::Code(x), FeatureKind::Categorical { names }) if (x[row] as usize) < names.len() => x[row],
         _ => NO_CATEGORY,

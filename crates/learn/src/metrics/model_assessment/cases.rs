@@ -118,7 +118,7 @@ impl CaseBuilder {
         let role_columns = [&shard.target, &shard.weight, &shard.offset].into_iter().flatten();
         shard.columns.len() == self.column_names.len()
             && role_columns.into_iter().all(|values| values.len() == shard.rows)
-            && DesignMatrix::new(&self.feature_schema, &self.select_features(shard), 0..shard.rows).is_ok()
+            && DesignMatrix::accepts(&self.feature_schema, &self.select_features(shard))
     }
 
     /// Returns all cases except the slices, which depend on the data.
