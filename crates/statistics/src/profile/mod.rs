@@ -144,7 +144,8 @@ fn top_values_per_column(columns: usize) -> usize {
 #[derive(Debug, Serialize, Deserialize)]
 struct State {
     moments: BySplit<PerColumn<NumericMoments>>,
-    columns: Vec<ColumnProfile>,
+    /// The finished profiles, in groups from [`DataProfiler::describe_columns`].
+    columns: Vec<String>,
     #[serde(rename = "next")]
     next_column: u32,
 }
@@ -188,17 +189,19 @@ impl DataProfiler {
     }
 
     /// Builds the profiles of a range of columns from their merged partials and their moments over the training rows.
+    /// Returns a list of [`ColumnProfile`] as JSON, since its optional fields need a self-describing format.
     fn describe_columns(
         &self,
         columns: std::ops::Range<usize>,
         partials: PerColumn<ColumnProfilePartial>,
         moments: &[Option<NumericMoments>],
-    ) -> Vec<ColumnProfile> {
+    ) -> Result<String, LearnError> {
         let (max_top, edges) = (top_values_per_column(self.names.len()), self.sampler.edges_per_column(self.names.len()));
         let describe = |(index, (name, partial)): (usize, (&String, Option<ColumnProfilePartial>))| {
             Some(build_column_profile(name, partial?, moments.get(index).and_then(Option::as_ref), max_top, edges))
         };
-        self.names[columns].iter().zip(partials).enumerate().filter_map(describe).collect()
+        let profiles: Vec<ColumnProfile> = self.names[columns].iter().zip(partials).enumerate().filter_map(describe).collect();
+        serde_json::to_string(&profiles).map_err(|error| LearnError::Data(format!("cannot encode a column profile: {error}")))
     }
 
     /// Moves on to the next group of columns.
@@ -247,13 +250,18 @@ impl DistributedAlgorithm for DataProfiler {
         if let Some(Partial { moments, columns }) = total {
             state.moments.merge(moments.unwrap_or_default());
             let training_moments = reduce_scatter::select_training_moments(&state.moments, &group).unwrap_or_default();
-            state.columns.extend(self.describe_columns(group, columns, &training_moments));
+            state.columns.push(self.describe_columns(group, columns, &training_moments)?);
         }
         Ok(self.finish_group(state))
     }
 
     fn finish(&self, state: State) -> Result<ProfileOutput, LearnError> {
-        Ok(ProfileOutput { moments: self.moments.finalize(Some(state.moments))?, columns: state.columns })
+        let mut columns = Vec::new();
+        for group in &state.columns {
+            let profiles = serde_json::from_str::<Vec<ColumnProfile>>(group);
+            columns.extend(profiles.map_err(|error| LearnError::Data(format!("cannot decode a column profile: {error}")))?);
+        }
+        Ok(ProfileOutput { moments: self.moments.finalize(Some(state.moments))?, columns })
     }
 }
 
@@ -262,4 +270,33 @@ impl DistributedAlgorithm for DataProfiler {
 pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let Params { sampler } = parse_params(spec)?;
     Ok(Box::new(ErasedAlgorithm(DataProfiler { names: column_names(spec), moments: MomentsPass::new(spec, simd), sampler })))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use sheaf_learn_core::program::{decode, encode};
+    use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, FeatureKind};
+
+    use super::*;
+
+    #[test]
+    fn the_state_can_be_restored_after_every_step() {
+        let feature = EncodedFeature { name: "x".into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
+        let schema = EncodedSchema { features: vec![feature; COLUMNS_PER_STEP + 1], classes: Vec::new() };
+        let spec = ProgramSpec { name: "profile".into(), params: serde_json::Value::Null, schema };
+        let sampler = ProfileSampler { seed: 0, rows: 3, edges: 10 };
+        let profiler =
+            DataProfiler { names: column_names(&spec), moments: MomentsPass::new(&spec, SimdLevel::detect()), sampler };
+        let columns = vec![EncodedColumn::F64(vec![0.1, f64::MAX, f64::MIN].into()); COLUMNS_PER_STEP + 1];
+        let shard = EncodedShard { rows: 3, bounds: [0, 3, 3, 3], columns, ..EncodedShard::default() };
+        let mut state = profiler.start().unwrap();
+        for progress in [AlgorithmProgress::Continue, AlgorithmProgress::Done] {
+            let partial = profiler.partial(&profiler.step_input(&state), &[], &shard, &());
+            assert_eq!(profiler.update(&mut state, partial).unwrap(), progress);
+            state = decode("state", &encode(&state)).unwrap();
+        }
+        let distinct: Vec<u64> = profiler.finish(state).unwrap().columns.iter().map(|column| column.distinct).collect();
+        assert_eq!(distinct, [3; COLUMNS_PER_STEP + 1]);
+    }
 }

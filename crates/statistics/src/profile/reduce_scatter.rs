@@ -10,7 +10,7 @@ use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, ExchangeResources,
 use sheaf_learn_core::shard::DataSplit;
 use sheaf_numeric::partial::MergeablePartial as _;
 
-use super::{ColumnProfile, DataProfiler, PROFILE_SAMPLE_ROWS, Partial, State};
+use super::{DataProfiler, PROFILE_SAMPLE_ROWS, Partial, State};
 use crate::moments::NumericMoments;
 use crate::{BySplit, PerColumn};
 
@@ -32,7 +32,7 @@ pub(super) struct ColumnsRequest {
 pub(super) struct ColumnsResult {
     /// In the first step, the moments of the columns that this owner merged.
     moments: BySplit<PerColumn<NumericMoments>>,
-    /// A list of [`ColumnProfile`] as JSON, since its optional fields need a self-describing format.
+    /// The result of [`DataProfiler::describe_columns`].
     profiles: String,
 }
 
@@ -89,17 +89,14 @@ impl ReduceScatter for DataProfiler {
         let (moments, column_partials) =
             total.map(|total| (total.moments.unwrap_or_default(), total.columns)).unwrap_or_default();
         let training_moments = request.moments.or_else(|| select_training_moments(&moments, &request.columns));
-        let profiles = self.describe_columns(request.columns, column_partials, &training_moments.unwrap_or_default());
-        let profiles = serde_json::to_string(&profiles)
-            .map_err(|error| LearnError::Data(format!("cannot encode a column profile: {error}")))?;
+        let profiles = self.describe_columns(request.columns, column_partials, &training_moments.unwrap_or_default())?;
         Ok(ColumnsResult { moments, profiles })
     }
 
     fn gather(&self, state: &mut State, results: Vec<Option<ColumnsResult>>) -> Result<AlgorithmProgress, LearnError> {
         for ColumnsResult { moments, profiles } in results.into_iter().flatten() {
             state.moments.merge(moments);
-            let profiles = serde_json::from_str::<Vec<ColumnProfile>>(&profiles);
-            state.columns.extend(profiles.map_err(|error| LearnError::Data(format!("cannot decode a column profile: {error}")))?);
+            state.columns.push(profiles);
         }
         Ok(self.finish_group(state))
     }
