@@ -10,7 +10,7 @@ mod vector_f32;
 
 use sheaf_errors::LearnError;
 
-pub use vector::SimdVector;
+pub use vector::{MAX_WIDTH, SimdVector};
 pub use vector::{prefetch, prefetch_l2, prefetch_slice};
 pub use vector_f32::F32Vector;
 

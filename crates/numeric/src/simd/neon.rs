@@ -6,7 +6,7 @@
 use std::arch::aarch64::*;
 use std::arch::asm;
 
-use super::{F32Vector, SimdVector};
+use super::{F32Vector, MAX_WIDTH, SimdVector};
 use crate::simd::LANES;
 
 /// A NEON vector of 128 bits.
@@ -60,6 +60,11 @@ impl SimdVector for Neon {
     #[inline(always)]
     fn select_if_less(a: Self, b: Self, yes: Self, no: Self) -> Self {
         unsafe { Self(vbslq_f64(vcltq_f64(a.0, b.0), yes.0, no.0)) }
+    }
+
+    #[inline(always)]
+    fn transpose([a, b, ..]: &mut [Self; MAX_WIDTH]) {
+        (a.0, b.0) = unsafe { (vzip1q_f64(a.0, b.0), vzip2q_f64(a.0, b.0)) };
     }
 }
 

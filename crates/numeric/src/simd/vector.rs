@@ -8,6 +8,9 @@
 
 use crate::simd::LANES;
 
+/// The largest [`SimdVector::WIDTH`] of any instruction set.
+pub const MAX_WIDTH: usize = 8;
+
 /// A SIMD register that holds one part of a block of [`LANES`] values. Part `p` holds elements `p * WIDTH..(p + 1) *
 /// WIDTH`.
 pub trait SimdVector: Copy {
@@ -34,6 +37,8 @@ pub trait SimdVector: Copy {
     fn times(self, other: Self) -> Self;
     /// Selects elementwise: `yes` where `a < b`, and `no` elsewhere, including where `a` or `b` is NaN.
     fn select_if_less(a: Self, b: Self, yes: Self, no: Self) -> Self;
+    /// Transposes the square matrix whose rows are the first [`SimdVector::WIDTH`] vectors.
+    fn transpose(rows: &mut [Self; MAX_WIDTH]);
 }
 
 /// Prefetches a cache line into the L1 cache. This is only a hint and is safe for any address.
@@ -121,6 +126,11 @@ impl SimdVector for PortableF64 {
         let pick = |i: usize| if a.0[i] < b.0[i] { yes.0[i] } else { no.0[i] };
         Self([pick(0), pick(1)])
     }
+
+    #[inline(always)]
+    fn transpose([a, b, ..]: &mut [Self; MAX_WIDTH]) {
+        std::mem::swap(&mut a.0[1], &mut b.0[0]);
+    }
 }
 
 #[cfg(target_arch = "x86_64")]
@@ -131,14 +141,15 @@ mod x86 {
     use std::arch::x86_64::*;
 
     use super::super::vector_f32::{Avx2F32, Avx512F32, PortableF32};
-    use super::{LANES, SimdVector};
+    use super::{LANES, MAX_WIDTH, SimdVector};
 
-    /// Defines a vector type for one instruction set. Except for the widening load and the blend, the implementations
-    /// differ only in the names of the intrinsics.
+    /// Defines a vector type for one instruction set. Except for the widening load, the blend and the transposition,
+    /// the implementations differ only in the names of the intrinsics.
     macro_rules! vector {
         (
             $(#[$doc:meta])* $name:ident, $single:ty, $register:ty, $width:literal, $splat:ident, $load:ident, $store:ident,
-            $add:ident, $sub:ident, $mul:ident, |$at:ident| $widen:expr, |$a:ident, $b:ident, $yes:ident, $no:ident| $choose:expr
+            $add:ident, $sub:ident, $mul:ident, |$at:ident| $widen:expr, |$a:ident, $b:ident, $yes:ident, $no:ident| $choose:expr,
+            |$rows:ident| $transpose:expr
         ) => {
             $(#[$doc])*
             #[derive(Clone, Copy)]
@@ -196,8 +207,20 @@ mod x86 {
                     let ($a, $b, $yes, $no) = (a.0, b.0, yes.0, no.0);
                     unsafe { Self($choose) }
                 }
+
+                #[inline(always)]
+                fn transpose($rows: &mut [Self; MAX_WIDTH]) {
+                    unsafe { $transpose }
+                }
             }
         };
+    }
+
+    /// One stage of a transposition: replaces each listed pair of rows with two shuffles of the pair.
+    macro_rules! shuffle_pairs {
+        ($rows:ident, $low:expr, $high:expr, $(($a:literal, $b:literal)),+) => {{
+            $(($rows[$a].0, $rows[$b].0) = ($low($rows[$a].0, $rows[$b].0), $high($rows[$a].0, $rows[$b].0));)+
+        }};
     }
 
     vector! {
@@ -207,21 +230,31 @@ mod x86 {
         |a, b, yes, no| {
             let less = _mm_cmplt_pd(a, b);
             _mm_or_pd(_mm_and_pd(less, yes), _mm_andnot_pd(less, no))
-        }
+        },
+        |rows| shuffle_pairs!(rows, _mm_unpacklo_pd, _mm_unpackhi_pd, (0, 1))
     }
 
     vector! {
         /// An AVX2 vector of 256 bits.
         Avx2, Avx2F32, __m256d, 4, _mm256_set1_pd, _mm256_loadu_pd, _mm256_storeu_pd, _mm256_add_pd, _mm256_sub_pd, _mm256_mul_pd,
         |at| _mm256_cvtps_pd(_mm_loadu_ps(at)),
-        |a, b, yes, no| _mm256_blendv_pd(no, yes, _mm256_cmp_pd::<_CMP_LT_OQ>(a, b))
+        |a, b, yes, no| _mm256_blendv_pd(no, yes, _mm256_cmp_pd::<_CMP_LT_OQ>(a, b)),
+        |rows| {
+            shuffle_pairs!(rows, _mm256_unpacklo_pd, _mm256_unpackhi_pd, (0, 1), (2, 3));
+            shuffle_pairs!(rows, _mm256_permute2f128_pd::<0x20>, _mm256_permute2f128_pd::<0x31>, (0, 2), (1, 3));
+        }
     }
 
     vector! {
         /// An AVX-512 vector of 512 bits.
         Avx512, Avx512F32, __m512d, 8, _mm512_set1_pd, _mm512_loadu_pd, _mm512_storeu_pd, _mm512_add_pd, _mm512_sub_pd, _mm512_mul_pd,
         |at| _mm512_cvtps_pd(_mm256_loadu_ps(at)),
-        |a, b, yes, no| _mm512_mask_blend_pd(_mm512_cmp_pd_mask::<_CMP_LT_OQ>(a, b), no, yes)
+        |a, b, yes, no| _mm512_mask_blend_pd(_mm512_cmp_pd_mask::<_CMP_LT_OQ>(a, b), no, yes),
+        |rows| {
+            shuffle_pairs!(rows, _mm512_unpacklo_pd, _mm512_unpackhi_pd, (0, 1), (2, 3), (4, 5), (6, 7));
+            shuffle_pairs!(rows, _mm512_shuffle_f64x2::<0x88>, _mm512_shuffle_f64x2::<0xdd>, (0, 2), (1, 3), (4, 6), (5, 7));
+            shuffle_pairs!(rows, _mm512_shuffle_f64x2::<0x88>, _mm512_shuffle_f64x2::<0xdd>, (0, 4), (1, 5), (2, 6), (3, 7));
+        }
     }
 }
 
@@ -264,6 +297,36 @@ mod tests {
             let found = level.run(AllOperations(&a, &b, &x));
             let same = found.iter().zip(&expected).all(|(x, y)| canonical_bits(*x) == canonical_bits(*y));
             assert!(same, "{}: {found:?}, portable: {expected:?}", level.name());
+        }
+    }
+
+    /// A kernel that transposes a matrix of `LANES` rows and columns, one square of registers at a time.
+    struct Transposition([[f64; LANES]; LANES]);
+
+    impl SimdKernel for Transposition {
+        type Output = [[f64; LANES]; LANES];
+
+        #[inline(always)]
+        fn run<V: SimdVector>(self) -> Self::Output {
+            let mut out = [[0.0; LANES]; LANES];
+            for (row_part, rows) in self.0.chunks(V::WIDTH).enumerate() {
+                for (column_part, columns) in out.chunks_mut(V::WIDTH).enumerate() {
+                    let mut square = std::array::from_fn(|row| V::load(&rows[row % V::WIDTH], column_part));
+                    V::transpose(&mut square);
+                    square.iter().zip(columns).for_each(|(vector, column)| vector.store(column, row_part));
+                }
+            }
+            out
+        }
+    }
+
+    #[test]
+    fn transposition_swaps_rows_and_columns() {
+        let matrix = std::array::from_fn(|row| std::array::from_fn(|column| (100 * row + column) as f64));
+        let expected = std::array::from_fn(|row| std::array::from_fn(|column| (100 * column + row) as f64));
+        assert_eq!(Transposition(matrix).run::<PortableF64>(), expected);
+        for level in SimdLevel::available() {
+            assert_eq!(level.run(Transposition(matrix)), expected, "{}", level.name());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! SIMD vectors of `f32` with fused multiply-add (FMA), for `sheaf_learn_core::kernels::gemm`.
+//! SIMD vectors of `f32` with fused multiply-add (FMA), for `sheaf_learn_core::kernels::gemm` and k-means screening.
 //!
 //! An FMA is rounded once, so hardware and software implementations give the same result. A CPU without the instruction
 //! is slower but still correct.
@@ -25,6 +25,12 @@ pub trait F32Vector: Copy {
     unsafe fn store(self, to: *mut f32);
     /// Returns `self * other + sum`, rounded once.
     fn fused_multiply_add(self, other: Self, sum: Self) -> Self;
+    /// Returns `self * other + sum`, rounded once or twice, whichever is faster. The result depends on the instruction
+    /// set, so it may only be used for estimates whose error is bounded.
+    #[inline(always)]
+    fn estimate_multiply_add(self, other: Self, sum: Self) -> Self {
+        self.fused_multiply_add(other, sum)
+    }
 }
 
 /// A portable vector of four `f32` values that needs no particular instruction set.
@@ -56,6 +62,11 @@ impl F32Vector for PortableF32 {
     #[expect(clippy::disallowed_methods, reason = "GEMM is the only kernel that uses fused multiply-add")]
     fn fused_multiply_add(self, other: Self, sum: Self) -> Self {
         Self(std::array::from_fn(|i| self.0[i].mul_add(other.0[i], sum.0[i])))
+    }
+
+    #[inline(always)]
+    fn estimate_multiply_add(self, other: Self, sum: Self) -> Self {
+        Self(std::array::from_fn(|i| self.0[i] * other.0[i] + sum.0[i]))
     }
 }
 
