@@ -6,6 +6,15 @@ use sheaf_numeric::partial::MergeablePartial;
 /// The number of rows farthest from their centers that a step keeps, to reinitialize empty clusters.
 const FARTHEST_ROWS: usize = 8;
 
+/// The values that an assignment step must compute.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AssignmentDetail {
+    /// The sums and weights of the clusters. The loss is only good enough for a progress report.
+    Sums,
+    /// Also the distance of every row to its center, which gives the exact loss and the farthest rows.
+    Distances,
+}
+
 /// The per-cluster sums for one set of centers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ClusterAssignment {
@@ -15,7 +24,8 @@ pub struct ClusterAssignment {
     pub(super) weights: Vec<f64>,
     /// The weighted sum of the points of each cluster, concatenated.
     pub(super) sums: Vec<f64>,
-    /// The squared distance and coordinates of the rows that are farthest from their centers.
+    /// The squared distance and coordinates of the rows that are farthest from their centers. It is empty
+    /// with [`AssignmentDetail::Sums`].
     #[serde(rename = "far")]
     pub(super) farthest_rows: Vec<(f64, Vec<f64>)>,
 }

@@ -6,8 +6,8 @@
 //! A distance is computed as ‖x‖² + 2·(‖c‖²/2 − x·c). The mean of the centers is used as the origin, to limit
 //! cancellation. Sums always run over the features in order, so the result depends only on the row and the centers.
 
-use sheaf_learn_core::kernels::DesignMatrix;
 use sheaf_learn_core::kernels::design_matrix::DesignColumn;
+use sheaf_learn_core::kernels::{ColumnFloat, DesignMatrix};
 use sheaf_learn_core::scaling::{feature_shifts_and_scales, numeric_feature_mask};
 use sheaf_learn_core::shard::EncodedSchema;
 use sheaf_learn_core::sparse_entry::SparseEntry;
@@ -15,6 +15,7 @@ use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector, prefetch};
 
 /// The prefetch distance in rows. There are more columns than the hardware prefetcher can track.
 const PREFETCH_ROWS: usize = 4 * LANES;
+pub(super) const CACHE_LINE_BYTES: usize = 64;
 
 /// A block of rows in column-major layout: for each feature index, one value per row.
 pub(crate) type DenseRowBlock = [[f64; LANES]];
@@ -104,34 +105,37 @@ impl FeatureSpace {
     }
 
     /// Returns the point of one row.
-    pub(super) fn read_point(&self, design: &DesignMatrix<'_>, row: usize) -> Vec<f64> {
+    pub(super) fn read_point(&self, simd_level: SimdLevel, design: &DesignMatrix<'_>, row: usize) -> Vec<f64> {
         let origin = vec![0.0; self.width()];
-        if design.is_all_sparse() {
-            return PointBlock::Sparse { design, first: row }.point(&origin, 0);
-        }
-        let mut block = vec![[0.0; LANES]; self.width()];
-        self.fill_block(design, &origin, row, 1, &mut block);
-        PointBlock::Dense(&block).point(&origin, 0)
+        let mut point = Vec::new();
+        self.for_each_block(simd_level, &design.slice(row..row + 1), (&[], &origin), |_, _, block, _| {
+            point = block.point(&origin, 0)
+        });
+        point
     }
 
     /// Fills `block` with the points of `rows` rows starting at `first_row`, relative to `origin`. The origin must be 0
     /// for non-numeric features.
     #[inline(always)]
-    pub(super) fn fill_block(
+    pub(super) fn fill_block<V: SimdVector, const ROWS: usize>(
         &self,
         design: &DesignMatrix<'_>,
         origin: &[f64],
         first_row: usize,
         rows: usize,
-        block: &mut DenseRowBlock,
+        block: &mut [[f64; ROWS]],
     ) {
         for &(feature_index, column) in &design.columns {
             let affine = || [self.shift[feature_index], self.scale[feature_index], origin[feature_index]];
             match column {
-                DesignColumn::F32(x) => fill_numeric(&x[first_row..first_row + rows], affine(), &mut block[feature_index]),
-                DesignColumn::F64(x) => fill_numeric(&x[first_row..first_row + rows], affine(), &mut block[feature_index]),
+                DesignColumn::F32(x) => {
+                    fill_numeric::<V, _, _>(&x[first_row..first_row + rows], affine(), &mut block[feature_index])
+                }
+                DesignColumn::F64(x) => {
+                    fill_numeric::<V, _, _>(&x[first_row..first_row + rows], affine(), &mut block[feature_index])
+                }
                 DesignColumn::Code { codes, width: column_width } => {
-                    block[feature_index..feature_index + column_width].fill([0.0; LANES]);
+                    block[feature_index..feature_index + column_width].fill([0.0; ROWS]);
                     for (row, code) in
                         codes[first_row..first_row + rows].iter().enumerate().filter(|(_, code)| (**code as usize) < column_width)
                     {
@@ -157,25 +161,34 @@ impl FeatureSpace {
     }
 }
 
-/// Writes the coordinates of up to `LANES` values of a numeric column.
+/// Writes the coordinates of up to `ROWS` values of a numeric column. `ROWS` is a multiple of `LANES`.
 #[inline(always)]
-fn fill_numeric<T: Copy + Into<f64>>(values: &[T], [shift, scale, origin]: [f64; 3], out: &mut [f64; LANES]) {
-    prefetch(values.as_ptr().wrapping_add(PREFETCH_ROWS));
-    let transform = |value: T| (value.into() - shift) * scale - origin;
-    // A full block has a constant length, so its loop is unrolled.
-    if let Some(&values) = values.first_chunk::<LANES>() {
-        for lane in 0..LANES {
-            out[lane] = transform(values[lane]);
+fn fill_numeric<V: SimdVector, T: ColumnFloat, const ROWS: usize>(
+    values: &[T],
+    [shift, scale, origin]: [f64; 3],
+    out: &mut [f64; ROWS],
+) {
+    const { assert!(ROWS.is_multiple_of(LANES)) };
+    for row in (0..ROWS).step_by(CACHE_LINE_BYTES / size_of::<T>()) {
+        prefetch(values.as_ptr().wrapping_add(PREFETCH_ROWS + row));
+    }
+    let Some(values) = values.first_chunk::<ROWS>() else {
+        return out.iter_mut().zip(values).for_each(|(out, value)| *out = (value.as_f64() - shift) * scale - origin);
+    };
+    let is_scaled = shift != 0.0 || scale != 1.0;
+    for (values, out) in values.as_chunks().0.iter().zip(out.as_chunks_mut().0) {
+        for part in 0..V::PARTS {
+            let values = T::load::<V>(values, part);
+            let points = if is_scaled { values.minus(V::splat(shift)).times(V::splat(scale)) } else { values };
+            points.minus(V::splat(origin)).store(out, part);
         }
-    } else {
-        out.iter_mut().zip(values).for_each(|(out, value)| *out = transform(*value));
     }
 }
 
 /// Expands the rows of a sparse column into a dense block.
 #[inline(always)]
-fn expand_sparse(offsets: &[u32], entries: &[impl SparseEntry], block: &mut [[f64; LANES]]) {
-    block.fill([0.0; LANES]);
+fn expand_sparse<const ROWS: usize>(offsets: &[u32], entries: &[impl SparseEntry], block: &mut [[f64; ROWS]]) {
+    block.fill([0.0; ROWS]);
     for (row, bounds) in offsets.windows(2).enumerate() {
         for entry in &entries[bounds[0] as usize..bounds[1] as usize] {
             block[entry.feature_index()][row] = entry.value();
@@ -190,11 +203,11 @@ pub(super) struct PackedCenters {
     /// For each group and each feature index, the coordinates of the group's centers.
     packed: Vec<[f64; PackedCenters::GROUP_SIZE]>,
     /// ‖c‖²/2 of each center.
-    pub(super) half_norms: Vec<[f64; PackedCenters::GROUP_SIZE]>,
+    half_norms: Vec<[f64; PackedCenters::GROUP_SIZE]>,
 }
 
 impl PackedCenters {
-    pub(super) const GROUP_SIZE: usize = 4;
+    const GROUP_SIZE: usize = 4;
 
     /// Packs concatenated centers, each of which has the length of `origin`.
     pub(super) fn new(centers: &[f64], origin: &[f64]) -> Self {
@@ -214,13 +227,13 @@ impl PackedCenters {
     }
 
     /// Returns the coordinates of a group of centers for one feature index.
-    pub(super) fn coordinates(&self, group: usize, feature_index: usize) -> [f64; Self::GROUP_SIZE] {
+    fn coordinates(&self, group: usize, feature_index: usize) -> [f64; Self::GROUP_SIZE] {
         self.packed[group * self.width + feature_index]
     }
 
     /// Computes ‖c‖²/2 − x·c for a block of rows and all centers.
     #[inline(always)]
-    pub(super) fn compute_products<V: SimdVector>(&self, block: &DenseRowBlock, out: &mut [[[f64; LANES]; Self::GROUP_SIZE]]) {
+    fn compute_products<V: SimdVector>(&self, block: &DenseRowBlock, out: &mut [[[f64; LANES]; Self::GROUP_SIZE]]) {
         for ((centers, half_norms), out) in self.packed.chunks_exact(self.width).zip(&self.half_norms).zip(out) {
             group_products::<V>(block, centers, half_norms, out);
         }
@@ -247,7 +260,7 @@ impl<F: FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]])> SimdKernel for Dis
         let mut squared_distances = vec![[[0.0; LANES]; PackedCenters::GROUP_SIZE]; self.centers.half_norms.len()];
         for first_row in (0..self.design.rows).step_by(LANES) {
             let rows = LANES.min(self.design.rows - first_row);
-            self.space.fill_block(self.design, self.origin, first_row, rows, &mut block);
+            self.space.fill_block::<V, _>(self.design, self.origin, first_row, rows, &mut block);
             self.centers.compute_products::<V>(&block, &mut squared_distances);
             let squared_distances = squared_distances.as_flattened_mut();
             let mut norms = [0.0; LANES];

@@ -3,6 +3,9 @@
 //! Training starts with k-means|| initialization: a few rounds sample candidate centers, and one step weights them.
 //! Lloyd iterations then move each center to the mean of its rows until convergence. Several initializations (starts)
 //! share each pass, and after a few iterations only the best one continues.
+//!
+//! Most iterations need only the sums of the clusters. The distances of the rows are computed where they decide
+//! something: in the choice among the starts, in the final loss, and in the new center of an empty cluster.
 
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
@@ -16,11 +19,12 @@ use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::philox::{RandomStream, uniform};
 use sheaf_numeric::simd::SimdLevel;
 
-use super::assign::{AssignmentCache, assign_rows};
-use super::distances::{FeatureSpace, nearest_centers, squared_distance};
+use super::assign::{AssignmentCache, assign_rows, sum_by_cluster};
+use super::distances::{FeatureSpace, squared_distance};
 use super::initialization::{WeightedReservoir, choose_initial_centers, move_to_means};
 use super::model::ClusterModel;
-use crate::clusters::assignment::{ClusterAssignment, add_elementwise};
+use super::nearest::update_nearest;
+use crate::clusters::assignment::{AssignmentDetail, ClusterAssignment, add_elementwise};
 
 /// The number of sampling rounds after the first.
 const SAMPLING_ROUNDS: usize = 3;
@@ -55,7 +59,7 @@ pub struct KMeans {
     pub schema: EncodedSchema,
 }
 
-/// The phases of training, in order.
+/// The phases of training.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum KMeansPhase {
     /// Candidate centers are being sampled.
@@ -66,6 +70,8 @@ enum KMeansPhase {
     Iterate,
     /// The centers are final; one more pass computes the loss and the cluster sizes.
     FinalAssignment,
+    /// An iteration has left a cluster empty, and is repeated to find the rows that are farthest from their centers.
+    RepeatIteration,
 }
 
 /// The coordinator's training state.
@@ -89,6 +95,14 @@ pub struct KMeansState {
     converged: bool,
 }
 
+impl KMeansState {
+    /// Returns the values that the next assignment step must compute.
+    fn assignment_detail(&self) -> AssignmentDetail {
+        let chooses_start = self.runs.len() > 1 && self.iterations + 1 == SHARED_ITERATIONS;
+        if self.phase == KMeansPhase::Iterate && !chooses_start { AssignmentDetail::Sums } else { AssignmentDetail::Distances }
+    }
+}
+
 /// The state of one start (initialization).
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct KMeansRun {
@@ -108,7 +122,7 @@ pub enum KMeansStepInput {
     /// Computes the total weight of the rows nearest to each candidate.
     WeightCandidates,
     /// Assigns rows to clusters, given the origin and the centers of each start.
-    Assign(Vec<f64>, Vec<Vec<f64>>),
+    Assign(Vec<f64>, Vec<Vec<f64>>, AssignmentDetail),
 }
 
 /// The partial result of one step.
@@ -174,11 +188,13 @@ impl MergeablePartial for KMeansPartial {
 /// Afterwards, it holds the distance bounds and the cluster sums of each start.
 #[derive(Debug, Default)]
 pub struct KMeansShardState {
-    /// The number of sampling rounds whose candidates `nearest` accounts for.
+    /// The number of sampling rounds whose candidates have been compared with the rows.
     applied_rounds: usize,
     candidate_count: u32,
-    /// For each training row, the index of its nearest candidate and the squared distance to it.
-    nearest: Vec<(u32, f64)>,
+    /// The index of the nearest candidate of each training row.
+    nearest_candidates: Vec<u32>,
+    /// The squared distance of each training row to its nearest candidate.
+    squared_distances: Vec<f64>,
     caches: Vec<AssignmentCache>,
     assignments: Vec<ClusterAssignment>,
 }
@@ -235,8 +251,10 @@ impl KMeans {
         };
         let weight = |row: usize| weight.map_or(1.0, |weight| weight[row]);
         for (row, bits) in generate_bits(stream, design.rows as u32).into_iter().enumerate() {
-            let squared_distance = if round == 0 { 1.0 } else { shard_state.nearest[row].1 };
-            sample.reservoir.add_row(weight(row) * squared_distance, uniform(bits), || space.read_point(&design, row));
+            let squared_distance = if round == 0 { 1.0 } else { shard_state.squared_distances[row] };
+            sample
+                .reservoir
+                .add_row(weight(row) * squared_distance, uniform(bits), || space.read_point(self.simd_level, &design, row));
         }
         if round > 0 {
             return Ok(KMeansPartial::Candidates(Box::new(sample)));
@@ -251,10 +269,13 @@ impl KMeans {
                 block.for_each_coordinate(lane, |feature_index, value| {
                     sums[feature_index] += weight * value;
                     sum_of_squares += weight * value * value;
-                    if !value.is_finite() {
-                        invalid_values[feature_index] += 1;
-                    }
                 });
+                // A missing or infinite value shows in the sum of squares.
+                if !sum_of_squares.is_finite() {
+                    block.for_each_coordinate(lane, |feature_index, value| {
+                        invalid_values[feature_index] += u64::from(!value.is_finite())
+                    });
+                }
                 sample.sum_of_squares = sum_of_squares;
             }
         });
@@ -268,38 +289,37 @@ impl KMeans {
         shard_state: &KMeansShardState,
     ) -> Result<KMeansPartial, LearnError> {
         let (design, weight) = self.training_rows(shard)?;
-        let (candidate_count, width, weight) =
-            (shard_state.candidate_count as usize, design.width, |row: usize| weight.map_or(1.0, |weight| weight[row]));
-        let (mut weights, mut sums) = (vec![0.0; candidate_count], Vec::new());
-        shard_state.nearest.iter().enumerate().for_each(|(row, (candidate, _))| weights[*candidate as usize] += weight(row));
-        if candidate_count * width <= MAX_CANDIDATE_SUMS {
-            sums.resize(candidate_count * width, 0.0);
-            FeatureSpace::from_schema(&self.schema).for_each_block(
-                self.simd_level,
-                &design,
-                (&[], &vec![0.0; width]),
-                |first_row, rows, block, _| {
-                    for (lane, (candidate, _)) in shard_state.nearest[first_row..first_row + rows].iter().enumerate() {
-                        let (sums, weight) = (&mut sums[*candidate as usize * width..][..width], weight(first_row + lane));
-                        block.for_each_coordinate(lane, |feature_index, value| sums[feature_index] += weight * value);
-                    }
-                },
-            );
+        let candidate_count = shard_state.candidate_count as usize;
+        let candidates = &shard_state.nearest_candidates;
+        let mut weights = vec![0.0; candidate_count];
+        for (row, candidate) in candidates.iter().enumerate() {
+            weights[*candidate as usize] += weight.map_or(1.0, |weight| weight[row]);
+        }
+        let mut sums = Vec::new();
+        if candidate_count * design.width <= MAX_CANDIDATE_SUMS {
+            let space = FeatureSpace::from_schema(&self.schema);
+            sums = sum_by_cluster(self.simd_level, (&space, &design, weight), candidates, candidate_count);
         }
         Ok(KMeansPartial::CandidateWeights(weights, sums))
     }
 
     /// Runs the assignment step on a shard for each start, and stores the results in `shard_state`.
-    fn assign_shard(&self, origin: &[f64], starts: &[Vec<f64>], shard: &EncodedShard, shard_state: &mut KMeansShardState) {
+    fn assign_shard(
+        &self,
+        (origin, starts): (&[f64], &[Vec<f64>]),
+        detail: AssignmentDetail,
+        shard: &EncodedShard,
+        shard_state: &mut KMeansShardState,
+    ) {
         // Initialization is over, so free its state.
-        (shard_state.applied_rounds, shard_state.candidate_count, shard_state.nearest) = Default::default();
+        *shard_state = KMeansShardState { caches: std::mem::take(&mut shard_state.caches), ..Default::default() };
         // An invalid shard is reported later, by `partial`.
         let Ok((design, weight)) = self.training_rows(shard) else { return };
         let space = FeatureSpace::from_schema(&self.schema);
         shard_state.caches.resize_with(starts.len(), AssignmentCache::default);
         let centers_and_caches = starts.iter().zip(&mut shard_state.caches);
         shard_state.assignments = centers_and_caches
-            .map(|(centers, cache)| assign_rows(self.simd_level, (&space, &design, weight), (centers, origin), cache))
+            .map(|(centers, cache)| assign_rows(self.simd_level, (&space, &design, weight), (centers, origin), detail, cache))
             .collect();
     }
 
@@ -386,8 +406,9 @@ impl DistributedAlgorithm for KMeans {
         match state.phase {
             KMeansPhase::SampleCandidates => KMeansStepInput::SampleCandidates(state.candidates.len() as u32),
             KMeansPhase::WeightCandidates => KMeansStepInput::WeightCandidates,
-            KMeansPhase::Iterate | KMeansPhase::FinalAssignment => {
-                KMeansStepInput::Assign(state.origin.clone(), state.runs.iter().map(|run| run.centers.clone()).collect())
+            KMeansPhase::Iterate | KMeansPhase::RepeatIteration | KMeansPhase::FinalAssignment => {
+                let starts = state.runs.iter().map(|run| run.centers.clone()).collect();
+                KMeansStepInput::Assign(state.origin.clone(), starts, state.assignment_detail())
             }
         }
     }
@@ -403,8 +424,8 @@ impl DistributedAlgorithm for KMeans {
         shard: &EncodedShard,
         shard_state: &mut KMeansShardState,
     ) {
-        if let KMeansStepInput::Assign(origin, starts) = step_input {
-            return self.assign_shard(origin, starts, shard, shard_state);
+        if let KMeansStepInput::Assign(origin, starts, detail) = step_input {
+            return self.assign_shard((origin, starts), *detail, shard, shard_state);
         }
         // The shard state is ahead of this step, as happens after resuming from a checkpoint, so rebuild it.
         if !shard_state.caches.is_empty() || shard_state.applied_rounds > broadcasts.len() {
@@ -414,27 +435,22 @@ impl DistributedAlgorithm for KMeans {
         if design.rows == 0 {
             return;
         }
-        shard_state.nearest.resize(design.rows, (0, f64::INFINITY));
+        shard_state.nearest_candidates.resize(design.rows, 0);
+        shard_state.squared_distances.resize(design.rows, f64::INFINITY);
+        let space = FeatureSpace::from_schema(&self.schema);
         // Update each row's nearest candidate with the rounds that this shard has not seen yet.
         for points in &broadcasts[shard_state.applied_rounds..] {
-            let (first_candidate, nearest_candidates) = (shard_state.candidate_count, &mut shard_state.nearest);
-            let space = FeatureSpace::from_schema(&self.schema);
-            let origin = space.mean_center(points);
-            space.for_each_block(self.simd_level, &design, (points, &origin), |first_row, rows, _, squared_distances| {
-                let (indices, squared_distances) = nearest_centers(squared_distances);
-                for (lane, nearest_candidates) in nearest_candidates[first_row..first_row + rows].iter_mut().enumerate() {
-                    if squared_distances[lane] < nearest_candidates.1 {
-                        *nearest_candidates = (first_candidate + indices[lane], squared_distances[lane]);
-                    }
-                }
-            });
+            let nearest = (&mut shard_state.nearest_candidates[..], &mut shard_state.squared_distances[..]);
+            update_nearest(self.simd_level, (&space, &design), (points, shard_state.candidate_count), nearest);
             shard_state.candidate_count += (points.len() / design.width) as u32;
             shard_state.applied_rounds += 1;
         }
     }
 
     fn shard_state_bytes(&self, shard_state: &KMeansShardState) -> usize {
-        size_of_val(shard_state.nearest.as_slice()) + shard_state.caches.iter().map(AssignmentCache::bytes).sum::<usize>()
+        size_of_val(shard_state.nearest_candidates.as_slice())
+            + size_of_val(shard_state.squared_distances.as_slice())
+            + shard_state.caches.iter().map(AssignmentCache::bytes).sum::<usize>()
     }
 
     fn partial(
@@ -495,7 +511,12 @@ impl DistributedAlgorithm for KMeans {
                 state.runs = center_sets.into_iter().map(new_run).collect();
                 state.phase = KMeansPhase::Iterate;
             }
-            (KMeansPhase::Iterate, Some(KMeansPartial::Assign(assignments))) => {
+            (KMeansPhase::Iterate | KMeansPhase::RepeatIteration, Some(KMeansPartial::Assign(assignments))) => {
+                let has_empty_cluster = assignments.iter().any(|assignment| assignment.weights.contains(&0.0));
+                if has_empty_cluster && state.assignment_detail() == AssignmentDetail::Sums {
+                    state.phase = KMeansPhase::RepeatIteration;
+                    return Ok(AlgorithmProgress::Continue);
+                }
                 let starts = state.runs.iter_mut().zip(assignments);
                 let max_shift = starts.map(|(run, assignment)| self.update_centers(run, assignment)).fold(0.0, f64::max);
                 state.iterations += 1;
@@ -504,9 +525,8 @@ impl DistributedAlgorithm for KMeans {
                     state.runs.truncate(1);
                 }
                 state.converged = max_shift <= self.tolerance * state.variance;
-                if state.converged || state.iterations >= self.max_iterations {
-                    state.phase = KMeansPhase::FinalAssignment;
-                }
+                let is_last = state.converged || state.iterations >= self.max_iterations;
+                state.phase = if is_last { KMeansPhase::FinalAssignment } else { KMeansPhase::Iterate };
             }
             (KMeansPhase::FinalAssignment, Some(KMeansPartial::Assign(assignments))) => {
                 for (run, assignment) in state.runs.iter_mut().zip(assignments) {
@@ -521,6 +541,10 @@ impl DistributedAlgorithm for KMeans {
     }
 
     fn report(&self, state: &KMeansState) -> Vec<ProgressMetric> {
+        // An iteration reports its loss once, after the repeated step.
+        if state.phase == KMeansPhase::RepeatIteration {
+            return Vec::new();
+        }
         let best = state.runs.iter().filter(|run| !run.sizes.is_empty()).map(|run| run.sse).min_by(f64::total_cmp);
         best.map(|sse| ProgressMetric { name: "loss".into(), value: sse / state.total_weight }).into_iter().collect()
     }
@@ -555,3 +579,6 @@ impl DistributedAlgorithm for KMeans {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;

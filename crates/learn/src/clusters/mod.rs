@@ -2,9 +2,12 @@
 
 mod assign;
 mod assignment;
+mod bounds;
 pub(crate) mod distances;
 pub(crate) mod initialization;
 pub mod kmeans;
 pub mod model;
+mod nearest;
 mod screening;
 mod sparse;
+mod tile;

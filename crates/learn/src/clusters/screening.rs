@@ -1,107 +1,188 @@
-//! Single-precision screening for the nearest center of a block of rows.
+//! Single-precision screening for the nearest centers of a tile of rows.
 //!
-//! Distances in `f32` with fused multiply-add take a quarter of the time of those in `f64`. They are used only for rows
-//! whose two nearest centers differ by more than the rounding error, so screening never changes an assignment.
+//! Distances in `f32` with fused multiply-add take a quarter of the time of those in `f64`. They only rule out centers
+//! that are farther than another by more than the rounding error, so screening never changes an assignment.
+//!
+//! # Error bound
+//!
+//! Take a row x and a center c with n ≤ 2²⁰ coordinates. Let u = 2⁻²⁴, e = 2(n + 8)u and M = ‖x‖² + ‖c‖². The *score*
+//! of c is s(c) = (1/2 − e)‖c‖² − x·c in `f32`. Each of its terms is rounded at most n + 3 times, and their magnitudes
+//! sum to at most M, so its error is at most M(n + 3)u / (1 − (n + 3)u) < 0.54eM, with or without fused operations.
+//! Likewise, the `f32` norm N differs from ‖x‖² by less than 0.54e‖x‖² ≤ 0.07‖x‖². Let d(c) be the squared distance,
+//! either the true one or that in `f64`, which differ by far less than 0.01eM. Then
+//!
+//! ```text
+//! s(c) − 0.55e‖x‖²  ≤  (d(c) − ‖x‖²)/2  ≤  s(c) + 0.55e‖x‖² + 1.55e‖c‖²
+//! ```
+//!
+//! So c is strictly farther than the center b with the lowest score if s(c) > s(b) + 1.1e‖x‖² + 1.55e‖b‖². The *cutoff*
+//! T = s(b) + 2eN + 2e‖b‖² exceeds that by at least 8uM, which covers its own rounding errors of less than 3uM. It also
+//! follows that d(b) ≤ N + 2T and d(c) ≥ (1 − 2e)N + 2s(c).
+//!
+//! Nothing overflows while the squared norms are below [`MAX_SQUARED_NORM`]. An underflow adds at most 2⁻¹⁵⁰ to a
+//! result, or 2⁻¹⁵⁰|y| ≤ 2⁻⁵⁰y² + 2⁻²⁵⁰ if the result is then multiplied by a coordinate y. The first part of that is
+//! negligible next to eM, and [`UNDERFLOW_ERROR`] covers the rest.
 
-use sheaf_numeric::simd::{F32Vector, LANES};
+use sheaf_numeric::simd::F32Vector;
 
-use super::distances::DenseRowBlock;
+use super::tile::{AlignedArrays, ClusterTable, LowestTwo, TILE_ROWS, Tile};
 
-/// The number of centers whose distances are computed together.
-const GROUP_SIZE: usize = 4;
-/// Squared norms below this cannot overflow, and errors from underflow are less than its inverse.
-const MAX_SQUARED_NORM: f64 = 1e30;
+/// The number of centers whose scores are computed together. Their ten sums hide the latency of the multiply-adds, and
+/// leave enough of 16 registers for the operands.
+const GROUP_SIZE: usize = 5;
+/// The largest number of coordinates for which the error bound holds.
+const MAX_SCREENED_WIDTH: usize = 1 << 20;
+/// Rows and centers whose squared norms are below this cannot cause an overflow.
+const MAX_SQUARED_NORM: f32 = 1e30;
+/// An upper bound on the total error from underflow.
+const UNDERFLOW_ERROR: f32 = 1e-30;
 
-/// The centers in single precision, and a buffer for one block of rows.
+/// The centers in single precision, and the buffers for one tile.
 pub(super) struct CenterScreen {
     /// For each group of centers and each feature index, the negated coordinates.
     negated_centers: Vec<[f32; GROUP_SIZE]>,
-    /// ‖c‖²/2 of each center, and infinity for the padding of the last group.
-    half_norms: Vec<[f32; GROUP_SIZE]>,
-    max_squared_norm: f64,
-    points: Vec<[f32; LANES]>,
+    /// (1/2 − e)‖c‖² of each center.
+    offsets: Vec<[f32; GROUP_SIZE]>,
+    /// 2e‖c‖² of each center, plus the error from underflow. All are infinite if the error bound does not hold.
+    margins: Vec<f32>,
+    /// 2e.
+    relative_margin: f32,
+    points: AlignedArrays<f32, TILE_ROWS>,
+    /// The scores of the last tile, for each center.
+    scores: AlignedArrays<f32, TILE_ROWS>,
+}
+
+/// The result of screening, for each row of a tile.
+pub(super) struct ScreenedTile {
+    /// The center with the lowest score.
+    pub clusters: [u32; TILE_ROWS],
+    /// A center with a higher score than this is not the nearest. It is infinite if no center can be ruled out.
+    pub cutoffs: [f32; TILE_ROWS],
+    /// The second lowest score.
+    pub second_scores: [f32; TILE_ROWS],
+    /// ‖x‖².
+    norms: [f32; TILE_ROWS],
+    relative_margin: f32,
+}
+
+impl ScreenedTile {
+    /// Returns whether all centers but one are ruled out.
+    #[inline(always)]
+    pub fn is_certain(&self, row: usize) -> bool {
+        self.second_scores[row] > self.cutoffs[row]
+    }
+
+    /// Returns an upper bound on the squared distance to the center with the lowest score.
+    #[inline(always)]
+    pub fn upper_bound(&self, row: usize) -> f64 {
+        f64::from(self.norms[row]) + 2.0 * f64::from(self.cutoffs[row])
+    }
+
+    /// Returns a lower bound on the squared distance to the centers with at least this score.
+    #[inline(always)]
+    pub fn lower_bound(&self, row: usize, score: f32) -> f64 {
+        (1.0 - f64::from(self.relative_margin)) * f64::from(self.norms[row]) + 2.0 * f64::from(score) - f64::from(UNDERFLOW_ERROR)
+    }
 }
 
 impl CenterScreen {
-    /// Converts concatenated centers, whose largest ‖c‖² is `max_squared_norm`.
-    pub fn new(centers: &[f64], width: usize, max_squared_norm: f64) -> Self {
-        let groups = (centers.len() / width).div_ceil(GROUP_SIZE);
-        let (mut negated_centers, mut half_norms) =
-            (vec![[0.0; GROUP_SIZE]; groups * width], vec![[f32::INFINITY; GROUP_SIZE]; groups]);
-        for (index, center) in centers.chunks_exact(width).enumerate() {
+    /// Converts the centers, given ‖c‖²/2 of each.
+    pub fn new(centers: &ClusterTable, half_norms: &[f64]) -> Self {
+        let width = centers.width;
+        let groups = centers.count.div_ceil(GROUP_SIZE);
+        let relative_margin = 2.0 * (width + 8) as f32 * f32::EPSILON;
+        let mut negated_centers = vec![[0.0; GROUP_SIZE]; groups * width];
+        let mut offsets = vec![[0.0; GROUP_SIZE]; groups];
+        for (index, (center, half_norm)) in centers.points().zip(half_norms).enumerate() {
             let (group, position) = (index / GROUP_SIZE, index % GROUP_SIZE);
             negated_centers[group * width..].iter_mut().zip(center).for_each(|(packed, c)| packed[position] = -c as f32);
-            half_norms[group][position] = center.iter().map(|c| 0.5 * c * c).sum::<f64>() as f32;
+            offsets[group][position] = ((1.0 - f64::from(relative_margin)) * half_norm) as f32;
         }
-        Self { negated_centers, half_norms, max_squared_norm, points: vec![[0.0; LANES]; width] }
+        let is_bounded = width <= MAX_SCREENED_WIDTH && half_norms.iter().all(|half| 2.0 * half < f64::from(MAX_SQUARED_NORM));
+        let margin = |half_norm: &f64| match is_bounded {
+            true => relative_margin * (2.0 * half_norm) as f32 + UNDERFLOW_ERROR,
+            false => f32::INFINITY,
+        };
+        Self {
+            negated_centers,
+            offsets,
+            margins: half_norms.iter().map(margin).collect(),
+            relative_margin,
+            points: AlignedArrays::new(width),
+            scores: AlignedArrays::new(groups * GROUP_SIZE),
+        }
     }
 
-    /// Returns the nearest center of each row, and a lower bound on the distance to every other center. The bound is 0
-    /// if rounding leaves the nearest center in doubt. `norms` holds ‖x‖² of each row.
+    /// Returns the scores of the last tile, for each center.
     #[inline(always)]
-    pub fn find_nearest<F: F32Vector>(&mut self, block: &DenseRowBlock, norms: &[f64; LANES]) -> ([u32; LANES], [f64; LANES]) {
-        for (narrow, wide) in self.points.as_flattened_mut().iter_mut().zip(block.as_flattened()) {
-            *narrow = *wide as f32;
-        }
-        let (mut nearest, mut best, mut second) = ([0; LANES], [f32::INFINITY; LANES], [f32::INFINITY; LANES]);
-        for (group, (centers, half_norms)) in self.negated_centers.chunks_exact(block.len()).zip(&self.half_norms).enumerate() {
-            let products = compute_products::<F>(&self.points, centers, half_norms);
-            for lane in 0..LANES {
-                let (mut center, mut low, mut high) = (nearest[lane], best[lane], second[lane]);
-                for (position, products) in products.iter().enumerate() {
-                    let (product, is_nearer) = (products[lane], products[lane] < low);
-                    let loser = if is_nearer { low } else { product };
-                    high = if loser < high { loser } else { high };
-                    low = if is_nearer { product } else { low };
-                    center = if is_nearer { (group * GROUP_SIZE + position) as u32 } else { center };
-                }
-                (nearest[lane], best[lane], second[lane]) = (center, low, high);
+    pub fn scores(&self) -> &[[f32; TILE_ROWS]] {
+        &self.scores[..self.margins.len()]
+    }
+
+    /// Scores all centers for the rows of a tile.
+    #[inline(always)]
+    pub fn screen<F: F32Vector>(&mut self, tile: &Tile) -> ScreenedTile {
+        let points = &mut *self.points;
+        let mut norms = [0.0; TILE_ROWS];
+        for (narrow, wide) in points.iter_mut().zip(tile) {
+            let wide = *wide;
+            for row in 0..TILE_ROWS {
+                narrow[row] = wide[row] as f32;
+                norms[row] += narrow[row] * narrow[row];
             }
         }
-        // This is twice the worst rounding error of a squared distance, relative to ‖x‖² + ‖c‖².
-        let relative_error = 2.0 * (block.len() + 8) as f64 * f64::from(f32::EPSILON);
-        let mut bounds = [0.0; LANES];
-        for lane in 0..LANES {
-            let magnitude = norms[lane] + self.max_squared_norm;
-            let error = relative_error * magnitude + 1.0 / MAX_SQUARED_NORM;
-            let is_certain = (f64::from(second[lane]) - f64::from(best[lane]) > error) & (magnitude < MAX_SQUARED_NORM);
-            bounds[lane] = if is_certain { norms[lane] + 2.0 * f64::from(second[lane]) - error } else { 0.0 }.sqrt();
+        let groups = self.negated_centers.chunks_exact(points.len()).zip(&self.offsets);
+        for ((negated_centers, offsets), scores) in groups.zip(self.scores.as_chunks_mut().0) {
+            compute_scores::<F>(points, negated_centers, offsets, scores);
         }
-        (nearest, bounds)
+        let mut lowest = LowestTwo::new(f32::INFINITY);
+        for (center, scores) in (0..).zip(self.scores()) {
+            lowest.add(center, scores);
+        }
+        let LowestTwo { centers: clusters, best: best_scores, second: second_scores } = lowest;
+        let mut cutoffs = [f32::INFINITY; TILE_ROWS];
+        for (cutoff, cluster) in cutoffs.iter_mut().zip(&clusters) {
+            *cutoff = self.margins.get(*cluster as usize).copied().unwrap_or(f32::INFINITY);
+        }
+        for row in 0..TILE_ROWS {
+            let cutoff = best_scores[row] + (cutoffs[row] + self.relative_margin * norms[row]);
+            // Both comparisons are false for NaN.
+            cutoffs[row] = if (norms[row] < MAX_SQUARED_NORM) & (cutoff < f32::INFINITY) { cutoff } else { f32::INFINITY };
+        }
+        ScreenedTile { clusters, cutoffs, second_scores, norms, relative_margin: self.relative_margin }
     }
 }
 
-/// Computes ‖c‖²/2 − x·c for a block of rows and one group of centers.
+/// Computes the scores of one group of centers.
 #[inline(always)]
-fn compute_products<F: F32Vector>(
-    points: &[[f32; LANES]],
+fn compute_scores<F: F32Vector>(
+    points: &[[f32; TILE_ROWS]],
     negated_centers: &[[f32; GROUP_SIZE]],
-    half_norms: &[f32; GROUP_SIZE],
-) -> [[f32; LANES]; GROUP_SIZE] {
-    /// The number of registers per block with the narrowest instruction set.
-    const MAX_PARTS: usize = LANES / 4;
-    let mut sums = [[F::splat(0.0); GROUP_SIZE]; MAX_PARTS];
-    let sums = &mut sums[..LANES / F::WIDTH];
-    for sums in sums.iter_mut() {
-        for (sum, half_norm) in sums.iter_mut().zip(half_norms) {
-            *sum = F::splat(*half_norm);
+    offsets: &[f32; GROUP_SIZE],
+    scores: &mut [[f32; TILE_ROWS]; GROUP_SIZE],
+) {
+    const { assert!(TILE_ROWS.is_multiple_of(2 * F::WIDTH)) };
+    // Process two vectors of rows at a time, so that each broadcast center coordinate is used twice.
+    for first_row in (0..TILE_ROWS).step_by(2 * F::WIDTH) {
+        let mut sums = [[F::splat(0.0); 2]; GROUP_SIZE];
+        for center in 0..GROUP_SIZE {
+            sums[center] = [F::splat(offsets[center]); 2];
         }
-    }
-    for (values, centers) in points.iter().zip(negated_centers) {
-        for (part, sums) in sums.iter_mut().enumerate() {
-            // SAFETY: `part` is below `LANES / F::WIDTH`.
-            let values = unsafe { F::load(values.as_ptr().add(part * F::WIDTH)) };
-            for (sum, center) in sums.iter_mut().zip(centers) {
-                *sum = values.fused_multiply_add(F::splat(*center), *sum);
+        for (values, coordinates) in points.iter().zip(negated_centers) {
+            // SAFETY: two vectors from `first_row` on are within the tile, as asserted above.
+            let (x, y) = unsafe { (F::load(values.as_ptr().add(first_row)), F::load(values.as_ptr().add(first_row + F::WIDTH))) };
+            for center in 0..GROUP_SIZE {
+                let coordinate = F::splat(coordinates[center]);
+                sums[center][0] = x.estimate_multiply_add(coordinate, sums[center][0]);
+                sums[center][1] = y.estimate_multiply_add(coordinate, sums[center][1]);
+            }
+        }
+        for center in 0..GROUP_SIZE {
+            // SAFETY: as above.
+            unsafe {
+                sums[center][0].store(scores[center].as_mut_ptr().add(first_row));
+                sums[center][1].store(scores[center].as_mut_ptr().add(first_row + F::WIDTH));
             }
         }
     }
-    let mut products = [[0.0; LANES]; GROUP_SIZE];
-    for (part, sums) in sums.iter().enumerate() {
-        for (sum, products) in sums.iter().zip(&mut products) {
-            // SAFETY: as above.
-            unsafe { sum.store(products.as_mut_ptr().add(part * F::WIDTH)) };
-        }
-    }
-    products
 }

@@ -8,15 +8,15 @@
 use sheaf_learn_core::kernels::DesignMatrix;
 
 use super::distances::{PackedCenters, nearest_centers};
-use crate::clusters::assignment::ClusterAssignment;
+use crate::clusters::assignment::{AssignmentDetail, ClusterAssignment};
 use crate::clusters::distances::for_each_block;
 
-/// Assigns each row to its nearest center, and sums the rows of each cluster.
+/// Assigns each row to its nearest center, and sums the rows of each cluster. The loss is always exact.
 pub(super) fn assign_sparse_rows(
     design: &DesignMatrix<'_>,
     weights: Option<&[f64]>,
-    centers: &[f64],
-    origin: &[f64],
+    (centers, origin): (&[f64], &[f64]),
+    detail: AssignmentDetail,
 ) -> ClusterAssignment {
     let (width, packed) = (design.width, PackedCenters::new(centers, origin));
     let mut assignment = ClusterAssignment {
@@ -35,7 +35,7 @@ pub(super) fn assign_sparse_rows(
             block.for_each_coordinate(lane, |feature_index, value| {
                 assignment.sums[cluster * width + feature_index] += weight * value
             });
-            if weight > 0.0 && assignment.is_among_farthest(squared_distance) {
+            if detail == AssignmentDetail::Distances && weight > 0.0 && assignment.is_among_farthest(squared_distance) {
                 assignment.insert_farthest(squared_distance, block.point(origin, lane));
             }
         }

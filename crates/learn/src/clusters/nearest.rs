@@ -1,0 +1,197 @@
+//! Nearest-center search for a tile of rows.
+//!
+//! The result is always that of comparing the `f64` distances of [`super::distances`], where ties go to the first
+//! center. Those distances are only computed for the centers that screening cannot rule out.
+
+use sheaf_learn_core::kernels::DesignMatrix;
+use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
+
+use super::distances::{FeatureSpace, clamp_non_negative, nearest_centers};
+use super::screening::{CenterScreen, ScreenedTile};
+use super::tile::{ClusterTable, LowestTwo, TILE_ROWS, Tile, create_tile, squared_norms};
+
+/// A set of centers, prepared for searching.
+pub(super) struct CenterSearch {
+    simd_level: SimdLevel,
+    /// The centers relative to the origin.
+    pub centers: ClusterTable,
+    /// ‖c‖²/2 of each center.
+    half_norms: Vec<f64>,
+    max_squared_norm: f64,
+    screen: CenterScreen,
+}
+
+/// The result of a search, for each row of a tile.
+pub(super) struct NearestCenters {
+    /// The nearest center. It is 0 if no distance is finite.
+    pub clusters: [u32; TILE_ROWS],
+    /// An upper bound on the true squared distance to that center, or NaN.
+    pub upper_bounds: [f64; TILE_ROWS],
+    /// A lower bound on the true squared distance to every other center, or NaN.
+    pub lower_bounds: [f64; TILE_ROWS],
+}
+
+impl CenterSearch {
+    /// Prepares at least one concatenated center, for tiles that are relative to `origin`.
+    pub fn new(simd_level: SimdLevel, centers: &[f64], origin: &[f64]) -> Self {
+        let centers = ClusterTable::from_centers(centers, origin);
+        let half_norms: Vec<f64> = centers.points().map(|center| center.iter().fold(0.0, |sum, c| sum + 0.5 * c * c)).collect();
+        let max_squared_norm = 2.0 * half_norms.iter().copied().fold(0.0, f64::max);
+        Self { simd_level, screen: CenterScreen::new(&centers, &half_norms), centers, half_norms, max_squared_norm }
+    }
+
+    /// Returns the nearest center of each row.
+    #[inline(always)]
+    pub fn find_nearest(&mut self, tile: &Tile) -> NearestCenters {
+        self.simd_level.run(SearchKernel { tile: &tile[..self.centers.width], search: self })
+    }
+
+    /// Returns an upper bound on the rounding error of the `f64` squared distances of a row with this ‖x‖².
+    #[inline(always)]
+    pub fn rounding_error(&self, squared_norm: f64) -> f64 {
+        // The constant covers underflow.
+        self.relative_error() * (squared_norm + self.max_squared_norm) + f64::MIN_POSITIVE
+    }
+
+    /// Returns an upper bound on ‖x‖² of a row that is within this squared distance of a center.
+    #[inline(always)]
+    pub fn bound_squared_norm(&self, squared_distance: f64) -> f64 {
+        2.0 * (squared_distance + self.max_squared_norm)
+    }
+
+    /// Returns a value well above the relative rounding error of an `f64` sum over the coordinates.
+    #[inline(always)]
+    pub fn relative_error(&self) -> f64 {
+        4.0 * (self.centers.width + 8) as f64 * f64::EPSILON
+    }
+
+    /// Decides the rows that screening has left in doubt, by their `f64` distances to the remaining centers.
+    #[inline(always)]
+    fn resolve_doubts(&self, tile: &Tile, screened: &ScreenedTile, nearest: &mut NearestCenters) {
+        let norms = squared_norms(tile);
+        let mut lowest = LowestTwo::new(f64::INFINITY);
+        let centers = self.centers.points().zip(&self.half_norms).zip(self.screen.scores());
+        for (index, ((center, half_norm), scores)) in (0..).zip(centers) {
+            let mut is_ruled_out = true;
+            for (row, score) in scores.iter().enumerate() {
+                is_ruled_out &= screened.is_certain(row) | (*score > screened.cutoffs[row]);
+            }
+            if is_ruled_out {
+                continue;
+            }
+            let mut products = [*half_norm; TILE_ROWS];
+            for (values, coordinate) in tile.iter().zip(center) {
+                for row in 0..TILE_ROWS {
+                    products[row] -= values[row] * coordinate;
+                }
+            }
+            lowest.add(index, &to_squared_distances(&norms, products));
+        }
+        for row in (0..TILE_ROWS).filter(|row| !screened.is_certain(*row)) {
+            let error = self.rounding_error(norms[row]);
+            nearest.clusters[row] = lowest.centers[row];
+            nearest.upper_bounds[row] = lowest.best[row] + error;
+            // The centers that were skipped have scores above the cutoff.
+            nearest.lower_bounds[row] = (lowest.second[row] - error).min(screened.lower_bound(row, screened.cutoffs[row]));
+        }
+    }
+}
+
+/// The SIMD kernel of [`CenterSearch::find_nearest`].
+struct SearchKernel<'a> {
+    search: &'a mut CenterSearch,
+    tile: &'a Tile,
+}
+
+impl SimdKernel for SearchKernel<'_> {
+    type Output = NearestCenters;
+
+    #[inline(always)]
+    fn run<V: SimdVector>(self) -> NearestCenters {
+        let screened = self.search.screen.screen::<V::F32>(self.tile);
+        let mut nearest =
+            NearestCenters { clusters: screened.clusters, upper_bounds: [0.0; TILE_ROWS], lower_bounds: [0.0; TILE_ROWS] };
+        let mut is_certain = true;
+        for row in 0..TILE_ROWS {
+            nearest.upper_bounds[row] = screened.upper_bound(row);
+            nearest.lower_bounds[row] = screened.lower_bound(row, screened.second_scores[row]);
+            is_certain &= screened.is_certain(row);
+        }
+        if !is_certain {
+            self.search.resolve_doubts(self.tile, &screened, &mut nearest);
+        }
+        nearest
+    }
+}
+
+/// Compares the rows with more concatenated `centers`, which are numbered from `first_index`. Where one is nearer than
+/// a row's center so far, it replaces the row's center index and squared distance.
+pub(super) fn update_nearest(
+    simd_level: SimdLevel,
+    (space, design): (&FeatureSpace, &DesignMatrix<'_>),
+    (centers, first_index): (&[f64], u32),
+    (indices, squared_distances): (&mut [u32], &mut [f64]),
+) {
+    let origin = space.mean_center(centers);
+    let mut update = |first_row: usize, clusters: &[u32], squares: &[f64]| {
+        let nearest = indices[first_row..].iter_mut().zip(&mut squared_distances[first_row..]);
+        for ((index, squared_distance), (cluster, square)) in nearest.zip(clusters.iter().zip(squares)) {
+            let is_nearer = square < squared_distance;
+            *index = if is_nearer { first_index + cluster } else { *index };
+            *squared_distance = if is_nearer { *square } else { *squared_distance };
+        }
+    };
+    if design.is_all_sparse() {
+        space.for_each_block(simd_level, design, (centers, &origin), |first_row, _, _, squares| {
+            let (clusters, squares) = nearest_centers(squares);
+            update(first_row, &clusters, &squares);
+        });
+    } else if !centers.is_empty() {
+        let search = CenterSearch::new(simd_level, centers, &origin);
+        simd_level.run(NearestDistanceKernel { space, design, origin: &origin, search, visit: update });
+    }
+}
+
+/// The SIMD kernel that calls `visit` with the first row of each tile, its nearest centers and their squared distances.
+struct NearestDistanceKernel<'a, F> {
+    space: &'a FeatureSpace,
+    design: &'a DesignMatrix<'a>,
+    origin: &'a [f64],
+    search: CenterSearch,
+    visit: F,
+}
+
+impl<F: FnMut(usize, &[u32], &[f64])> SimdKernel for NearestDistanceKernel<'_, F> {
+    type Output = ();
+
+    #[inline(always)]
+    fn run<V: SimdVector>(mut self) {
+        let width = self.design.width;
+        let tile = &mut *create_tile(width);
+        let centers = &mut *create_tile(width);
+        for first_row in (0..self.design.rows).step_by(TILE_ROWS) {
+            self.space.fill_block::<V, _>(self.design, self.origin, first_row, TILE_ROWS.min(self.design.rows - first_row), tile);
+            let clusters = self.search.find_nearest(tile).clusters;
+            self.search.centers.gather::<V>(&clusters, centers);
+            let mut products = [0.0; TILE_ROWS];
+            for row in 0..TILE_ROWS {
+                products[row] = self.search.half_norms[clusters[row] as usize];
+            }
+            for (values, coordinates) in tile[..width].iter().zip(&*centers) {
+                for row in 0..TILE_ROWS {
+                    products[row] -= values[row] * coordinates[row];
+                }
+            }
+            (self.visit)(first_row, &clusters, &to_squared_distances(&squared_norms(&tile[..width]), products));
+        }
+    }
+}
+
+/// Returns the squared distances from ‖x‖² and ‖c‖²/2 − x·c.
+#[inline(always)]
+fn to_squared_distances(norms: &[f64; TILE_ROWS], mut products: [f64; TILE_ROWS]) -> [f64; TILE_ROWS] {
+    for row in 0..TILE_ROWS {
+        products[row] = clamp_non_negative(norms[row] + 2.0 * products[row]);
+    }
+    products
+}
