@@ -241,7 +241,7 @@ impl SumAlgorithm for CoxLearner {
         }
         let (size, stride) = (shift.len() + 1, self.stride());
         let mut sums = vec![0.0; size + step.times.len() * stride];
-        FeatureTransform { shift, scale: vec![1.0; size - 1] }.for_each_row(&rows.design, |row, features| {
+        FeatureTransform { shift: shift.to_vec(), scale: vec![1.0; size - 1] }.for_each_row(&rows.design, |row, features| {
             let Some((time, event, hazard)) = read(row) else { return };
             let mut add = |start: usize, factor: f64| {
                 sums[start] += factor;

@@ -396,7 +396,7 @@ impl GlmLearner {
                 (point, Some(AffineTransform { shift: center, scale: factor }))
             }
         };
-        let shift = point.expand_shifts(&numeric_feature_mask(&self.schema));
+        let shift = point.expand_shifts(&self.schema);
         // Check that every vector of the step input has one entry per coefficient.
         let lengths = affine.map_or([design_matrix.width; 2], |a| [a.shift.len(), a.scale.len()]);
         let (Some(shift), true) = (shift, point.weight.len() == design_matrix.width && lengths == [design_matrix.width; 2])
@@ -407,7 +407,7 @@ impl GlmLearner {
                 design_matrix.width
             )));
         };
-        let linear = LinearPredictor { intercept: point.intercept, shift: &shift, weight: &point.weight };
+        let linear = LinearPredictor { intercept: point.intercept, shift, weight: &point.weight };
         Ok(match affine {
             None => {
                 let first_order = kernels::gradient(self.simd_level, self.loss, design_matrix, linear, rows);

@@ -4,6 +4,8 @@
 //! The *stored columns* are the features as a shard holds them, before standardization. A *feature index* is the
 //! position of a coefficient; a categorical or sparse column has several. Their number is the schema's *width*.
 
+use std::sync::OnceLock;
+
 use serde::{Deserialize, Serialize};
 use sheaf_learn_core::kernels::DesignStatistics;
 use sheaf_learn_core::scaling::{FeatureScaling, numeric_feature_mask};
@@ -40,6 +42,9 @@ pub struct LinearFunction {
     pub weight: Vec<f64>,
     /// The weight multipliers of the two classes.
     pub class_weight: Option<[f64; 2]>,
+    /// The result of [`LinearFunction::expand_shifts`]. It can take megabytes, so all shards of a step share it.
+    #[serde(skip)]
+    expanded_shifts: OnceLock<Option<Vec<f64>>>,
 }
 
 impl LinearFunction {
@@ -55,18 +60,19 @@ impl LinearFunction {
                 intercept -= scaling.center[j] * weight[j];
             }
         }
-        Self { intercept, shift, weight, class_weight: scaling.class_weight }
+        Self { intercept, shift, weight, class_weight: scaling.class_weight, expanded_shifts: OnceLock::new() }
     }
 
     /// Returns the shift of every feature index, or `None` if the number of shifts does not match the number of numeric
     /// features.
-    pub fn expand_shifts(&self, numeric: &[bool]) -> Option<Vec<f64>> {
-        let mut numeric_shifts = self.shift.iter();
-        let mut shifts = vec![0.0; numeric.len()];
-        for (shift, _) in shifts.iter_mut().zip(numeric).filter(|(_, numeric)| **numeric) {
-            *shift = *numeric_shifts.next()?;
-        }
-        numeric_shifts.next().is_none().then_some(shifts)
+    pub fn expand_shifts(&self, schema: &EncodedSchema) -> Option<&[f64]> {
+        let expand = || {
+            let mut numeric_shifts = self.shift.iter().copied();
+            let next_shift = |is_numeric: bool| if is_numeric { numeric_shifts.next() } else { Some(0.0) };
+            let shifts: Option<Vec<f64>> = numeric_feature_mask(schema).into_iter().map(next_shift).collect();
+            shifts.filter(|_| numeric_shifts.len() == 0)
+        };
+        self.expanded_shifts.get_or_init(expand).as_deref()
     }
 }
 

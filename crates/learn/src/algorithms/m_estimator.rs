@@ -148,18 +148,18 @@ pub(super) enum EstimatorStep {
 }
 
 /// Returns the margins of the rows without their offsets, and the shift of each feature.
-pub(super) fn compute_margins(
+pub(super) fn compute_margins<'f>(
     simd: SimdLevel,
     schema: &EncodedSchema,
-    function: &LinearFunction,
+    function: &'f LinearFunction,
     design: &DesignMatrix<'_>,
-) -> (Vec<f64>, Vec<f64>) {
-    let shift = function.expand_shifts(&numeric_feature_mask(schema)).expect("the function was made for this schema");
+) -> (Vec<f64>, &'f [f64]) {
+    let shift = function.expand_shifts(schema).expect("the function was made for this schema");
     let mut margins = vec![0.0; design.rows];
     sheaf_learn_core::kernels::margins(
         simd,
         design,
-        LinearPredictor { intercept: function.intercept, shift: &shift, weight: &function.weight },
+        LinearPredictor { intercept: function.intercept, shift, weight: &function.weight },
         None,
         &mut margins,
     );
@@ -463,7 +463,7 @@ impl<L: RowLoss> SumAlgorithm for MEstimator<L> {
                     curvatures: &mut curvatures,
                 });
                 let multiply = |values: &[f64]| {
-                    let (total, products) = sum_products(self.simd, &rows.design, &shift, values);
+                    let (total, products) = sum_products(self.simd, &rows.design, shift, values);
                     [total].into_iter().chain(products)
                 };
                 sums = [sum_pairwise(&losses)].into_iter().chain(scale_sums).chain(multiply(&margins)).collect();

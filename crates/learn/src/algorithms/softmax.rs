@@ -215,18 +215,16 @@ impl SoftmaxLearner {
         };
         let schema_mismatch = || LearnError::Data("the step input does not match the schema of the shard".into());
         // Check that the step input has one function per class, and that each function matches the schema.
-        let numeric = numeric_feature_mask(&self.schema);
-        let shifts: Option<Vec<Vec<f64>>> = points.iter().map(|point| point.expand_shifts(&numeric)).collect();
-        let shifts = shifts
-            .filter(|shifts| shifts.len() == self.class_count() && factors.len() == self.class_count())
+        let shift = points
+            .first()
+            .and_then(|point| point.expand_shifts(&self.schema))
+            .filter(|_| points.len() == self.class_count() && factors.len() == self.class_count())
             .ok_or_else(schema_mismatch)?;
         if points.iter().any(|p| p.weight.len() != design.width || p.shift != points[0].shift) {
             return Err(schema_mismatch());
         }
-        let linear = |(point, shift): (&'_ LinearFunction, &'_ Vec<f64>)| (point.intercept, shift.clone(), point.weight.clone());
-        let functions: Vec<_> = points.iter().zip(&shifts).map(linear).collect();
         let functions: Vec<LinearPredictor<'_>> =
-            functions.iter().map(|(intercept, shift, weight)| LinearPredictor { intercept: *intercept, shift, weight }).collect();
+            points.iter().map(|point| LinearPredictor { intercept: point.intercept, shift, weight: &point.weight }).collect();
         if let SoftmaxStepInput::Hessian(_, _, [shift, scale]) = step_input {
             if [shift.len(), scale.len()] != [design.width; 2] {
                 return Err(schema_mismatch());

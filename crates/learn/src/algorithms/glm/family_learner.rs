@@ -119,18 +119,19 @@ impl FamilyLearner {
         (input, likelihood, is_theta_step): &(GlmStepInput, GlmLikelihood, bool),
         shard: &EncodedShard,
     ) -> Result<FamilyPartial, LearnError> {
-        let (simd, is_numeric) = (self.base.simd_level, numeric_feature_mask(&self.base.schema));
+        let simd = self.base.simd_level;
         let (design, rows) = read_rows(&self.base.schema, shard, shard.range(DataSplit::Train), None)?;
         let (GlmStepInput::Gradient(point) | GlmStepInput::SecondOrder { point, .. }) = input else {
             return Ok(self.compute_statistics(&design, rows));
         };
-        let shift =
-            point.expand_shifts(&is_numeric).ok_or_else(|| LearnError::Data("the step does not match the features".into()))?;
+        let shift = point
+            .expand_shifts(&self.base.schema)
+            .ok_or_else(|| LearnError::Data("the step does not match the features".into()))?;
         let mut margins = vec![0.0; design.rows];
         kernels::margins(
             simd,
             &design,
-            LinearPredictor { intercept: point.intercept, shift: &shift, weight: &point.weight },
+            LinearPredictor { intercept: point.intercept, shift, weight: &point.weight },
             rows.offset,
             &mut margins,
         );
@@ -152,12 +153,13 @@ impl FamilyLearner {
         }
         Ok(FamilyPartial::from(match input {
             GlmStepInput::SecondOrder { center, factor, .. } => {
+                let is_numeric = numeric_feature_mask(&self.base.schema);
                 let (gradient, hessian) =
                     sum_second_order(simd, &design, &is_numeric, AffineTransform { shift: center, scale: factor }, &terms);
                 GlmPartial::SecondOrder { loss, gradient, hessian }
             }
             _ => {
-                let (residual, sums) = sum_products(simd, &design, &shift, &terms.gradient);
+                let (residual, sums) = sum_products(simd, &design, shift, &terms.gradient);
                 GlmPartial::Gradient { loss, residual, sums }
             }
         }))
