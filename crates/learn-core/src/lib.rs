@@ -7,6 +7,7 @@
 //! The crate is pure. It uses no tokio, files, clocks or sources of entropy.
 
 pub mod algorithm;
+mod binned_sums;
 pub mod blob;
 mod erased;
 pub mod exchange;

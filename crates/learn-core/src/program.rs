@@ -10,6 +10,7 @@
 
 pub mod block_shuffle;
 pub mod elementwise;
+pub mod integer_sums;
 pub mod reduce_scatter;
 pub mod shared_scan;
 mod shuffle;

@@ -9,6 +9,7 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric, WireValue};
 use sheaf_learn_core::kernels::{DesignMatrix, DesignStatistics, RowTargets, compute_statistics};
 use sheaf_learn_core::program::elementwise::ElementwisePartial;
+use sheaf_learn_core::program::integer_sums::with_integer_sums_if_wide;
 use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm};
 use sheaf_learn_core::scaling::{ClassWeight, FeatureScaling, ScalingOptions, check_training_data};
@@ -154,6 +155,15 @@ impl<A: SumAlgorithm> SumRunner<A> {
     /// Returns the learner as a program.
     pub fn into_program(self) -> Box<dyn DistributedProgram> {
         Box::new(ErasedAlgorithm(self))
+    }
+
+    /// Returns a learner of coefficients as a program, which uses integer sums if the model is wide.
+    pub fn into_linear_program(self) -> Box<dyn DistributedProgram>
+    where
+        A: SumAlgorithm<Prelude = NoPrelude>,
+    {
+        let (schema, simd) = (self.0.schema().clone(), self.1);
+        with_integer_sums_if_wide(self, &schema, simd)
     }
 
     fn with_rows<T>(&self, shard: &EncodedShard, action: impl FnOnce(&TrainingRows<'_>) -> T) -> Result<T, LearnError> {

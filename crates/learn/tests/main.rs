@@ -20,3 +20,4 @@ mod trees_golden;
 mod trees_model;
 mod trees_multiclass;
 mod trees_naive;
+mod wide_linear;

@@ -121,5 +121,5 @@ fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgr
             .choice("distribution", &[("weibull", Weibull), ("lognormal", Lognormal), ("loglogistic", Loglogistic)])?,
         quantiles: params.distinct_numbers("quantiles", |p| p > 0.0 && p < 1.0)?,
     };
-    Ok(MEstimator::create(loss, &params, &spec.schema, simd)?.into_program())
+    Ok(MEstimator::create(loss, &params, &spec.schema, simd)?.into_linear_program())
 }

@@ -8,8 +8,9 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric};
 use sheaf_learn_core::kernels::feature_rows::add_scaled;
 use sheaf_learn_core::program::elementwise::ElementwisePartial;
+use sheaf_learn_core::program::integer_sums::with_integer_sums_if_wide;
 use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
-use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::{ClassWeight, class_index, class_weight_factors};
 use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
 use sheaf_model_spec::parameter::ParameterSpec;
@@ -45,11 +46,8 @@ pub(super) fn train_one_vs_rest<A: ElementwisePartial>(
     }
     params.insert("task".into(), PredictionTask::Binary.name().into());
     let binary = ProgramSpec { schema: EncodedSchema { classes: Vec::new(), ..spec.schema.clone() }, ..spec.clone() };
-    Ok(Box::new(ErasedAlgorithm(OneVsRest {
-        binary: create(&params, &binary, simd)?,
-        schema: spec.schema.clone(),
-        positive_weights,
-    })))
+    let learner = OneVsRest { binary: create(&params, &binary, simd)?, schema: spec.schema.clone(), positive_weights };
+    Ok(with_integer_sums_if_wide(learner, &spec.schema, simd))
 }
 
 /// Takes a `class_weight` map out of `params`, and returns the weight of each class. Without a map, the result is empty.

@@ -269,6 +269,6 @@ fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgr
     if learner.0.task == PredictionTask::Multiclass {
         train_one_vs_rest(create, values, spec, simd)
     } else {
-        Ok(learner.into_program())
+        Ok(learner.into_linear_program())
     }
 }

@@ -7,7 +7,8 @@ use std::ops::Bound::Included;
 use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::kernels::GlmLoss;
-use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::program::integer_sums::with_integer_sums_if_wide;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::ClassWeight;
 use sheaf_learn_core::shard::EncodedSchema;
 use sheaf_model_spec::parameter::{POSITIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
@@ -166,5 +167,6 @@ fn from_params(
 }
 
 fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    Ok(Box::new(ErasedAlgorithm(from_params(&to_parameter_map(&spec.params)?, &spec.schema, simd_level)?)))
+    let learner = from_params(&to_parameter_map(&spec.params)?, &spec.schema, simd_level)?;
+    Ok(with_integer_sums_if_wide(learner, &spec.schema, simd_level))
 }

@@ -78,5 +78,5 @@ impl RowLoss for HuberLoss {
 fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let values = to_parameter_map(&spec.params)?;
     let params = ParameterReader::new(&values, PARAMS)?;
-    Ok(MEstimator::create(HuberLoss { epsilon: params.number("epsilon")? }, &params, &spec.schema, simd)?.into_program())
+    Ok(MEstimator::create(HuberLoss { epsilon: params.number("epsilon")? }, &params, &spec.schema, simd)?.into_linear_program())
 }

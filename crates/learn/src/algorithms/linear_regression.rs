@@ -9,7 +9,8 @@ use rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, SUMMARY, TOLE
 use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::kernels::GlmLoss;
-use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::program::integer_sums::with_integer_sums_if_wide;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::ClassWeight;
 use sheaf_learn_core::shard::EncodedSchema;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
@@ -175,7 +176,8 @@ pub(super) fn is_too_wide(width: usize) -> bool {
 }
 
 fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    Ok(Box::new(ErasedAlgorithm(from_params(&to_parameter_map(&spec.params)?, spec, simd_level)?)))
+    let learner = from_params(&to_parameter_map(&spec.params)?, spec, simd_level)?;
+    Ok(with_integer_sums_if_wide(learner, &spec.schema, simd_level))
 }
 
 fn check(params: &BTreeMap<String, Value>) -> Result<(), LearnError> {

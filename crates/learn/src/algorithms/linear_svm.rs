@@ -97,6 +97,6 @@ fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgr
     let values = to_parameter_map(&spec.params)?;
     match ParameterReader::new(&values, PARAMS)?.task(TASKS)? {
         PredictionTask::Multiclass => train_one_vs_rest(create_binary, values, spec, simd),
-        _ => Ok(create_binary(&values, spec, simd)?.into_program()),
+        _ => Ok(create_binary(&values, spec, simd)?.into_linear_program()),
     }
 }

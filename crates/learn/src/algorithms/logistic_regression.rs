@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::kernels::GlmLoss;
-use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::program::integer_sums::with_integer_sums_if_wide;
+use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::ClassWeight;
 use sheaf_learn_core::shard::EncodedSchema;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
@@ -193,8 +194,10 @@ pub(super) fn parse_class_weight(params: &ParameterReader<'_>, classes: &[String
 fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let params = to_parameter_map(&spec.params)?;
     Ok(match task(&ParameterReader::new(&params, PARAMS)?)? {
-        PredictionTask::Multiclass => Box::new(ErasedAlgorithm(multiclass_from_params(&params, &spec.schema, simd_level)?)),
-        _ => Box::new(ErasedAlgorithm(from_params(&params, spec, simd_level)?)),
+        PredictionTask::Multiclass => {
+            with_integer_sums_if_wide(multiclass_from_params(&params, &spec.schema, simd_level)?, &spec.schema, simd_level)
+        }
+        _ => with_integer_sums_if_wide(from_params(&params, spec, simd_level)?, &spec.schema, simd_level),
     })
 }
 

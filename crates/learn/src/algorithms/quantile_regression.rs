@@ -56,5 +56,6 @@ impl RowLoss for PinballLoss {
 fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let values = to_parameter_map(&spec.params)?;
     let params = ParameterReader::new(&values, PARAMS)?;
-    Ok(MEstimator::create(PinballLoss { quantile: params.number("quantile")? }, &params, &spec.schema, simd)?.into_program())
+    Ok(MEstimator::create(PinballLoss { quantile: params.number("quantile")? }, &params, &spec.schema, simd)?
+        .into_linear_program())
 }
