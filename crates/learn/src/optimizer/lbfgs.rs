@@ -4,13 +4,13 @@ use std::borrow::Cow;
 use std::mem::take;
 
 use serde::{Deserialize, Serialize};
-use sheaf_numeric::linalg::{CholeskyFactorization, SymmetricMatrix};
+use sheaf_numeric::linalg::SymmetricMatrix;
 
+use super::lbfgs_history::LbfgsHistory;
 use super::line_search::{LineSearch, LineSearchOutcome};
-use super::{OptimizerStatus, StoppingCriteria, dot, l1_norm, norm, pseudo_gradient};
+use super::ranges::{combine_into, dot, norm, update_ranges};
+use super::{OptimizerStatus, StoppingCriteria, l1_norm, pseudo_gradient};
 
-/// The history size: the number of stored pairs of steps and gradient changes.
-const HISTORY_SIZE: usize = 10;
 /// The sufficient decrease constant of OWL-QN's backtracking line search.
 const ARMIJO: f64 = 1e-4;
 /// The number of step halvings after which OWL-QN abandons a direction.
@@ -29,6 +29,9 @@ pub struct LbfgsOptimizer {
     point: Vec<f64>,
     objective: f64,
     gradient: Vec<f64>,
+    /// The norms of that gradient and of the subgradient.
+    gradient_norm: f64,
+    subgradient_norm: f64,
     /// Norm of the gradient of f at the start.
     #[serde(rename = "reference")]
     initial_gradient_norm: f64,
@@ -36,9 +39,8 @@ pub struct LbfgsOptimizer {
     trial: Vec<f64>,
     direction: Vec<f64>,
     search: Option<ActiveLineSearch>,
-    /// The correction pairs (s, y, 1 / s·y), oldest first, where s is a step and y is the change of the gradient.
     #[serde(rename = "pairs")]
-    history: Vec<(Vec<f64>, Vec<f64>, f64)>,
+    history: LbfgsHistory,
     /// An optional positive definite Hessian, used as the initial approximation that the history updates.
     #[serde(rename = "curvature")]
     initial_hessian: Option<SymmetricMatrix>,
@@ -64,11 +66,13 @@ impl LbfgsOptimizer {
             point: start.clone(),
             objective: f64::INFINITY,
             gradient: Vec::new(),
+            gradient_norm: 0.0,
+            subgradient_norm: 0.0,
             initial_gradient_norm: 0.0,
             trial: start,
             direction: Vec::new(),
             search: None,
-            history: Vec::new(),
+            history: LbfgsHistory::default(),
             initial_hessian: None,
             iterations: 0,
         }
@@ -105,7 +109,7 @@ impl LbfgsOptimizer {
     /// Returns whether the objective and gradient at the best point are finite. Trial points need not be, but an
     /// accepted point must.
     pub fn is_finite(&self) -> bool {
-        self.objective.is_finite() && norm(&self.gradient).is_finite()
+        self.objective.is_finite() && self.gradient_norm.is_finite()
     }
 
     /// Returns the number of accepted steps.
@@ -120,8 +124,7 @@ impl LbfgsOptimizer {
 
     /// Returns the (sub)gradient norm at the best point, relative to the start.
     pub fn relative_gradient(&self) -> f64 {
-        let norm = norm(&self.subgradient(&self.point, &self.gradient));
-        if norm == 0.0 { 0.0 } else { norm / self.initial_gradient_norm }
+        if self.subgradient_norm == 0.0 { 0.0 } else { self.subgradient_norm / self.initial_gradient_norm }
     }
 
     /// Receives the value and gradient of f at the point that `ask` returned.
@@ -138,7 +141,9 @@ impl LbfgsOptimizer {
         let outcome = match &mut search {
             ActiveLineSearch::Smooth(line_search) => {
                 let outcome = line_search.tell(objective, dot(gradient, &self.direction));
-                self.trial = point_along(take(&mut self.trial), &self.point, line_search.step, &self.direction);
+                if outcome == LineSearchOutcome::Retry {
+                    move_along(&mut self.trial, &self.point, line_search.step, &self.direction, &[]);
+                }
                 outcome
             }
             ActiveLineSearch::Orthant { step, halvings, signs } => {
@@ -146,16 +151,13 @@ impl LbfgsOptimizer {
                 if outcome == LineSearchOutcome::Retry {
                     *step *= 0.5;
                     *halvings += 1;
-                    self.trial =
-                        project_onto_orthant(point_along(take(&mut self.trial), &self.point, *step, &self.direction), signs);
+                    move_along(&mut self.trial, &self.point, *step, &self.direction, signs);
                 }
                 outcome
             }
         };
         match outcome {
             LineSearchOutcome::Accept => {
-                // The smooth line search changes `trial` only when it continues, so `trial` is still the evaluated
-                // point.
                 self.update_history(gradient);
                 self.accept(objective, gradient);
                 self.iterations += 1;
@@ -174,7 +176,8 @@ impl LbfgsOptimizer {
             }
             LineSearchOutcome::Fail => {
                 // The Hessian approximation may be stale, so retry with steepest descent.
-                (self.history, self.initial_hessian) = (Vec::new(), None);
+                self.history.clear();
+                self.initial_hessian = None;
                 self.choose_direction()
             }
         }
@@ -195,7 +198,7 @@ impl LbfgsOptimizer {
         }
         let has_decreased = objective <= self.objective + ARMIJO * expected_change;
         let is_flat = (objective - self.objective).abs() <= ROUNDING_TOLERANCE * self.objective.abs();
-        let has_smaller_gradient = || norm(&self.subgradient(&self.trial, gradient)) < norm(&subgradient);
+        let has_smaller_gradient = || norm(&self.subgradient(&self.trial, gradient)) < self.subgradient_norm;
         // Accept a sufficient decrease. If the change is within rounding error, compare the gradient norms instead.
         if objective.is_finite() && expected_change < 0.0 && (has_decreased && !is_flat || is_flat && has_smaller_gradient()) {
             LineSearchOutcome::Accept
@@ -211,41 +214,32 @@ impl LbfgsOptimizer {
         self.point.clone_from(&self.trial);
         self.objective = objective;
         gradient.clone_into(&mut self.gradient);
+        self.gradient_norm = norm(gradient);
+        self.subgradient_norm =
+            if self.l1.is_empty() { self.gradient_norm } else { norm(&self.subgradient(&self.point, gradient)) };
     }
 
-    /// Adds the last step and its gradient change to the history, if they show positive curvature.
+    /// Adds the last step and its gradient change to the history. This overwrites the direction and the old gradient.
     fn update_history(&mut self, gradient: &[f64]) {
-        let displacement = self.trial.iter().zip(&self.point).map(|(a, b)| a - b);
-        let gradient_change = gradient.iter().zip(&self.gradient).map(|(a, b)| a - b);
-        let (mut curvature, mut change_norm_squared) = (0.0_f64, 0.0_f64);
-        for (s, y) in displacement.clone().zip(gradient_change.clone()) {
-            curvature += s * y;
-            change_norm_squared += y * y;
-        }
-        if curvature > f64::EPSILON * change_norm_squared {
-            // Reuse the allocations of the oldest pair once the history is full.
-            let (mut s, mut y, _) =
-                if self.history.len() == HISTORY_SIZE { self.history.remove(0) } else { (Vec::new(), Vec::new(), 0.0) };
-            s.clear();
-            s.extend(displacement);
-            y.clear();
-            y.extend(gradient_change);
-            self.history.push((s, y, 1.0 / curvature));
-        }
+        combine_into(&mut self.direction, &self.trial, &self.point, |new, old| new - old);
+        update_ranges(&mut self.gradient, |range, old| {
+            old.iter_mut().zip(&gradient[range]).for_each(|(old, new)| *old = new - *old);
+        });
+        (self.direction, self.gradient) = self.history.push(take(&mut self.direction), take(&mut self.gradient));
     }
 
     /// Chooses the next search direction from the best point, or stops.
     fn choose_direction(&mut self) -> OptimizerStatus {
-        let subgradient = self.subgradient(&self.point, &self.gradient);
-        if norm(&subgradient) <= self.stopping.tolerance * self.initial_gradient_norm {
+        if self.subgradient_norm <= self.stopping.tolerance * self.initial_gradient_norm {
             self.trial = self.point.clone();
             return OptimizerStatus::Converged;
         }
-        if !self.objective.is_finite() || subgradient.iter().any(|g| !g.is_finite()) {
+        let subgradient = self.subgradient(&self.point, &self.gradient);
+        if !self.objective.is_finite() || !(self.subgradient_norm.is_finite() || subgradient.iter().all(|g| g.is_finite())) {
             return OptimizerStatus::Stalled;
         }
-        let buffer = take(&mut self.direction);
-        let mut direction = self.two_loop_recursion(buffer, &subgradient);
+        let mut direction = take(&mut self.direction);
+        self.history.find_direction(&subgradient, self.initial_hessian.as_ref(), &mut direction);
         // OWL-QN drops the components of penalized coordinates that do not point downhill.
         if !self.l1.is_empty() {
             for ((d, g), &l) in direction.iter_mut().zip(subgradient.iter()).zip(&self.l1) {
@@ -259,16 +253,17 @@ impl LbfgsOptimizer {
                 return OptimizerStatus::Stalled;
             }
             drop(subgradient);
-            (self.history, self.initial_hessian) = (Vec::new(), None);
+            self.history.clear();
+            self.initial_hessian = None;
             return self.choose_direction();
         }
         self.direction = direction;
         if self.l1.is_empty() {
-            self.trial = point_along(take(&mut self.trial), &self.point, 1.0, &self.direction);
+            move_along(&mut self.trial, &self.point, 1.0, &self.direction, &[]);
             self.search = Some(ActiveLineSearch::Smooth(LineSearch::new(self.objective, directional_derivative, 1.0)));
         } else {
             let signs = self.orthant(&subgradient);
-            self.trial = project_onto_orthant(point_along(take(&mut self.trial), &self.point, 1.0, &self.direction), &signs);
+            move_along(&mut self.trial, &self.point, 1.0, &self.direction, &signs);
             self.search = Some(ActiveLineSearch::Orthant { step: 1.0, halvings: 0, signs });
         }
         OptimizerStatus::Continue
@@ -290,53 +285,17 @@ impl LbfgsOptimizer {
         };
         self.point.iter().zip(subgradient).zip(&self.l1).map(sign).collect()
     }
-
-    /// Computes −H · gradient with the two-loop recursion, reusing the allocation of `q`.
-    fn two_loop_recursion(&self, mut q: Vec<f64>, gradient: &[f64]) -> Vec<f64> {
-        q.clear();
-        q.extend(gradient.iter().map(|g| -g));
-        let mut alphas = Vec::with_capacity(self.history.len());
-        for (s, y, rho) in self.history.iter().rev() {
-            let alpha = rho * dot(s, &q);
-            for (q, y) in q.iter_mut().zip(y) {
-                *q -= alpha * y;
-            }
-            alphas.push(alpha);
-        }
-        // Apply the initial inverse Hessian: the given one, or else the identity scaled by s·y / y·y of the newest
-        // pair.
-        if let Some(hessian) = &self.initial_hessian {
-            q = CholeskyFactorization::new(hessian.clone(), |_| 0.0).solve(&q);
-        } else if let Some((_, y, rho)) = self.history.last() {
-            let scale = 1.0 / (rho * dot(y, y));
-            q.iter_mut().for_each(|q| *q *= scale);
-        }
-        for ((s, y, rho), alpha) in self.history.iter().zip(alphas.into_iter().rev()) {
-            let beta = rho * dot(y, &q);
-            for (q, s) in q.iter_mut().zip(s) {
-                *q += (alpha - beta) * s;
-            }
-        }
-        q
-    }
 }
 
-/// Returns `point + step * direction`, reusing the allocation of `out`. For a million coordinates, allocating costs
-/// more than computing.
-fn point_along(mut out: Vec<f64>, point: &[f64], step: f64, direction: &[f64]) -> Vec<f64> {
-    out.clear();
-    out.extend(point.iter().zip(direction).map(|(x, d)| x + step * d));
-    out
-}
-
-/// Sets the coordinates that left their orthant to 0. A sign of NaN means unconstrained.
-fn project_onto_orthant(mut x: Vec<f64>, signs: &[f64]) -> Vec<f64> {
-    for (x, &s) in x.iter_mut().zip(signs) {
+/// Sets `trial` to `point + step * direction`. With `signs`, the coordinates that leave their orthant become 0. A sign of
+/// NaN means unconstrained.
+fn move_along(trial: &mut Vec<f64>, point: &[f64], step: f64, direction: &[f64], signs: &[f64]) {
+    combine_into(trial, point, direction, |x, d| x + step * d);
+    for (x, &s) in trial.iter_mut().zip(signs) {
         if !s.is_nan() && *x * s <= 0.0 {
             *x = 0.0;
         }
     }
-    x
 }
 
 #[cfg(test)]

@@ -4,10 +4,12 @@
 //! An optimizer owns neither the loop nor the data, and its serialized state serves as the checkpoint.
 
 pub mod lbfgs;
+mod lbfgs_history;
 pub mod line_search;
 pub mod newton;
 pub(crate) mod penalized;
 pub mod quadratic;
+mod ranges;
 
 use serde::{Deserialize, Serialize};
 
