@@ -209,7 +209,7 @@ impl AggregatorThread {
         };
         let progress = match (self.partition_results.take(), program.as_reduce_scatter()) {
             (Some(results), Some(reduce_scatter)) => {
-                reduce_scatter.gather_results(state, &results.iter().map(Option::as_deref).collect::<Vec<_>>())?
+                self.merger.gather(reduce_scatter, program.merge_strategy(), state, &results)?
             }
             _ => self.merger.update(program.as_ref(), state)?,
         };

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use sheaf_dataflow::stage_spec::merge_outputs;
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, MergeStrategy};
+use sheaf_learn_core::exchange::ErasedReduceScatter;
 use sheaf_learn_core::program::{DistributedProgram, ErasedPartial, ProgramState};
 use sheaf_learn_core::shared_merger::SharedMerger;
 
@@ -61,7 +62,7 @@ impl StepMerger {
     /// Updates the algorithm's state with the merged total.
     ///
     /// If the partials were large integer sums, such as histograms, the update runs on the pool so that tree learners
-    /// can search for splits in parallel.
+    /// can search for splits in parallel, and wide linear models can update their coefficients in parallel.
     pub fn update(
         &mut self,
         program: &dyn DistributedProgram,
@@ -71,6 +72,21 @@ impl StepMerger {
         let total = if let Some(MergedValue::Partial(total)) = self.take_total()? { Some(total) } else { None };
         let update = || program.update(state, total);
         Ok(if is_large { self.pool.install(update) } else { update() }?)
+    }
+
+    /// Updates the algorithm's state with the results of a reduce-scatter. Like [`StepMerger::update`], it runs on the
+    /// pool if they come from large integer sums.
+    pub fn gather(
+        &self,
+        algorithm: &dyn ErasedReduceScatter,
+        strategy: MergeStrategy,
+        state: &mut ProgramState,
+        results: &[Option<Bytes>],
+    ) -> Result<AlgorithmProgress, ExecutionError> {
+        let bytes: usize = results.iter().flatten().map(Bytes::len).sum();
+        let is_large = bytes > SMALL_PARTIAL_BYTES && strategy == MergeStrategy::Sum;
+        let mut gather = || algorithm.gather_results(state, &results.iter().map(Option::as_deref).collect::<Vec<_>>());
+        Ok(if is_large { self.pool.install(gather) } else { gather() }?)
     }
 
     /// Waits for the background merges and returns the total.
