@@ -125,7 +125,7 @@ def calibrate_trees(program: str) -> list[RunResult]:
 def calibrate_hashed(program: str) -> list[RunResult]:
     # The coordinator's update costs the most once the history of L-BFGS is full, so one worker measures late steps.
     early, late = [MeasuredWindow(2, 5)], [MeasuredWindow(12, 15)]
-    # With three shards a worker sends two partials, which separates their cost from that of the broadcast.
+    # With three shards a worker sends sums for more buckets, which separates their cost from that of the broadcast.
     shapes = [(1, 2, late), (1, 12, late), (5, 5, early), (5, 15, early), (8, 8, early)]
     return [
         measure_sheaf(program, HashedLogistic(groups * ROW_GROUP), workers, windows, CALIBRATION_SEED)

@@ -10,6 +10,7 @@ import pyarrow.parquet as pq
 # One shard of Sheaf's default size.
 ROW_GROUP = 65_536
 CLICK_COLUMNS = 13
+CLICK_SIZES = [10 ** (2 + index % 6) for index in range(CLICK_COLUMNS)]
 
 RowGenerator = Callable[[np.random.Generator], tuple[dict[str, np.ndarray], np.ndarray]]
 
@@ -28,8 +29,7 @@ def draw_floats(features: int) -> RowGenerator:
 
 def draw_clicks(random: np.random.Generator) -> tuple[dict[str, np.ndarray], np.ndarray]:
     """Draws log-uniform identifiers, with 100 to 10 million values per column."""
-    sizes = [10 ** (2 + index % 6) for index in range(CLICK_COLUMNS)]
-    columns = {f"c{index:02}": (size ** random.random(ROW_GROUP)).astype(np.int32) for index, size in enumerate(sizes)}
+    columns = {f"c{i:02}": (size ** random.random(ROW_GROUP)).astype(np.int32) for i, size in enumerate(CLICK_SIZES)}
     return columns, 0.4 * sum(np.sin(1.7 * column) for column in columns.values())
 
 

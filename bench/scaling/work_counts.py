@@ -4,10 +4,10 @@ Nothing here is fitted. The constants mirror the Rust constants that their comme
 """
 
 import dataclasses
-import itertools
 import math
 
-from generate import ROW_GROUP
+from generate import CLICK_SIZES, ROW_GROUP
+from scipy.special import exp1
 from workloads import BoostedTrees, HashedLogistic, Workload
 
 MIN_SLICE_FEATURES = 2  # crates/trees/src/owner_routing.rs
@@ -39,15 +39,14 @@ class WorkCounts:
     round_trips: float
 
 
-def count_blocks(first: int, end: int, shards: int) -> int:
-    """Returns the number of partials for a range of shards: its fewest aligned blocks of the reduction tree."""
-    blocks = 0
-    while first < end:
-        size = first & -first or 1 << shards.bit_length()
-        while min(first + size, shards) > end:
-            size //= 2
-        first, blocks = first + size, blocks + 1
-    return blocks
+def count_used_slots(rows: float, slots: int) -> float:
+    """Returns the expected number of hash buckets that occur in these rows. The others have no gradient sum to send."""
+    identifiers = 0.0
+    for size in CLICK_SIZES:
+        # Identifier k occurs rate / k times on average. This is the integral of 1 - exp(-rate / k) from 0 to `size`.
+        rate = rows / math.log(size)
+        identifiers += -size * math.expm1(-rate / size) + rate * exp1(rate / size)
+    return -slots * math.expm1(-identifiers / slots)
 
 
 def count_common(rows: int, workers: int, owners: int, rounds: float, direct_rounds: int = 0) -> WorkCounts:
@@ -73,17 +72,12 @@ def count_tree(tree: BoostedTrees, workers: int, rounds: float) -> WorkCounts:
 
 def count_gradient_step(model: HashedLogistic, workers: int, rounds: float) -> WorkCounts:
     counts = count_common(model.rows, workers, workers, rounds)
-    shards, others = math.ceil(model.rows / ROW_GROUP), workers - 1
-    cuts = [round(shards * rank / workers) for rank in range(workers + 1)]
-    blocks = [count_blocks(first, end, shards) for first, end in itertools.pairwise(cuts)]
+    others = workers - 1
+    # A worker adds its shards into one vector of integers, and keeps its own partition of that.
+    values = count_used_slots(model.rows / workers, model.slots) * others / workers
     pieces = math.ceil(model.slots * WEIGHT_BYTES / RELAY_PIECE_BYTES)
-    counts.total.update(
-        values=model.slots * sum(blocks) * others / workers, copies=model.slots * others, slots=model.slots
-    )
-    counts.busiest.update(
-        values=model.slots * max(blocks) * others / workers,
-        copies=model.slots * others * math.ceil(pieces / workers) / pieces,
-    )
+    counts.total.update(values=values * workers, copies=model.slots * others, slots=model.slots)
+    counts.busiest.update(values=values, copies=model.slots * others * math.ceil(pieces / workers) / pieces)
     # A worker fetches the head of the broadcast, and then the pieces from relays, which ask the coordinator.
     return dataclasses.replace(counts, round_trips=counts.round_trips + 3)
 
