@@ -2,6 +2,7 @@
 //!
 //! Each column is converted by [`sheaf_formats::convert`] to the type that it had when the model was trained.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
@@ -17,13 +18,17 @@ use sheaf_formats::convert::{ConversionError, convert, convert_json_values};
 use sheaf_formats::{nested, types};
 use sheaf_table_spec::CsvOptions;
 
+use crate::json_document::{JsonDocument, JsonPosition, JsonToken};
+
+/// The values of each column, as positions in a [`JsonDocument`]. All columns have the same length.
+pub type JsonColumns = BTreeMap<String, Vec<JsonPosition>>;
+
 /// The rows of a request.
 pub enum RequestRows {
-    /// JSON values by column, with the same number in each. The fields of objects are columns too: `user.age` is
-    /// `user_age`.
-    Json(BTreeMap<String, Vec<Value>>),
-    /// The fields of a CSV body by column, as strings.
-    Csv(BTreeMap<String, Vec<Value>>),
+    /// JSON values. The fields of objects are columns too: `user.age` is `user_age`.
+    Json(JsonDocument, JsonColumns),
+    /// The fields of a CSV body, as strings.
+    Csv(JsonDocument, JsonColumns),
     /// An Arrow batch. The fields of its structs are columns too.
     Arrow(RecordBatch),
 }
@@ -43,7 +48,7 @@ impl RequestRows {
     /// Returns the number of rows.
     pub fn num_rows(&self) -> usize {
         match self {
-            RequestRows::Json(columns) | RequestRows::Csv(columns) => columns.values().next().map_or(0, Vec::len),
+            RequestRows::Json(_, columns) | RequestRows::Csv(_, columns) => columns.values().next().map_or(0, Vec::len),
             RequestRows::Arrow(batch) => batch.num_rows(),
         }
     }
@@ -66,8 +71,8 @@ impl RequestRows {
 
     pub(crate) fn has_column(&self, name: &str, format: &TrainingFormat) -> bool {
         match self {
-            RequestRows::Json(columns) | RequestRows::Csv(columns) => {
-                columns.contains_key(name) || !column_sources(columns, name, format).is_empty()
+            RequestRows::Json(document, columns) | RequestRows::Csv(document, columns) => {
+                columns.contains_key(name) || !column_sources(document, columns, name, format).is_empty()
             }
             RequestRows::Arrow(batch) => batch.column_by_name(name).is_some(),
         }
@@ -76,7 +81,7 @@ impl RequestRows {
     /// Returns the names of the top-level columns.
     pub(crate) fn column_names(&self) -> Vec<&str> {
         match self {
-            RequestRows::Json(columns) | RequestRows::Csv(columns) => columns.keys().map(String::as_str).collect(),
+            RequestRows::Json(_, columns) | RequestRows::Csv(_, columns) => columns.keys().map(String::as_str).collect(),
             RequestRows::Arrow(batch) => batch.schema_ref().fields().iter().map(|field| field.name().as_str()).collect(),
         }
     }
@@ -85,14 +90,15 @@ impl RequestRows {
     pub(crate) fn column(&self, field: &Field, format: &TrainingFormat) -> Result<Option<ArrayRef>, ExecutionError> {
         let (name, target_type) = (field.name(), field.data_type());
         let converted = match self {
-            RequestRows::Json(columns) => {
-                let Some(values) = merge_sources(name, column_sources(columns, name, format))? else { return Ok(None) };
-                return convert_json(field, &values, format).map(Some);
+            RequestRows::Json(document, columns) => {
+                let sources = column_sources(document, columns, name, format);
+                let Some(values) = merge_sources(document, name, sources)? else { return Ok(None) };
+                return convert_json(field, document, &values, format).map(Some);
             }
-            RequestRows::Csv(columns) => {
+            RequestRows::Csv(document, columns) => {
                 let Some(fields) = columns.get(name) else { return Ok(None) };
                 let is_value = |text: &&str| !format.parse_options.null.iter().any(|null| null == text);
-                let strings: StringArray = fields.iter().map(|field| field.as_str().filter(is_value)).collect();
+                let strings: StringArray = fields.iter().map(|field| document.text(*field).filter(is_value)).collect();
                 convert(name, &(Arc::new(strings) as ArrayRef), target_type, &format.parse_options)
             }
             RequestRows::Arrow(batch) => {
@@ -114,32 +120,45 @@ fn underscore_splits(name: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Returns the value in an object that the JSON reader would put into the column `name`.
-fn nested_value<'a>(record: &'a Value, name: &str) -> Option<&'a Value> {
-    let record = record.as_object()?;
-    record.get(name).or_else(|| underscore_splits(name).find_map(|(outer, inner)| nested_value(record.get(outer)?, inner)))
+fn nested_value(document: &JsonDocument, record: JsonPosition, name: &str) -> Option<JsonPosition> {
+    let find_in_field = |(outer, inner)| nested_value(document, document.get(record, outer)?, inner);
+    document.get(record, name).or_else(|| underscore_splits(name).find_map(find_in_field))
 }
 
+/// The values of one column.
+type ColumnValues<'a> = Cow<'a, [JsonPosition]>;
+
 /// Returns the values of each request column that provides the column `name`, either directly or as a nested field.
-fn column_sources<'a>(columns: &'a BTreeMap<String, Vec<Value>>, name: &str, format: &TrainingFormat) -> Vec<Vec<&'a Value>> {
+fn column_sources<'a>(
+    document: &JsonDocument,
+    columns: &'a JsonColumns,
+    name: &str,
+    format: &TrainingFormat,
+) -> Vec<ColumnValues<'a>> {
     let paths = underscore_splits(name).filter(|(outer, _)| !format.unflattened.contains(*outer));
     let nested = paths.filter_map(|(outer, inner)| {
-        let values: Vec<Option<&Value>> = columns.get(outer)?.iter().map(|record| nested_value(record, inner)).collect();
-        values.iter().any(Option::is_some).then(|| values.into_iter().map(|value| value.unwrap_or(&Value::Null)).collect())
+        let values: Vec<_> = columns.get(outer)?.iter().map(|record| nested_value(document, *record, inner)).collect();
+        values.iter().any(Option::is_some).then(|| values.into_iter().map(|value| value.unwrap_or(JsonPosition::NULL)).collect())
     });
-    columns.get(name).map(|top_level| top_level.iter().collect()).into_iter().chain(nested).collect()
+    columns.get(name).map(Cow::from).into_iter().chain(nested).collect()
 }
 
 /// Merges the sources of a column. Each row may use any one of them.
-fn merge_sources<'a>(name: &str, mut sources: Vec<Vec<&'a Value>>) -> Result<Option<Vec<&'a Value>>, ExecutionError> {
+fn merge_sources<'a>(
+    document: &JsonDocument,
+    name: &str,
+    mut sources: Vec<ColumnValues<'a>>,
+) -> Result<Option<ColumnValues<'a>>, ExecutionError> {
     let Some(mut merged) = sources.pop() else { return Ok(None) };
-    for (row, value) in sources.iter().flat_map(|other| other.iter().enumerate()).filter(|(_, value)| !value.is_null()) {
-        if !merged[row].is_null() {
+    let is_null = |value: JsonPosition| document.token(value) == JsonToken::Null;
+    for (row, value) in sources.iter().flat_map(|other| other.iter().enumerate()).filter(|(_, value)| !is_null(**value)) {
+        if !is_null(merged[row]) {
             return Err(ExecutionError::new(
                 ExecutionErrorKind::Data,
                 format!("row {}: two fields map to the column `{name}`; remove one", row + 1),
             ));
         }
-        merged[row] = value;
+        merged.to_mut()[row] = *value;
     }
     Ok(Some(merged))
 }
@@ -160,34 +179,46 @@ enum JsonType {
 
 impl JsonType {
     /// Returns the type of `value`, or `None` for objects and for lists that hold anything but numbers.
-    fn classify(value: &Value, target_type: &DataType) -> Option<Self> {
-        Some(match value {
-            Value::Bool(_) => Self::Boolean,
-            Value::Number(number) if number.is_i64() => Self::Integer,
-            Value::Number(number) if number.is_u64() => Self::UnsignedInteger,
-            Value::Number(_) | Value::Null => Self::Float,
-            Value::String(_)
-                if (target_type.is_numeric() || *target_type == DataType::Boolean) && parse_number(value).is_some() =>
-            {
+    fn classify(document: &JsonDocument, value: JsonPosition, target_type: &DataType) -> Option<Self> {
+        let is_number = |value| parse_number(document, value).is_some();
+        Some(match document.token(value) {
+            JsonToken::Boolean(_) => Self::Boolean,
+            JsonToken::Integer(_) => Self::Integer,
+            JsonToken::UnsignedInteger(_) => Self::UnsignedInteger,
+            JsonToken::Float(_) | JsonToken::Null => Self::Float,
+            JsonToken::Text(_) if (target_type.is_numeric() || *target_type == DataType::Boolean) && is_number(value) => {
                 Self::QuotedNumber
             }
-            Value::String(_) => Self::Text,
-            Value::Array(items) if items.iter().all(|item| item.is_null() || parse_number(item).is_some()) => Self::NumberList,
-            Value::Array(_) | Value::Object(_) => return None,
+            JsonToken::Text(_) => Self::Text,
+            JsonToken::Array(_)
+                if document.items(value).all(|item| document.token(item) == JsonToken::Null || is_number(item)) =>
+            {
+                Self::NumberList
+            }
+            JsonToken::Array(_) | JsonToken::Object(_) => return None,
         })
     }
 
     /// Returns the values of this type as an array, with nulls in the other rows.
-    fn select_values(self, values: &[&Value], types: &[Self]) -> ArrayRef {
-        let selected = values.iter().zip(types).map(|(value, selected)| if *selected == self { *value } else { &Value::Null });
+    fn select_values(self, document: &JsonDocument, values: &[JsonPosition], types: &[Self]) -> ArrayRef {
+        let selected =
+            values.iter().zip(types).map(|(value, selected)| if *selected == self { *value } else { JsonPosition::NULL });
+        // Collects the content of the tokens of one kind.
+        macro_rules! collect {
+            ($kind:path, $array:ty) => {{
+                let read = |value| if let $kind(content) = document.token(value) { Some(content) } else { None };
+                Arc::new(selected.map(read).collect::<$array>())
+            }};
+        }
         match self {
-            Self::Boolean => Arc::new(selected.map(Value::as_bool).collect::<BooleanArray>()),
-            Self::Integer => Arc::new(selected.map(Value::as_i64).collect::<Int64Array>()),
-            Self::UnsignedInteger => Arc::new(selected.map(Value::as_u64).collect::<UInt64Array>()),
-            Self::Float => Arc::new(selected.map(Value::as_f64).collect::<Float64Array>()),
-            Self::Text | Self::QuotedNumber => Arc::new(selected.map(Value::as_str).collect::<StringArray>()),
+            Self::Boolean => collect!(JsonToken::Boolean, BooleanArray),
+            Self::Integer => collect!(JsonToken::Integer, Int64Array),
+            Self::UnsignedInteger => collect!(JsonToken::UnsignedInteger, UInt64Array),
+            Self::Float => collect!(JsonToken::Float, Float64Array),
+            Self::Text | Self::QuotedNumber => Arc::new(selected.map(|value| document.text(value)).collect::<StringArray>()),
             Self::NumberList => {
-                let lists = selected.map(|value| value.as_array().map(|items| items.iter().map(parse_number)));
+                let read_list = |value| document.items(value).map(|item| parse_number(document, item));
+                let lists = selected.map(|value| (value != JsonPosition::NULL).then(|| read_list(value)));
                 Arc::new(ListArray::from_iter_primitive::<Float64Type, _, _>(lists))
             }
         }
@@ -196,48 +227,65 @@ impl JsonType {
 
 /// Returns the value of a JSON number, or of a string that holds one. Infinite values arrive as strings, because JSON
 /// has no such numbers.
-fn parse_number(item: &Value) -> Option<f64> {
-    item.as_f64().or_else(|| item.as_str()?.trim().parse().ok())
+fn parse_number(document: &JsonDocument, value: JsonPosition) -> Option<f64> {
+    match document.token(value) {
+        JsonToken::Integer(integer) => Some(integer as f64),
+        JsonToken::UnsignedInteger(integer) => Some(integer as f64),
+        JsonToken::Float(float) => Some(float),
+        _ => document.text(value)?.trim().parse().ok(),
+    }
 }
 
 /// Converts JSON values, whose types may differ from row to row.
-fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Result<ArrayRef, ExecutionError> {
+fn convert_json(
+    field: &Field,
+    document: &JsonDocument,
+    values: &[JsonPosition],
+    format: &TrainingFormat,
+) -> Result<ArrayRef, ExecutionError> {
     let (name, target_type) = (field.name(), field.data_type());
     if types::is_composite(target_type) {
-        return convert_json_values(name, values, target_type).map_err(|error| conversion_error(&error));
+        let trees: Vec<Value> = values.iter().map(|value| document.to_value(*value)).collect();
+        return convert_json_values(name, &Vec::from_iter(&trees), target_type).map_err(|error| conversion_error(&error));
     }
+    let to_json_text = |value: JsonPosition| document.to_value(value).to_string();
+    let is_scalar = |value: &JsonPosition| !matches!(document.token(*value), JsonToken::Array(_) | JsonToken::Object(_));
     // The JSON reader gives a string column the JSON text of numbers and booleans, so do the same here.
-    if format.is_json && *target_type == DataType::Utf8 && values.iter().all(|value| !value.is_object() && !value.is_array()) {
-        let text = |value: &&Value| (!value.is_null()).then(|| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+    if format.is_json && *target_type == DataType::Utf8 && values.iter().all(is_scalar) {
+        let text = |value: &JsonPosition| match document.token(*value) {
+            JsonToken::Null => None,
+            JsonToken::Text(_) => document.text(*value).map(Cow::Borrowed),
+            _ => Some(Cow::Owned(to_json_text(*value))),
+        };
         return Ok(Arc::new(values.iter().map(text).collect::<StringArray>()));
     }
-    let type_of = |(row, value): (usize, &&Value)| {
-        let error = || ConversionError { column: name.clone(), row, value: value.to_string(), expected: target_type.clone() };
-        JsonType::classify(value, target_type).ok_or_else(|| conversion_error(&error()))
-    };
-    let types = values.iter().enumerate().map(type_of).collect::<Result<Vec<_>, _>>()?;
+    let mut types = Vec::with_capacity(values.len());
+    let mut distinct_types = Vec::new();
+    for (row, value) in values.iter().enumerate() {
+        let Some(json_type) = JsonType::classify(document, *value, target_type) else {
+            let error = ConversionError { column: name.clone(), row, value: to_json_text(*value), expected: target_type.clone() };
+            return Err(conversion_error(&error));
+        };
+        types.push(json_type);
+        if !distinct_types.contains(&json_type) {
+            distinct_types.push(json_type);
+        }
+    }
 
     // Convert the values of each type separately, and then pick each row from the array of its type.
-    let (mut distinct_types, mut indices): (Vec<JsonType>, _) = (Vec::new(), Vec::with_capacity(types.len()));
-    for (row, json_type) in types.iter().enumerate() {
-        let type_index = distinct_types.iter().position(|distinct_type| distinct_type == json_type).unwrap_or_else(|| {
-            distinct_types.push(*json_type);
-            distinct_types.len() - 1
-        });
-        indices.push((type_index, row));
-    }
     // Clients send decimals as strings. "1.500" must not become 1500 because the training file had decimal commas.
     let json_number_options = CsvOptions { decimal: None, thousands: None, ..format.parse_options.clone() };
     let arrays_by_type = distinct_types.iter().map(|json_type| {
         let parse_options = if *json_type == JsonType::QuotedNumber { &json_number_options } else { &format.parse_options };
-        convert(name, &json_type.select_values(values, &types), target_type, parse_options)
+        convert(name, &json_type.select_values(document, values, &types), target_type, parse_options)
     });
     let arrays_by_type = arrays_by_type.collect::<Result<Vec<_>, _>>().map_err(|error| conversion_error(&error))?;
-    match &arrays_by_type[..] {
-        [only] => Ok(Arc::clone(only)),
-        _ => interleave(&arrays_by_type.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>(), &indices)
-            .map_err(ExecutionError::internal),
+    if let [only] = &arrays_by_type[..] {
+        return Ok(Arc::clone(only));
     }
+    let find_array = |json_type: &JsonType| distinct_types.iter().take_while(|other| *other != json_type).count();
+    let indices: Vec<(usize, usize)> = types.iter().map(find_array).zip(0..).collect();
+    interleave(&arrays_by_type.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>(), &indices).map_err(ExecutionError::internal)
 }
 
 /// Returns a column of predictions as JSON values. Floats round-trip exactly.

@@ -2,6 +2,7 @@
 //!
 //! * [`chunk`] scores a range of shards (fixed ranges of a job's input rows) and writes the result as Parquet.
 //! * [`columns`] converts the columns of a scoring request to Arrow arrays.
+//! * [`json_document`] holds the values of a JSON or CSV request.
 //! * [`model`] scores the rows of a request.
 //! * [`drift_monitor`] compares the scored rows with the training data.
 //! * [`sql_models`] pins and loads the models that SQL calls.
@@ -12,6 +13,7 @@ pub mod chunk;
 pub mod columns;
 pub mod drift_monitor;
 pub mod existing_model_job;
+pub mod json_document;
 pub mod model;
 pub mod sql_models;
 mod warm_up;

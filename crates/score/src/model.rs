@@ -326,7 +326,7 @@ impl ScoringPlan {
             .filter(|name| !input.has_column(name, &self.format))
             .collect();
         // A JSON request may omit null fields if the model was trained on JSON.
-        if !missing.is_empty() && self.format.is_json && matches!(input, RequestRows::Json(_)) {
+        if !missing.is_empty() && self.format.is_json && matches!(input, RequestRows::Json(..)) {
             let (names, training_columns) =
                 (input.column_names(), schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>());
             missing.retain(|name| !is_omitted_field(name, &names, &training_columns));

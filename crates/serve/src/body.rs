@@ -2,11 +2,9 @@
 
 mod arrow_ipc;
 
-use std::collections::BTreeMap;
-
 use axum::http::{HeaderMap, StatusCode, header};
-use serde_json::Value;
-use sheaf_score::columns::RequestRows;
+use sheaf_score::columns::{JsonColumns, RequestRows};
+use sheaf_score::json_document::{JsonDocument, JsonPosition};
 
 use crate::http_error::{HttpError, bad_request};
 use crate::json_response::JSON;
@@ -72,10 +70,10 @@ pub fn check_request_size(rows: usize, columns: usize) -> Result<(), HttpError> 
 }
 
 /// Parses JSON, also accepting Python's extensions: `NaN` is a missing value, and `Infinity` is a number.
-pub fn parse_json(bytes: &[u8]) -> Result<Value, HttpError> {
+pub fn parse_json(bytes: &[u8]) -> Result<JsonDocument, HttpError> {
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-    serde_json::from_slice(bytes)
-        .or_else(|_| serde_json::from_slice(&to_strict_json(bytes)))
+    JsonDocument::parse(bytes)
+        .or_else(|_| JsonDocument::parse(&to_strict_json(bytes)))
         .map_err(|e| bad_request(format!("the body is not valid JSON: {e}")))
 }
 
@@ -83,21 +81,25 @@ pub fn parse_json(bytes: &[u8]) -> Result<Value, HttpError> {
 fn to_strict_json(mut bytes: &[u8]) -> Vec<u8> {
     const REPLACEMENTS: [(&[u8], &[u8]); 3] = [(b"NaN", b"null"), (b"Infinity", b"\"inf\""), (b"-Infinity", b"\"-inf\"")];
     let (mut output, mut in_string) = (Vec::with_capacity(bytes.len()), false);
-    while let Some(first) = bytes.first() {
+    while let Some(start) = bytes.iter().position(|byte| matches!(byte, b'"' | b'\\' | b'N' | b'I' | b'-')) {
+        output.extend_from_slice(&bytes[..start]);
+        bytes = &bytes[start..];
+        let first = bytes[0];
         // Copy a backslash together with the next byte, so that an escaped quote does not end the string.
-        let unchanged = &bytes[..if *first == b'\\' { bytes.len().min(2) } else { 1 }];
+        let unchanged = &bytes[..if first == b'\\' { bytes.len().min(2) } else { 1 }];
         let (from, to) =
             REPLACEMENTS.into_iter().find(|(word, _)| !in_string && bytes.starts_with(word)).unwrap_or((unchanged, unchanged));
-        in_string ^= *first == b'"';
+        in_string ^= first == b'"';
         output.extend_from_slice(to);
         bytes = &bytes[from.len()..];
     }
+    output.extend_from_slice(bytes);
     output
 }
 
-/// Builds request rows from named columns, which must all have the same length.
-pub fn from_columns(columns: impl IntoIterator<Item = (String, Vec<Value>)>) -> Result<RequestRows, HttpError> {
-    let mut columns_by_name = BTreeMap::<String, Vec<Value>>::new();
+/// Collects named columns, which must all have the same length.
+pub fn from_columns(columns: impl IntoIterator<Item = (String, Vec<JsonPosition>)>) -> Result<JsonColumns, HttpError> {
+    let mut columns_by_name = JsonColumns::new();
     for (name, values) in columns {
         if let Some((other, other_values)) =
             columns_by_name.first_key_value().filter(|(_, other_values)| other_values.len() != values.len())
@@ -112,21 +114,26 @@ pub fn from_columns(columns: impl IntoIterator<Item = (String, Vec<Value>)>) -> 
             return Err(bad_request(format!("duplicate column `{name}`")));
         }
     }
-    if columns_by_name.is_empty() { Err(bad_request("the rows have no columns")) } else { Ok(RequestRows::Json(columns_by_name)) }
+    if columns_by_name.is_empty() { Err(bad_request("the rows have no columns")) } else { Ok(columns_by_name) }
 }
 
-/// Builds request rows from lists that each have one value per name.
+/// Builds columns from rows that each have one value per name.
 pub fn from_rows(
     names: Vec<String>,
-    rows: impl IntoIterator<Item = Result<Vec<Value>, HttpError>>,
-) -> Result<RequestRows, HttpError> {
+    rows: impl IntoIterator<Item = Result<impl Iterator<Item = JsonPosition>, HttpError>>,
+) -> Result<JsonColumns, HttpError> {
     let mut columns = vec![Vec::new(); names.len()];
     for (number, row) in (1..).zip(rows) {
-        let row = check_request_size(number, names.len()).and(row)?;
-        if row.len() != names.len() {
-            return Err(bad_request(format!("row {number} has {} values, not {}: {}", row.len(), names.len(), names.join(", "))));
+        let mut length = 0;
+        for value in check_request_size(number, names.len()).and(row)? {
+            if let Some(column) = columns.get_mut(length) {
+                column.push(value);
+            }
+            length += 1;
         }
-        columns.iter_mut().zip(row).for_each(|(column, value)| column.push(value));
+        if length != names.len() {
+            return Err(bad_request(format!("row {number} has {length} values, not {}: {}", names.len(), names.join(", "))));
+        }
     }
     from_columns(names.into_iter().zip(columns))
 }
@@ -148,11 +155,11 @@ pub fn from_csv(bytes: &[u8]) -> Result<RequestRows, HttpError> {
         )));
     }
     let names = reader.headers().map_err(invalid)?.iter().map(|name| name.trim().to_owned()).collect();
-    let value = |field: &str| Value::from((!field.is_empty()).then_some(field));
-    Ok(match from_rows(names, reader.records().map(|row| Ok(row.map_err(invalid)?.iter().map(value).collect())))? {
-        RequestRows::Json(columns) => RequestRows::Csv(columns),
-        other => other,
-    })
+    let mut document = JsonDocument::default();
+    let mut push_field = |field: &str| if field.is_empty() { JsonPosition::NULL } else { document.push_text(field) };
+    let rows = reader.records().map(|row| Ok(row.map_err(invalid)?.iter().map(&mut push_field).collect::<Vec<_>>().into_iter()));
+    let columns = from_rows(names, rows)?;
+    Ok(RequestRows::Csv(document, columns))
 }
 
 #[cfg(test)]
@@ -162,6 +169,7 @@ mod tests {
     #[test]
     fn python_nan_and_infinity_are_parsed_outside_strings() {
         let parsed = parse_json(br#"[NaN, "NaN", "a\"NaN\\", -Infinity, -1]"#).ok();
+        let parsed = parsed.map(|document| document.to_value(JsonPosition::ROOT));
         assert_eq!(parsed, Some(serde_json::json!([null, "NaN", "a\"NaN\\", "-inf", -1])));
     }
 }

@@ -14,6 +14,7 @@ use sheaf_errors::ExecutionError;
 use sheaf_formats::types;
 use sheaf_registry::models::ModelRecord;
 use sheaf_score::columns::{RequestRows, to_json_values};
+use sheaf_score::json_document::{JsonDocument, JsonPosition, JsonToken};
 use sheaf_score::model::{LoadedModel, ScoringPlan};
 
 pub use self::binary::split_body;
@@ -63,37 +64,33 @@ struct Tensor {
     /// Number of values per row.
     width: usize,
     /// The values in row-major order.
-    data: Vec<Value>,
+    data: Vec<JsonPosition>,
 }
 
 impl Tensor {
     /// Reads one entry of the request's `inputs`. If it is binary, its data is taken from the front of `binary_data`.
-    fn read(input: &mut Value, binary_data: &mut &[u8]) -> Result<Self, HttpError> {
-        fn flatten(value: Value, into: &mut Vec<Value>) {
-            match value {
-                Value::Array(values) => values.into_iter().for_each(|value| flatten(value, into)),
-                value => into.push(value),
-            }
-        }
-        let name = input["name"].as_str().ok_or_else(|| bad_request("an input has no `name`"))?.to_owned();
-        let mut data = Vec::new();
-        if let Some(size) = input["parameters"]["binary_data_size"].as_u64() {
+    fn read(request: &mut JsonDocument, input: JsonPosition, binary_data: &mut &[u8]) -> Result<Self, HttpError> {
+        let name = request.get(input, "name").and_then(|name| request.text(name));
+        let name = name.ok_or_else(|| bad_request("an input has no `name`"))?.to_owned();
+        let data = if let Some(size) = request.get_value(input, "parameters")["binary_data_size"].as_u64() {
             let tensor_bytes = usize::try_from(size).ok().and_then(|size| binary_data.split_off(..size));
             let tensor_bytes = tensor_bytes.ok_or_else(|| {
                 bad_request(format!("input `{name}` has the `binary_data_size` {size}, but the body ends before that"))
             })?;
-            data = binary::decode(&name, input["datatype"].as_str().unwrap_or_default(), tensor_bytes)?;
+            let datatype = request.get_value(input, "datatype");
+            binary::decode(request, &name, datatype.as_str().unwrap_or_default(), tensor_bytes)?
         } else {
-            flatten(input.get_mut("data").ok_or_else(|| bad_request(format!("input `{name}` has no `data`")))?.take(), &mut data);
-        }
-        let shape: Vec<usize> = serde_json::from_value(input["shape"].clone()).unwrap_or_default();
+            request.flatten(request.get(input, "data").ok_or_else(|| bad_request(format!("input `{name}` has no `data`")))?)
+        };
+        let written_shape = request.get_value(input, "shape");
+        let shape: Vec<usize> = serde_json::from_value(written_shape.clone()).unwrap_or_default();
         match shape[..] {
             [rows] if rows == data.len() => Ok(Self { name, width: 1, data }),
             [rows, width @ (1..)] if rows.checked_mul(width) == Some(data.len()) => Ok(Self { name, width, data }),
             _ => Err(bad_request(format!(
-                "input `{name}` has {} values and the shape {}; the shape must be [ROWS] or [ROWS, COLUMNS] and match the values",
-                data.len(),
-                input["shape"]
+                "input `{name}` has {} values and the shape {written_shape}; the shape must be [ROWS] or [ROWS, COLUMNS] and \
+                 match the values",
+                data.len()
             ))),
         }
     }
@@ -101,11 +98,13 @@ impl Tensor {
 
 /// Extracts the rows from a request. `binary_data` is the part of the body that follows the JSON. The columns of a
 /// single matrix are `columns`, in order.
-pub fn parse_rows(request: &mut Value, mut binary_data: &[u8], columns: &[FieldRef]) -> Result<RequestRows, HttpError> {
-    let inputs = request.get_mut("inputs").and_then(Value::as_array_mut);
+pub fn parse_rows(mut request: JsonDocument, mut binary_data: &[u8], columns: &[FieldRef]) -> Result<RequestRows, HttpError> {
+    let inputs = request.get(JsonPosition::ROOT, "inputs").filter(|inputs| matches!(request.token(*inputs), JsonToken::Array(_)));
     let inputs =
         inputs.ok_or_else(|| bad_request("send `inputs`: a list of tensors with `name`, `shape`, `datatype` and `data`"))?;
-    let tensors = inputs.iter_mut().map(|input| Tensor::read(input, &mut binary_data)).collect::<Result<Vec<_>, _>>()?;
+    let inputs: Vec<JsonPosition> = request.items(inputs).collect();
+    let tensors = inputs.into_iter().map(|input| Tensor::read(&mut request, input, &mut binary_data));
+    let tensors = tensors.collect::<Result<Vec<_>, _>>()?;
     if !binary_data.is_empty() {
         return Err(bad_request(format!(
             "{} bytes of the body belong to no input; check each `binary_data_size`",
@@ -117,15 +116,20 @@ pub fn parse_rows(request: &mut Value, mut binary_data: &[u8], columns: &[FieldR
     if let [matrix] = &tensors[..]
         && field(&matrix.name).is_none()
     {
-        return from_rows(
-            columns.iter().map(|field| field.name().clone()).collect(),
-            matrix.data.chunks(matrix.width).map(|row| Ok(row.to_vec())),
-        );
+        let names = columns.iter().map(|field| field.name().clone()).collect();
+        let values = from_rows(names, matrix.data.chunks(matrix.width).map(|row| Ok(row.iter().copied())))?;
+        return Ok(RequestRows::Json(request, values));
     }
-    from_columns(tensors.into_iter().map(|Tensor { name, width, data }| {
+    let values = from_columns(tensors.into_iter().map(|Tensor { name, width, data }| {
         let is_list = width > 1 || field(&name).is_some_and(is_list_column);
-        (name, if is_list { data.chunks(width).map(Value::from).collect() } else { data })
-    }))
+        (name, if is_list { data.chunks(width).map(|row| request.push_array(row)).collect() } else { data })
+    }))?;
+    Ok(RequestRows::Json(request, values))
+}
+
+/// Returns the part of a request that [`build_response`] reads.
+pub fn read_response_options(request: &JsonDocument) -> Value {
+    ["id", "outputs", "parameters"].into_iter().map(|key| (key, request.get_value(JsonPosition::ROOT, key))).collect()
 }
 
 /// Builds the response with the requested outputs, or with all outputs if the request names none.

@@ -9,5 +9,10 @@ pub(crate) const JSON: &str = "application/json";
 
 /// Returns a 200 OK response with `value` as its body.
 pub fn json(value: &Value) -> Response {
-    ([(header::CONTENT_TYPE, JSON)], value.to_string()).into_response()
+    serialized_json(value.to_string().into_bytes())
+}
+
+/// Returns a 200 OK response with a body that is already JSON.
+pub fn serialized_json(body: Vec<u8>) -> Response {
+    ([(header::CONTENT_TYPE, JSON)], body).into_response()
 }

@@ -179,12 +179,16 @@ async fn score_request(
         let is_open_inference = head.uri.path().starts_with("/v2/");
         let (json, tensors) =
             if is_open_inference { inference::split_body(&head.headers, &bytes)? } else { (&bytes[..], &[][..]) };
-        let mut payload = if formats.0 == BodyFormat::Json { body::parse_json(json)? } else { Value::Null };
+        let mut response_options = Value::Null;
         let input = match formats.0 {
             BodyFormat::Arrow => body::from_arrow(&bytes, max_bytes)?,
             BodyFormat::Csv => body::from_csv(&bytes)?,
-            BodyFormat::Json if is_open_inference => inference::parse_rows(&mut payload, tensors, &plan.matrix_columns)?,
-            BodyFormat::Json => mlflow::parse_rows(payload.take(), &plan.matrix_columns)?,
+            BodyFormat::Json if is_open_inference => {
+                let request = body::parse_json(json)?;
+                response_options = inference::read_response_options(&request);
+                inference::parse_rows(request, tensors, &plan.matrix_columns)?
+            }
+            BodyFormat::Json => mlflow::parse_rows(body::parse_json(json)?, &plan.matrix_columns)?,
         };
         body::check_request_size(
             input.num_rows(),
@@ -196,8 +200,8 @@ async fn score_request(
         })?;
         let response = match formats.1 {
             BodyFormat::Arrow => body::arrow_response(&scored)?,
-            _ if is_open_inference => inference::build_response(&model.record, &payload, &scored)?,
-            _ => json_response::json(&mlflow::build_response(&scored)?),
+            _ if is_open_inference => inference::build_response(&model.record, &response_options, &scored)?,
+            _ => json_response::serialized_json(mlflow::build_response(&scored)?),
         };
         drop(body_permit);
         Ok((scored.num_rows(), response))

@@ -7,8 +7,8 @@ use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type};
 use axum::http::HeaderMap;
-use serde_json::Value;
 use sheaf_errors::ExecutionError;
+use sheaf_score::json_document::{JsonDocument, JsonPosition, JsonToken};
 
 use crate::body::{JSON_LENGTH_HEADER, check_request_size};
 use crate::http_error::{HttpError, bad_request};
@@ -25,30 +25,31 @@ pub fn split_body<'a>(headers: &HeaderMap, body: &'a [u8]) -> Result<(&'a [u8], 
     })
 }
 
-/// Decodes the raw data of the input `name`.
-pub fn decode(name: &str, datatype: &str, bytes: &[u8]) -> Result<Vec<Value>, HttpError> {
+/// Decodes the raw data of the input `name`, and adds its values to `request`.
+pub fn decode(request: &mut JsonDocument, name: &str, datatype: &str, bytes: &[u8]) -> Result<Vec<JsonPosition>, HttpError> {
     fn decode_fixed_width<const N: usize>(
         bytes: &[u8],
-        read: impl Fn([u8; N]) -> Value,
-    ) -> Result<Option<Vec<Value>>, HttpError> {
+        push: impl FnMut([u8; N]) -> JsonPosition,
+    ) -> Result<Option<Vec<JsonPosition>>, HttpError> {
         let (elements, rest) = bytes.as_chunks::<N>();
         check_request_size(1, elements.len())?;
-        Ok(rest.is_empty().then(|| elements.iter().copied().map(read).collect()))
+        Ok(rest.is_empty().then(|| elements.iter().copied().map(push).collect()))
     }
 
+    let mut push_integer = |integer: i64| request.push(JsonToken::Integer(integer));
     let values = match datatype {
-        "BOOL" => decode_fixed_width(bytes, |[byte]| Value::from(byte != 0))?,
-        "INT8" => decode_fixed_width(bytes, |raw| i8::from_le_bytes(raw).into())?,
-        "INT16" => decode_fixed_width(bytes, |raw| i16::from_le_bytes(raw).into())?,
-        "INT32" => decode_fixed_width(bytes, |raw| i32::from_le_bytes(raw).into())?,
-        "INT64" => decode_fixed_width(bytes, |raw| i64::from_le_bytes(raw).into())?,
-        "UINT8" => decode_fixed_width(bytes, |raw| u8::from_le_bytes(raw).into())?,
-        "UINT16" => decode_fixed_width(bytes, |raw| u16::from_le_bytes(raw).into())?,
-        "UINT32" => decode_fixed_width(bytes, |raw| u32::from_le_bytes(raw).into())?,
-        "UINT64" => decode_fixed_width(bytes, |raw| u64::from_le_bytes(raw).into())?,
-        "FP32" => decode_fixed_width(bytes, |raw| float_to_json(f32::from_le_bytes(raw).into()))?,
-        "FP64" => decode_fixed_width(bytes, |raw| float_to_json(f64::from_le_bytes(raw)))?,
-        "BYTES" => decode_strings(bytes),
+        "BOOL" => decode_fixed_width(bytes, |[byte]| request.push(JsonToken::Boolean(byte != 0)))?,
+        "INT8" => decode_fixed_width(bytes, |raw| push_integer(i8::from_le_bytes(raw).into()))?,
+        "INT16" => decode_fixed_width(bytes, |raw| push_integer(i16::from_le_bytes(raw).into()))?,
+        "INT32" => decode_fixed_width(bytes, |raw| push_integer(i32::from_le_bytes(raw).into()))?,
+        "INT64" => decode_fixed_width(bytes, |raw| push_integer(i64::from_le_bytes(raw)))?,
+        "UINT8" => decode_fixed_width(bytes, |raw| push_integer(u8::from_le_bytes(raw).into()))?,
+        "UINT16" => decode_fixed_width(bytes, |raw| push_integer(u16::from_le_bytes(raw).into()))?,
+        "UINT32" => decode_fixed_width(bytes, |raw| push_integer(u32::from_le_bytes(raw).into()))?,
+        "UINT64" => decode_fixed_width(bytes, |raw| request.push(u64::from_le_bytes(raw).into()))?,
+        "FP32" => decode_fixed_width(bytes, |raw| push_float(request, f32::from_le_bytes(raw).into()))?,
+        "FP64" => decode_fixed_width(bytes, |raw| push_float(request, f64::from_le_bytes(raw)))?,
+        "BYTES" => decode_strings(request, bytes),
         other => {
             return Err(bad_request(format!(
                 "input `{name}` has the datatype `{other}`; send BOOL, an integer type, FP32, FP64 or BYTES"
@@ -63,19 +64,22 @@ pub fn decode(name: &str, datatype: &str, bytes: &[u8]) -> Result<Vec<Value>, Ht
     })
 }
 
-/// Converts a float to JSON. NaN becomes null and infinities become strings, as in a JSON request.
-fn float_to_json(value: f64) -> Value {
-    if value.is_infinite() { value.to_string().into() } else { value.into() }
+/// Adds a float. NaN becomes null and infinities become strings, as in a JSON request.
+fn push_float(request: &mut JsonDocument, value: f64) -> JsonPosition {
+    if value.is_infinite() {
+        return request.push_text(&value.to_string());
+    }
+    request.push(if value.is_nan() { JsonToken::Null } else { JsonToken::Float(value) })
 }
 
 /// Decodes the elements of a `BYTES` tensor. Returns `None` if one is truncated or is not valid UTF-8.
-fn decode_strings(mut bytes: &[u8]) -> Option<Vec<Value>> {
+fn decode_strings(request: &mut JsonDocument, mut bytes: &[u8]) -> Option<Vec<JsonPosition>> {
     let mut values = Vec::new();
     while !bytes.is_empty() {
         let (length, rest) = bytes.split_first_chunk()?;
         let text;
         (text, bytes) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        values.push(std::str::from_utf8(text).ok()?.into());
+        values.push(request.push_text(std::str::from_utf8(text).ok()?));
     }
     Some(values)
 }
