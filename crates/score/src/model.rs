@@ -123,13 +123,7 @@ impl LoadedModel {
             StreamingScorer::for_prepared_rows(&scorer, &columns, &format.parse_options, &execution.create_session(now_ns))?
                 .with_drift_counts(drift_counts);
         let prepared = ScoringPlan::new(columns, format, streaming_scorer, imported_columns(&record));
-        // This keyword search may give false positives, which only cause needless replanning.
-        let uses_current_time =
-            record.job.prepare.iter().chain(record.job.tables.iter().flat_map(|table| &table.sql)).any(|sql| {
-                let sql = sql.to_lowercase();
-                sql.split(|c: char| !c.is_alphanumeric())
-                    .any(|word| matches!(word, "now" | "current" | "today" | "curdate" | "localtimestamp" | "unix"))
-            });
+        let uses_current_time = may_use_current_time(&record.job);
         // `plan_table_rows` needs `self`, so `table_plan` starts with a placeholder.
         let mut model = Self {
             record,
@@ -230,6 +224,15 @@ impl LoadedModel {
             streaming_scorer.with_drift_counts(self.monitoring.as_ref().map(|(_, drift_counts)| Arc::clone(drift_counts)));
         Ok(ScoringPlan::new(columns, training_format(&self.record), streaming_scorer, &[]))
     }
+}
+
+/// Returns whether a job's SQL may depend on the current time, so that its plan cannot be kept.
+///
+/// This keyword search may give false positives, which only cause needless replanning.
+pub fn may_use_current_time(job: &Job) -> bool {
+    const KEYWORDS: [&str; 7] = ["now", "current", "today", "curdate", "localtime", "localtimestamp", "unix"];
+    let mut queries = job.prepare.iter().chain(job.tables.iter().flat_map(|table| &table.sql));
+    queries.any(|sql| sql.to_lowercase().split(|c: char| !c.is_alphanumeric()).any(|word| KEYWORDS.contains(&word)))
 }
 
 /// Returns the input columns of an imported model in the order of its library, or none if the record does not list them.
