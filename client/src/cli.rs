@@ -17,6 +17,7 @@ mod target;
 mod triggers;
 mod ui;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -294,6 +295,12 @@ pub enum CliCommand {
     /// Runs a preview, a data profile or a model comparison for a worker
     #[command(name = sheaf_requests::inspection_task::INSPECTION_COMMAND, hide = true)]
     InspectionTask,
+    /// Runs the commands that the Python package sends on standard input
+    #[command(hide = true)]
+    CommandServer {
+        /// Text that marks the start and the end of each command's output
+        marker: String,
+    },
 }
 
 /// Output format of a command's result.
@@ -569,7 +576,15 @@ pub enum SchemaCommand {
 
 /// Parses the process arguments. Prints help or a usage error and returns the exit code if there is no command to run.
 pub fn parse() -> Result<CliArgs, ExitReason> {
-    let matches = CliArgs::command().try_get_matches();
+    parse_with(&mut CliArgs::command(), std::env::args_os())
+}
+
+/// Like [`parse`], for the given arguments. `parser` is slow to build, and can be used again.
+pub(crate) fn parse_with(
+    parser: &mut clap::Command,
+    arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+) -> Result<CliArgs, ExitReason> {
+    let matches = parser.try_get_matches_from_mut(arguments);
     matches.and_then(|matches| CliArgs::from_arg_matches(&matches)).map_err(|error| {
         // The output may be closed, in which case there is nowhere to report the error.
         let _ = error.print();

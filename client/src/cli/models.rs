@@ -15,6 +15,9 @@ pub enum ModelsCommand {
     /// Shows a model's metrics, coefficients and lineage
     #[command(after_help = "Examples:\n  sheaf models show card-fraud@latest\n  sheaf models show card-fraud@3 -o json")]
     Show(ShowArgs),
+    /// Prints the keys of `show -o json` that change when a reference or an alias moves
+    #[command(hide = true)]
+    Resolve(ShowArgs),
     /// Prints a table that describes a model, such as its topics, association rules or mixture components
     #[command(after_help = "Examples:\n  sheaf models table baskets@latest\n  sheaf models table baskets@latest rules -o csv")]
     Table(ModelTableArgs),

@@ -7,6 +7,7 @@ mod aliases;
 mod backup;
 mod clean;
 mod cluster;
+mod command_server;
 mod compare;
 mod compare_models;
 mod context;
@@ -39,6 +40,7 @@ mod remote;
 mod reproduce;
 mod result_writer;
 mod run;
+mod scorer_cache;
 mod scoring_input;
 mod serve;
 mod setup;
@@ -75,15 +77,15 @@ use crate::render::report::{job_result_with_flags, store_option};
 /// Runs a command, prints its error if it fails, and returns the exit code.
 pub fn dispatch(cli: CliArgs) -> ExitReason {
     telemetry::init(default_log_filter(&cli.command), cli.log_format);
-    match execute(cli.command) {
-        Ok(exit) => exit,
-        Err(failure) => {
-            if !failure.message.is_empty() {
-                eprintln!("error: {}", escape_message(&failure.message));
-            }
-            failure.exit
-        }
+    execute(cli.command).unwrap_or_else(report_failure)
+}
+
+/// Prints the error of a command, and returns its exit code.
+fn report_failure(failure: CommandError) -> ExitReason {
+    if !failure.message.is_empty() {
+        eprintln!("error: {}", escape_message(&failure.message));
     }
+    failure.exit
 }
 
 /// Returns the log filter to use when `SHEAF_LOG` is not set.
@@ -144,12 +146,14 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Schema(SchemaCommand::Job) => print_json(&sheaf_job::file::schema()),
         CliCommand::Pki(command) => pki::pki(command),
         CliCommand::InspectionTask => block_on(inspection::run_task()),
+        CliCommand::CommandServer { marker } => command_server::serve(&marker),
         CliCommand::Init(args) => block_on(init::init(args)),
         CliCommand::Run(args) => block_on(run::run(args)),
         CliCommand::Plan(args) => block_on(plan::plan(args)),
-        CliCommand::Predict(args) => block_on(predict::predict(args)),
+        CliCommand::Predict(args) => block_on(predict::predict(args, Box::new(std::io::stdin()), None)),
         CliCommand::Models(ModelsCommand::List(args)) => block_on(models::list(args)),
         CliCommand::Models(ModelsCommand::Show(args)) => block_on(models::show(args)),
+        CliCommand::Models(ModelsCommand::Resolve(args)) => block_on(models::resolve(args)),
         CliCommand::Models(ModelsCommand::Export(args)) => block_on(models::export(args)),
         CliCommand::Models(ModelsCommand::Import(args)) => block_on(import::import(args)),
         CliCommand::Models(ModelsCommand::Compare(args)) => block_on(compare_models::compare(args)),
@@ -176,17 +180,18 @@ fn block_on<T>(future: impl Future<Output = Result<T, CommandError>>) -> Result<
 
 /// Runs an async command on a new runtime with `threads` worker threads.
 fn block_on_with_threads<T>(threads: usize, future: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads)
-        .thread_stack_size(THREAD_STACK_BYTES)
-        .enable_all()
-        .build();
-    let runtime =
-        runtime.map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to start the async runtime: {e}")))?;
+    let runtime = build_runtime(threads)?;
     let result = runtime.block_on(future);
     // Do not let a blocked task, such as a read from standard input, delay the exit.
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));
     result
+}
+
+/// Starts a runtime with `threads` worker threads.
+fn build_runtime(threads: usize) -> Result<tokio::runtime::Runtime, CommandError> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = builder.worker_threads(threads).thread_stack_size(THREAD_STACK_BYTES).enable_all().build();
+    runtime.map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to start the async runtime: {e}")))
 }
 
 /// Awaits `future` with an optional timeout. `consequence` tells the user what continues after the timeout.

@@ -17,7 +17,7 @@ use sheaf_registry::models::{ModelRecord, model_name};
 use sheaf_registry::profile::TrainingProfile;
 
 use super::target::CommandTarget;
-use super::{print, print_json};
+use super::{print, print_json, print_raw};
 use crate::cli::{CardArgs, ExportArgs, ListArgs, OutputFormat, ShowArgs};
 use crate::error::CommandError;
 use crate::render::{OutputStyle, model_card, models_table};
@@ -53,6 +53,25 @@ pub async fn show(args: ShowArgs) -> Result<ExitReason, CommandError> {
         _ => String::new(),
     };
     super::print_result(args.output, &manifest, |manifest, style| model_card(manifest, &record.result, style) + &hint)
+}
+
+/// Prints the identity and the aliases of a model, from which the Python package learns whether its manifest is current.
+pub async fn resolve(args: ShowArgs) -> Result<ExitReason, CommandError> {
+    let target = CommandTarget::open(&args.command_target, &args.store).await?;
+    let ModelRecord { name, version, sha256, job_id, created, .. } = target.resolve(&args.model).await?;
+    let mut aliases = None;
+    if let Some((name, version)) = name.as_ref().zip(version) {
+        aliases = Some(list_aliases(&target, name, version).await?);
+    }
+    let identity =
+        json!({"name": name, "version": version, "sha256": sha256, "job_id": job_id, "created": created, "aliases": aliases});
+    print_raw(&identity.to_string())
+}
+
+/// Returns the aliases that point to a version.
+async fn list_aliases(target: &CommandTarget, name: &str, version: u32) -> Result<Vec<String>, CommandError> {
+    let aliases = target.read_aliases(name).await?;
+    Ok(aliases.into_iter().filter(|(_, aliased)| *aliased == version).map(|(alias, _)| alias).collect())
 }
 
 /// Names the model's tables and the command that prints them. Returns `None` if there are none, or if the artifact is
@@ -111,13 +130,7 @@ async fn detailed_manifest(target: &CommandTarget, record: &ModelRecord) -> Resu
     let mut parents: Vec<Value> =
         record.warm_start.iter().map(|parent| json!({"model": parent.pinned_reference(), "how": "continues"})).collect();
     if let (Some(name), Some(version)) = (&record.name, record.version) {
-        manifest["aliases"] = target
-            .read_aliases(name)
-            .await?
-            .into_iter()
-            .filter(|(_, aliased)| *aliased == version)
-            .map(|(alias, _)| alias)
-            .collect();
+        manifest["aliases"] = list_aliases(target, name, version).await?.into();
         let mut changes = target.read_alias_history(name).await?;
         changes.retain(|change| change.version == version || change.previous_version == Some(version));
         let promotions = changes.iter().filter(|change| change.version == version && !change.reason.rollback);

@@ -3,9 +3,10 @@
 //! Scoring runs in this process, on an embedded cluster or on a running one. All use the same scoring code and give
 //! identical results.
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 
 use sheaf_coordinator::driver::file_boundaries;
 use sheaf_dataflow::artifact::ModelArtifact;
@@ -32,7 +33,9 @@ use sheaf_table_spec::LabelUse;
 
 use super::python::{LocalPython, check_imported_code, create_scope};
 use super::remote::{RemoteCluster, UploadSources};
+use super::scorer_cache::{ScorerCache, ScoringModel};
 use super::scoring_input::{ScoringDataFlags, prepare_dataset};
+use super::streaming::StreamingRequest;
 use super::target::CommandTarget;
 use super::{print_job_result, setup, streaming};
 use crate::cli::{OnOff, PredictArgs, PythonArgs};
@@ -43,8 +46,15 @@ use crate::error::CommandError;
 use crate::render::ProgressReporter;
 use crate::watch::interrupted;
 
-/// Scores rows with a model and writes the predictions.
-pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
+/// The number of cores. Finding it reads several files, which a command server should not do for every command.
+static CORE_COUNT: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+
+/// Scores rows with a model and writes the predictions. `stdin` and `cache` are used only for streaming.
+pub async fn predict(
+    args: PredictArgs,
+    stdin: Box<dyn Read + Send>,
+    cache: Option<&mut ScorerCache>,
+) -> Result<ExitReason, CommandError> {
     let is_piped = streaming::is_piped(&args)?;
     let target = CommandTarget::open_for_job(&args.command_target, &args.local, args.workers).await?;
     let record = target.resolve(&args.model).await?;
@@ -52,8 +62,12 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
     let details = validate_extra_outputs(&args, &record)?;
     let data_flags = ScoringDataFlags { table: &args.table, input: args.input.as_deref(), set: &args.set };
     let (mut job, mut roots) = data_flags.scoring_job(&record)?;
-    let artifact = target.load_artifact_with_user_code(&record, python.runner()).await?;
-    set_scoring_input(&mut job, &record.tables, &pipeline_features(&artifact.pipeline), LabelUse::Optional);
+    // A plan that monitors drift holds the counts of one command, so it cannot be used again.
+    let model = match cache.filter(|_| is_piped && args.monitor != Some(OnOff::On)) {
+        Some(cache) => cache.load(&target, &record, python.runner()).await?,
+        None => ScoringModel::load(&target, &record, python.runner()).await?,
+    };
+    set_scoring_input(&mut job, &record.tables, &pipeline_features(&model.artifact.pipeline), LabelUse::Optional);
     job.scoring.iter_mut().for_each(|input| input.passthrough_columns.clone_from(&args.keep));
     details.query.iter().for_each(|query| query.adapt_scoring_job(&mut job));
     let is_monitored_by_default = record.job.monitor.is_some() && !is_piped && details.query.is_none();
@@ -75,8 +89,9 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
         monitored_model: args.monitor.map_or(is_monitored_by_default, OnOff::is_on).then(|| record.pinned_reference()),
     };
     if is_piped {
-        return predict_streaming(&args, &request, &target, &record, artifact, &python).await;
+        return predict_streaming(&args, request, &target, &record, model, &python, stdin).await;
     }
+    let artifact = Arc::unwrap_or_clone(model.artifact);
     let progress = if args.local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
     if let Some(cluster) = &target.cluster {
         return report_outcome(&args, &target, predict_on_cluster(&args, request, cluster, &progress).await?);
@@ -161,35 +176,31 @@ fn report_outcome(args: &PredictArgs, target: &CommandTarget, outcome: RunOutcom
 /// if the model comes from a cluster.
 async fn predict_streaming(
     args: &PredictArgs,
-    request: &PredictRequest,
+    request: PredictRequest,
     target: &CommandTarget,
     record: &ModelRecord,
-    artifact: ModelArtifact,
+    model: ScoringModel,
     python: &LocalPython,
+    stdin: Box<dyn Read + Send>,
 ) -> Result<ExitReason, CommandError> {
     let execution = python.create_context(target.local_registry.json_store().stores.clone(), target.local_store());
-    let csv_options = training_parse_options(&record.tables);
     target.fetch_documents(record, &record.blobs).await?;
     let mut monitor = None;
     if request.monitored_model.is_some() {
         let registry = target.fetch_documents(record, &record.training_profile).await?;
-        monitor = Some(DriftMonitor::open(registry, record, &artifact, request.job.monitor.as_deref()).await?);
+        monitor = Some(DriftMonitor::open(registry, record, &model.artifact, request.job.monitor.as_deref()).await?);
     }
-    let mut scorer = sheaf_score::build_scorer(artifact, request);
-    scorer.drift = monitor.as_ref().map(|monitor| Arc::clone(&monitor.drift_spec));
-    let threads = args.local.cluster.threads.map(|threads| threads as usize);
-    let threads = threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    // Rows given with `--input` are already prepared, so the job's SQL is needed only for `--table`.
-    let job = args.input.is_none().then(|| {
-        let mut job = request.job.clone();
-        pin_now(&mut job, setup::now_ns());
-        job
-    });
+    let request = StreamingRequest {
+        prediction: request,
+        // Rows given with `--input` are already prepared, so the job's SQL is needed only for `--table`.
+        is_prepared: args.input.is_some(),
+        csv_options: training_parse_options(&record.tables),
+        drift_spec: monitor.as_ref().map(|monitor| Arc::clone(&monitor.drift_spec)),
+        threads: args.local.cluster.threads.map_or(*CORE_COUNT, |threads| threads as usize),
+    };
     let runtime = tokio::runtime::Handle::current();
     // Reads and writes on the pipes block, so they run off the async threads.
-    let task = tokio::task::spawn_blocking(move || {
-        streaming::score_stdin(&scorer, job.as_ref(), &csv_options, &execution, threads, &runtime)
-    });
+    let task = tokio::task::spawn_blocking(move || streaming::score_stdin(stdin, model, &request, &execution, &runtime));
     let drift_counts = task.await.map_err(|e| CommandError::new(ExitReason::Failed, format!("scoring failed: {e}")))??;
     let Some(observation) = create_observation(monitor, drift_counts) else { return Ok(ExitReason::Success) };
     check_violations(target.add_observation(observation).await?.describe_violations())

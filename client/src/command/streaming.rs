@@ -4,7 +4,7 @@
 //! rows are stored. A query that depends on other rows, such as a window function, runs after the whole stream has been
 //! read into memory.
 
-use std::io::{BufReader, IsTerminal as _, Read};
+use std::io::{IsTerminal as _, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::RecordBatch;
@@ -12,14 +12,16 @@ use arrow::compute::concat_batches;
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use sheaf_dataflow::features::FitError;
-use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, WholeTable};
+use sheaf_dataflow::score::{StreamingScorer, WholeTable};
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_job::Job;
+use sheaf_requests::job_request::{PredictRequest, pin_now};
+use sheaf_score::model::may_use_current_time;
 use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_statistics::drift::DriftCounts;
+use sheaf_statistics::drift::{DriftCounts, DriftSpec};
 use sheaf_table_spec::CsvOptions;
 
 use super::result_writer::{ResultSummary, ResultWriter};
+use super::scorer_cache::{PlanKey, ScoringModel};
 use super::setup;
 use crate::cli::{PredictArgs, RowFormat};
 use crate::error::CommandError;
@@ -51,54 +53,75 @@ pub fn is_piped(args: &PredictArgs) -> Result<bool, CommandError> {
     }
 }
 
-/// Scores the rows on standard input, and returns the drift statistics if the scorer collects them.
-///
-/// With a `job`, the rows are those of its input table. Without one, they are already prepared. `runtime` runs the
-/// async planning.
+/// The settings of a streaming prediction.
+pub struct StreamingRequest {
+    pub prediction: PredictRequest,
+    /// Whether the rows are already prepared. Otherwise they are those of the job's input table.
+    pub is_prepared: bool,
+    pub csv_options: CsvOptions,
+    pub drift_spec: Option<Arc<DriftSpec>>,
+    pub threads: usize,
+}
+
+/// Scores the rows on standard input, which `stdin` reads, and returns their drift statistics if the request asks for
+/// them. `runtime` runs the async planning.
 pub fn score_stdin(
-    scorer: &ScorerSpec,
-    job: Option<&Job>,
-    csv_options: &CsvOptions,
+    stdin: impl Read,
+    model: ScoringModel,
+    request: &StreamingRequest,
     execution: &ExecutionContext,
-    threads: usize,
     runtime: &tokio::runtime::Handle,
 ) -> Result<Option<DriftCounts>, CommandError> {
-    let input = std::io::stdin();
-    if input.is_terminal() {
+    if std::io::stdin().is_terminal() {
         return Err(CommandError::usage(
             "expected an Arrow IPC stream on standard input, but it is a terminal; to score a file, pass its path",
         ));
     }
-    let mut batches =
-        StreamReader::try_new(BufReader::with_capacity(1 << 20, input.lock()), None).map_err(|e| invalid_stream(&e))?;
-    let (now_ns, schema) = (setup::now_ns(), batches.schema());
-    let session = execution.create_session(now_ns);
-    let streaming_scorer = match job {
-        None => StreamingScorer::for_prepared_rows(scorer, &schema, csv_options, &session),
-        Some(job) => runtime.block_on(StreamingScorer::for_table(scorer, job, &schema, &session, now_ns)),
+    let StreamingRequest { prediction, is_prepared, csv_options, drift_spec, threads } = request;
+    let mut batches = StreamReader::try_new(stdin, None).map_err(|e| invalid_stream(&e))?;
+    let schema = batches.schema();
+    let key = PlanKey {
+        is_prepared: *is_prepared,
+        details: prediction.details.clone(),
+        passthrough_columns: prediction.passthrough_columns.clone(),
+        input_schema: Arc::clone(&schema),
+        csv_options: csv_options.clone(),
+        job: prediction.job.clone(),
     };
-    let drift_counts = scorer.drift.as_ref().map(|drift_spec| Arc::new(Mutex::new(drift_spec.empty_counts())));
+    let drift_counts = drift_spec.as_ref().map(|drift_spec| Arc::new(Mutex::new(drift_spec.empty_counts())));
     let mut writer = ResultWriter::new(RowFormat::Arrow, None)?;
     let start = std::time::Instant::now();
-    let rows = match job {
-        // The query cannot run batch by batch, so read the whole stream into memory first.
-        Some(job) if streaming_scorer.is_err() && runtime.block_on(WholeTable::is_needed(job, &schema, &session, now_ns)) => {
+    let rows = if let Some(plan) = model.plans.get(&key) {
+        score_stream(&plan, &mut batches, &mut writer, *threads)?
+    } else {
+        let mut scorer = sheaf_score::build_scorer(Arc::unwrap_or_clone(model.artifact), prediction);
+        scorer.drift.clone_from(drift_spec);
+        let now_ns = setup::now_ns();
+        let session = execution.create_session(now_ns);
+        let mut job = prediction.job.clone();
+        pin_now(&mut job, now_ns);
+        let plan = match is_prepared {
+            true => StreamingScorer::for_prepared_rows(&scorer, &schema, csv_options, &session),
+            false => runtime.block_on(StreamingScorer::for_table(&scorer, &job, &schema, &session, now_ns)),
+        };
+        if plan.is_err() && !is_prepared && runtime.block_on(WholeTable::is_needed(&job, &schema, &session, now_ns)) {
+            // The query cannot run batch by batch, so read the whole stream into memory first.
             let input_rows = batches.collect::<Result<Vec<_>, _>>().and_then(|input_rows| concat_batches(&schema, &input_rows));
             let input_rows = input_rows.map_err(|e| invalid_stream(&e))?;
-            let table = runtime.block_on(WholeTable::prepare(job, &input_rows, &session, now_ns)).map_err(scoring_failure)?;
-            let streaming_scorer = StreamingScorer::for_prepared_rows(scorer, table.schema(), csv_options, &session)
+            let table = runtime.block_on(WholeTable::prepare(&job, &input_rows, &session, now_ns)).map_err(scoring_failure)?;
+            let plan = StreamingScorer::for_prepared_rows(&scorer, table.schema(), csv_options, &session)
                 .map_err(scoring_failure)?
                 .with_drift_counts(drift_counts.clone());
-            let predictions = table.score(&streaming_scorer).map_err(scoring_failure)?;
+            let predictions = table.score(&plan).map_err(scoring_failure)?;
             writer.add(&predictions)?;
             predictions.num_rows() as u64
+        } else {
+            let plan = Arc::new(plan.map_err(scoring_failure)?.with_drift_counts(drift_counts.clone()));
+            if !may_use_current_time(&job) {
+                model.plans.insert(key, Arc::clone(&plan));
+            }
+            score_stream(&plan, &mut batches, &mut writer, *threads)?
         }
-        _ => score_stream(
-            &streaming_scorer.map_err(scoring_failure)?.with_drift_counts(drift_counts.clone()),
-            &mut batches,
-            &mut writer,
-            threads,
-        )?,
     };
     writer.finish(&ResultSummary { rows, truncated: false, seconds: start.elapsed().as_secs_f64() })?;
     Ok(drift_counts.map(|drift_counts| drift_counts.lock().unwrap_or_else(PoisonError::into_inner).clone()))

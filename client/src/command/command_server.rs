@@ -1,0 +1,130 @@
+//! The command server: the hidden command `sheaf command-server MARKER`, which runs one command after another for the
+//! Python package, and keeps the models that it has scored with in memory.
+//!
+//! A request on standard input is two messages: the arguments, separated by NUL bytes, and the command's input. A
+//! message is a sequence of frames that ends with an empty one. A frame is its length as eight little-endian bytes,
+//! followed by its content.
+//!
+//! A command writes to standard output and standard error as usual. Before it starts, the server writes the line
+//! `MARKER started` to standard error. After it has ended, the server writes `MARKER` to standard output, and the line
+//! `MARKER EXIT_CODE` to standard error. The client chooses a random marker, so that no output contains it.
+
+use std::ffi::OsStr;
+use std::io::{self, Read, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use clap::CommandFactory as _;
+use sheaf_errors::ExitReason;
+use tokio::runtime::Runtime;
+
+use super::scorer_cache::ScorerCache;
+use super::{build_runtime, execute, models, predict, report_failure};
+use crate::cli::{self, CliArgs, CliCommand, ModelsCommand};
+use crate::error::CommandError;
+use crate::watch::interrupted;
+
+/// The time without a request after which the server exits, in order to free its memory.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The interval at which the server checks how long it has been idle.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs commands until the client closes standard input.
+pub fn serve(marker: &str) -> Result<ExitReason, CommandError> {
+    match answer_requests(marker, &build_runtime(2)?) {
+        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
+            Err(CommandError::new(ExitReason::Failed, format!("lost the connection to the client: {error}")))
+        }
+        _ => Ok(ExitReason::Success),
+    }
+}
+
+/// Answers requests until one of the standard streams fails or ends.
+fn answer_requests(marker: &str, runtime: &Runtime) -> io::Result<()> {
+    let idle_since = Arc::new(Mutex::new(None));
+    runtime.spawn(exit_when_idle_or_interrupted(Arc::clone(&idle_since)));
+    let set_idle_since = |time| *idle_since.lock().unwrap_or_else(PoisonError::into_inner) = time;
+    let report_status = |status: &str| io::stderr().write_all(format!("{marker} {status}\n").as_bytes());
+    let mut parser = CliArgs::command();
+    let mut cache = ScorerCache::default();
+    loop {
+        set_idle_since(Some(Instant::now()));
+        let mut arguments = b"sheaf\0".to_vec();
+        FramedMessage::new().read_to_end(&mut arguments)?;
+        set_idle_since(None);
+        report_status("started")?;
+
+        let mut input = FramedMessage::new();
+        let exit = match cli::parse_with(&mut parser, arguments.split(|byte| *byte == 0).map(OsStr::from_bytes)) {
+            Ok(cli) => run_command(cli.command, &input, &mut cache, runtime).unwrap_or_else(report_failure),
+            Err(exit) => exit,
+        };
+        io::stdout().write_all(marker.as_bytes())?;
+        io::stdout().flush()?;
+        report_status(&(exit as u8).to_string())?;
+        // A command that fails may leave some of its input unread.
+        io::copy(&mut input, &mut io::sink())?;
+    }
+}
+
+/// Runs the commands of a prediction on the server's runtime, which cached models need to read their binary parts.
+/// Any other command gets a runtime of its own, so that none of its tasks outlives it.
+fn run_command(
+    command: CliCommand,
+    input: &FramedMessage,
+    cache: &mut ScorerCache,
+    runtime: &Runtime,
+) -> Result<ExitReason, CommandError> {
+    match command {
+        CliCommand::Predict(args) => runtime.block_on(predict::predict(args, Box::new(input.clone()), Some(cache))),
+        CliCommand::Models(ModelsCommand::Resolve(args)) => runtime.block_on(models::resolve(args)),
+        other => execute(other),
+    }
+}
+
+/// Ends the process after [`IDLE_TIMEOUT`], or on a signal. The default action of a signal would not suffice, because
+/// the handlers that a command installs stay in place.
+async fn exit_when_idle_or_interrupted(idle_since: Arc<Mutex<Option<Instant>>>) {
+    let mut signal = std::pin::pin!(interrupted());
+    while tokio::time::timeout(IDLE_CHECK_INTERVAL, &mut signal).await.is_err() {
+        // Exit while holding the lock, so that no command is reported as started in the meantime.
+        let idle_since = idle_since.lock().unwrap_or_else(PoisonError::into_inner);
+        if idle_since.is_some_and(|time| time.elapsed() >= IDLE_TIMEOUT) {
+            std::process::exit(ExitReason::Success as i32);
+        }
+    }
+    std::process::exit(ExitReason::Interrupted as i32);
+}
+
+/// The next message on standard input. Clones share their position.
+#[derive(Clone)]
+struct FramedMessage {
+    /// The number of unread bytes in the current frame, or `None` after the end of the message.
+    unread_bytes: Arc<Mutex<Option<u64>>>,
+}
+
+impl FramedMessage {
+    fn new() -> Self {
+        Self { unread_bytes: Arc::new(Mutex::new(Some(0))) }
+    }
+}
+
+impl Read for FramedMessage {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut unread_bytes = self.unread_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        if *unread_bytes == Some(0) {
+            let mut length = [0; 8];
+            io::stdin().read_exact(&mut length)?;
+            *unread_bytes = Some(u64::from_le_bytes(length)).filter(|length| *length > 0);
+        }
+        let Some(unread_bytes) = unread_bytes.as_mut() else { return Ok(0) };
+        let count = io::stdin().take(*unread_bytes).read(buffer)?;
+        if count == 0 && !buffer.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        *unread_bytes -= count as u64;
+        Ok(count)
+    }
+}
