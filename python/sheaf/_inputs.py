@@ -85,7 +85,8 @@ def read_matrix(X: Any) -> FeatureMatrix:
     if array.dtype.kind == "U" and isinstance(X, (list, tuple)):
         array = np.asarray(X, dtype=object)  # Numbers in rows that also hold strings must stay numbers.
     _check_array(array)
-    return FeatureMatrix(pa.table({f"x{at}": _column(array[:, at], at) for at in range(array.shape[1])}), False)
+    columns = [_column(array[:, at], at) for at in range(array.shape[1])]
+    return FeatureMatrix(pa.Table.from_arrays(columns, names=[f"x{at}" for at in range(len(columns))]), False)
 
 
 def _check_array(array: Any) -> None:
@@ -182,8 +183,10 @@ class FeatureLayout:
 
     def _select(self, matrix: FeatureMatrix, owner: str) -> Any:
         """Matches columns by name if both sides have names, and otherwise by position."""
+        if not matrix.is_sparse and matrix.data.schema.names == self.names:
+            return matrix.data
         if matrix.has_names:
-            present = set(matrix.data.column_names)
+            present = set(matrix.data.schema.names)
             missing = [name for name in self.names if name not in present]
             if not missing:
                 return matrix.data.select(self.names)
@@ -198,16 +201,17 @@ class FeatureLayout:
     def _convert(self, table: pa.Table, owner: str) -> pa.Table:
         columns = []
         for name, column in zip(self.names, table.columns, strict=True):
-            column = column.cast(_value_type(column.type))
+            kind = _value_type(column.type)
+            column = column if kind == column.type else column.cast(kind)
             if name in self.categories:
                 columns.append(_as_category(column, self.categories[name], name))
                 continue
-            if name in self.floats and (_is_integer_or_bool(column.type) or pa.types.is_floating(column.type)):
+            if name in self.floats and (_is_integer_or_bool(kind) or pa.types.is_float32(kind)):
                 column = column.cast(pa.float64(), safe=False)
             if self.requires_finite and not _is_finite(column):
                 raise _not_finite(f"column {name!r} of X", owner)
             columns.append(column)
-        return pa.table(columns, names=self.names)
+        return pa.Table.from_arrays(columns, names=self.names)
 
 
 def _value_type(kind: pa.DataType) -> pa.DataType:
@@ -220,10 +224,9 @@ def _is_integer_or_bool(kind: pa.DataType) -> bool:
 
 
 def _is_finite(column: pa.ChunkedArray) -> bool:
-    if is_text(column.type):
-        return True
-    is_float = pa.types.is_floating(column.type)
-    return not column.null_count and (not is_float or pc.all(pc.is_finite(column), min_count=0).as_py())
+    if not pa.types.is_floating(column.type):
+        return is_text(column.type) or not column.null_count
+    return not column.null_count and all(np.isfinite(chunk.to_numpy()).all() for chunk in column.chunks)
 
 
 def _not_finite(what: str, owner: str) -> ValueError:
