@@ -253,7 +253,7 @@ def select_cluster(on: Cluster | None) -> Cluster:
 def inspect_data(cluster: Cluster, args: Sequence[str], **options: Any) -> Any:
     """Runs a subcommand of `sheaf data` on an existing cluster, or in a local process without starting any workers."""
     if cluster.is_local:
-        return call(["data", *args, "--local"], **options)
+        return call(["data", *args, "--local"], use_server=True, **options)
     return call(["data", *args, "--remote"], env=cluster.env(), **options)
 
 

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import IO, Any
+import io
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
+
+_MAX_SMALL_ROWS = 1000
+"""Up to this many rows, the fixed cost of pyarrow's general, threaded conversions exceeds that of the values."""
 
 
 def to_table(frame: Any, description: str = "the frame", *, index: bool | Callable[[str], bool] = True) -> pa.Table:
@@ -31,18 +35,18 @@ def to_table(frame: Any, description: str = "the frame", *, index: bool | Callab
         table = pa.table({name: [row.get(name) for row in frame] for name in names})
     else:
         table = _from_array(frame, description)
-    _check_unique_names(table.column_names, description)
+    _check_unique_names(table.schema.names, description)
     # polars stores its categories as string views, which pyarrow cannot decode.
-    for at, field in enumerate(table.schema):
-        if pa.types.is_dictionary(field.type) and pa.types.is_string_view(field.type.value_type):
-            kind = pa.dictionary(field.type.index_type, pa.large_string(), field.type.ordered)
-            table = table.set_column(at, field.name, table.column(at).cast(kind))
+    for at, kind in enumerate(table.schema.types):
+        if pa.types.is_dictionary(kind) and pa.types.is_string_view(kind.value_type):
+            column = table.column(at).cast(pa.dictionary(kind.index_type, pa.large_string(), kind.ordered))
+            table = table.set_column(at, table.field(at).name, column)
     return table
 
 
 def _from_pandas(frame: Any, description: str, index: bool | Callable[[str], bool]) -> pa.Table:
     frame = _with_string_names(frame.to_frame() if frame.ndim == 1 else frame)
-    _check_unique_names(list(frame.columns), description)
+    _check_unique_names(frame.columns.tolist(), description)
     levels = [
         level
         for level, name in enumerate(frame.index.names)
@@ -50,6 +54,9 @@ def _from_pandas(frame: Any, description: str, index: bool | Callable[[str], boo
     ]
     if levels:
         frame = _with_string_names(frame.reset_index(level=levels))
+    table = _from_small_pandas(frame) if len(frame) <= _MAX_SMALL_ROWS else None
+    if table is not None:
+        return table
     # Arrow stores periods as their ordinals and intervals as structs, which only pandas can interpret.
     converted = {name: _portable(frame[name]) for name, dtype in frame.dtypes.items() if _is_pandas_only(dtype)}
     if converted:
@@ -57,6 +64,27 @@ def _from_pandas(frame: Any, description: str, index: bool | Callable[[str], boo
         for name, column in converted.items():
             frame[name] = column
     return pa.Table.from_pandas(frame, preserve_index=False).replace_schema_metadata(None)
+
+
+def _from_small_pandas(frame: Any) -> pa.Table | None:
+    """Converts a frame of ordinary columns without the pandas metadata, which takes milliseconds to compute.
+
+    Returns `None` for any other frame. `Table.from_pandas` then converts it, or explains the problem.
+    """
+    # The public ways to read a column build a Series, which costs more than converting a few values.
+    if not hasattr(frame, "_iter_column_arrays") or frame.columns.empty:
+        return None
+    columns = []
+    for at, values in enumerate(frame._iter_column_arrays()):
+        if type(values).__name__ != "ndarray":
+            if _is_pandas_only(values.dtype) or values.dtype.name.startswith("Sparse"):
+                return None
+            values = values if hasattr(values, "__arrow_array__") else frame.iloc[:, at]
+        try:
+            columns.append(pa.array(values, from_pandas=True))
+        except pa.ArrowException:
+            return None
+    return pa.Table.from_arrays(columns, names=frame.columns.tolist())
 
 
 def _is_pandas_only(dtype: Any) -> bool:
@@ -96,7 +124,7 @@ def _check_unique_names(names: list[str], description: str) -> None:
 def convert_like(frame: Any, table: pa.Table) -> Any:
     """Converts `table` to the DataFrame type of `frame`. A pandas result gets the index of `frame`."""
     if is_pandas(frame):
-        result = table.to_pandas()
+        result = table.to_pandas(use_threads=table.num_rows > _MAX_SMALL_ROWS)
         result.index = frame.index
         return result
     if type(frame).__module__.partition(".")[0] == "polars":
@@ -143,17 +171,36 @@ def _encode_values(table: pa.Table) -> pa.Table:
     return pa.table(codes)
 
 
-def stream(table: pa.Table) -> Callable[[IO[bytes]], None]:
-    """Returns a function that writes the table as an Arrow IPC stream."""
+class _BufferSink(io.RawIOBase):
+    """A file that collects the buffers that are written to it, without copying them."""
 
-    def write(sink: IO[bytes]) -> None:
+    def __init__(self) -> None:
+        self.buffers: list[Any] = []
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, buffer: Any) -> int:
+        self.buffers.append(buffer)
+        return len(buffer)
+
+
+def stream(table: pa.Table) -> Callable[[], Iterator[Any]]:
+    """Returns a function that yields the table as the buffers of an Arrow IPC stream."""
+
+    def serialize() -> Iterator[Any]:
+        sink = _BufferSink()
         with pa.ipc.new_stream(sink, table.schema) as writer:
-            writer.write_table(table, max_chunksize=1 << 17)
+            for batch in table.to_batches(max_chunksize=1 << 17):
+                writer.write_batch(batch)
+                yield from sink.buffers
+                sink.buffers.clear()
+        yield from sink.buffers
 
-    return write
+    return serialize
 
 
-def read_stream(source: IO[bytes]) -> pa.Table:
+def read_stream(source: bytes) -> pa.Table:
     """Reads an Arrow stream."""
     with pa.ipc.open_stream(source) as reader:
         return reader.read_all()
@@ -175,7 +222,7 @@ def is_pandas(frame: Any) -> bool:
 
 
 def _with_string_names(frame: Any) -> Any:
-    if all(isinstance(name, str) for name in frame.columns):
+    if all(isinstance(name, str) for name in frame.columns.tolist()):
         return frame
     return frame.set_axis([str(name) for name in frame.columns], axis=1)
 

@@ -136,13 +136,13 @@ def _check_in_scratch_store(
 
     location = ["--store", str(scratch)]
     try:
-        report = call_json([*command, "--name=probe", "--probe-values", *location])
+        report = call_json([*command, "--name=probe", "--probe-values", *location], use_server=True)
     except InvalidJob as error:
         raise source.explain_failure(str(error).removeprefix(f"{source.file}: ")) from None
 
     def score(rows: pa.Table) -> pa.Table:
         # The program would warn about the unseen categories in the probe rows.
         predict = ["predict", "probe@latest", "--input", "-", "--to", "-", *location]
-        return call(predict, write=stream(rows), read=read_stream, is_notice=lambda _: False)
+        return call(predict, make_input=stream(rows), read=read_stream, is_notice=lambda _: False, use_server=True)
 
     verify_import(source, read_columns(report, given, source.hints), report["classes"], score, sample)

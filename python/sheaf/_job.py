@@ -218,8 +218,8 @@ class Job:
         """
         arguments, folders = self._arguments(changes, select_cluster(on), tables=True)
         registry, command = select_registry(on), ["plan", *arguments, *_roots(folders)]
-        details = registry.call_json(command, rewrite=self._rewrite)
-        return Plan(details, registry.call(command, is_notice=lambda _: False).decode())
+        details = registry.call_json(command, rewrite=self._rewrite, use_server=True)
+        return Plan(details, registry.call(command, is_notice=lambda _: False, use_server=True).decode())
 
     def run(
         self,
@@ -257,7 +257,14 @@ class Job:
         submit = ["submit", *arguments, "--key", f"python-{uuid.uuid4()}"]
         bar = ProgressBar(quiet)
         try:
-            result = call_json([*submit, "--watch"], env=env, progress=bar, is_notice=_is_notice, rewrite=self._rewrite)
+            result = call_json(
+                [*submit, "--watch"],
+                env=env,
+                progress=bar,
+                is_notice=_is_notice,
+                rewrite=self._rewrite,
+                use_server=True,
+            )
         except KeyboardInterrupt:
             bar.close()
             job = call_json([*submit, "--quiet"], env=env)["job"]

@@ -86,7 +86,7 @@ class Model(RecommenderQueries):
     @cached_property
     def record(self) -> dict[str, Any]:
         """The model's registry entry, as printed by `sheaf models show -o json`."""
-        found: dict[str, Any] = self._registry.call_json(["models", "show", self.reference])
+        found: dict[str, Any] = self._registry.call_json(["models", "show", self.reference], use_server=True)
         return found
 
     @property
@@ -129,7 +129,7 @@ class Model(RecommenderQueries):
 
     def _read_table_rows(self, *name: str) -> list[dict[str, Any]]:
         """Returns the rows of a table or, without a name, a row for each table."""
-        output = self._registry.call(["models", "table", self.reference, *name, "-o", "json"])
+        output = self._registry.call(["models", "table", self.reference, *name, "-o", "json"], use_server=True)
         return [json.loads(line) for line in output.splitlines()]
 
     def publish_trial(self, trial: int, *, name: str | None = None, alias: str | None = None) -> Model:
@@ -216,11 +216,16 @@ class Model(RecommenderQueries):
         is_unpublished = "record" in vars(self) and not self.record.get("name")
         if self.reference.partition("@")[2].isdigit() or is_unpublished:
             return self
-        self._clear_cache()
-        if not self.record.get("name"):
+        if "record" in vars(self):
+            # This reads much less than a new record would.
+            current = self._registry.call_json(["models", "resolve", self.reference], use_server=True)
+            if any(self.record.get(key) != value for key, value in current.items()):
+                self._clear_cache()
+        record = self.record  # Another thread may replace it.
+        if not record.get("name"):
             return self
-        version = open_model(f"{self.record['name']}@{self.record['version']}", self._registry)
-        vars(version)["record"] = self.record
+        version = open_model(f"{record['name']}@{record['version']}", self._registry)
+        vars(version)["record"] = record
         return version
 
     def _clear_cache(self) -> None:
@@ -245,7 +250,7 @@ class Model(RecommenderQueries):
         """Scores rows with `sheaf predict`. They are rows of the table `name`, or prepared rows if that is `None`."""
         source = ["--input", "-"] if name is None else ["--table", f"{name}=-"]
         command = ["predict", self.reference, *source, "--to", "-", *options]
-        return self._registry.call(command, write=stream(rows), read=read_stream)
+        return self._registry.call(command, make_input=stream(rows), read=read_stream, use_server=True)
 
     def _options(self, explain: bool | int, keep: list[str] | None) -> list[str]:
         options = [f"--keep={','.join(keep)}"] if keep else []
@@ -426,7 +431,7 @@ class Model(RecommenderQueries):
 
     def history(self) -> list[dict[str, Any]]:
         """Returns the alias changes of all versions of this model: what moved, when, by whom and why."""
-        changes: list[dict[str, Any]] = self._registry.call_json(["models", "history", self._name()])
+        changes: list[dict[str, Any]] = self._registry.call_json(["models", "history", self._name()], use_server=True)
         return changes
 
     def _name(self) -> str:
@@ -460,7 +465,10 @@ class Model(RecommenderQueries):
 
     def _exported(self) -> bytes:
         with tempfile.TemporaryDirectory(prefix="sheaf-export-") as folder:
-            return self.export(Path(folder) / "model.sheaf").read_bytes()
+            file = Path(folder) / "model.sheaf"
+            command = ["models", "export", self.reference, "--format=sheaf", f"--out={file}"]
+            self._registry.call(command, use_server=True)
+            return file.read_bytes()
 
     @cached_property
     def _artifact(self) -> dict[str, Any]:
@@ -564,7 +572,8 @@ class EmbeddedModel(Model):
             if name not in vars(self):
                 folder = tempfile.mkdtemp(prefix="sheaf-model-")
                 weakref.finalize(self, _remove_folder, folder, os.getpid())
-                self.reference, self.store = _import_file(self._content, RegistryHandle(folder), None).reference, folder
+                imported = _import_file(self._content, RegistryHandle(folder), None, use_server=True)
+                self.reference, self.store = imported.reference, folder
         return vars(self)[name]
 
     def _exported(self) -> bytes:
@@ -586,12 +595,12 @@ def _remove_folder(folder: str, owner: int) -> None:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _import_file(exported: bytes, registry: RegistryHandle, name: str | None) -> Model:
+def _import_file(exported: bytes, registry: RegistryHandle, name: str | None, *, use_server: bool = False) -> Model:
     with tempfile.TemporaryDirectory(prefix="sheaf-import-") as folder:
         file = Path(folder) / "model.sheaf"
         file.write_bytes(exported)
         named = [] if name is None else [f"--name={name}"]
-        imported = registry.call_json(["models", "import", str(file), *named])
+        imported = registry.call_json(["models", "import", str(file), *named], use_server=use_server)
     return open_model(f"{imported['name']}@{imported['version']}", registry)
 
 
@@ -649,7 +658,7 @@ def models(*, on: Cluster | None = None) -> list[Model]:
         The cluster whose registry to use. The default is the one of `set_default_cluster`, or else the local store.
     """
     registry, found = select_registry(on), []
-    for record in registry.call_json(["models", "list"]):
+    for record in registry.call_json(["models", "list"], use_server=True):
         one = open_model(f"{record['name']}@{record['version']}", registry)
         one.__dict__["record"] = record
         found.append(one)

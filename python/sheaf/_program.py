@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import contextlib
+import functools
 import itertools
 import json
 import os
 import re
 import shutil
-import signal
-import subprocess
 import sys
 import sysconfig
-import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
+
+from ._subprocess import Command, run_in_new_process, run_in_server
 
 Progress = Callable[[dict[str, Any]], None]
 """A callback for progress events, which have the form `{"phase": …, "done": …, …}` or `{"note": …}`."""
@@ -90,9 +89,9 @@ def program() -> str:
     This is `SHEAF_PROGRAM` if that is set. Otherwise the Python environment is searched first, and then `PATH`.
     """
     configured = os.environ.get("SHEAF_PROGRAM")
-    candidates = [configured] if configured else [str(Path(scripts) / "sheaf") for scripts in _scripts()]
+    candidates = [configured] if configured else _list_installed_paths()
     for candidate in candidates:
-        if os.access(candidate, os.X_OK) and Path(candidate).is_file():
+        if os.access(candidate, os.X_OK) and os.path.isfile(candidate):
             return candidate
     found = None if configured else shutil.which("sheaf")
     if found is None:
@@ -101,63 +100,36 @@ def program() -> str:
     return found
 
 
-def _scripts() -> Iterable[str]:
-    yield str(Path(sys.executable).parent)
-    yield sysconfig.get_path("scripts")
-    yield sysconfig.get_path("scripts", f"{os.name}_user")
+@functools.cache
+def _list_installed_paths() -> list[str]:
+    """Returns the paths at which the wheel may have installed the executable."""
+    scripts = [sysconfig.get_path("scripts"), sysconfig.get_path("scripts", f"{os.name}_user")]
+    return [str(Path(folder) / "sheaf") for folder in (str(Path(sys.executable).parent), *scripts)]
 
 
 def call(
     args: Sequence[str],
     *,
     env: Mapping[str, str] | None = None,
-    write: Callable[[IO[bytes]], None] | None = None,
-    read: Callable[[IO[bytes]], Any] | None = None,
+    make_input: Callable[[], Iterable[Any]] | None = None,
+    read: Callable[[bytes], Any] | None = None,
     progress: Progress | None = None,
     is_notice: Callable[[str], bool] = bool,
     rewrite: Callable[[str], str] = str,
+    use_server: bool = False,
 ) -> Any:
-    """Runs the `sheaf` executable, and returns its standard output as bytes or as parsed by `read`.
+    """Runs a command of the `sheaf` executable, and returns its standard output as bytes or as parsed by `read`.
 
-    `write` supplies standard input from another thread. Progress events on standard error go to `progress`. If the
+    `make_input` returns the pieces of standard input. Progress events on standard error go to `progress`. If the
     command fails, the other lines of standard error become the message of the exception. If it succeeds, the lines that
     `is_notice` accepts are printed to `sys.stderr`. In both cases `rewrite` is applied first.
+
+    `use_server` runs the command in a process that stays alive. This suits a command that needs no cleanup after
+    Ctrl-C, starts no workers, and writes no file for the user, because that process has the umask of its start.
     """
-    full = {"SHEAF_WORKER_PYTHON": sys.executable, **os.environ, **(env or {}), "SHEAF_PROGRESS": "json"}
-    process = subprocess.Popen(
-        [program(), *args],
-        stdin=subprocess.PIPE if write else subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        env=full,
-        # Only Python receives Ctrl-C, and forwards it to the subprocess below.
-        start_new_session=True,
-    )
-    assert process.stdout is not None and process.stderr is not None
     messages: list[str] = []
-    listener = threading.Thread(target=_listen, args=(process.stderr, messages, progress), daemon=True)
-    listener.start()
-    writer = None
-    write_errors: list[BaseException] = []
-    if write:
-        writer = threading.Thread(target=_write, args=(process.stdin, write, write_errors), daemon=True)
-        writer.start()
-    read_error: Exception | None = None
-    try:
-        try:
-            output = read(process.stdout) if read else process.stdout.read()
-        except Exception as cause:  # The output may be truncated; the subprocess's own error takes precedence.
-            read_error = cause
-        process.stdout.close()
-        code = process.wait()
-    except BaseException:
-        process.send_signal(signal.SIGINT)
-        process.wait()
-        raise
-    if writer:
-        writer.join()
-    listener.join()
-    process.stderr.close()
+    command = Command(program(), args, env or {}, make_input, functools.partial(_handle_line, messages, progress))
+    code, output = run_in_server(command) if use_server else run_in_new_process(command)
     messages = rewrite("\n".join(messages)).splitlines()
     text = "\n".join(messages).strip()
     if code != 0:
@@ -165,16 +137,13 @@ def call(
         # Routine status lines before the error would hide it.
         text = "\n".join(itertools.dropwhile(lambda line: not is_notice(line), messages)).strip() or text
         error = error_type(text.removeprefix("error: ") or f"sheaf {args[0]} exited with code {code}")
-        if isinstance(error, CheckFailedError) and read_error is None:
+        if isinstance(error, CheckFailedError):
             error.result = _parse_json_object(output)
         raise error
-    if write_errors:
-        raise write_errors[0]
-    if read_error is not None:
-        raise read_error
+    result = read(output) if read else output
     for line in filter(is_notice, messages):
         print(line, file=sys.stderr)
-    return output
+    return result
 
 
 def call_json(args: Sequence[str], **options: Any) -> Any:
@@ -190,27 +159,13 @@ def _parse_json_object(output: Any) -> dict[str, Any] | None:
     return value if isinstance(value, dict) else None
 
 
-def _listen(stream: IO[bytes], messages: list[str], progress: Progress | None) -> None:
-    for raw in stream:
-        line = raw.decode("utf-8", "replace").rstrip("\n")
-        # The upload of a frame needs no notice, which would only name a temporary file.
-        if re.match(r"uploading .*/sheaf-(python|predict|monitor|compare)-", line):
-            continue
-        event = _parse_json_object(line) if line.startswith("{") else None
-        if event is None:
-            messages.append(line)
-        elif progress:
-            progress(event)
-
-
-def _write(stream: IO[bytes] | None, write: Callable[[IO[bytes]], None], write_errors: list[BaseException]) -> None:
-    assert stream is not None
-    try:
-        write(stream)
-    except BrokenPipeError:
-        pass  # The subprocess exited before reading all of its input; its exit code reports the cause.
-    except BaseException as error:
-        write_errors.append(error)
-    finally:
-        with contextlib.suppress(BrokenPipeError):
-            stream.close()
+def _handle_line(messages: list[str], progress: Progress | None, raw: bytes) -> None:
+    line = raw.decode("utf-8", "replace")
+    # The upload of a frame needs no notice, which would only name a temporary file.
+    if re.match(r"uploading .*/sheaf-(python|predict|monitor|compare)-", line):
+        return
+    event = _parse_json_object(line) if line.startswith("{") else None
+    if event is None:
+        messages.append(line)
+    elif progress:
+        progress(event)

@@ -49,6 +49,11 @@ fn data_frames_jobs_models_and_queries() {
 }
 
 #[test]
+fn the_command_server_scores_like_a_new_process() {
+    passes("test_command_server");
+}
+
+#[test]
 fn documentation_examples_run() {
     passes("test_pages");
 }
