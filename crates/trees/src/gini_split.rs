@@ -78,7 +78,8 @@ impl ClassHistograms<'_> {
         }
     }
 
-    /// Replaces `out` with the (bin, class, weight) entries of a feature, in any order.
+    /// Replaces `out` with the (bin, class, weight) entries of a feature, in any order. A bin that has only rows of
+    /// weight zero has no entry, however the node is represented.
     fn entries(&self, bins: &BinMappers, feature: usize, out: &mut Vec<BinClassWeight>) {
         out.clear();
         match self {
@@ -89,13 +90,13 @@ impl ClassHistograms<'_> {
             ClassHistograms::Rows(small_rows) => {
                 let entry =
                     |(bin, word): (u8, u64)| BinClassWeight { bin, class: class_of(word) as u32, weight: u64::from(word as u32) };
-                out.extend(small_rows.column(feature).map(entry));
+                out.extend(small_rows.column(feature).map(entry).filter(|entry| entry.weight > 0));
             }
             ClassHistograms::Dense(sums) => {
                 let mut occupied = Vec::new();
                 for (class, sums) in sums.iter().enumerate() {
                     sums.reader().occupied_bins(feature, &mut occupied);
-                    out.extend(occupied.iter().map(|&(bin, [_, h])| BinClassWeight {
+                    out.extend(occupied.iter().filter(|(_, [_, h])| *h > 0).map(|&(bin, [_, h])| BinClassWeight {
                         bin,
                         class: class as u32,
                         weight: h as u64,
