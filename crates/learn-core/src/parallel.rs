@@ -2,11 +2,15 @@
 
 use rayon::prelude::*;
 
+/// Returns the number of threads in the caller's Rayon pool, or 1 outside a pool.
+pub fn count_threads() -> usize {
+    if rayon::current_thread_index().is_some() { rayon::current_num_threads() } else { 1 }
+}
+
 /// Maps independent items, preserving their order. If `is_large` is true, the work is spread over the caller's Rayon
 /// pool.
 pub fn map_in_pool<T: Send, U: Send>(items: Vec<T>, is_large: bool, map: impl Fn(T) -> U + Send + Sync) -> Vec<U> {
-    let has_threads = || rayon::current_thread_index().is_some() && rayon::current_num_threads() > 1;
-    if is_large && items.len() > 1 && has_threads() {
+    if is_large && items.len() > 1 && count_threads() > 1 {
         items.into_par_iter().map(map).collect()
     } else {
         items.into_iter().map(map).collect()

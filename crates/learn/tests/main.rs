@@ -7,6 +7,7 @@ mod clusters_golden;
 mod conformance;
 mod edge_cases;
 mod forests_golden;
+mod forests_whole_trees;
 mod isolation_golden;
 mod linear_golden;
 mod metrics_golden;

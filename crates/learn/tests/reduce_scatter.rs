@@ -36,6 +36,8 @@ pub struct ExchangeOutcome {
     pub aborted: usize,
     /// The bytes of partials and results that reached the coordinator.
     pub received: usize,
+    /// The bytes of partials that went from one worker to another.
+    pub between_workers: usize,
 }
 
 /// Runs a program as a cluster would. `workers` gives the number of workers of each attempt at a step, or 0 if the coordinator
@@ -46,12 +48,23 @@ pub fn run_exchanged(
     workers: impl Fn(usize) -> u32,
     loses_cache: impl Fn(usize) -> bool,
 ) -> ExchangeOutcome {
+    run_with_memory(program, shards, 32 << 10, workers, loses_cache)
+}
+
+/// Like [`run_exchanged`], with the memory that each worker offers for a step.
+pub fn run_with_memory(
+    program: &dyn DistributedProgram,
+    shards: &[EncodedShard],
+    bytes_per_worker: u64,
+    workers: impl Fn(usize) -> u32,
+    loses_cache: impl Fn(usize) -> bool,
+) -> ExchangeOutcome {
     let (mut state, mut chapters, exchanger) =
         (program.start().unwrap(), program.new_broadcast_variables(), program.as_reduce_scatter().unwrap());
     let mut locals: Vec<ErasedShardState> = shards.iter().map(|_| program.new_shard_state()).collect();
     let (mut caches, mut outcome, mut are_caches_lost) = (BTreeMap::new(), ExchangeOutcome::default(), false);
     for attempt in 0.. {
-        let shuffle = ShuffleCapacity { workers: workers(attempt), bytes_per_worker: 32 << 10 };
+        let shuffle = ShuffleCapacity { workers: workers(attempt), bytes_per_worker };
         let offer = ExchangeResources { workers: shuffle.workers, min_bytes: 0, are_caches_lost, shuffle };
         let plan = exchanger.plan_step(&mut state, offer).unwrap();
         let count = sync_broadcast_variables(program, &state, &mut chapters).unwrap();
@@ -62,7 +75,8 @@ pub fn run_exchanged(
         }
         let progress = if let Some(plan) = plan {
             outcome.exchanged += 1;
-            let Ok(results) = reduce_partitions(program, &chapters, &plan, partials, &mut caches) else {
+            let Ok(results) = reduce_partitions(program, &chapters, &plan, partials, &mut caches, &mut outcome.between_workers)
+            else {
                 assert!(!are_caches_lost, "a step that needs no caches failed");
                 (outcome.aborted, are_caches_lost) = (outcome.aborted + 1, true);
                 continue;
@@ -124,6 +138,7 @@ fn reduce_partitions(
     plan: &ExchangePlan,
     partials: Vec<(Range<u32>, Option<ErasedPartial>)>,
     caches: &mut BTreeMap<usize, ErasedOwnerCache>,
+    between_workers: &mut usize,
 ) -> Result<Vec<Option<Vec<u8>>>, LearnError> {
     let exchanger = program.as_reduce_scatter().unwrap();
     let mut pieces = vec![Vec::new(); plan.tasks.len()];
@@ -133,6 +148,8 @@ fn reduce_partitions(
     }
     let mut results = Vec::new();
     for (partition, (task, pieces)) in plan.tasks.iter().zip(pieces).enumerate() {
+        let remote_pieces = pieces.iter().enumerate().filter(|(holder, _)| *holder != partition);
+        *between_workers += remote_pieces.filter_map(|(_, (_, bytes))| bytes.as_ref()).map(Vec::len).sum::<usize>();
         let total = merge_encoded(program, pieces);
         assert!(total.is_none() || task.as_ref().is_some_and(|task| task.needs_partials), "a piece has no owner");
         let cache = caches.entry(partition).or_default();
@@ -152,7 +169,7 @@ fn create_schema(classes: usize) -> EncodedSchema {
 }
 
 /// Shards of unequal sizes with ties, missing values, a constant column and more categories than bins.
-fn generate_shards(rows: usize, classes: usize) -> Vec<EncodedShard> {
+pub fn generate_shards(rows: usize, classes: usize) -> Vec<EncodedShard> {
     let mut random = MmixRng(77);
     let create = |(index, share): (u32, usize)| {
         let n = rows * share / 32;
@@ -171,7 +188,7 @@ fn generate_shards(rows: usize, classes: usize) -> Vec<EncodedShard> {
     (0..).zip([1, 9, 2, 6, 1, 8, 5]).map(create).collect()
 }
 
-fn build_program(name: &str, params: Value, classes: usize) -> Box<dyn DistributedProgram> {
+pub fn build_program(name: &str, params: Value, classes: usize) -> Box<dyn DistributedProgram> {
     registry::build(&ProgramSpec { name: name.into(), params, schema: create_schema(classes) }).unwrap()
 }
 

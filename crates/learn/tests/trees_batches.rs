@@ -114,6 +114,11 @@ fn fit(boosting: &TreeBoosting, limits: TreeBatchLimits, shards: &[EncodedShard]
     unreachable!("the loop returns when training is done")
 }
 
+/// Returns the default limits, without the memory in which a forest would grow whole trees.
+fn histogram_limits() -> TreeBatchLimits {
+    TreeBatchLimits { max_table_bytes: 0, ..TreeBatchLimits::default() }
+}
+
 fn cases() -> Vec<(&'static str, TreeBoosting)> {
     let leaf_wise = json!({"objective": "multiclass", "trees": 3, "max_leaves": 9, "min_samples_leaf": 5});
     let subsampled = json!({"objective": "multiclass", "trees": 2, "growth": "depth_wise", "max_depth": 4, "min_samples_leaf": 3,
@@ -135,9 +140,11 @@ fn cases() -> Vec<(&'static str, TreeBoosting)> {
 #[ignore = "full tier"]
 fn limits_change_no_tree() {
     let shards = shards();
-    let defaults = TreeBatchLimits::default();
+    let defaults = histogram_limits();
     for (name, boosting) in cases() {
         let (want, steps) = fit(&boosting, defaults, &shards, false);
+        let whole_trees = fit(&boosting, TreeBatchLimits { max_trees: 2, ..TreeBatchLimits::default() }, &shards, true).0;
+        assert!(whole_trees == want, "{name}: the trees differ with memory for all rows");
         let check = |what: &str, limits: TreeBatchLimits, restart: bool| {
             let (found, more) = fit(&boosting, limits, &shards, restart);
             assert!(found == want, "{name}: the trees differ with {what}");
@@ -175,7 +182,7 @@ fn limits_change_no_tree() {
 #[test]
 fn a_batch_takes_the_steps_of_one_tree() {
     let shards = shards();
-    let (_, many) = fit(&cases().remove(3).1, TreeBatchLimits::default(), &shards, false);
+    let (_, many) = fit(&cases().remove(3).1, histogram_limits(), &shards, false);
     // The steps are the statistics pass, two for sampling the columns, the gradients, at most six tree levels, the
     // leaves and the losses.
     assert!(many <= 1 + 2 + 1 + 6 + 1 + 1, "{many}");

@@ -20,8 +20,10 @@ use super::bins::BinMappers;
 use super::boosting::PartialTree;
 use super::gradients::{RowGradient, quantize_gradients};
 use super::layout::BinnedShard;
+use super::params::TreeSettings;
 use super::partition::{PartitionSplit, RowPartition};
 use super::shard_state::TreeStepContext;
+use super::split::GradientScale;
 
 /// A tree that is being grown on one shard.
 #[derive(Debug)]
@@ -239,16 +241,9 @@ impl ActiveTrees {
         if let Some(Some(pairs)) = self.shared_gradients.get(gradient_index).filter(|_| context.settings.forest) {
             return Arc::clone(pairs);
         }
-        let rounding_key = RandomStream::new(
-            context.settings.seed,
-            "rounding",
-            context.settings.tree_seed_index(gradient_index as u32),
-            u64::from(shard.index),
-        )
-        .bits(0) as u32;
         let mut pairs = self.spare_buffers.pop().unwrap_or_default();
         pairs.resize(gradients.len(), 0);
-        quantize_gradients(context.simd_level, gradients, partial_tree.scale, rounding_key, &mut pairs);
+        quantize_shard_gradients(context, shard.index, (gradient_index, partial_tree.scale), gradients, &mut pairs);
         let pairs = Arc::new(pairs);
         if context.settings.forest {
             self.shared_gradients.resize(outputs, None);
@@ -258,22 +253,46 @@ impl ActiveTrees {
     }
 }
 
-/// Samples the rows for the trees of a round, by Poisson bootstrap or Bernoulli subsampling.
-fn sample_round_rows(context: TreeStepContext<'_>, shard: &EncodedShard, round: usize, rows: usize) -> Vec<u16> {
+/// Quantizes the gradients of a shard for the tree that has this index and scale.
+pub(super) fn quantize_shard_gradients(
+    context: TreeStepContext<'_>,
+    shard: u32,
+    (tree, scale): (usize, GradientScale),
+    gradients: &[RowGradient],
+    out: &mut [u64],
+) {
     let settings = context.settings;
-    let stream = RandomStream::new(settings.seed, "rows of a tree", settings.round_seed_index(round), u64::from(shard.index));
+    let stream = RandomStream::new(settings.seed, "rounding", settings.tree_seed_index(tree as u32), u64::from(shard));
+    quantize_gradients(context.simd_level, gradients, scale, stream.bits(0) as u32, out);
+}
+
+/// Returns how often the trees of a round use each row of a shard, by Poisson bootstrap or Bernoulli subsampling.
+pub(super) fn sample_row_counts(settings: &TreeSettings, shard: u32, round: usize, rows: usize) -> Vec<u8> {
+    let stream = RandomStream::new(settings.seed, "rows of a tree", settings.round_seed_index(round), u64::from(shard));
+    let uniform_numbers = || generate_bits(stream, rows as u32).into_iter().map(uniform);
     if settings.bootstrap {
-        return repeat_rows::<MAX_BOOTSTRAP_COUNT>(generate_bits(stream, rows as u32), poisson);
+        return uniform_numbers().map(|uniform| poisson(uniform) as u8).collect();
     }
     if settings.subsample < 1.0 {
-        return repeat_rows::<1>(generate_bits(stream, rows as u32), |uniform| usize::from(uniform < settings.subsample));
+        return uniform_numbers().map(|uniform| u8::from(uniform < settings.subsample)).collect();
+    }
+    vec![1; rows]
+}
+
+/// Lists the rows of a shard that the trees of a round use.
+fn sample_round_rows(context: TreeStepContext<'_>, shard: &EncodedShard, round: usize, rows: usize) -> Vec<u16> {
+    let settings = context.settings;
+    if settings.bootstrap {
+        return repeat_rows::<MAX_BOOTSTRAP_COUNT>(sample_row_counts(settings, shard.index, round, rows));
+    }
+    if settings.subsample < 1.0 {
+        return repeat_rows::<1>(sample_row_counts(settings, shard.index, round, rows));
     }
     (0..rows).map(|row| row as u16).collect()
 }
 
-/// Lists each row as often as `count` says for its uniform random number, at most `MAX` times.
-fn repeat_rows<const MAX: usize>(random_bits: Vec<u64>, count: impl Fn(f64) -> usize) -> Vec<u16> {
-    let counts: Vec<u8> = random_bits.iter().map(|bits| count(uniform(*bits)) as u8).collect();
+/// Lists each row as often as its count says, which is at most `MAX`.
+fn repeat_rows<const MAX: usize>(counts: Vec<u8>) -> Vec<u16> {
     let (mut rows, mut end) = (vec![0; counts.iter().map(|count| usize::from(*count)).sum::<usize>() + MAX], 0);
     for (row, count) in counts.into_iter().enumerate() {
         // A fixed-size write avoids an unpredictable branch. Later rows overwrite the excess.
@@ -285,7 +304,7 @@ fn repeat_rows<const MAX: usize>(random_bits: Vec<u64>, count: impl Fn(f64) -> u
 }
 
 /// The maximum number of times that a bootstrap sample contains a row.
-const MAX_BOOTSTRAP_COUNT: usize = 16;
+pub(super) const MAX_BOOTSTRAP_COUNT: usize = 16;
 
 /// Converts a uniform random number to a Poisson(1) sample by inverting the cumulative distribution.
 #[inline(always)]

@@ -40,11 +40,20 @@ pub struct TreeBatchLimits {
     pub max_cached_cells: usize,
     /// The number of features per range. Each step builds histograms for one range.
     pub features_per_range: usize,
+    /// The memory in which a forest may grow whole trees, unless the caller offers its own amount when it plans a step.
+    pub max_table_bytes: u64,
 }
 
 impl Default for TreeBatchLimits {
     fn default() -> Self {
-        Self { max_trees: 32, max_leaves: 1 << 18, max_cells: 6 << 20, max_cached_cells: 16 << 20, features_per_range: 1_024 }
+        Self {
+            max_trees: 32,
+            max_leaves: 1 << 18,
+            max_cells: 6 << 20,
+            max_cached_cells: 16 << 20,
+            features_per_range: 1_024,
+            max_table_bytes: 256 << 20,
+        }
     }
 }
 
@@ -377,10 +386,7 @@ impl TreeBatch {
         let mut finish = |tree: &TreeGrower| {
             let (tree_sums, tail) = remaining_sums.split_at(tree.leaf_count() * settings.classes_per_tree);
             remaining_sums = tail;
-            match settings.classes_per_tree {
-                1 => Ok(vec![tree.finish(settings, weight_scale, tree_sums)?]),
-                _ => tree.finish_classes(base, weight_scale, tree_sums),
-            }
+            tree.finish_outputs(settings, base, weight_scale, tree_sums)
         };
         let trees: Vec<Vec<BinnedTree>> = self.trees.iter().map(&mut finish).collect::<Result<_, LearnError>>()?;
         Ok(trees.into_iter().flatten().collect())

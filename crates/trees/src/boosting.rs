@@ -5,7 +5,8 @@
 //! merged result.
 //!
 //! Training starts with a statistics pass and a sample for the bins. Each tree then takes one step to compute the
-//! gradients and their range, one histogram step per level, and one step for the exact leaf sums.
+//! gradients and their range, one histogram step per level, and one step for the exact leaf sums. A forest whose
+//! rows fit into one worker's memory grows several [whole trees](super::whole_trees) per step instead.
 
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
@@ -23,6 +24,7 @@ use super::bin_sample::threshold;
 use super::binned_tree::{BinnedSplit, BinnedTree};
 use super::bins::{BinMappers, FeatureBins};
 use super::dataset_statistics::TreeDatasetStatistics;
+use super::forest_plan::TableOwners;
 use super::histogram::Histogram;
 use super::histogram_plan::plan_layouts;
 use super::model::TreeModel;
@@ -124,6 +126,9 @@ pub struct BoostingState {
     /// Whether `min_data_per_group` prevented the last round from splitting.
     #[serde(rename = "is_held_back")]
     pub(super) is_blocked_by_group_size: bool,
+    /// The workers that grow the whole trees of a forest.
+    #[serde(skip)]
+    pub(super) table_owners: TableOwners,
 }
 
 /// The step input, sent to every shard.
@@ -157,6 +162,13 @@ pub enum BoostingStepInput {
     Targets(QuantilePass),
     /// Count each leaf's residuals for one pass of the quantile search, tree by tree.
     Residuals(Vec<PartialTree>, QuantilePass),
+    /// Return the binned training rows, from which whole trees are grown.
+    Rows {
+        /// The approximate size of one worker's rows.
+        bytes: usize,
+    },
+    /// Return nothing, because the owners grow whole trees from the rows that they already have.
+    Idle,
 }
 
 /// A tree that is being grown, and the nodes that a step requests from it.
@@ -223,6 +235,10 @@ impl DistributedAlgorithm for TreeBoosting {
         if state.init.is_none() {
             return BoostingStepInput::Sample { columns: self.next_columns(state), threshold: threshold(stats.rows) };
         }
+        if let Some(plan) = self.plan_forest(state) {
+            let owners_have_rows = state.table_owners.threads.is_some();
+            return if owners_have_rows { BoostingStepInput::Idle } else { BoostingStepInput::Rows { bytes: plan.sent_bytes } };
+        }
         let columns = state.init.as_ref().map_or(0, |init| init.bins.features.len());
         match &state.active_batch {
             None => BoostingStepInput::Gradients { trees: state.trees.len() as u32 },
@@ -257,7 +273,11 @@ impl DistributedAlgorithm for TreeBoosting {
         }
         let context = self.context(broadcasts);
         let result = match input {
-            BoostingStepInput::Statistics | BoostingStepInput::Sample { .. } | BoostingStepInput::Targets(_) => Ok(()),
+            BoostingStepInput::Statistics
+            | BoostingStepInput::Sample { .. }
+            | BoostingStepInput::Targets(_)
+            | BoostingStepInput::Idle => Ok(()),
+            BoostingStepInput::Rows { .. } => shard_state.ensure_binned(context, shard).map(|_| ()),
             BoostingStepInput::Gradients { trees } => shard_state.advance_to_gradients(context, shard, *trees as usize),
             BoostingStepInput::Histograms { partial_trees, .. }
             | BoostingStepInput::Leaves(partial_trees)
@@ -292,6 +312,7 @@ impl DistributedAlgorithm for TreeBoosting {
                 let nodes = nodes.min((self.settings.limits.max_cells / (features * CELLS_PER_FEATURE).max(1)).max(2));
                 nodes * self.settings.classes_per_tree * Histogram::max_bytes(features)
             }
+            BoostingStepInput::Rows { bytes } => *bytes,
             _ => 0,
         }
     }
@@ -349,6 +370,7 @@ impl DistributedAlgorithm for TreeBoosting {
             Some(TreePartial::ResidualCounts(counts)) if state.quantile_search.is_some() => {
                 self.apply_target_counts(state, &counts)
             }
+            Some(TreePartial::Rows(shards)) => self.apply_rows(state, shards),
             Some(_) => Err(LearnError::Data("partial result does not match the current step".into())),
         }
     }
@@ -458,6 +480,8 @@ impl TreeBoosting {
                 }
                 Ok(None)
             }
+            BoostingStepInput::Rows { .. } => Ok(shard_state.copy_rows(shard).map(|rows| TreePartial::Rows(vec![rows]))),
+            BoostingStepInput::Idle => Ok(None),
             BoostingStepInput::Targets(pass) => Ok(Some(Self::count_targets(shard, pass)?)),
             BoostingStepInput::Residuals(partial_trees, pass) => {
                 let empty = || TreePartial::ResidualCounts(vec![ResidualHistogram::default(); pass.leaves()]);

@@ -1,7 +1,67 @@
-//! Compact encodings of the fields that the coordinator sends or receives once per tree node.
+//! Compact encodings of the fields that are sent once per tree node or once per row.
 //!
-//! A deep forest has so many nodes that these fields are most of the coordinator's traffic. Each module is used with
-//! `#[serde(with)]` in a message. Checkpoints keep the plain encodings.
+//! A deep forest has so many nodes that these fields are most of its traffic. Each module is used with `#[serde(with)]`
+//! in a message. Checkpoints keep the plain encodings.
+
+/// Encodes bytes with one copy instead of one by one.
+pub(super) mod bytes {
+    use serde::{Deserialize, Deserializer, Serializer};
+    use sheaf_learn_core::shard::SharedSlice;
+
+    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SharedSlice<u8>, D::Error> {
+        Ok(<&[u8]>::deserialize(deserializer)?.to_vec().into())
+    }
+}
+
+/// Encodes floats as variable-length integers with their bits reversed, so that small integers take few bytes.
+pub(super) mod floats {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(values: &[f64], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(values.iter().map(|value| value.to_bits().reverse_bits()))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>, T: FromIterator<f64>>(deserializer: D) -> Result<T, D::Error> {
+        Ok(Vec::<u64>::deserialize(deserializer)?.into_iter().map(|bits| f64::from_bits(bits.reverse_bits())).collect())
+    }
+}
+
+/// Encodes finished trees, whose covers are often small integers and whose internal nodes have the value zero.
+pub(super) mod trees {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use crate::binned_tree::{BinnedSplit, BinnedTree};
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(remote = "BinnedTree")]
+    struct TreeFields {
+        splits: Vec<BinnedSplit>,
+        growth_split_indices: Vec<u32>,
+        #[serde(with = "super::floats")]
+        values: Vec<f64>,
+        #[serde(with = "super::floats")]
+        covers: Vec<f64>,
+        rows: Vec<u64>,
+    }
+
+    #[derive(Serialize)]
+    struct BorrowedTree<'a>(#[serde(with = "TreeFields")] &'a BinnedTree);
+
+    #[derive(Deserialize)]
+    struct OwnedTree(#[serde(with = "TreeFields")] BinnedTree);
+
+    pub fn serialize<S: Serializer>(trees: &[BinnedTree], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(trees.iter().map(BorrowedTree))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<BinnedTree>, D::Error> {
+        Ok(Vec::deserialize(deserializer)?.into_iter().map(|OwnedTree(tree)| tree).collect())
+    }
+}
 
 /// Encodes the bounds of a node's value in one byte if it has none.
 pub(super) mod bounds {

@@ -10,6 +10,7 @@
 //! A histogram has one *cell* per feature and bin. A node with few rows is cached as the rows themselves
 //! ([`SmallNodeRows`]), which is cheaper.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -240,21 +241,7 @@ impl FeatureRangeOwner {
             .collect(),
         };
         let result = |(open_node, (rows, node)): (&OpenNode, (u64, gini_split::ClassHistograms))| {
-            let info = gini_split::GiniNodeInfo { rows, scale: query.scale, first_feature: self.range.start };
-            let search = gini_split::GiniSplitSearch::new(context.regularization, context.bins, info, &node, classes);
-            let random = NodeRandomness::new(context.settings, tree, open_node.node);
-            let best = (may_split(context.settings, open_node.depth, rows) && !search.is_pure()).then(|| {
-                let find_split = |features: &[u32]| search.best(features, |j| random.threshold(j), |j| random.tie_breaker(j));
-                self.search_sampled_features(context, tree, open_node, find_split, || true)
-            });
-            let result = NodeSplitResult {
-                node: open_node.node,
-                rows,
-                total: Some(search.total()),
-                best: best.flatten(),
-                has_rows: matches!(node, gini_split::ClassHistograms::Rows(_)),
-                is_blocked_by_group_size: false,
-            };
+            let result = self.search_classes(context, query, open_node, rows, &node);
             // Only nodes that are stored as rows are cached, and only if they can be split.
             if let (gini_split::ClassHistograms::Rows(small_rows), true) = (node, result.best.is_some()) {
                 self.sums.insert((tree, open_node.node), NodeSums::Rows(small_rows));
@@ -262,6 +249,33 @@ impl FeatureRangeOwner {
             result
         };
         query.nodes.iter().zip(nodes).map(result).collect()
+    }
+
+    /// Finds the best split of one node of a multiclass tree.
+    pub(super) fn search_classes(
+        &self,
+        context: SplitContext<'_>,
+        query: &NodeQuery,
+        open_node: &OpenNode,
+        rows: u64,
+        histograms: &gini_split::ClassHistograms<'_>,
+    ) -> NodeSplitResult {
+        let (tree, classes) = (query.tree, context.settings.classes_per_tree);
+        let info = gini_split::GiniNodeInfo { rows, scale: query.scale, first_feature: self.range.start };
+        let search = gini_split::GiniSplitSearch::new(context.regularization, context.bins, info, histograms, classes);
+        let best = (may_split(context.settings, open_node.depth, rows) && !search.is_pure()).then(|| {
+            let random = NodeRandomness::new(context.settings, tree, open_node.node);
+            let find_split = |features: &[u32]| search.best(features, |j| random.threshold(j), |j| random.tie_breaker(j));
+            self.search_sampled_features(context, tree, open_node, find_split, || true)
+        });
+        NodeSplitResult {
+            node: open_node.node,
+            rows,
+            total: Some(search.total()),
+            best: best.flatten(),
+            has_rows: matches!(histograms, gini_split::ClassHistograms::Rows(_)),
+            is_blocked_by_group_size: false,
+        }
     }
 
     /// Partitions the rows of a small parent into the nodes of `query`, in the query's order.
@@ -303,39 +317,43 @@ impl FeatureRangeOwner {
             NodeSplitResult { node: open_node.node, rows, total, best: None, has_rows, is_blocked_by_group_size: false };
         if let (Some(total), true) = (total, may_split(settings, open_node.depth, rows)) {
             let totals = split::NodeTotals { rows, total, scale: query.scale, bounds: open_node.bounds };
-            let histogram = split::NodeHistogram { sums, first_feature: self.range.start, totals };
-            let random = NodeRandomness::new(settings, tree, open_node.node);
-            let find_split = |regularization: &SplitRegularization, features: &[u32]| {
-                split::find_best_split(
-                    context.simd_level,
-                    regularization,
-                    context.bins,
-                    histogram,
-                    features,
-                    |j| random.threshold(j),
-                    |j| random.tie_breaker(j),
-                )
-            };
-            // Only fall back to unsampled features at the root. Stopping early at deeper nodes improves binary forests
-            // (by 11% on birthwt in `bench/trees/small_tables.py`).
-            let allows_fallback =
-                || open_node.depth == 0 && !matches!(sums, NodeSums::Rows(small_rows) if small_rows.has_constant_ratio());
-            result.best = self.search_sampled_features(
-                context,
-                tree,
-                open_node,
-                |features| find_split(context.regularization, features),
-                allows_fallback,
-            );
+            let search = |context| self.search_sums(context, tree, open_node, totals, |_| Cow::Borrowed(sums));
+            result.best = search(context);
             // Find out whether `min_data_per_group` prevented a root split, so that the warning can name it.
             if open_node.depth == 0 && result.best.is_none() && context.regularization.min_data_per_group > 1 {
-                let regularization = SplitRegularization { min_data_per_group: 1, ..context.regularization.clone() };
-                result.is_blocked_by_group_size = self
-                    .search_sampled_features(context, tree, open_node, |features| find_split(&regularization, features), || false)
-                    .is_some();
+                let regularization = &SplitRegularization { min_data_per_group: 1, ..context.regularization.clone() };
+                result.is_blocked_by_group_size = search(SplitContext { regularization, ..context }).is_some();
             }
         }
         result
+    }
+
+    /// Returns the best split of a node. `sums_of` returns sums that cover at least the given features.
+    pub(super) fn search_sums<'s>(
+        &self,
+        context: SplitContext<'_>,
+        tree: u32,
+        open_node: &OpenNode,
+        totals: split::NodeTotals,
+        sums_of: impl Fn(&[u32]) -> Cow<'s, NodeSums>,
+    ) -> Option<SplitCandidate> {
+        let random = NodeRandomness::new(context.settings, tree, open_node.node);
+        let find_split = |features: &[u32]| {
+            split::find_best_split(
+                context.simd_level,
+                context.regularization,
+                context.bins,
+                split::NodeHistogram { sums: &sums_of(features), first_feature: self.range.start, totals },
+                features,
+                |j| random.threshold(j),
+                |j| random.tie_breaker(j),
+            )
+        };
+        // Only fall back to unsampled features at the root. Stopping early at deeper nodes improves binary forests
+        // (by 11% on birthwt in `bench/trees/small_tables.py`).
+        let allows_fallback =
+            || open_node.depth == 0 && !matches!(&*sums_of(&[]), NodeSums::Rows(small_rows) if small_rows.has_constant_ratio());
+        self.search_sampled_features(context, tree, open_node, find_split, allows_fallback)
     }
 
     /// Returns the best split among the features sampled for a node.

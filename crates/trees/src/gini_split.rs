@@ -6,6 +6,7 @@
 //! Sums of weights and of their squares are integers, so a gain depends only on the rows and not on how they were
 //! represented.
 
+use super::CELLS_PER_FEATURE;
 use super::binned_tree::{BinnedSplit, BinnedTree, SplitRule, node_splits};
 use super::bins::{BinMappers, FeatureBins};
 use super::categorical_split;
@@ -13,6 +14,7 @@ use super::histogram::{GradientPair, Histogram};
 use super::node_sums::NodeSums;
 use super::params::SplitRegularization;
 use super::partial::LeafSum;
+use super::row_table::{RowTable, SampledRow};
 use super::small_node_rows::SmallNodeRows;
 use super::sparse::histogram::SparseHistogram;
 use super::split::{
@@ -33,6 +35,8 @@ pub enum ClassHistograms<'a> {
     Dense(Vec<NodeSums>),
     /// The sums of all classes over sparse features.
     Sparse(&'a SparseHistogram),
+    /// Any number of rows of a table.
+    Table(&'a RowTable, &'a [SampledRow]),
 }
 
 /// The weight of some rows of one class in one bin.
@@ -75,12 +79,17 @@ impl ClassHistograms<'_> {
                     .for_each(|&word| weights[class_of(word)] += u64::from(word as u32));
                 weights
             }
+            ClassHistograms::Table(_, rows) => {
+                let mut weights = vec![0; classes];
+                rows.iter().for_each(|row| weights[usize::from(row.class)] += u64::from(row.pair as u32));
+                weights
+            }
         }
     }
 
     /// Replaces `out` with the (bin, class, weight) entries of a feature, in any order. A bin that has only rows of
     /// weight zero has no entry, however the node is represented.
-    fn entries(&self, bins: &BinMappers, feature: usize, out: &mut Vec<BinClassWeight>) {
+    fn entries(&self, bins: &BinMappers, feature: usize, classes: usize, out: &mut Vec<BinClassWeight>) {
         out.clear();
         match self {
             ClassHistograms::Sparse(histogram) => {
@@ -90,7 +99,15 @@ impl ClassHistograms<'_> {
             ClassHistograms::Rows(small_rows) => {
                 let entry =
                     |(bin, word): (u8, u64)| BinClassWeight { bin, class: class_of(word) as u32, weight: u64::from(word as u32) };
-                out.extend(small_rows.column(feature).map(entry).filter(|entry| entry.weight > 0));
+                collect_rows(small_rows.column(feature).map(entry), small_rows.rows(), classes, out);
+            }
+            ClassHistograms::Table(table, rows) => {
+                let entry = |(row, bins): (&SampledRow, &[u8])| BinClassWeight {
+                    bin: bins[feature],
+                    class: row.class.into(),
+                    weight: u64::from(row.pair as u32),
+                };
+                collect_rows(table.read(rows, feature).map(entry), rows.len(), classes, out);
             }
             ClassHistograms::Dense(sums) => {
                 let mut occupied = Vec::new();
@@ -104,6 +121,19 @@ impl ClassHistograms<'_> {
                 }
             }
         }
+    }
+}
+
+/// Appends the entries of `count` rows. Those of many rows are summed by bin and class, which is faster than sorting them.
+fn collect_rows(rows: impl Iterator<Item = BinClassWeight>, count: usize, classes: usize, out: &mut Vec<BinClassWeight>) {
+    let has_weight = |entry: &BinClassWeight| entry.weight > 0;
+    if 4 * count < CELLS_PER_FEATURE * classes {
+        return out.extend(rows.filter(has_weight));
+    }
+    let mut cells = vec![0; CELLS_PER_FEATURE * classes];
+    rows.for_each(|entry| cells[usize::from(entry.bin) * classes + entry.class as usize] += entry.weight);
+    for (bin, weights) in (0..=u8::MAX).zip(cells.chunks_exact(classes)) {
+        out.extend(weights.iter().zip(0..).map(|(&weight, class)| BinClassWeight { bin, class, weight }).filter(has_weight));
     }
 }
 
@@ -256,7 +286,12 @@ impl<'a> GiniSplitSearch<'a> {
         };
         let (mut entries, mut best): (_, Option<SplitCandidate>) = (Vec::new(), None);
         for &feature in features {
-            self.histograms.entries(self.bins, feature as usize - self.info.first_feature, &mut entries);
+            self.histograms.entries(
+                self.bins,
+                feature as usize - self.info.first_feature,
+                self.class_weights.len(),
+                &mut entries,
+            );
             let candidate = match (&self.bins.features[feature as usize], random_bits(feature)) {
                 (FeatureBins::Numeric { centers, .. }, Some(random_bits)) => {
                     random_numeric_split(&mut scan, &entries, centers, random_bits)

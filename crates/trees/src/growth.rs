@@ -1,4 +1,4 @@
-//! Tree growth on the coordinator: decides which nodes to evaluate and which splits to apply.
+//! Tree growth: decides which nodes to evaluate and which splits to apply.
 //!
 //! A node query requests the best splits of the root or of two siblings. With histogram subtraction, only the smaller
 //! sibling's histogram is built from rows, and the larger one is the parent minus that.
@@ -22,8 +22,7 @@ use super::params::{GrowthPolicy, TreeSettings};
 use super::partial::LeafSum;
 use super::split::{self, GradientScale, SplitCandidate, SplitEvaluator, leaf_value};
 
-/// The coordinator's state for a tree that is being grown. The `serde` names are kept for compatibility with stored
-/// checkpoints.
+/// The state of a tree that is being grown. The `serde` names are kept for compatibility with stored checkpoints.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TreeGrower {
     /// The tree index.
@@ -303,11 +302,20 @@ impl TreeGrower {
             .collect()
     }
 
-    /// Like [`Self::finish`], but for a multiclass tree. Returns one tree per class.
+    /// Like [`Self::finish`], but also accepts a multiclass tree, for which it returns one tree per class.
     ///
     /// # Errors
     /// Returns an error unless there is one sum per leaf and class.
-    pub fn finish_classes(&self, base: &[f64], weight_scale: f64, sums: &[LeafSum]) -> Result<Vec<BinnedTree>, LearnError> {
+    pub fn finish_outputs(
+        &self,
+        settings: &TreeSettings,
+        base: &[f64],
+        weight_scale: f64,
+        sums: &[LeafSum],
+    ) -> Result<Vec<BinnedTree>, LearnError> {
+        if settings.classes_per_tree == 1 {
+            return Ok(vec![self.finish(settings, weight_scale, sums)?]);
+        }
         if self.leaf_count() * base.len() != sums.len() {
             return Err(LearnError::Data(format!("received {} leaf sums for {} leaves", sums.len(), self.leaf_count())));
         }
@@ -325,7 +333,7 @@ impl TreeGrower {
     ///
     /// # Errors
     /// Returns an error unless there is one sum per leaf.
-    pub fn finish(&self, settings: &TreeSettings, weight_scale: f64, sums: &[LeafSum]) -> Result<BinnedTree, LearnError> {
+    fn finish(&self, settings: &TreeSettings, weight_scale: f64, sums: &[LeafSum]) -> Result<BinnedTree, LearnError> {
         let node_indices = self.committed_nodes();
         let splits = self.committed_splits(&node_indices);
         if self.leaf_count() != sums.len() {

@@ -15,7 +15,7 @@ use super::small_node_rows::PAIR_BYTES;
 /// one for all features and subtracting it from the parent.
 const MAX_NODE_SAMPLING_RATIO: f64 = 0.3;
 /// The typical serialized size of a cell.
-const CELL_BYTES: usize = 6;
+pub(super) const CELL_BYTES: usize = 6;
 /// Rows up to this size are sent even if the histogram is smaller, because they save all further steps for the subtree.
 const MIN_ROW_BYTES: usize = 32 << 10;
 

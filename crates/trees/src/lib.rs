@@ -16,6 +16,8 @@
 //! * Tree growth: [`growth`] chooses the splits to apply, for several trees at a time ([`batch`]).
 //! * Split search on the workers of a large cluster: [`reduce_scatter`], with the coordinator's routing table in
 //!   [`owner_routing`].
+//! * Forests that fit into one worker's memory: [`forest_plan`] chooses [`whole_trees`], which collects the
+//!   [`shard_rows`] in a [`row_table`] for [`table_growth`].
 //! * Multiclass forests with the Gini criterion: [`gini_split`].
 //! * Variants: [`quantile_leaves`] (leaf values that are quantiles of residuals) and [`dropout`] (DART).
 //! * Finished trees: [`binned_tree`] (thresholds are bins, applied by workers) and [`tree`] (thresholds are values,
@@ -47,6 +49,7 @@ pub mod dropout;
 pub mod exact_sum;
 pub mod feature_partitions;
 mod fit_warnings;
+mod forest_plan;
 mod gain_prefilter;
 pub mod gini_split;
 pub mod gradients;
@@ -72,16 +75,20 @@ mod quantile_steps;
 pub mod ranking_gradients;
 pub mod reduce_scatter;
 mod rounds;
+pub mod row_table;
 mod scored_shard;
 pub mod shap;
+pub mod shard_rows;
 pub mod shard_state;
 mod simd_traversal;
 pub mod small_node_rows;
 pub mod sparse;
 pub mod split;
 mod split_inputs;
+mod table_growth;
 pub mod tree;
 pub mod trial_pruning;
+mod whole_trees;
 pub mod wire;
 
 /// The number of histogram cells per feature: 255 value bins and one bin for missing values. A cell holds the gradient

@@ -117,6 +117,12 @@ pub struct TreeSettings {
 }
 
 impl TreeSettings {
+    /// Returns an upper bound on the leaves of a tree that is grown on `rows` rows.
+    pub(super) fn bound_leaves(&self, rows: u64) -> u64 {
+        let max_leaves_at_depth = self.max_depth.filter(|&depth| depth < 63).map_or(u64::MAX, |depth| 1 << depth);
+        u64::from(self.max_leaves).min(max_leaves_at_depth).min(rows)
+    }
+
     /// Returns the index that seeds a tree's random choices. It continues after the trees of a warm-start model, as if
     /// both were one fit.
     pub fn tree_seed_index(&self, tree: u32) -> u64 {

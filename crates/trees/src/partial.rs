@@ -1,6 +1,7 @@
 //! Partial results of tree training: the values that workers compute from their shards in one step.
 //!
-//! They contain only integers, maxima and exact sums, so merge order and grouping do not affect the result.
+//! They contain only integers, maxima, exact sums and ordered rows, so merge order and grouping do not affect the
+//! result.
 
 use serde::{Deserialize, Serialize};
 use sheaf_learn_core::algorithm::keep_smallest_error;
@@ -12,6 +13,7 @@ use super::dataset_statistics::TreeDatasetStatistics;
 use super::exact_sum::ExactSum;
 use super::histogram::Histogram;
 use super::quantile_leaves::ResidualHistogram;
+use super::shard_rows::{ShardRows, merge_shard_rows};
 use super::split::GradientScale;
 
 /// The partial result of a step.
@@ -31,6 +33,8 @@ pub enum TreePartial {
     ResidualCounts(Vec<ResidualHistogram>),
     /// An error, such as a shard that does not match the schema.
     Error(String),
+    /// The binned training rows, in the order of their shards.
+    Rows(Vec<ShardRows>),
 }
 
 /// The range and spread of the gradients of a set of rows, and their losses.
@@ -152,6 +156,7 @@ impl MergeablePartial for TreePartial {
             (TreePartial::ResidualCounts(a), TreePartial::ResidualCounts(b)) if a.len() == b.len() => {
                 a.iter_mut().zip(b).for_each(|(a, b)| a.merge(b));
             }
+            (TreePartial::Rows(a), TreePartial::Rows(b)) => merge_shard_rows(a, b),
             _ => *self = TreePartial::Error("cannot merge partial results from different steps".into()),
         }
     }

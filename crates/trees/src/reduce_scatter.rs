@@ -2,7 +2,8 @@
 //!
 //! Each partial result is divided into partitions, and each partition is merged by one worker, its *owner*. Owners
 //! compute bin edges from the sample, search splits in histograms, and add up the sums of leaves, so that the
-//! coordinator receives only edges, split candidates and one sum per leaf.
+//! coordinator receives only edges, split candidates and one sum per leaf. They also grow the
+//! [whole trees](super::whole_trees) of a forest, for which each of them receives all rows.
 //!
 //! A [`NodeQuery`] asks for the best splits of a root or of two siblings. Its [`NodePlacement`] says whether the
 //! histograms are sliced by feature among all owners, or sent to a single owner.
@@ -13,12 +14,13 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
-use sheaf_learn_core::parallel::map_in_pool;
+use sheaf_learn_core::parallel::{count_threads, map_in_pool};
 use sheaf_learn_core::program::reduce_scatter::{
     ExchangePlan, ExchangeResources, OwnerTask, ReduceScatter, repeat_task, slice_evenly,
 };
 
 use super::batch::TreeBatch;
+use super::binned_tree::BinnedTree;
 use super::bins::FeatureBins;
 use super::boosting::{BoostingBroadcast, BoostingState, TreeBoosting};
 use super::cell_layout::MAX_SMALL_NODE_ROWS;
@@ -26,6 +28,7 @@ use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, O
 use super::histogram::Histogram;
 use super::owner_routing::{NodePlacement, slice_features};
 use super::partial::{LeafSum, TreePartial, is_worth_threads};
+use super::row_table::RowTable;
 use super::split::GradientScale;
 
 /// The approximate encoded size of the sums of one leaf.
@@ -40,6 +43,13 @@ pub struct TreeRouting {
     nodes: Vec<NodePlacement>,
 }
 
+impl TreeRouting {
+    /// Creates the routing of a step without histograms.
+    pub(super) fn new(partitions: usize) -> Self {
+        Self { partitions: partitions as u32, nodes: Vec::new() }
+    }
+}
+
 /// The task of an owner.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum TreeRequest {
@@ -49,6 +59,19 @@ pub enum TreeRequest {
     Splits(SplitRequest),
     /// Returns the sums of its leaves.
     Leaves,
+    /// Grows whole trees of a forest.
+    Trees(GrowthRequest),
+}
+
+/// The whole trees that one owner grows.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct GrowthRequest {
+    /// The positions of the trees in the forest, where a multiclass tree counts once.
+    pub(super) trees: Range<usize>,
+    /// The gradient quantization scale of each tree of a round.
+    pub(super) scales: Vec<GradientScale>,
+    /// The number of trees for which there is memory at one time.
+    pub(super) max_concurrent_trees: usize,
 }
 
 /// The nodes in which one owner searches splits.
@@ -90,6 +113,8 @@ pub enum TreeResult {
     Leaves(Vec<LeafSum>),
     /// The error message for a shard that cannot be read.
     Error(String),
+    /// Its whole trees, and the number of its threads.
+    Trees(#[serde(with = "super::compact::trees")] Vec<BinnedTree>, usize),
 }
 
 /// One owner's split results for one node query.
@@ -105,12 +130,20 @@ pub struct OwnerSplitResults {
 }
 
 /// The histograms that a partition caches between steps, keyed by the start and end of their feature range.
-pub type SplitCache = BTreeMap<(usize, usize), FeatureRangeOwner>;
+type SplitCache = BTreeMap<(usize, usize), FeatureRangeOwner>;
+
+/// The data that a partition keeps between steps.
+#[derive(Debug, Default)]
+pub struct TreeOwnerCache {
+    histograms: SplitCache,
+    /// The rows from which whole trees are grown.
+    table: Option<RowTable>,
+}
 
 impl ReduceScatter for TreeBoosting {
     type Routing = TreeRouting;
     type Request = TreeRequest;
-    type OwnerCache = SplitCache;
+    type OwnerCache = TreeOwnerCache;
     type Reduced = TreeResult;
 
     fn plan(
@@ -118,6 +151,10 @@ impl ReduceScatter for TreeBoosting {
         state: &mut BoostingState,
         available_workers: ExchangeResources,
     ) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
+        state.table_owners.offer(available_workers);
+        if let Some(plan) = self.plan_forest(state) {
+            return self.plan_growth(state, plan);
+        }
         // The quantile search for the base score is always merged by the coordinator.
         let rows = state.statistics.as_ref().filter(|_| state.quantile_search.is_none())?.rows;
         // Decide from the dataset size, which bounds the histograms of a level. Unlike the histogram size it is the
@@ -126,8 +163,7 @@ impl ReduceScatter for TreeBoosting {
         let is_large = available_workers.is_worthwhile(rows.saturating_mul(self.schema.features.len() as u64 + 4));
         let plan_even_partitions = |items: usize, request: TreeRequest| {
             let partitions = items.clamp(1, available_workers.workers as usize);
-            let routing = TreeRouting { partitions: partitions as u32, nodes: Vec::new() };
-            ExchangePlan { routing, tasks: repeat_task(partitions, || request.clone()) }
+            ExchangePlan { routing: TreeRouting::new(partitions), tasks: repeat_task(partitions, || request.clone()) }
         };
         let Some(init) = &state.init else {
             return is_large.then(|| plan_even_partitions(self.next_columns(state).len(), TreeRequest::Bins));
@@ -173,7 +209,7 @@ impl ReduceScatter for TreeBoosting {
                     .map(|items| (!items.is_empty()).then_some(TreePartial::Histograms(items)))
                     .collect()
             }
-            // Any other partial result, such as an error, goes to every partition.
+            // Any other partial result, such as rows or an error, goes to every partition.
             other => vec![Some(other); count],
         }
     }
@@ -183,33 +219,54 @@ impl ReduceScatter for TreeBoosting {
         request: TreeRequest,
         broadcasts: &[BoostingBroadcast],
         total: Option<TreePartial>,
-        cache: &mut SplitCache,
+        cache: &mut TreeOwnerCache,
     ) -> Result<TreeResult, LearnError> {
+        // The table is kept only from one step of whole trees to the next, and only if no new rows have arrived.
+        let table = cache.table.take().filter(|_| matches!((&request, &total), (TreeRequest::Trees(_), None)));
         match (request, total) {
             (_, Some(TreePartial::Error(message))) => Ok(TreeResult::Error(message)),
             (TreeRequest::Bins, Some(TreePartial::Sample(samples))) => Ok(TreeResult::Bins(self.compute_bins(samples))),
             (TreeRequest::Leaves, Some(TreePartial::Leaves(sums))) => Ok(TreeResult::Leaves(sums)),
             (TreeRequest::Splits(request), Some(TreePartial::Histograms(histograms))) => {
-                self.search_splits(request, broadcasts, histograms, cache)
+                self.search_splits(request, broadcasts, histograms, &mut cache.histograms)
             }
-            (TreeRequest::Splits(request), None) => self.search_splits(request, broadcasts, Vec::new(), cache),
+            (TreeRequest::Splits(request), None) => self.search_splits(request, broadcasts, Vec::new(), &mut cache.histograms),
+            (TreeRequest::Trees(request), total) => {
+                cache.histograms.clear();
+                let init = self.context(broadcasts).init()?;
+                let table = match total {
+                    Some(TreePartial::Rows(shards)) => self.build_table(init, &request.scales, shards)?,
+                    _ => table.ok_or_else(|| LearnError::Data("the training rows are missing from the owner's cache".into()))?,
+                };
+                Ok(TreeResult::Trees(self.grow_whole_trees(init, cache.table.insert(table), &request)?, count_threads()))
+            }
             _ => Err(LearnError::Data("a reduce-scatter owner received partial results from a different step".into())),
         }
     }
 
-    fn cache_bytes(&self, cache: &SplitCache) -> usize {
-        cache.values().map(FeatureRangeOwner::count_bytes).sum()
+    fn cache_bytes(&self, cache: &TreeOwnerCache) -> usize {
+        let histogram_bytes: usize = cache.histograms.values().map(FeatureRangeOwner::count_bytes).sum();
+        histogram_bytes + cache.table.as_ref().map_or(0, RowTable::bytes)
     }
 
     fn gather(&self, state: &mut BoostingState, results: Vec<Option<TreeResult>>) -> Result<AlgorithmProgress, LearnError> {
         let (mut bins, mut splits, mut leaves) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut trees, mut thread_counts) = (Vec::new(), Vec::new());
         for result in results.into_iter().flatten() {
             match result {
                 TreeResult::Bins(part) => bins.extend(part),
                 TreeResult::Splits(part) => splits.extend(part),
                 TreeResult::Leaves(part) => leaves.extend(part),
+                TreeResult::Trees(part, threads) => {
+                    trees.extend(part);
+                    thread_counts.push(threads);
+                }
                 TreeResult::Error(message) => return Err(LearnError::Data(message)),
             }
+        }
+        if let Some(threads) = thread_counts.into_iter().min() {
+            state.table_owners.threads = Some(threads);
+            return self.apply_whole_trees(state, trees);
         }
         match &state.active_batch {
             None => self.apply_bins(state, bins),

@@ -105,26 +105,27 @@ impl TreeBoosting {
         weights.iter().map(penalty).collect()
     }
 
+    /// Returns the quantization scale of each tree that a round grows.
+    pub(super) fn tree_scales(&self, state: &BoostingState) -> Vec<GradientScale> {
+        if self.settings.classes_per_tree == 1 {
+            return state.scales.clone();
+        }
+        // A round has one multiclass tree, whose histograms only sum weights.
+        let weight = state.scales.iter().fold(0.0, |max, scale| if scale.hessian > max { scale.hessian } else { max });
+        vec![GradientScale { gradient: weight, hessian: weight, dispersion: 0.0, l2: 0.0 }]
+    }
+
     /// Returns the next batch of trees, from one boosting round or from several rounds of a forest.
     fn next_batch(&self, state: &BoostingState) -> TreeBatch {
-        let (settings, outputs) = (&self.settings, state.scales.len());
-        let first_tree = state.trees.len();
-        let rows = state.statistics.as_ref().map_or(0, |stats| stats.rows);
-        // An upper bound on the leaves of one tree determines how many trees fit into a batch.
-        let max_leaves_at_depth = settings.max_depth.filter(|&depth| depth < 63).map_or(u64::MAX, |depth| 1 << depth);
-        let leaves = u64::from(settings.max_leaves).min(max_leaves_at_depth).min(rows);
-        let rounds = if settings.forest { settings.trees as usize } else { first_tree / outputs + 1 };
-        if settings.classes_per_tree > 1 {
-            // Grow one multiclass tree per round, using the tree index of the first class. Its histograms only sum
-            // weights.
-            let weight = state.scales.iter().fold(0.0, |max, scale| if scale.hessian > max { scale.hessian } else { max });
-            let scale = GradientScale { gradient: weight, hessian: weight, dispersion: 0.0, l2: 0.0 };
-            let first_tree = first_tree / outputs;
-            let end = (first_tree + settings.limits.trees_per_batch(leaves)).min(rounds);
-            return TreeBatch::new((first_tree..end).map(|round| ((round * outputs) as u32, scale)));
-        }
-        let end = (first_tree + settings.limits.trees_per_batch(leaves)).min(rounds * outputs);
-        TreeBatch::new((first_tree..end).map(|tree| (tree as u32, state.scales[tree % outputs])))
+        let (settings, scales) = (&self.settings, self.tree_scales(state));
+        let first = state.trees.len() / settings.classes_per_tree;
+        let leaves = settings.bound_leaves(state.statistics.as_ref().map_or(0, |stats| stats.rows));
+        let rounds = if settings.forest { settings.trees as usize } else { first / scales.len() + 1 };
+        let end = (first + settings.limits.trees_per_batch(leaves)).min(rounds * scales.len());
+        // A multiclass tree has the index of its first class.
+        TreeBatch::new(
+            (first..end).map(|position| ((position * settings.classes_per_tree) as u32, scales[position % scales.len()])),
+        )
     }
 
     /// Returns whether `prune_above` prunes the fit.

@@ -453,7 +453,7 @@ fn query_rows<'a>(shard: &'a EncodedShard, scores: &'a [f64], rows: Range<usize>
 }
 
 /// Returns the base scores plus offsets, in output-major order.
-fn initial_scores(init: &BoostingInit, shard: &EncodedShard, rows: usize) -> Vec<f64> {
+pub(super) fn initial_scores(init: &BoostingInit, shard: &EncodedShard, rows: usize) -> Vec<f64> {
     let mut scores = Vec::with_capacity(rows * init.base.len());
     for base in &init.base {
         match &shard.offset {

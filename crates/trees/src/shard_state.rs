@@ -11,7 +11,7 @@ use sheaf_numeric::simd::{SimdLevel, prefetch_slice};
 use super::binned_tree::BinnedTree;
 use super::boosting::{BoostingBroadcast, BoostingInit, PartialTree};
 use super::dropout::DroppedTrees;
-use super::gradients::ROUNDING_BIAS;
+use super::gradients::{ROUNDING_BIAS, RowGradient};
 use super::histogram::Histogram;
 use super::layout::BinnedShard;
 use super::objective::TreeObjective;
@@ -19,7 +19,9 @@ use super::params::TreeSettings;
 use super::partial::{GradientStatistics, LeafSum};
 use super::quantile_leaves::{QuantilePass, ResidualHistogram};
 use super::scored_shard::ScoredShard;
+use super::shard_rows::ShardRows;
 use super::sparse::histogram::SparseHistogram;
+use super::split::GradientScale;
 
 /// The inputs that are the same for all shards in a step.
 #[derive(Debug, Clone, Copy)]
@@ -131,6 +133,11 @@ impl TreeShardState {
         Some(self.scored.as_ref()?.gradient_stats.as_ref()?.1.clone())
     }
 
+    /// Returns the binned training rows, if there are any. Call [`TreeShardState::ensure_binned`] first.
+    pub(super) fn copy_rows(&self, shard: &EncodedShard) -> Option<ShardRows> {
+        ShardRows::new(shard, &self.scored.as_ref()?.binned)
+    }
+
     /// Adds the shard's rows to the histograms of the requested nodes.
     ///
     /// Call [`TreeShardState::advance_to_splits`] first.
@@ -204,7 +211,7 @@ impl TreeShardState {
         out: &mut [LeafSum],
     ) {
         let (Some(scored_shard), Some(target)) = (&self.scored, &shard.target) else { return };
-        let weight = init.row_weights(shard);
+        let exact_weight = fixed_point_weights(init, shard);
         let mut out = out.chunks_mut(classes);
         for partial_tree in partial_trees {
             let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
@@ -212,7 +219,7 @@ impl TreeShardState {
                 for row in active_tree.partition.node(leaf as usize).iter().map(|&row| usize::from(row)) {
                     let out = &mut out[target[row] as usize];
                     out.rows += 1;
-                    out.weight += round_to_i64(weight.as_ref().map_or(1.0, |weight| weight(row)) * init.weight_scale);
+                    out.weight += exact_weight(row);
                 }
             }
         }
@@ -229,27 +236,21 @@ impl TreeShardState {
     ) {
         let Some(scored_shard) = &self.scored else { return };
         let outputs = objective.outputs();
-        // For squared error, recompute the gradient from the target in `f64`. Using the stored `f32` gradient would
-        // make the leaf mean less precise.
-        let target = shard.target.as_ref().filter(|_| matches!(objective, TreeObjective::SquaredError(_)));
-        let sample_weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
         let rows = scored_shard.gradients.len() / outputs;
         let mut out = out.iter_mut();
         for partial_tree in partial_trees {
             let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
             let gradients = &scored_shard.gradients[partial_tree.tree as usize % outputs * rows..][..rows];
             prefetch_slice(gradients);
-            let [gradient_factor, hessian_factor] = LeafSum::factors(partial_tree.scale);
+            let score = |row| scored_shard.score_after_dropout(0, row);
+            let exact_pair = fixed_point_gradients(objective, shard, partial_tree.scale, gradients, score);
             for (&leaf, out) in partial_tree.nodes.iter().zip(out.by_ref()) {
                 let rows = active_tree.partition.node(leaf as usize);
                 let (mut gradient_sum, mut hessian_sum) = (0i64, 0i64);
                 for &row in rows {
-                    let (row, stored_pair) = (usize::from(row), gradients[usize::from(row)]);
-                    let row_gradient = target.map_or(f64::from(stored_pair[0]), |target| {
-                        (scored_shard.score_after_dropout(0, row) - target[row]) * sample_weight(row)
-                    });
-                    gradient_sum = gradient_sum.wrapping_add(round_to_i64(row_gradient * gradient_factor));
-                    hessian_sum = hessian_sum.wrapping_add(round_to_i64(f64::from(stored_pair[1]) * hessian_factor));
+                    let [gradient, hessian] = exact_pair(usize::from(row));
+                    gradient_sum = gradient_sum.wrapping_add(gradient);
+                    hessian_sum = hessian_sum.wrapping_add(hessian);
                 }
                 out.weight += match init.row_weights(shard) {
                     Some(weight) => rows.iter().map(|&row| round_to_i64(weight(usize::from(row)) * init.weight_scale)).sum(),
@@ -290,7 +291,11 @@ impl TreeShardState {
     }
 
     /// Bins the shard on first use, and returns its state.
-    fn ensure_binned(&mut self, context: TreeStepContext<'_>, shard: &EncodedShard) -> Result<&mut ScoredShard, LearnError> {
+    pub(super) fn ensure_binned(
+        &mut self,
+        context: TreeStepContext<'_>,
+        shard: &EncodedShard,
+    ) -> Result<&mut ScoredShard, LearnError> {
         if self.scored.is_none() {
             let init = context.init()?;
             let rows = shard.range(DataSplit::Validation).end;
@@ -299,6 +304,32 @@ impl TreeShardState {
         }
         Ok(self.scored.as_mut().expect("initialized above"))
     }
+}
+
+/// Returns a function that gives a row's gradient and Hessian in the units of a [`LeafSum`].
+pub(super) fn fixed_point_gradients(
+    objective: TreeObjective,
+    shard: &EncodedShard,
+    scale: GradientScale,
+    gradients: &[RowGradient],
+    score: impl Fn(usize) -> f64,
+) -> impl Fn(usize) -> [i64; 2] {
+    // For squared error, recompute the gradient from the target in `f64`. Using the stored `f32` gradient would make the
+    // leaf mean less precise.
+    let target = shard.target.as_deref().filter(|_| matches!(objective, TreeObjective::SquaredError(_)));
+    let weights = shard.weight.as_deref();
+    let [gradient_factor, hessian_factor] = LeafSum::factors(scale);
+    move |row| {
+        let [stored_gradient, hessian] = gradients[row].map(f64::from);
+        let gradient = target.map_or(stored_gradient, |target| (score(row) - target[row]) * weights.map_or(1.0, |w| w[row]));
+        [round_to_i64(gradient * gradient_factor), round_to_i64(hessian * hessian_factor)]
+    }
+}
+
+/// Returns a function that gives a row's weight in the units of a [`LeafSum`].
+pub(super) fn fixed_point_weights<'a>(init: &'a BoostingInit, shard: &'a EncodedShard) -> impl Fn(usize) -> i64 {
+    let weight = init.row_weights(shard);
+    move |row| round_to_i64(weight.as_ref().map_or(1.0, |weight| weight(row)) * init.weight_scale)
 }
 
 /// Rounds a number with a magnitude below 2⁵¹ to the nearest integer.

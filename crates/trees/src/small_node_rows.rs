@@ -35,6 +35,17 @@ impl SmallNodeRows {
         Self { features, words: Vec::new() }
     }
 
+    /// Copies rows, each a packed gradient pair and its bins, which are padded with zeros to whole words.
+    pub(super) fn from_rows<'a>(features: usize, rows: impl ExactSizeIterator<Item = (u64, &'a [u8])>) -> Self {
+        let mut node = Self::new(features);
+        node.words.reserve_exact(rows.len() * node.stride());
+        for (pair, bins) in rows {
+            node.words.push(pair);
+            node.words.extend(bins.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word)));
+        }
+        node
+    }
+
     /// Returns the number of words per row.
     pub(super) fn stride(&self) -> usize {
         1 + self.features.div_ceil(BINS_PER_WORD)

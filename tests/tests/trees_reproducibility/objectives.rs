@@ -44,13 +44,14 @@ const BOOSTED: &[(&str, &str, &str)] = &[
     ("map", RELEVANT, "subsample: 0.8"),
 ];
 
-/// The other tree learners: the model name, the target, and the `train` section.
+/// The other tree learners: the model name, the target, and the `train` section. A worker grows up to 32
+/// trees of a forest in one step.
 #[rustfmt::skip]
 const OTHERS: &[(&str, &str, &str)] = &[
     ("dart", PRICE, "algorithm: gradient_boosting, objective: squared_error, boosting: dart, drop_rate: 0.3, skip_drop: 0.2, trees: \
          6, max_leaves: 8"),
-    ("random_forest", LABEL, "algorithm: random_forest, task: binary, trees: 150, max_depth: 12, min_samples_leaf: 5"),
-    ("extra_trees", TIER, "algorithm: extra_trees, task: multiclass, trees: 200, max_depth: 12, min_samples_leaf: 5"),
+    ("random_forest", LABEL, "algorithm: random_forest, task: binary, trees: 2000, max_depth: 4, min_samples_leaf: 5"),
+    ("extra_trees", TIER, "algorithm: extra_trees, task: multiclass, trees: 2000, max_depth: 3, min_samples_leaf: 5"),
 ];
 
 /// The learners that finish in few steps. One isolation forest step samples the rows for a number of trees that depends
