@@ -134,16 +134,22 @@ impl RowTable {
         rows: &'a [SampledRow],
         feature: usize,
     ) -> impl ExactSizeIterator<Item = (&'a SampledRow, &'a [u8])> {
-        let bins = &self.bins[self.first_byte..];
-        let row_bytes = self.row_bytes;
-        let prefetch_row = move |row: &SampledRow| prefetch(bins.as_ptr().wrapping_add(row.index as usize * row_bytes + feature));
-        rows.iter().take(PREFETCH_DISTANCE).for_each(prefetch_row);
-        rows.iter().enumerate().map(move |(position, row)| {
-            if let Some(later_row) = rows.get(position + PREFETCH_DISTANCE) {
-                prefetch_row(later_row);
-            }
-            (row, &bins[row.index as usize * row_bytes..][..row_bytes])
-        })
+        rows.iter().take(PREFETCH_DISTANCE).for_each(|row| self.prefetch_bin(row, feature));
+        rows.iter().enumerate().map(move |(position, row)| (row, self.read_bins(rows, position, feature)))
+    }
+
+    /// Returns the bins of the row at `position`, and prefetches the bin of `feature` in a later row.
+    #[inline(always)]
+    fn read_bins(&self, rows: &[SampledRow], position: usize, feature: usize) -> &[u8] {
+        if let Some(later_row) = rows.get(position + PREFETCH_DISTANCE) {
+            self.prefetch_bin(later_row, feature);
+        }
+        &self.bins[self.first_byte + rows[position].index as usize * self.row_bytes..][..self.row_bytes]
+    }
+
+    #[inline(always)]
+    fn prefetch_bin(&self, row: &SampledRow, feature: usize) {
+        prefetch(self.bins.as_ptr().wrapping_add(self.first_byte + row.index as usize * self.row_bytes + feature));
     }
 
     /// Copies `rows` to `out`, those that go left first. Returns how many go left.
@@ -190,10 +196,12 @@ impl RowTable {
         let features: [usize; N] = std::array::from_fn(|k| features[k] as usize);
         let cells = &mut cells[..N];
         assert!(features.iter().all(|feature| *feature < self.row_bytes), "the table has fewer features than the histogram");
-        for (row, bins) in self.read(rows, features[0]) {
-            let row_bins = features.map(|feature| usize::from(bins[feature]));
-            for (cells, bin) in cells.iter_mut().zip(row_bins) {
-                cells[bin] = cells[bin].wrapping_add(row.pair);
+        // The compiler does not inline the iterator of `read` into all of these kernels.
+        for (position, row) in rows.iter().enumerate() {
+            let bins = self.read_bins(rows, position, features[0]);
+            for k in 0..N {
+                let cell = &mut cells[k][usize::from(bins[features[k]])];
+                *cell = cell.wrapping_add(row.pair);
             }
         }
     }

@@ -221,12 +221,13 @@ impl TableGrowth<'_> {
         let mut sums = vec![LeafSum::default(); grower.leaf_count() * classes];
         for (leaf, leaf_sums) in grower.leaves().into_iter().zip(sums.chunks_mut(classes)) {
             for row in &*nodes[leaf as usize].rows {
-                let [gradient, hessian, weight] = self.table.terms(row, output).map(|term| term.wrapping_mul(row.count.into()));
+                let [gradient, hessian, weight] = *self.table.terms(row, output);
+                let count = i64::from(row.count);
                 let sum = &mut leaf_sums[if classes > 1 { usize::from(row.class) } else { 0 }];
                 sum.rows += u64::from(row.count);
-                sum.gradient += i128::from(gradient);
-                sum.hessian += i128::from(hessian);
-                sum.weight += weight;
+                sum.gradient += i128::from(gradient.wrapping_mul(count));
+                sum.hessian += i128::from(hessian * count);
+                sum.weight += weight * count;
             }
         }
         sums
