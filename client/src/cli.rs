@@ -431,7 +431,7 @@ pub struct LocalArgs {
 /// Arguments of commands that run a job on an embedded cluster, such as `run` and `monitor`.
 #[derive(Debug, Args)]
 pub struct EmbeddedArgs {
-    /// Number of worker processes [default: 2]
+    /// Number of worker processes. One worker with all cores is the fastest on one machine [default: 1]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub workers: Option<u32>,
     /// Cluster, store and output settings.
@@ -442,7 +442,7 @@ pub struct EmbeddedArgs {
 impl EmbeddedArgs {
     /// Returns the given number of workers, or the default one.
     pub fn worker_count(&self) -> u32 {
-        self.workers.unwrap_or(2)
+        self.workers.unwrap_or(1)
     }
 }
 

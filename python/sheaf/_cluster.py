@@ -92,7 +92,7 @@ class Session(Cluster):
     Parameters
     ----------
     workers
-        The number of worker processes.
+        The number of worker processes. The default is one, which is the fastest on one machine.
     memory
         The memory limit of each worker, such as `"4GiB"`.
     threads
@@ -106,6 +106,7 @@ class Session(Cluster):
     def __init__(
         self, workers: int | None = None, memory: str | None = None, threads: int | None = None, gpus: str | None = None
     ) -> None:
+        workers = 1 if workers is None else workers
         self._options = [("--workers", workers), ("--memory", memory), ("--threads", threads), ("--gpus", gpus)]
         self._store = store()
         self._folders: set[Path] = set()
@@ -290,7 +291,7 @@ def cluster(
     namespace
         The namespace of the jobs, files and models. By default, it comes from `SHEAF_NAMESPACE` or from the context.
     workers
-        The number of local worker processes.
+        The number of local worker processes. The default is one.
     memory
         The memory limit of each local worker, such as `"4GiB"`.
     threads
