@@ -3,9 +3,11 @@
 
 use std::ops::Range;
 use std::sync::mpsc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use sheaf_learn_core::program::reduce_scatter::ExchangeResources;
+use sheaf_proto::v1::LoopStatus;
 
 /// The output of a stage.
 #[derive(Debug, Clone)]
@@ -22,19 +24,42 @@ pub struct StageAggregator {
     commands: mpsc::Sender<AggregatorCommand>,
 }
 
-/// A command to a stage's aggregator thread. An [`ExchangeResources`] describes the workers that are available for a
-/// reduce-scatter in the next step.
+/// The ways in which the workers could run the next step.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StepOffer {
+    /// The workers that are available for a reduce-scatter.
+    pub exchange: ExchangeResources,
+    /// The number of workers that could run a step loop, which is 0 if none is possible.
+    pub loop_workers: usize,
+    /// The time for which a loop may run.
+    pub loop_duration: Duration,
+}
+
+/// The result of a step loop, in which workers run many steps under one lease.
+#[derive(Debug)]
+pub(crate) struct LoopResult {
+    /// The algorithm's serialized state.
+    pub state: Bytes,
+    /// The number of steps that the loop has completed.
+    pub steps: u64,
+    /// The reason why it has ended.
+    pub status: LoopStatus,
+}
+
+/// A command to a stage's aggregator thread.
 pub(crate) enum AggregatorCommand {
     /// The event loop has registered the stage, so the first step may be announced.
-    Begin(ExchangeResources),
+    Begin(StepOffer),
     /// Merges the accepted partial of a range of shards.
     Merge(Range<u32>, Option<Bytes>),
     /// Stores the accepted result of one partition of a reduce-scatter step.
     Gather(u32, Bytes),
     /// Every partial or result of the step has arrived.
-    Complete(ExchangeResources),
+    Complete(StepOffer),
     /// The reduce-scatter step was aborted and must be run again.
-    Repeat(ExchangeResources),
+    Repeat(StepOffer),
+    /// A step loop has ended. It has no result if it was aborted.
+    EndLoop(Option<LoopResult>, StepOffer),
 }
 
 impl StageAggregator {

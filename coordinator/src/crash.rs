@@ -16,7 +16,7 @@
 //! | `after-publish` | a model version is in the registry, but not in the log |
 //! | `after-output` | an output directory is committed, but not in the log |
 //! | `before-end` | all phases are done, but the job's end is not in the log |
-//! | `within PHASE` | a worker's partial result for that phase has arrived and is not merged yet |
+//! | `within PHASE` | a worker's partial result for that phase, or its report of a step of a loop, has arrived |
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};

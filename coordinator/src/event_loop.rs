@@ -12,6 +12,7 @@ mod diagnostics;
 mod inputs;
 mod reduce_scatter;
 mod statistics;
+mod step_loop;
 mod user_code;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,7 +21,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use sheaf_cluster::exchange::{ExchangeEvent, ExchangeMessage};
-use sheaf_cluster::id::{FencingToken, JobId, StageId, Step, WorkerId};
+use sheaf_cluster::id::{FencingToken, JobId, Millis, StageId, Step, WorkerId};
+use sheaf_cluster::step_loop::StepLoopEvent;
 use sheaf_cluster::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine};
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::algorithm::ProgressMetric;
@@ -38,8 +40,8 @@ use crate::job_events::JobFeeds;
 use crate::metrics::CoordinatorMetrics;
 use crate::stage_timings::{StageTimings, StepClock};
 pub use inputs::{
-    DriverCommand, DriverStopReason, FinishedStage, LoopHandle, LoopInput, PushedPartials, PushedValue, ReadyStep, StageLaunch,
-    ValueLabel, channel,
+    DriverCommand, DriverStopReason, FinishedStage, LoopHandle, LoopInput, LoopLease, LoopProgress, PushedPartials, PushedValue,
+    ReadyStep, StageLaunch, ValueLabel, channel,
 };
 pub use reduce_scatter::{KeyedPayload, ReduceScatterMode};
 
@@ -48,6 +50,9 @@ const MAX_INLINE_BYTES: usize = 64 << 10;
 
 /// The maximum size of the broadcast variables in one response. A single larger variable is sent on its own.
 const MAX_BROADCAST_RESPONSE_BYTES: usize = 32 << 20;
+
+/// The longest step loop. A joining or draining worker waits for it to end, and a failure discards its work.
+const MAX_LOOP_DURATION: Duration = Duration::from_millis(2_500);
 
 /// A connected worker.
 struct WorkerEntry {
@@ -72,6 +77,8 @@ struct StageEntry {
     broadcast_variables: Vec<KeyedPayload>,
     /// Present during a reduce-scatter step.
     exchange: Option<ExchangePlan<Bytes, KeyedPayload>>,
+    /// Present while workers run many steps under one lease. `step_input` is then the algorithm's state.
+    step_loop: Option<step_loop::ActiveLoop>,
     /// Times the current step.
     clock: Option<StepClock>,
     /// The number of shards completed in the current step.
@@ -80,6 +87,8 @@ struct StageEntry {
     resumed_steps: u64,
     /// The number of completed steps, including `resumed_steps`.
     completed_steps: u64,
+    /// The highest step that watchers have been told about.
+    shown_steps: u64,
     /// The progress metrics, such as the loss, of each completed step that reported any.
     reports: Vec<Vec<ProgressMetric>>,
     timings: StageTimings,
@@ -98,6 +107,7 @@ pub struct EventLoop {
     next_worker_id: u64,
     heartbeat_interval: Duration,
     reduce_scatter: ReduceScatterMode,
+    loop_duration: Duration,
     metrics: CoordinatorMetrics,
     /// The timings of each job's finished stages, with their phase names.
     finished_timings: BTreeMap<JobId, Vec<(String, StageTimings)>>,
@@ -131,6 +141,7 @@ impl EventLoop {
         feeds: JobFeeds,
         heartbeat_interval: Duration,
         reduce_scatter: ReduceScatterMode,
+        checkpoint_interval: Duration,
         metrics: CoordinatorMetrics,
     ) -> Self {
         Self {
@@ -142,6 +153,8 @@ impl EventLoop {
             next_worker_id: 1,
             heartbeat_interval,
             reduce_scatter,
+            // A loop may take twice its duration to finish a tree, and no checkpoint is possible meanwhile.
+            loop_duration: MAX_LOOP_DURATION.min(checkpoint_interval / 2),
             metrics,
             finished_timings: BTreeMap::new(),
             ended_jobs: VecDeque::new(),
@@ -170,6 +183,7 @@ impl EventLoop {
                 self.handle_worker_joined(hello, address, commands, reply)
             }
             LoopInput::Partials(partials) => self.handle_partials(partials),
+            LoopInput::LoopProgress(progress) => self.handle_loop_progress(*progress),
             LoopInput::ShardFailed { worker, stage, token, shard, error } => {
                 self.handle_shard_failure(worker, stage, token, shard, error)
             }
@@ -302,6 +316,9 @@ impl EventLoop {
 
     /// Passes each value that a worker pushed to the scheduler, which accepts or rejects it.
     fn handle_partials(&mut self, partials: PushedPartials) {
+        if self.accept_loop_state(&partials) {
+            return;
+        }
         let PushedPartials { worker, stage, step, token, values, worker_times } = partials;
         self.record_worker_times(worker, &stage, step, &worker_times);
         for PushedValue { label, value, digest } in values {
@@ -346,10 +363,12 @@ impl EventLoop {
             step_input: KeyedPayload::default(),
             broadcast_variables: Vec::new(),
             exchange: None,
+            step_loop: None,
             clock: None,
             completed_shards: 0,
             resumed_steps: resume_position.step,
             completed_steps: resume_position.step,
+            shown_steps: resume_position.step,
             reports: resume_position.reports,
             timings: StageTimings::default(),
             last_progress_at: Instant::now(),
@@ -358,18 +377,23 @@ impl EventLoop {
         self.stages.insert(stage.clone(), entry);
         self.dispatch(SchedulerEvent::StageOpened { stage: stage.clone(), plan });
         if let Some(entry) = self.stages.get(&stage) {
-            entry.launch.aggregator.send(AggregatorCommand::Begin(self.exchange_capacity(&stage)));
+            entry.launch.aggregator.send(AggregatorCommand::Begin(self.offer_step(&stage)));
         }
     }
 
     /// Ends the previous step, records its report, and has the scheduler assign the shards of the next one.
     fn start_step(&mut self, ready_step: ReadyStep) {
-        let ReadyStep { stage, step, completed_steps, step_input, broadcast_variables, exchange, state, report } = ready_step;
+        let ReadyStep { stage, step, completed_steps, step_input, broadcast_variables, exchange, step_loop, state, report } =
+            ready_step;
         self.end_step(&stage);
         let Some(entry) = self.stages.get_mut(&stage) else { return };
-        let event = match &exchange {
-            None => SchedulerEvent::StepReady { stage: stage.clone(), step },
-            Some(plan) => {
+        let event = match (&exchange, step_loop) {
+            (_, Some(LoopLease { workers, duration, .. })) => {
+                let body = StepLoopEvent::Ready { workers, duration: Millis(duration.as_millis() as u64) };
+                SchedulerEvent::StepLoop(ExchangeMessage { stage: stage.clone(), step, body })
+            }
+            (None, None) => SchedulerEvent::StepReady { stage: stage.clone(), step },
+            (Some(plan), None) => {
                 // Only the partitions that have a reduce task take part.
                 let partitions =
                     plan.tasks.iter().zip(0..).filter(|(task, _)| task.is_some()).map(|(_, partition)| partition).collect();
@@ -384,12 +408,17 @@ impl EventLoop {
         entry.broadcast_variables.extend(broadcast_variables);
         entry.clock = Some(StepClock::begin(Instant::now()));
         entry.completed_shards = 0;
+        entry.timings.rounds += 1;
+        self.metrics.round_started();
         if let Some(report) = report {
             if let Some(position) = &entry.launch.position {
                 // Update the position that checkpoints are written from.
                 position.send_if_modified(|position| position.advance(completed_steps, state, &report));
             }
-            self.record_step_report(&stage, report);
+            self.record_step_report(&stage, completed_steps, report);
+        }
+        if let Some(entry) = self.stages.get_mut(&stage) {
+            entry.step_loop = step_loop.map(|lease| step_loop::ActiveLoop::new(lease, entry.reports.len()));
         }
         self.dispatch(event);
         if let Some(clock) = self.step_clock(&stage) {
@@ -399,7 +428,8 @@ impl EventLoop {
 
     fn finish_stage(&mut self, stage: &StageId, output: StageOutput, report: Vec<ProgressMetric>) {
         self.end_step(stage);
-        self.record_step_report(stage, report);
+        let completed_steps = self.stages.get(stage).map_or(0, |entry| entry.completed_steps);
+        self.record_step_report(stage, completed_steps, report);
         // Bypass the rate limit, so that watchers always see the final progress.
         self.publish_progress(stage, /* force */ true);
         let timings = self.record_stage_timings(stage);
@@ -417,20 +447,21 @@ impl EventLoop {
         self.dispatch(SchedulerEvent::StageClosed { stage: stage.clone() });
     }
 
-    /// Stores the report of the step that has just completed, and sends it to watchers unless the stage is concurrent.
-    fn record_step_report(&mut self, stage: &StageId, report: Vec<ProgressMetric>) {
+    /// Stores the report of a step, and sends it to watchers unless the stage is concurrent or the step is repeated.
+    fn record_step_report(&mut self, stage: &StageId, step: u64, report: Vec<ProgressMetric>) {
         let Some(entry) = self.stages.get_mut(stage) else { return };
         // The first training step only collects statistics and reports no loss, but it still counts as a step.
-        let is_training_step = entry.launch.position.is_some() && entry.completed_steps > entry.resumed_steps;
+        let is_training_step = entry.launch.position.is_some();
         if report.is_empty() && !is_training_step {
             return;
         }
         let values = report.iter().map(|r| (r.name.clone(), r.value)).collect();
-        let finished = v1::StepFinished { phase: entry.launch.phase.clone(), step: entry.completed_steps, report: values };
+        let finished = v1::StepFinished { phase: entry.launch.phase.clone(), step, report: values };
         if !report.is_empty() {
             entry.reports.push(report);
         }
-        if !entry.launch.is_concurrent {
+        if !entry.launch.is_concurrent && step > entry.shown_steps {
+            entry.shown_steps = step;
             self.feeds.timelines.record_loss(&stage.job, &entry.reports);
             self.feeds.for_job(&stage.job).send(WatchEvent::StepFinished(finished));
         }
@@ -462,7 +493,7 @@ impl EventLoop {
             }
             SchedulerCommand::Note(note) => self.record_scheduling_event(note),
             SchedulerCommand::Compute { worker, stage, step, token, ranges } => {
-                self.send_shard_assignment(worker, &stage, step, token, ranges)
+                self.send_shard_assignment(worker, &stage, step, token, ranges, /* step_loop */ None)
             }
             SchedulerCommand::CloseStage { worker, stage } => {
                 self.send_to_worker(worker, WireCommand::CloseStage(v1::CloseStage { stage: Some((&stage).into()) }))
@@ -477,6 +508,7 @@ impl EventLoop {
                 self.metrics.block_rejected(&reason);
                 debug!(job = %stage.job, stage = stage.number, step = step.0, worker = worker.0, ?range, reason, "sum rejected");
             }
+            SchedulerCommand::StepLoop(message) => self.execute_step_loop(message),
             SchedulerCommand::Exchange(message) => self.execute_exchange(message, payload.take()),
             SchedulerCommand::Reject { worker, stage, step, block, reason } => {
                 *payload = None;
@@ -484,11 +516,11 @@ impl EventLoop {
                 debug!(job = %stage.job, stage = stage.number, step = step.0, worker = worker.0, ?block, reason, "block rejected");
             }
             SchedulerCommand::CompleteStep { stage, .. } => {
-                let exchange_offer = self.exchange_capacity(&stage);
+                let offer = self.offer_step(&stage);
                 if let Some(entry) = self.stages.get_mut(&stage) {
                     entry.completed_steps += 1;
                     entry.clock.iter_mut().for_each(|clock| clock.record_completion(Instant::now()));
-                    entry.launch.aggregator.send(AggregatorCommand::Complete(exchange_offer));
+                    entry.launch.aggregator.send(AggregatorCommand::Complete(offer));
                 }
             }
             SchedulerCommand::Disconnect { worker, reason } => {
@@ -504,7 +536,7 @@ impl EventLoop {
         }
     }
 
-    /// Tells a worker to compute the given shard ranges in the current step.
+    /// Tells a worker to compute the given shard ranges in the current step, or in all steps of a loop.
     fn send_shard_assignment(
         &mut self,
         worker: WorkerId,
@@ -512,29 +544,36 @@ impl EventLoop {
         step: Step,
         token: FencingToken,
         ranges: Vec<Range<u32>>,
+        step_loop: Option<v1::StepLoop>,
     ) {
         self.send_peers(worker);
         let Some(entry) = self.stages.get_mut(stage) else { return };
         entry.clock.iter_mut().for_each(|clock| clock.record_assignment(worker.0, Instant::now()));
+        // The members of a loop that continues the previous one already have the state.
+        let no_input = KeyedPayload::default();
+        let input = if step_loop.as_ref().is_some_and(|lease| lease.continues) { &no_input } else { &entry.step_input };
         // A step input with a content key is counted piece by piece as workers fetch it.
-        self.metrics.step_input_sent(entry.step_input.inline_bytes().len());
-        let must_fetch = entry.step_input.bytes.len() > MAX_INLINE_BYTES;
+        self.metrics.step_input_sent(input.inline_bytes().len());
+        let must_fetch = input.bytes.len() > MAX_INLINE_BYTES;
+        let is_single_step = step_loop.is_none();
         let compute = v1::Compute {
             stage: Some(stage.into()),
             step: step.0,
             token: Some(token.into()),
             ranges: to_proto_ranges(ranges),
-            message: if must_fetch { Bytes::new() } else { entry.step_input.bytes.clone() },
+            message: if must_fetch { Bytes::new() } else { input.bytes.clone() },
             fetch: must_fetch,
-            chapters: entry.broadcast_variables.len() as u32,
-            message_key: entry.step_input.key.clone(),
+            // The members of a loop take the broadcast variables from the state.
+            chapters: if is_single_step { entry.broadcast_variables.len() as u32 } else { 0 },
+            message_key: input.key.clone(),
             routing: entry.exchange.as_ref().map(|plan| plan.routing.clone()),
+            step_loop,
         };
         // A worker of an earlier release that joins during a reduce-scatter step keeps no partitions of its partials.
         // The workers that merge the partitions (their owners) then fail, and the step is repeated without owners.
         self.send_to_worker(worker, WireCommand::Compute(compute));
         if let Some(entry) = self.workers.get_mut(&worker) {
-            entry.summary.steps += 1;
+            entry.summary.steps += u64::from(is_single_step);
         }
     }
 

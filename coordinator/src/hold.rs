@@ -18,21 +18,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 static HOLD_FILE: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::var_os(HOLD_VARIABLE).map(PathBuf::from));
 
-/// Blocks while a test holds stages of `phase` that have completed this many steps.
-pub(crate) fn wait_while_held(phase: &str, completed_steps: u64) -> Result<(), ExecutionError> {
-    let Some(file) = HOLD_FILE.as_ref() else { return Ok(()) };
+/// Blocks while a test holds stages of `phase` that have completed this many steps. Returns the number of steps that
+/// may then run before the next hold point.
+pub(crate) fn wait_while_held(phase: &str, completed_steps: u64) -> Result<u64, ExecutionError> {
+    let Some(file) = HOLD_FILE.as_ref() else { return Ok(u64::MAX) };
     let to_error = |error: std::io::Error| ExecutionError::internal(format!("{HOLD_VARIABLE}: {error}"));
     let mut reported = None;
     loop {
         let point = match std::fs::read_to_string(file) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(u64::MAX),
             result => result.map_err(to_error)?,
         };
         let parsed = point.rsplit_once(' ').and_then(|(name, step)| Some((name, step.parse::<u64>().ok()?)));
         let (held_phase, step) =
             parsed.ok_or_else(|| ExecutionError::internal(format!("{HOLD_VARIABLE} contains `{point}`, not `PHASE STEP`")))?;
-        if held_phase != phase || completed_steps < step {
-            return Ok(());
+        if held_phase != phase {
+            return Ok(u64::MAX);
+        }
+        if completed_steps < step {
+            return Ok(step - completed_steps);
         }
         if reported.as_ref() != Some(&point) {
             std::fs::write(file.with_extension("reached"), &point).map_err(to_error)?;

@@ -81,6 +81,8 @@ struct MetricHandles {
     worker_seconds: BTreeMap<&'static str, SecondsCounter>,
     shard_failures: FixedLabelFamily<CounterMetric>,
     steps: CounterMetric,
+    rounds: CounterMetric,
+    step_loop_aborts: CounterMetric,
     step_duration: DurationHistogram,
     step_overhead: DurationHistogram,
     block_bytes: CounterMetric,
@@ -169,6 +171,8 @@ impl CoordinatorMetrics {
                 &["yes", "no"],
             ),
             steps: registry.counter("steps", "Number of completed steps"),
+            rounds: registry.counter("rounds", "Number of rounds through the coordinator: single steps and step loops"),
+            step_loop_aborts: registry.counter("step_loop_aborts", "Step loops that ended without a result"),
             step_duration: registry.duration_histogram(
                 "step_seconds",
                 "Step duration, from when its input is ready until the next step's input is ready",
@@ -315,11 +319,23 @@ impl CoordinatorMetrics {
         self.inner.rows.inc_by(times.rows);
     }
 
-    /// Records a completed step.
-    pub fn record_step(&self, step: &StepTotals) {
-        self.inner.steps.inc();
-        self.inner.step_duration.observe(step.wall());
-        self.inner.step_overhead.observe(step.non_compute_time());
+    /// Records a completed step, or the steps of a loop, which all get their mean duration.
+    pub fn record_step(&self, totals: &StepTotals) {
+        self.inner.steps.inc_by(totals.count);
+        for _ in 0..totals.count {
+            self.inner.step_duration.observe(totals.wall().div_f64(totals.count as f64));
+            self.inner.step_overhead.observe(totals.non_compute_time().div_f64(totals.count as f64));
+        }
+    }
+
+    /// Counts a step or a step loop that is sent to the workers.
+    pub fn round_started(&self) {
+        self.inner.rounds.inc();
+    }
+
+    /// Counts a step loop whose steps are computed again.
+    pub fn step_loop_aborted(&self) {
+        self.inner.step_loop_aborts.inc();
     }
 
     /// Records broadcast variables sent to a worker.

@@ -7,8 +7,11 @@
 //! In a *reduce-scatter* step, also called an exchange, the workers merge the partials among themselves, and the thread
 //! only gathers one result per partition. A stage may also consist of one-off tasks, such as writing files, whose
 //! outputs are merged in a single step.
+//!
+//! In a *step loop*, the thread leases the state to the workers, which run many steps and then return it.
 
 mod fallback;
+mod leased_state;
 mod merging;
 
 use std::sync::{Arc, mpsc};
@@ -19,15 +22,17 @@ use sheaf_dataflow::stage_spec::StageSpecification;
 use sheaf_errors::ExecutionError;
 use sheaf_learn::registry;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, ProgressMetric};
-use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, ExchangeResources, OwnerTask};
-use sheaf_learn_core::program::{DistributedProgram, ProgramState, broadcast_variables_from};
+use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, OwnerTask};
+use sheaf_learn_core::program::{DistributedProgram, broadcast_variables_from};
 use sheaf_model_spec::user_code::UserCodeRunner;
+use sheaf_proto::v1::LoopStatus;
 use sheaf_storage::stores::StoreRegistry;
 use tracing::warn;
 
 use self::fallback::ExchangeFallback;
+use self::leased_state::{AlgorithmState, LoopPolicy};
 use self::merging::{MergedValue, StepMerger};
-use crate::aggregator_handle::{AggregatorCommand, StageAggregator, StageOutput};
+use crate::aggregator_handle::{AggregatorCommand, LoopResult, StageAggregator, StageOutput, StepOffer};
 use crate::event_loop::{KeyedPayload, LoopHandle, LoopInput, ReadyStep};
 use crate::hold;
 use crate::merge_pool::MergePool;
@@ -77,6 +82,7 @@ pub fn start_aggregator(
         aborted_steps: 0,
         partition_results: None,
         fallback: ExchangeFallback::default(),
+        loops: LoopPolicy::default(),
         checkpoint_schedule: schedule,
         events,
     };
@@ -100,7 +106,7 @@ struct AggregatorThread {
     phase: String,
     program: Option<Arc<dyn DistributedProgram>>,
     /// The algorithm's state. It is `None` in a stage of one-off tasks.
-    state: Option<ProgramState>,
+    state: Option<AlgorithmState>,
     /// The number of broadcast variables announced so far.
     announced_variables: usize,
     /// The number of completed steps.
@@ -111,6 +117,7 @@ struct AggregatorThread {
     /// The results by partition, during a reduce-scatter step.
     partition_results: Option<Vec<Option<Bytes>>>,
     fallback: ExchangeFallback,
+    loops: LoopPolicy,
     checkpoint_schedule: Option<Arc<CheckpointSchedule>>,
     events: LoopHandle,
 }
@@ -124,8 +131,8 @@ impl AggregatorThread {
         inbox: &mpsc::Receiver<AggregatorCommand>,
     ) -> Result<(), ExecutionError> {
         self.state = match (checkpoint_state, &self.program) {
-            (Some(state), Some(program)) => Some(program.load(&state)?),
-            (None, Some(program)) => Some(program.start()?),
+            (Some(state), Some(program)) => Some(AlgorithmState::Decoded(program.load(&state)?)),
+            (None, Some(program)) => Some(AlgorithmState::Decoded(program.start()?)),
             (_, None) => None,
         };
         while let Ok(command) = inbox.recv() {
@@ -149,46 +156,63 @@ impl AggregatorThread {
                     }
                     self.announce(offer, None)?;
                 }
+                AggregatorCommand::EndLoop(result, offer) => {
+                    if self.end_loop(result, offer)? {
+                        return Ok(());
+                    }
+                }
             }
         }
         Ok(())
     }
 
     /// Sends the next step to the event loop: its input, any new broadcast variables, and the state if a checkpoint is
-    /// due.
+    /// due. If the step begins a loop, its input is the state.
     ///
     /// `report` is present if a step has just been completed.
-    fn announce(&mut self, offer: ExchangeResources, report: Option<Vec<ProgressMetric>>) -> Result<(), ExecutionError> {
-        hold::wait_while_held(&self.phase, self.completed_steps)?;
-        let (mut step_input, mut new_variables, mut state, mut plan) = (Vec::new(), Vec::new(), None, None);
-        if let (Some(program), Some(program_state)) = (self.program.as_deref(), &mut self.state) {
-            if let Some(reduce_scatter) = program.as_reduce_scatter() {
-                plan = reduce_scatter.plan_step(program_state, self.fallback.restrict(offer))?;
+    fn announce(&mut self, offer: StepOffer, report: Option<Vec<ProgressMetric>>) -> Result<(), ExecutionError> {
+        let max_steps = hold::wait_while_held(&self.phase, self.completed_steps)?;
+        let (mut step_input, mut new_variables, mut state, mut plan, mut step_loop) =
+            (Bytes::new(), Vec::new(), None, None, None);
+        if let (Some(program), Some(algorithm_state)) = (self.program.as_deref(), &mut self.state) {
+            let exchange = self.fallback.restrict(offer.exchange);
+            // Only the state of a stage with checkpoints is known to survive serialization. Other stages have few steps.
+            if self.checkpoint_schedule.is_some() {
+                step_loop = self.loops.lease(program, algorithm_state, StepOffer { exchange, ..offer }, max_steps)?;
             }
-            step_input = program.step_input(program_state)?;
-            new_variables = broadcast_variables_from(program, program_state, self.announced_variables)?;
+            if step_loop.is_some() {
+                step_input = algorithm_state.serialize(program)?;
+            } else {
+                let program_state = algorithm_state.decode(program)?;
+                if let Some(reduce_scatter) = program.as_reduce_scatter() {
+                    plan = reduce_scatter.plan_step(program_state, exchange)?;
+                }
+                step_input = program.step_input(program_state)?.into();
+                new_variables = broadcast_variables_from(program, program_state, self.announced_variables)?;
+            }
             if report.is_some() && self.checkpoint_schedule.as_ref().is_some_and(|schedule| schedule.claim_if_due()) {
-                state = Some(program.save(program_state)?);
+                state = Some(algorithm_state.serialize(program)?.into());
             }
         }
         self.announced_variables += new_variables.len();
         self.partition_results = plan.as_ref().map(|plan| vec![None; plan.tasks.len()]);
         let add_key =
-            |task: OwnerTask| OwnerTask { request: KeyedPayload::new(task.request), needs_partials: task.needs_partials };
+            |task: OwnerTask| OwnerTask { request: KeyedPayload::new(task.request.into()), needs_partials: task.needs_partials };
         let add_keys = |plan: ExchangePlan| ExchangePlan {
             routing: Bytes::from(plan.routing),
             tasks: plan.tasks.into_iter().map(|task| task.map(add_key)).collect(),
         };
         // Workers can relay payloads to each other by content key only if some of them are available for an exchange.
-        let can_relay = offer.workers > 0;
-        let to_payload = |bytes: Vec<u8>| if can_relay { KeyedPayload::new(bytes) } else { KeyedPayload::without_key(bytes) };
+        let can_relay = offer.exchange.workers > 0;
+        let to_payload = |bytes: Bytes| if can_relay { KeyedPayload::new(bytes) } else { KeyedPayload::without_key(bytes) };
         self.events.send(LoopInput::StepReady(Box::new(ReadyStep {
             stage: self.stage.clone(),
             step: Step(self.completed_steps + self.aborted_steps),
             completed_steps: self.completed_steps,
             step_input: to_payload(step_input),
-            broadcast_variables: new_variables.into_iter().map(to_payload).collect(),
+            broadcast_variables: new_variables.into_iter().map(Bytes::from).map(to_payload).collect(),
             exchange: plan.map(add_keys),
+            step_loop,
             state,
             report,
         })));
@@ -196,7 +220,7 @@ impl AggregatorThread {
     }
 
     /// Updates the state with the merged result of a step. Returns `true` if the stage is finished.
-    fn update(&mut self, offer: ExchangeResources) -> Result<bool, ExecutionError> {
+    fn update(&mut self, offer: StepOffer) -> Result<bool, ExecutionError> {
         // A stage of one-off tasks has no algorithm, and finishes after a single step.
         let (Some(program), Some(state)) = (self.program.clone(), &mut self.state) else {
             let outputs = match self.merger.take_total()? {
@@ -207,6 +231,7 @@ impl AggregatorThread {
             self.events.send(LoopInput::StageDone { stage: self.stage.clone(), output, report: Vec::new() });
             return Ok(true);
         };
+        let state = state.decode(program.as_ref())?;
         let progress = match (self.partition_results.take(), program.as_reduce_scatter()) {
             (Some(results), Some(reduce_scatter)) => {
                 self.merger.gather(reduce_scatter, program.merge_strategy(), state, &results)?
@@ -216,12 +241,41 @@ impl AggregatorThread {
         let report = program.report(state)?;
         self.completed_steps += 1;
         self.fallback.record_success();
+        self.loops.record_step();
+        self.advance(progress, report, offer)
+    }
+
+    /// Continues from the state that a loop has returned or, if it was aborted, from the state before it. Returns
+    /// `true` if the stage is finished.
+    fn end_loop(&mut self, result: Option<LoopResult>, offer: StepOffer) -> Result<bool, ExecutionError> {
+        self.loops.record_loop(result.as_ref().is_none_or(|result| result.status == LoopStatus::Interrupted));
+        let Some(LoopResult { state, steps, status }) = result.filter(|result| result.steps > 0) else {
+            self.aborted_steps += 1;
+            self.announce(offer, None)?;
+            return Ok(false);
+        };
+        self.state = Some(AlgorithmState::Serialized(state));
+        self.completed_steps += steps;
+        let progress = if status == LoopStatus::Done { AlgorithmProgress::Done } else { AlgorithmProgress::Continue };
+        // The event loop already has the reports of these steps.
+        self.advance(progress, Vec::new(), offer)
+    }
+
+    /// Announces the next step, or finishes the stage and returns `true`.
+    fn advance(
+        &mut self,
+        progress: AlgorithmProgress,
+        report: Vec<ProgressMetric>,
+        offer: StepOffer,
+    ) -> Result<bool, ExecutionError> {
         if progress == AlgorithmProgress::Continue {
             self.announce(offer, Some(report))?;
             return Ok(false);
         }
-        let final_state = self.state.take().ok_or_else(|| ExecutionError::internal("a stage finished twice"))?;
-        let value = program.finish(final_state)?;
+        let (Some(program), Some(state)) = (self.program.as_deref(), self.state.take()) else {
+            return Err(ExecutionError::internal("a stage finished twice"));
+        };
+        let value = program.finish(state.into_decoded(program)?)?;
         self.events.send(LoopInput::StageDone { stage: self.stage.clone(), output: StageOutput::Value(value), report });
         Ok(true)
     }

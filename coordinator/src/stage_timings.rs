@@ -23,6 +23,9 @@ pub struct StageTimings {
     pub workers: BTreeMap<u64, WorkerStageTimings>,
     /// The sum over all steps.
     pub steps: StepTotals,
+    /// The number of rounds through the coordinator. A step loop runs many steps in one round.
+    #[serde(default)]
+    pub rounds: u64,
     /// By worker id, the total time that other workers waited for it in steps where it was the slowest, in nanoseconds.
     #[serde(rename = "waited_for")]
     pub straggler_delay_ns: BTreeMap<u64, u64>,
@@ -109,6 +112,7 @@ impl StageTimings {
         self.wall_ns += other.wall_ns;
         self.rows += other.rows;
         self.steps.add(&other.steps);
+        self.rounds += other.rounds;
         for (worker, worker_timings) in &other.workers {
             self.workers.entry(*worker).or_default().add(worker_timings);
         }
@@ -149,7 +153,7 @@ impl StageTimings {
     }
 }
 
-/// Measures the duration of one step.
+/// Measures the duration of one step, or of one step loop.
 #[derive(Debug, Clone)]
 pub struct StepClock {
     started_at: Instant,
@@ -164,13 +168,24 @@ pub struct StepClock {
     /// The longest time that a worker took to fetch the step input, in nanoseconds.
     fetch_ns: u64,
     lost_workers: BTreeSet<u64>,
+    /// The number of steps that are measured.
+    steps: u64,
 }
 
 impl StepClock {
     /// Starts the clock when the step input is ready.
     pub fn begin(now: Instant) -> Self {
         let (assigned_at, busy_ns, lost_workers) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self { started_at: now, broadcast_ended_at: None, completed_at: None, assigned_at, busy_ns, fetch_ns: 0, lost_workers }
+        Self {
+            started_at: now,
+            broadcast_ended_at: None,
+            completed_at: None,
+            assigned_at,
+            busy_ns,
+            fetch_ns: 0,
+            lost_workers,
+            steps: 1,
+        }
     }
 
     /// Records that a worker was assigned shards in this step.
@@ -199,6 +214,12 @@ impl StepClock {
         self.completed_at.get_or_insert(now);
     }
 
+    /// Records that a step loop has returned its state after this many steps.
+    pub fn record_loop_completion(&mut self, steps: u64, now: Instant) {
+        self.steps = steps;
+        self.record_completion(now);
+    }
+
     /// Stops the clock after the state update and adds the step to the stage's timings. Returns `None` if the step
     /// never completed.
     pub fn end(self, now: Instant, timings: &mut StageTimings) -> Option<EndedStep> {
@@ -215,7 +236,7 @@ impl StepClock {
             let wait_ns = nanos_between(completed_at, *assignment_time).saturating_sub(busy_ns);
             idle_ns.insert(*worker, wait_ns);
             worker_timings.wait_ns += wait_ns;
-            worker_timings.steps += 1;
+            worker_timings.steps += self.steps;
             // Cap the wait at the time since this worker's assignment: a worker that joined late was not waiting before
             // then.
             straggler_delay_ns += max_busy_ns.saturating_sub(busy_ns).min(nanos_between(completed_at, *assignment_time));
@@ -228,7 +249,7 @@ impl StepClock {
         let broadcast_ns = self.broadcast_ended_at.map_or(0, |sent| nanos_between(sent, self.started_at)) + self.fetch_ns;
         let compute_ns = max_busy_ns.min(collect_ns);
         let totals = StepTotals {
-            count: 1,
+            count: self.steps,
             wall_ns: nanos_between(now, self.started_at),
             broadcast_ns,
             compute_ns,

@@ -102,7 +102,11 @@ pub(crate) fn accumulate_ranges<T: Send>(
         }
         add_to_total(&totals, accumulator, last_shard, &merge)
     };
-    (0..rayon::current_num_threads()).into_par_iter().with_max_len(1).map(run_thread).collect::<Result<(), _>>()?;
+    (0..rayon::current_num_threads().min(shards.len()))
+        .into_par_iter()
+        .with_max_len(1)
+        .map(run_thread)
+        .collect::<Result<(), _>>()?;
     let sums = totals.into_iter().map(|total| total.into_inner().unwrap_or_else(PoisonError::into_inner));
     Ok((ranges.iter().cloned().zip(sums).collect(), rows.into_inner()))
 }

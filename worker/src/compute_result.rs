@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use sheaf_proto::v1;
 use sheaf_runtime::memory::MemoryGrant;
 
 use crate::split_partial::SplitPartial;
@@ -30,4 +31,12 @@ pub struct ComputeResult {
     pub fetch_ns: u64,
     /// The memory reservation for `blocks`, held until they are sent.
     pub grant: Option<MemoryGrant>,
+}
+
+impl ComputeResult {
+    /// Returns the counts and times that are reported to the coordinator.
+    pub(crate) fn timings(&self) -> v1::Spent {
+        let Self { read_ns, compute_ns, merge_ns, rows, bytes_read, fetch_ns, .. } = *self;
+        v1::Spent { read_ns, compute_ns, merge_ns, rows, bytes_read, fetch_ns }
+    }
 }

@@ -3,7 +3,7 @@
 //! The coordinator opens a *stage*, which is a distributed algorithm or a set of independent tasks, and sends a
 //! `Compute` command for each of its steps. The worker responds with the *partials* (partial results) of its shards. In
 //! a reduce-scatter step, workers keep their partials, and a `Reduce` command tells a worker to merge one partition of
-//! them.
+//! them. A `Compute` command may also lease many steps at once (see [`crate::step_loop`]).
 //!
 //! When the session ends, all work in progress is canceled. The shard cache is retained for the next session.
 
@@ -27,13 +27,14 @@ use tracing::{Instrument as _, Span, debug, error_span, warn};
 
 use crate::control_client::{CoordinatorClient, wrap_report};
 use crate::error::ShardFault;
-use crate::exchange::{HeldPartials, WorkerExchange};
+use crate::exchange::{HeldPartials, WorkerExchange, lock};
 use crate::fetch;
 use crate::file_pages::PageCache;
 use crate::iterative_stage::FetchedStepInput;
 use crate::push::{PushChannels, PushHeader, push_partials, push_result};
 use crate::resources::WorkerResources;
 use crate::stage::StageRunner;
+use crate::step_loop::{LoopRequest, RetainedReplica};
 use crate::timing::elapsed_nanos;
 
 /// Tracks the open stages of a session and spawns a task for each command.
@@ -72,6 +73,8 @@ struct OpenStage {
     latest_step: watch::Sender<u64>,
     /// The partials of reduce-scatter steps, which other workers fetch.
     held_partials: Arc<HeldPartials>,
+    /// The algorithm's state at the end of the last step loop, while the next command may be another loop.
+    replica: RetainedReplica,
 }
 
 impl OpenStage {
@@ -112,6 +115,8 @@ struct ComputeRequest {
     routing: Option<Bytes>,
     /// The number of broadcast variables that the step uses.
     broadcast_count: u32,
+    /// Present if the worker runs many steps. `step_input` is then the algorithm's state.
+    step_loop: Option<v1::StepLoop>,
 }
 
 impl CommandDispatcher {
@@ -145,6 +150,7 @@ impl CommandDispatcher {
                         closed,
                         latest_step,
                         held_partials: self.exchange.open_stage(&stage),
+                        replica: RetainedReplica::default(),
                     })
                 };
                 let stage_state = Arc::clone(self.stages.entry(stage.clone()).or_insert_with(create_stage));
@@ -157,7 +163,7 @@ impl CommandDispatcher {
                 let ranges = compute.ranges.iter().map(|r| r.start..r.end).collect();
                 // For compatibility, the protocol calls the step input `message` and the broadcast variables
                 // `chapters`.
-                let v1::Compute { step, message, fetch, message_key, routing, chapters, .. } = compute;
+                let v1::Compute { step, message, fetch, message_key, routing, chapters, step_loop, .. } = compute;
                 let request = ComputeRequest {
                     stage,
                     step,
@@ -168,6 +174,7 @@ impl CommandDispatcher {
                     step_input_key: message_key,
                     routing,
                     broadcast_count: chapters,
+                    step_loop,
                 };
                 match self.stages.get(&request.stage) {
                     Some(stage_state) => {
@@ -287,7 +294,11 @@ impl CommandContext {
     }
 
     /// Executes a `Compute` command and reports a failure to the coordinator.
-    async fn compute(mut self, request: ComputeRequest, stage_state: &OpenStage) {
+    async fn compute(mut self, mut request: ComputeRequest, stage_state: &OpenStage) {
+        if let Some(lease) = request.step_loop.take() {
+            return self.run_loop(request, lease, stage_state).await;
+        }
+        lock(&stage_state.replica).take();
         let (stage, token, ranges) = (request.stage.clone(), request.token, request.ranges.clone());
         let first_shard = ranges.first().map_or(0, |r| r.start);
         let result = match self.runner(stage_state).await {
@@ -304,6 +315,24 @@ impl CommandContext {
             self.send_report(Report::ShardsReturned(v1::ShardsReturned { stage, token, ranges })).await;
         }
         self.handle_shard_failure(&stage, token, shard_fault).await;
+    }
+
+    /// Executes a `Compute` command that leases many steps.
+    async fn run_loop(mut self, mut request: ComputeRequest, lease: v1::StepLoop, stage_state: &OpenStage) {
+        let loop_request = LoopRequest {
+            header: PushHeader { worker: self.worker, stage: request.stage.clone(), step: request.step, token: request.token },
+            lease,
+            ranges: request.ranges.clone(),
+            exchange: Arc::clone(&self.exchange),
+            held_partials: Arc::clone(&stage_state.held_partials),
+            control_stream: self.reports.clone(),
+        };
+        let open = async {
+            let runner = self.runner(stage_state).await?;
+            let state = self.fetch_step_input(&mut request, &runner).await?.step_input;
+            Ok((runner, state))
+        };
+        loop_request.run(open, &stage_state.replica).await;
     }
 
     /// Opens the stage and preloads the shards that this worker is about to take over.
@@ -390,7 +419,7 @@ impl CommandContext {
         let mut result = join_result
             .map_err(|e| ShardFault { shard: first_shard, fault: retryable(format!("the compute task was aborted: {e}")) })??;
         result.fetch_ns = fetch_ns;
-        result.split_partials.drain(..).for_each(|partial| held_partials.insert(request.step, partial, &self.resources.cache));
+        result.split_partials.drain(..).for_each(|partial| held_partials.insert(request.step, 0, partial, &self.resources.cache));
         self.resources.metrics.record_result(&result);
         debug!(step = request.step, blocks = result.blocks.len(), "step computed");
         let header = PushHeader { worker: self.worker, stage: request.stage, step: request.step, token: request.token };

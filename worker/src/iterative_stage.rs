@@ -17,13 +17,13 @@ use rayon::prelude::*;
 use sheaf_dataflow::encoding::{CompiledEncoding, EncodingSpec, ShardPart};
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataset::paged_file_list::StageDataset;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{ExecutionError, LearnError};
 use sheaf_learn_core::algorithm::MergeStrategy;
 use sheaf_learn_core::program::{BroadcastVariables, DistributedProgram, ErasedPartial, ErasedShardState, ProgramStep};
 use sheaf_learn_core::shard::EncodedShard;
 use sheaf_numeric::canonical_json;
 use sheaf_runtime::memory::MemoryGrant;
-use tokio::sync::{OnceCell, OwnedRwLockReadGuard, RwLock};
+use tokio::sync::{OnceCell, OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use crate::accumulate::{AccumulatorMemory, ReservedPartial, accumulate_ranges};
 use crate::cache::{PartKey, PartUsageGuard, PinnedShards, ShardCache};
@@ -106,8 +106,16 @@ pub(crate) struct ComputedStep {
     pub(crate) merge_ns: u64,
 }
 
+/// The partials of one step before they are encoded, with its row count and timings.
+pub(crate) struct StepPartials {
+    pub(crate) blocks: RangePartials,
+    pub(crate) rows: u64,
+    pub(crate) compute_ns: u64,
+    pub(crate) merge_ns: u64,
+}
+
 /// Ranges of shards with their partials.
-type RangePartials = Vec<(Range<u32>, Option<ReservedPartial<ErasedPartial>>)>;
+pub(crate) type RangePartials = Vec<(Range<u32>, Option<ReservedPartial<ErasedPartial>>)>;
 
 /// A read lock on the broadcast variables.
 pub(crate) struct BroadcastReadGuard(OwnedRwLockReadGuard<CachedBroadcasts>);
@@ -115,6 +123,30 @@ pub(crate) struct BroadcastReadGuard(OwnedRwLockReadGuard<CachedBroadcasts>);
 impl BroadcastReadGuard {
     pub(crate) fn variables(&self) -> &BroadcastVariables {
         &self.0.variables
+    }
+}
+
+/// A write lock on the broadcast variables.
+pub(crate) struct BroadcastWriteGuard(OwnedRwLockWriteGuard<CachedBroadcasts>);
+
+impl BroadcastWriteGuard {
+    pub(crate) fn variables(&self) -> &BroadcastVariables {
+        &self.0.variables
+    }
+
+    /// Decodes and appends the variable with this index, unless an earlier command has done so.
+    pub(crate) fn insert(
+        &mut self,
+        program: &dyn DistributedProgram,
+        index: usize,
+        encoded: &[u8],
+        cache: &ShardCache,
+    ) -> Result<(), ExecutionError> {
+        if index == self.0.variables.len() {
+            program.append_broadcast_variable(&mut self.0.variables, encoded)?;
+            self.0.grants.extend(cache.reserve_with_eviction(encoded.len() as u64));
+        }
+        Ok(())
     }
 }
 
@@ -206,6 +238,11 @@ impl IterativeStage {
         BroadcastReadGuard(Arc::clone(&self.broadcasts).read_owned().await)
     }
 
+    /// Returns a write lock on the broadcast variables.
+    pub(crate) async fn lock_broadcasts_mut(&self) -> BroadcastWriteGuard {
+        BroadcastWriteGuard(Arc::clone(&self.broadcasts).write_owned().await)
+    }
+
     /// Returns the number of cached broadcast variables.
     pub(crate) async fn count_broadcasts(&self) -> u32 {
         self.broadcasts.read().await.variables.len() as u32
@@ -219,13 +256,9 @@ impl IterativeStage {
     ) -> Result<BroadcastReadGuard, ExecutionError> {
         let fetched = std::mem::take(&mut input.fetched_broadcasts);
         if !fetched.is_empty() {
-            let mut cached = self.broadcasts.write().await;
+            let mut cached = self.lock_broadcasts_mut().await;
             for (index, encoded) in (input.first_broadcast_index as usize..).zip(fetched) {
-                // Another command may have appended this variable in the meantime.
-                if index == cached.variables.len() {
-                    self.program.append_broadcast_variable(&mut cached.variables, &encoded)?;
-                    cached.grants.extend(cache.reserve_with_eviction(encoded.len() as u64));
-                }
+                cached.insert(self.program(), index, &encoded, cache)?;
             }
         }
         Ok(self.lock_broadcasts().await)
@@ -259,11 +292,39 @@ impl IterativeStage {
         ))
     }
 
+    /// Computes the partials of pinned shards for one step, which uses the first `broadcast_count` variables.
+    pub(crate) fn compute_ranges(
+        &self,
+        resources: &WorkerResources,
+        ranges: &[Range<u32>],
+        step_input: &[u8],
+        broadcasts: &BroadcastVariables,
+        broadcast_count: usize,
+    ) -> Result<StepPartials, ShardFault> {
+        let to_shard_fault = |error: LearnError| ShardFault { shard: ranges.first().map_or(0, |r| r.start), fault: error.into() };
+        let start_time = Instant::now();
+        let step = self.program.open_step(broadcasts, broadcast_count, step_input).map_err(to_shard_fault)?;
+        let execution = StepExecution { stage: self, resources, step: step.as_ref() };
+        let (blocks, rows, merge_ns) = match self.program.merge_strategy() {
+            MergeStrategy::Tree => {
+                let active_shards = self.program.active_shards(step_input).map_err(to_shard_fault)?;
+                let shard_count = self.count_shards();
+                let merged = execution.merge_along_tree(ranges, active_shards.as_deref(), shard_count)?;
+                let blocks = merged.blocks.into_iter().map(|(block, sum)| (block.range(shard_count), sum));
+                (blocks.collect(), merged.rows, merged.merge_ns)
+            }
+            MergeStrategy::Sum => {
+                let (blocks, rows) = execution.sum_ranges(ranges)?;
+                (blocks, rows, 0)
+            }
+        };
+        Ok(StepPartials { blocks, rows, compute_ns: elapsed_nanos(start_time).saturating_sub(merge_ns), merge_ns })
+    }
+
     /// Computes and encodes the partials of the pinned shards for one step.
     pub(crate) fn compute_partials(
         &self,
         resources: &WorkerResources,
-        shard_count: u32,
         pinned_shards: PinnedShards,
         input: &FetchedStepInput,
         broadcasts: &BroadcastReadGuard,
@@ -271,28 +332,9 @@ impl IterativeStage {
         let ranges = pinned_shards.ranges();
         let first_shard = ranges.first().map_or(0, |r| r.start);
         let to_shard_fault = |fault: ExecutionError| ShardFault { shard: first_shard, fault };
+        let StepPartials { blocks, rows, compute_ns, merge_ns } =
+            self.compute_ranges(resources, ranges, &input.step_input, broadcasts.variables(), input.broadcast_count as usize)?;
         let start_time = Instant::now();
-        let step = self
-            .program
-            .open_step(&broadcasts.0.variables, input.broadcast_count as usize, &input.step_input)
-            .map_err(|e| to_shard_fault(e.into()))?;
-        let execution = StepExecution { stage: self, resources, step: step.as_ref() };
-        let (blocks, rows, merge_ns) = match self.program.merge_strategy() {
-            MergeStrategy::Tree => {
-                let active_shards = self.active_shards(input).map_err(to_shard_fault)?;
-                let merged = execution.merge_along_tree(ranges, active_shards.as_deref(), shard_count)?;
-                (
-                    merged.blocks.into_iter().map(|(block, sum)| (block.range(shard_count), sum)).collect(),
-                    merged.rows,
-                    merged.merge_ns,
-                )
-            }
-            MergeStrategy::Sum => {
-                let (blocks, rows) = execution.sum_ranges(ranges)?;
-                (blocks, rows, 0)
-            }
-        };
-        let (compute_ns, start_time) = (elapsed_nanos(start_time).saturating_sub(merge_ns), Instant::now());
         // In a reduce-scatter step, the partials stay on this worker, and only their digests go to the coordinator.
         let (blocks, split_partials) = match &input.routing {
             None => {
@@ -314,7 +356,7 @@ impl IterativeStage {
     }
 
     /// Splits partials for the owners of a reduce-scatter step, and encodes the pieces.
-    fn split_partials(&self, partials: RangePartials, routing: &[u8]) -> Result<Vec<SplitPartial>, ExecutionError> {
+    pub(crate) fn split_partials(&self, partials: RangePartials, routing: &[u8]) -> Result<Vec<SplitPartial>, ExecutionError> {
         let algorithm = self
             .program
             .as_reduce_scatter()
@@ -327,11 +369,11 @@ impl IterativeStage {
         partials.into_par_iter().map(split).collect()
     }
 
-    /// Drops the state and cached parts of about a third of the shards, chosen by a hash of the step input. Paranoid
+    /// Drops the state and cached parts of about a third of the shards, chosen by a hash of `seed`. Paranoid
     /// mode uses this to check that recomputing them gives identical results. Shards that another step has pinned stay
     /// cached.
-    fn evict_random_shards(&self, step_input: &[u8]) {
-        let salt = canonical_json::hash_bytes(step_input);
+    pub(crate) fn evict_random_shards(&self, seed: &[u8]) {
+        let salt = canonical_json::hash_bytes(seed);
         let is_selected =
             |shard: u32| canonical_json::hash_bytes(format!("{salt}{shard}").as_bytes()).as_bytes()[0].is_multiple_of(3);
         for shard in self.shard_states.shards().into_iter().filter(|s| is_selected(*s)) {

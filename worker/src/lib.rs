@@ -32,6 +32,7 @@ pub mod spill;
 mod split_partial;
 pub mod stage;
 mod state_file;
+mod step_loop;
 mod threads;
 mod timing;
 mod user_code;

@@ -113,6 +113,11 @@ impl WorkerMetrics {
     /// Records the row count and timings of a finished `Compute` command.
     pub fn record_result(&self, result: &ComputeResult) {
         self.inner.computed_commands.inc();
+        self.record_work(result);
+    }
+
+    /// Records the rows, bytes and times of a part of a `Compute` command.
+    pub(crate) fn record_work(&self, result: &ComputeResult) {
         self.inner.rows.inc_by(result.rows);
         self.inner.read_bytes.inc_by(result.bytes_read);
         self.inner.read_time.add_ns(result.read_ns);

@@ -89,7 +89,7 @@ pub(crate) fn compute_and_merge<T: Send>(
         }
         Ok(())
     };
-    let threads = rayon::current_num_threads();
+    let threads = shards.len().clamp(1, rayon::current_num_threads());
     (0..threads).into_par_iter().with_max_len(1).map(run_thread).collect::<Result<(), _>>()?;
     let blocks = mergers.into_iter().flat_map(|merger| merger.into_inner().unwrap_or_else(PoisonError::into_inner).into_blocks());
     Ok(MergedPartials {

@@ -12,10 +12,10 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::algorithm::MergeStrategy;
+use sheaf_learn_core::program::ErasedPartial;
 use sheaf_learn_core::shared_merger::SharedMerger;
 use sheaf_numeric::reduction_tree::covering_blocks;
 use sheaf_proto::v1;
-use tonic::Status;
 
 use crate::error::retryable;
 use crate::exchange::{HeldPartials, WorkerExchange};
@@ -44,31 +44,10 @@ impl WorkerExchange {
                 .await
                 .map_err(|status| retryable(&format!("fetch the request: {}", status.message())))?,
         };
-        let merger = Arc::new(SharedMerger::new(stage.count_shards(), stage.program().merge_strategy()));
-        // Each owner starts with the holders after itself, so that not all of them read from the same worker at once.
-        let (earlier_holders, later_holders) =
-            command.holders.split_at(command.holders.partition_point(|holder| holder.worker < self.worker));
-        let merges = later_holders.iter().chain(earlier_holders).map(|holder| async {
-            let fetch = || self.fetch_pieces(command, holder.worker, list_partials(holder, &stage), held_partials);
-            let pieces = self.peers.retry_while_member(holder.worker, fetch).await;
-            let pieces =
-                pieces.map_err(|status| retryable(&format!("read from worker {}: {}", holder.worker, status.message())))?;
-            let is_small =
-                pieces.iter().filter_map(|(_, piece)| piece.as_ref()).map(Bytes::len).sum::<usize>() <= INLINE_MERGE_BYTES;
-            let (stage, merger) = (Arc::clone(&stage), Arc::clone(&merger));
-            let merge = move || {
-                pieces.into_iter().try_for_each(|(shards, piece)| {
-                    let partial = piece.map(|bytes| stage.program().decode_partial(&bytes)).transpose()?;
-                    Ok(merger.insert(shards, partial, |left, right| stage.program().merge(left, right))?)
-                })
-            };
-            if is_small { merge() } else { run_on_pool(resources, merge).await }
-        });
-        let merges = futures::stream::iter(merges.collect::<Vec<_>>()).buffer_unordered(CONCURRENT_HOLDERS);
-        merges.try_collect::<()>().await?;
-        let total = if command.holders.is_empty() { None } else { merger.take_total()? };
-        let (broadcasts, shard_cache, partition, last_step) =
-            (stage.lock_broadcasts().await, resources.cache.clone(), command.partition, command.step);
+        let (step, partition) = (command.step, command.partition);
+        let source = v1::FetchPartialsRequest { stage: command.stage.clone(), step, partition, ..Default::default() };
+        let total = self.merge_partition(&source, &command.holders, &stage, held_partials, resources).await?;
+        let (broadcasts, shard_cache) = (stage.lock_broadcasts().await, resources.cache.clone());
         let reduce = move || {
             let algorithm = stage
                 .program()
@@ -77,34 +56,59 @@ impl WorkerExchange {
             let mut cache = stage.owner_caches.take(partition);
             let result = algorithm.reduce_partition(&request, broadcasts.variables(), total, &mut cache)?;
             let _grant = shard_cache.reserve_with_eviction(cache.bytes() as u64);
-            stage.owner_caches.put(partition, PartitionCache { last_step, cache, _grant });
+            stage.owner_caches.put(partition, PartitionCache { last_step: step, cache, _grant });
             Ok(result)
         };
         run_on_pool(resources, reduce).await
     }
 
-    /// Returns this owner's piece of the partials of one holder, as soon as the holder has computed them.
-    async fn fetch_pieces(
+    /// Fetches and merges the holders' pieces of the partition that `source` names.
+    pub(crate) async fn merge_partition(
         &self,
-        command: &v1::Reduce,
-        holder: u64,
-        ranges: Vec<Range<u32>>,
+        source: &v1::FetchPartialsRequest,
+        holders: &[v1::PartialHolder],
+        stage: &Arc<IterativeStage>,
         held_partials: &HeldPartials,
-    ) -> Result<Vec<(Range<u32>, Option<Bytes>)>, Status> {
-        let (stage, step, partition) = (command.stage.clone(), command.step, command.partition);
-        if holder == self.worker {
+        resources: &WorkerResources,
+    ) -> Result<Option<ErasedPartial>, ExecutionError> {
+        let merger = Arc::new(SharedMerger::new(stage.count_shards(), stage.program().merge_strategy()));
+        // Each owner starts with the holders after itself, so that not all of them read from the same worker at once.
+        let (earlier_holders, later_holders) = holders.split_at(holders.partition_point(|holder| holder.worker < self.worker));
+        let merges = later_holders.iter().chain(earlier_holders).map(|holder| async {
+            let partials = list_partials(holder, stage);
+            let ranges = partials.iter().map(|range| v1::ShardRange { start: range.start, end: range.end }).collect();
             let pieces =
-                futures::future::try_join_all(ranges.iter().map(|range| held_partials.wait_for_piece(step, range, partition)))
-                    .await?;
-            return Ok(ranges.into_iter().zip(pieces).collect());
-        }
-        let requested_ranges = ranges.iter().map(|range| v1::ShardRange { start: range.start, end: range.end }).collect();
-        let request = v1::FetchPartialsRequest { stage, step, partition, ranges: requested_ranges, ..Default::default() };
-        let pieces = self.peers.fetch_partials(holder, request).await?;
-        if pieces.len() != ranges.len() {
-            return Err(Status::data_loss(format!("the worker sent {} of {} partials", pieces.len(), ranges.len())));
-        }
-        Ok(ranges.into_iter().zip(pieces).collect())
+                self.fetch_held(holder.worker, v1::FetchPartialsRequest { ranges, ..source.clone() }, held_partials).await?;
+            if pieces.len() != partials.len() {
+                return Err(retryable(&format!("worker {} sent {} of {} partials", holder.worker, pieces.len(), partials.len())));
+            }
+            let is_small = pieces.iter().flatten().map(Bytes::len).sum::<usize>() <= INLINE_MERGE_BYTES;
+            let (stage, merger) = (Arc::clone(stage), Arc::clone(&merger));
+            let merge = move || {
+                partials.into_iter().zip(pieces).try_for_each(|(shards, piece)| {
+                    let partial = piece.map(|bytes| stage.program().decode_partial(&bytes)).transpose()?;
+                    Ok(merger.insert(shards, partial, |left, right| stage.program().merge(left, right))?)
+                })
+            };
+            if is_small { merge() } else { run_on_pool(resources, merge).await }
+        });
+        let merges = futures::stream::iter(merges.collect::<Vec<_>>()).buffer_unordered(CONCURRENT_HOLDERS);
+        merges.try_collect::<()>().await?;
+        Ok(if holders.is_empty() { None } else { merger.take_total()? })
+    }
+
+    /// Returns values that a worker holds, as soon as it has computed them. It may be this worker.
+    pub(crate) async fn fetch_held(
+        &self,
+        holder: u64,
+        request: v1::FetchPartialsRequest,
+        held_partials: &HeldPartials,
+    ) -> Result<Vec<Option<Bytes>>, ExecutionError> {
+        let values = match holder == self.worker {
+            true => held_partials.wait_for(&request).await,
+            false => self.peers.retry_while_member(holder, || self.peers.fetch_partials(holder, request.clone())).await,
+        };
+        values.map_err(|status| retryable(&format!("read from worker {holder}: {}", status.message())))
     }
 }
 
@@ -120,7 +124,7 @@ fn list_partials(holder: &v1::PartialHolder, stage: &IterativeStage) -> Vec<Rang
 }
 
 /// Runs a task on the compute thread pool, and converts a panic into a retryable error.
-async fn run_on_pool<T: Send + 'static>(
+pub(crate) async fn run_on_pool<T: Send + 'static>(
     resources: &WorkerResources,
     task: impl FnOnce() -> Result<T, ExecutionError> + Send + 'static,
 ) -> Result<T, ExecutionError> {
@@ -128,7 +132,7 @@ async fn run_on_pool<T: Send + 'static>(
     resources.pool.spawn(move || {
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(task));
         // The receiver is gone if the step has ended in the meantime.
-        let _ = sender.send(result.unwrap_or_else(|_| Err(retryable("the reduction panicked; see the worker's log"))));
+        let _ = sender.send(result.unwrap_or_else(|_| Err(retryable("a computation panicked; see the worker's log"))));
     });
     receiver.await.map_err(|_| retryable("the compute thread pool has shut down"))?
 }

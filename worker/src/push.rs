@@ -45,14 +45,7 @@ pub(crate) async fn push_partials(
     result: ComputeResult,
     resources: &WorkerResources,
 ) -> Result<(), tonic::Status> {
-    let timings = v1::Spent {
-        read_ns: result.read_ns,
-        compute_ns: result.compute_ns,
-        merge_ns: result.merge_ns,
-        rows: result.rows,
-        bytes_read: result.bytes_read,
-        fetch_ns: result.fetch_ns,
-    };
+    let timings = result.timings();
     // Hold the memory reservation until the last block is sent.
     let ComputeResult { blocks, shard_count, grant: _grant, .. } = result;
     let values = blocks.into_iter().map(|(range, value)| describe_partial(range, shard_count, value)).collect();

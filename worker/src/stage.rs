@@ -171,6 +171,10 @@ impl StageRunner {
         if let StageKind::Iterative(stage) = &self.kind { Some(Arc::clone(stage)) } else { None }
     }
 
+    pub(crate) fn resources(&self) -> &WorkerResources {
+        &self.resources
+    }
+
     /// Drops the per-shard state. Encoded shards stay in the cache for later stages.
     pub fn close(&self) {
         if let StageKind::Iterative(stage) = &self.kind {
@@ -201,13 +205,11 @@ impl StageRunner {
         output.read_ns = elapsed_nanos(start_time);
         let broadcasts = stage.update_broadcasts(&mut input, &self.resources.cache).await;
         let broadcasts = broadcasts.map_err(|fault| ShardFault { shard: first_shard, fault })?;
-        let (stage, resources, shard_count) = (Arc::clone(stage), self.resources.clone(), self.leaf_count);
+        let (stage, resources) = (Arc::clone(stage), self.resources.clone());
         let calls = Arc::clone(&stage.calls);
         let (sender, receiver) = tokio::sync::oneshot::channel();
         self.resources.pool.spawn(move || {
-            let compute = std::panic::AssertUnwindSafe(|| {
-                stage.compute_partials(&resources, shard_count, pinned_shards, &input, &broadcasts)
-            });
+            let compute = std::panic::AssertUnwindSafe(|| stage.compute_partials(&resources, pinned_shards, &input, &broadcasts));
             let result = std::panic::catch_unwind(compute).unwrap_or_else(|_| {
                 Err(ShardFault { shard: first_shard, fault: retryable("computing a partial panicked; see the worker's log") })
             });

@@ -115,7 +115,8 @@ pub struct CoordinatorArgs {
     #[arg(long, value_enum, default_value_t = OnOff::On, hide_possible_values = true, value_name = "on|off")]
     pub speculation: OnOff,
     /// When workers merge large partial results and relay large messages among themselves. auto: on four or more workers,
-    /// and on any number for exact ranks and `unique` checks of many rows; never: for workers that cannot reach each other.
+    /// and on any number for exact ranks and `unique` checks of many rows; never: for workers that cannot reach each other,
+    /// which also keeps them from running many steps among themselves.
     /// The model is the same in every mode
     #[arg(long, value_enum, default_value_t = ReduceScatterArg::Auto, hide_possible_values = true, value_name = "auto|always|never")]
     pub reduce_scatter: ReduceScatterArg,

@@ -44,6 +44,7 @@ fn summarize_phase(phase: &str, timings: &StageTimings) -> PhaseTiming {
         bytes_read: sum(|w| w.bytes_read),
         bytes_sent: sum(|w| w.bytes_sent),
         steps: summarize_steps(&timings.steps),
+        rounds: Some(timings.rounds),
         workers,
         skew: skew(timings),
         waited_for,

@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use sheaf_cluster::SchedulerEvent;
@@ -14,7 +15,7 @@ use sheaf_cluster::stage::StagePlan;
 use sheaf_dataflow::stage_spec::StageSpecification;
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::algorithm::ProgressMetric;
-use sheaf_learn_core::program::reduce_scatter::ExchangePlan;
+use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, ExchangeResources};
 use sheaf_proto::v1;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -41,6 +42,8 @@ pub enum LoopInput {
     },
     /// A worker has pushed partials.
     Partials(PushedPartials),
+    /// A member of a step loop reports its progress.
+    LoopProgress(Box<LoopProgress>),
     /// A worker could not compute a shard.
     ShardFailed {
         /// The reporting worker.
@@ -131,10 +134,48 @@ pub struct ReadyStep {
     pub broadcast_variables: Vec<KeyedPayload>,
     /// The partitions of a reduce-scatter step.
     pub exchange: Option<ExchangePlan<Bytes, KeyedPayload>>,
+    /// Present if the workers run many steps from this one on. The step input is then the algorithm's state.
+    pub step_loop: Option<LoopLease>,
     /// The serialized state before this step, if a checkpoint is due.
     pub state: Option<Vec<u8>>,
     /// The report of the step that has just been completed, if one has.
     pub report: Option<Vec<ProgressMetric>>,
+}
+
+/// The terms of a step loop, in which workers run many steps without the coordinator.
+#[derive(Debug, Clone, Copy)]
+pub struct LoopLease {
+    /// The number of workers.
+    pub workers: usize,
+    /// The time after which they stop.
+    pub duration: Duration,
+    /// The number of steps after which they stop.
+    pub max_steps: u64,
+    /// The resources from which they plan a reduce-scatter among themselves.
+    pub resources: ExchangeResources,
+}
+
+/// The work of one member of a step loop since its previous report.
+#[derive(Debug)]
+pub struct LoopProgress {
+    /// The member.
+    pub worker: WorkerId,
+    /// The stage.
+    pub stage: StageId,
+    /// The number of the loop's first step.
+    pub step: Step,
+    /// The fencing token of the loop.
+    pub token: FencingToken,
+    /// Whether the loop has ended, and why.
+    pub status: v1::LoopStatus,
+    /// The number of completed steps.
+    pub steps: u64,
+    /// The report of each of these steps, if the worker is the first member.
+    pub reports: Vec<Vec<ProgressMetric>>,
+    /// The time that the worker spent on each activity.
+    pub worker_times: v1::Spent,
+    /// The error that ended the loop.
+    pub error: Option<ExecutionError>,
 }
 
 /// A value that a worker has pushed to the coordinator: a partial, or the reduced result of a partition.

@@ -43,13 +43,13 @@ pub struct KeyedPayload {
 
 impl KeyedPayload {
     /// Creates a payload, with a content key if it is large. Hashing takes time, so the event loop must not call this.
-    pub(crate) fn new(bytes: Vec<u8>) -> Self {
+    pub(crate) fn new(bytes: Bytes) -> Self {
         let key = if bytes.len() > MAX_INLINE_BYTES { compute_transient_key(&bytes) } else { String::new() };
-        Self { bytes: bytes.into(), key }
+        Self { bytes, key }
     }
 
-    pub(crate) fn without_key(bytes: Vec<u8>) -> Self {
-        Self { bytes: bytes.into(), key: String::new() }
+    pub(crate) fn without_key(bytes: Bytes) -> Self {
+        Self { bytes, key: String::new() }
     }
 
     /// Returns the bytes, unless they are fetched by key.
@@ -74,6 +74,11 @@ impl EventLoop {
         self.workers.len() >= self.min_workers() && self.workers.values().all(|entry| !entry.peer_address.is_empty())
     }
 
+    /// Returns whether the workers may connect to each other during a stage.
+    pub(super) fn can_reach_peers(&self) -> bool {
+        self.reduce_scatter != ReduceScatterMode::Never && self.workers.values().all(|entry| !entry.peer_address.is_empty())
+    }
+
     /// Returns the number of workers and the memory that the next step of a stage may use for a reduce-scatter or a
     /// shuffle.
     pub(super) fn exchange_capacity(&self, stage: &StageId) -> ExchangeResources {
@@ -88,7 +93,7 @@ impl EventLoop {
 
     /// Returns the capacity of this many workers for a shuffle of row values. The worker with the least free memory limits it.
     fn measure_shuffle_capacity(&self, workers: u32) -> ShuffleCapacity {
-        if self.reduce_scatter == ReduceScatterMode::Never || self.workers.values().any(|entry| entry.peer_address.is_empty()) {
+        if !self.can_reach_peers() {
             return ShuffleCapacity::default();
         }
         let available_bytes = |summary: &v1::WorkerSummary| {
@@ -107,9 +112,8 @@ impl EventLoop {
         // Worker ids only increase, so the count and the highest id identify the set of workers.
         let peer_set = self.workers.last_key_value().map(|(last, _)| (self.workers.len(), *last));
         let Some(entry) = self.workers.get(&worker).filter(|entry| entry.known_peers != peer_set) else { return };
-        // A reduce-scatter step that has already begun needs the addresses until it ends, even if too few workers
-        // remain.
-        let is_exchanging = self.stages.values().any(|stage| stage.exchange.is_some());
+        // A step loop, or a reduce-scatter step that has already begun, needs the addresses on any number of workers.
+        let is_exchanging = self.stages.values().any(|stage| stage.exchange.is_some() || stage.step_loop.is_some());
         // Skip a worker that does not support the exchange, and defer the first list until an exchange is possible.
         if entry.peer_address.is_empty() || (entry.known_peers.is_none() && !is_exchanging && !self.can_exchange()) {
             return;
@@ -166,7 +170,7 @@ impl EventLoop {
             ExchangeCommand::Abort => {
                 self.metrics.reduce_scatter_aborted();
                 let aggregator = entry.launch.aggregator.clone();
-                aggregator.send(AggregatorCommand::Repeat(self.exchange_capacity(&stage)));
+                aggregator.send(AggregatorCommand::Repeat(self.offer_step(&stage)));
             }
         }
     }

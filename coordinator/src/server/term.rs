@@ -335,7 +335,14 @@ async fn resume_jobs(
     // Workers send four heartbeats per timeout, so that a late one does not mark a worker as lost. More would only add
     // to the coordinator's load, since the stream does not drop messages.
     let heartbeat = options.worker_timeout / 4;
-    let event_loop = EventLoop::new(scheduler, context.feeds.clone(), heartbeat, options.reduce_scatter, context.metrics.clone());
+    let event_loop = EventLoop::new(
+        scheduler,
+        context.feeds.clone(),
+        heartbeat,
+        options.reduce_scatter,
+        options.checkpoint_interval,
+        context.metrics.clone(),
+    );
     let event_loop = tokio::spawn(event_loop.run(inbox));
     let (context, supervisor) =
         (context.clone(), driver::supervise(context.clone(), driver_inbox, unfinished_ids.into_iter().collect()));

@@ -37,7 +37,7 @@ use tracing::{debug, warn};
 use super::reassembly::PartialAssembler;
 use super::schema_pool::SchemaPool;
 use crate::context::{CoordinatorContext, stopping_status};
-use crate::event_loop::{LoopHandle, LoopInput, PushedPartials, PushedValue, ValueLabel};
+use crate::event_loop::{LoopHandle, LoopInput, LoopProgress, PushedPartials, PushedValue, ValueLabel};
 use crate::merge_pool::{QueueTicket, SMALL_PARTIAL_BYTES};
 
 /// The time without a new piece after which an incomplete partial loses its reservation in the merge queue.
@@ -385,12 +385,34 @@ fn decode_report(worker: WorkerId, report: Report) -> Result<LoopInput, MissingF
             let body = ExchangeEvent::Failed { worker, token, message: failure.message };
             LoopInput::Event(SchedulerEvent::Exchange(ExchangeMessage { stage, step: Step(failure.step), body }))
         }
+        Report::LoopProgress(progress) => LoopInput::LoopProgress(Box::new(decode_loop_progress(worker, progress)?)),
         Report::ShardsReturned(returned) => {
             let DecodedStage(stage) = returned.stage.try_into()?;
             let DecodedToken(token) = returned.token.try_into()?;
             let ranges = returned.ranges.iter().map(|r| r.start..r.end).collect();
             LoopInput::Event(SchedulerEvent::ShardsReturned { worker, stage, token, ranges })
         }
+    })
+}
+
+fn decode_loop_progress(worker: WorkerId, progress: v1::LoopProgress) -> Result<LoopProgress, MissingFieldError> {
+    let status = progress.status();
+    let DecodedStage(stage) = progress.stage.try_into()?;
+    let DecodedToken(token) = progress.token.try_into()?;
+    let reports = postcard::from_bytes(&progress.reports).map_err(|_| MissingFieldError("valid reports of a step loop"))?;
+    let error = (!progress.error.is_empty()).then(|| serde_json::from_str(&progress.error)).transpose();
+    let error = error.map_err(|_| MissingFieldError("a valid error of a step loop"))?;
+    let worker_times = progress.spent.unwrap_or_default();
+    Ok(LoopProgress {
+        worker,
+        stage,
+        step: Step(progress.step),
+        token,
+        status,
+        steps: progress.steps,
+        reports,
+        worker_times,
+        error,
     })
 }
 

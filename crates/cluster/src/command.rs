@@ -14,6 +14,7 @@ use crate::exchange::{ExchangeCommand, ExchangeMessage};
 use crate::id::{FencingToken, JobId, StageId, Step, WorkerId};
 use crate::replicated_state::FailKind;
 use crate::scheduling_note::SchedulingNote;
+use crate::step_loop::StepLoopCommand;
 
 /// An action for the leader to execute.
 ///
@@ -128,6 +129,8 @@ pub enum SchedulerCommand {
     },
     /// A command of a reduce-scatter step.
     Exchange(ExchangeMessage<ExchangeCommand>),
+    /// A command of a step loop, in which workers run many steps under one lease.
+    StepLoop(ExchangeMessage<StepLoopCommand>),
     /// Completes a step whose shards are all covered exactly once: the coordinator merges up to the root and updates
     /// the algorithm's state.
     CompleteStep {

@@ -14,6 +14,7 @@ use crate::coverage::ShardBlock;
 use crate::exchange::{ExchangeEvent, ExchangeMessage};
 use crate::id::{FencingToken, JobId, Millis, StageId, Step, WorkerId};
 use crate::stage::StagePlan;
+use crate::step_loop::StepLoopEvent;
 
 /// An input to the scheduler state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,6 +143,8 @@ pub enum SchedulerEvent {
     },
     /// An event of a reduce-scatter step.
     Exchange(ExchangeMessage<ExchangeEvent>),
+    /// An event of a step loop, in which workers run many steps under one lease.
+    StepLoop(ExchangeMessage<StepLoopEvent>),
     /// A worker could not compute a shard.
     ShardFailed {
         /// The worker.

@@ -78,7 +78,7 @@ pub enum ExchangeCommand {
     Abort,
 }
 
-/// An [`ExchangeEvent`] or [`ExchangeCommand`] with the step that it belongs to.
+/// An event or command of a reduce-scatter step or a step loop, with the step that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExchangeMessage<T> {
     /// The stage.

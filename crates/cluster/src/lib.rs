@@ -33,6 +33,7 @@ pub mod scheduler;
 pub mod scheduling_note;
 pub mod stage;
 mod stage_run;
+pub mod step_loop;
 mod throughput;
 
 pub use crate::options::SchedulingOptions;

@@ -154,6 +154,7 @@ impl SchedulerStateMachine {
                 self.handle_partial(ReportSource { worker, stage, token }, step, PartialShards::Sum(range), digest, out);
             }
             SchedulerEvent::Exchange(message) => self.handle_exchange(message, out),
+            SchedulerEvent::StepLoop(message) => self.handle_step_loop(message, out),
             SchedulerEvent::ShardFailed { worker, stage, token, shard, retry, is_worker_local, message } => {
                 let source = ReportSource { worker, stage, token };
                 // A worker-local failure excludes the worker from the job if possible. Otherwise it counts as a shard
@@ -217,11 +218,10 @@ impl SchedulerStateMachine {
     fn add_stage_workers(&mut self, stage: &StageId, candidates: &[WorkerId], out: &mut Vec<SchedulerCommand>) {
         let candidates: Vec<WorkerId> =
             candidates.iter().copied().filter(|worker| self.is_eligible(&stage.job, *worker)).collect();
-        // Remove the stage temporarily, so that the other stages can be borrowed to count each worker's outstanding
-        // shards.
+        // Remove the stage temporarily, so that the other stages can be borrowed to measure each worker's load.
         let Some(mut run) = self.stages.remove(stage) else { return };
-        let outstanding = |worker| self.stages.values().map(|other| other.outstanding_shards(worker)).sum();
-        run.add_workers(&candidates, outstanding, context!(self, out));
+        let load = |worker| self.stages.values().map(|other| other.measure_load(worker)).sum();
+        run.add_workers(&candidates, load, context!(self, out));
         self.stages.insert(stage.clone(), run);
     }
 
@@ -442,6 +442,7 @@ impl SchedulerStateMachine {
         for run in self.stages.values_mut() {
             run.retry_preparation(context!(self, &mut *out));
             run.speculate_on_stragglers(context!(self, &mut *out));
+            run.detect_stalled_loop(context!(self, &mut *out));
         }
         for job in self.jobs.expire(self.now) {
             let reason_suffix = self.wait_reason(&job).map_or_else(String::new, |wait_reason| format!(": the job {wait_reason}"));

@@ -161,7 +161,7 @@ pub(crate) fn single_range(range: Range<u32>) -> Vec<Range<u32>> {
 }
 
 /// Returns the total number of shards in `ranges`.
-pub(crate) fn count_shards(ranges: &[Range<u32>]) -> u32 {
+pub fn count_shards(ranges: &[Range<u32>]) -> u32 {
     ranges.iter().map(|range| range.end - range.start).sum()
 }
 

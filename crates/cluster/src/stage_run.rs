@@ -17,11 +17,13 @@ mod joining;
 mod reassignment;
 mod reduce_scatter;
 mod speculation;
+mod step_loop;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use self::reduce_scatter::ExchangeRun;
+use self::step_loop::StepLoopRun;
 use crate::command::SchedulerCommand;
 use crate::id::{FencingToken, Millis, StageId, Step, WorkerId};
 use crate::lease::{RevokedShards, StepRun, TokenIssuer};
@@ -98,6 +100,12 @@ pub(crate) struct StageRun {
     last_holders: Vec<WorkerId>,
     /// Whether the last reduce-scatter step completed rather than aborted.
     last_exchange_completed: bool,
+    /// The step loop in progress (see [`crate::step_loop`]). `step` is then the last step before it.
+    step_loop: Option<StepLoopRun>,
+    /// Whether the latest step was a loop, and has completed.
+    has_completed_loop: bool,
+    /// The number of the latest step or loop.
+    latest_step: Option<Step>,
 }
 
 impl StageRun {
@@ -127,6 +135,9 @@ impl StageRun {
             exchange: None,
             last_holders: Vec::new(),
             last_exchange_completed: false,
+            step_loop: None,
+            has_completed_loop: false,
+            latest_step: None,
         }
     }
 
@@ -141,7 +152,12 @@ impl StageRun {
 
     /// Returns whether a step has begun and is not complete.
     pub fn has_step_in_progress(&self) -> bool {
-        self.exchange.is_some() || self.step.as_ref().is_some_and(|step| !step.is_complete())
+        self.exchange.is_some() || self.step_loop.is_some() || self.step.as_ref().is_some_and(|step| !step.is_complete())
+    }
+
+    /// Returns whether no step is in progress, and `step` is after the last one.
+    fn can_begin(&self, step: Step) -> bool {
+        !self.has_step_in_progress() && self.latest_step < Some(step)
     }
 
     /// Returns the median time that workers needed for the last step.
@@ -162,14 +178,20 @@ impl StageRun {
     }
 
     pub fn outstanding_shards(&self, worker: WorkerId) -> u32 {
-        self.step.as_ref().map_or(0, |step| step.outstanding_shards(worker))
+        self.step.as_ref().map_or(0, |step| step.outstanding_shards(worker)) + self.count_loop_shards(worker)
+    }
+
+    /// Returns the worker's outstanding shards, and at least 1 if the stage has chosen it as one of a few workers.
+    pub fn measure_load(&self, worker: WorkerId) -> u32 {
+        let is_chosen = self.has_worker_limit() && self.members.contains_key(&worker);
+        self.outstanding_shards(worker).max(is_chosen.into())
     }
 
     pub fn progress(&self) -> StageProgress {
         let step = self.step.as_ref();
         StageProgress {
             stage: self.stage.clone(),
-            step: step.map(|step| step.step),
+            step: self.latest_step,
             shards: self.shards(),
             load_units: self.cuts.len() - 1,
             covered: step.map_or(0, StepRun::covered),
@@ -212,6 +234,7 @@ impl StageRun {
     pub fn remove_worker(&mut self, worker: WorkerId) -> Option<RevokedShards> {
         self.members.remove(&worker)?;
         self.record_holder_loss(worker);
+        self.record_loop_member_loss(worker);
         self.is_layout_stale = true;
         self.promised_units.retain(|_, owner| *owner != worker);
         Some(self.step.as_mut().map(|step| step.revoke(worker)).unwrap_or_default())
@@ -229,8 +252,9 @@ impl StageRun {
 
     /// Describes the point that the stage has reached, for use in a log line.
     fn describe_position(&self) -> String {
-        match &self.step {
-            Some(run) => format!("between steps {} and {}", run.step, run.step.next()),
+        match self.latest_step {
+            Some(step) if self.step_loop.is_some() => format!("during the steps from {step}"),
+            Some(step) => format!("between steps {step} and {}", step.next()),
             None => "before the first step".to_owned(),
         }
     }
@@ -244,10 +268,9 @@ impl StageRun {
         text: String,
         cx: &mut SchedulingContext,
     ) {
-        let step = self.step.as_ref().map(|step| step.step);
         cx.out.push(SchedulerCommand::Note(SchedulingNote {
             stage: self.stage.clone(),
-            step,
+            step: self.latest_step,
             worker,
             shards,
             kind: note_kind,
@@ -257,9 +280,10 @@ impl StageRun {
 
     /// Begins a step and leases its shards. Does nothing if a step is in progress or `step` is not after the last one.
     pub fn begin_step(&mut self, step: Step, cx: &mut SchedulingContext) {
-        if self.has_step_in_progress() || self.step.as_ref().is_some_and(|last| last.step >= step) {
+        if !self.can_begin(step) {
             return;
         }
+        (self.latest_step, self.has_completed_loop) = (Some(step), false);
         (self.cold_workers, self.stragglers, self.speculative_owners) = Default::default();
         let mut run = StepRun::new(step, self.shards(), cx.now);
         // A stage without shards completes each step immediately.

@@ -80,6 +80,11 @@ pub trait DistributedAlgorithm: Send + Sync + 'static {
     fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
         None
     }
+    /// Returns whether several workers should run many steps among themselves, each with a replica of the state. This
+    /// pays off if the steps are short, and the state and its updates are small. One worker always runs many steps.
+    fn is_state_replicable(&self) -> bool {
+        false
+    }
     /// Returns the input that is sent to the workers for the next step.
     fn step_input(&self, state: &Self::State) -> Self::StepInput;
     /// Returns the shards that can have a partial for an encoded step input, in ascending order; `None` means all of

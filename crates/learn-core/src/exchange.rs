@@ -8,13 +8,14 @@
 
 use std::any::Any;
 
+use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 
 use crate::erased::{BroadcastVariables, ErasedPartial, ProgramState};
 use crate::progress::AlgorithmProgress;
 
 /// The cluster resources that are available for a reduce-scatter in the next step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExchangeResources {
     /// The maximum number of partitions. With 0, the coordinator must merge the partials.
     pub workers: u32,
@@ -28,7 +29,7 @@ pub struct ExchangeResources {
 
 /// The workers that can shuffle row values among themselves. Such a step pays off on a cluster of any size, so they are
 /// available even when [`ExchangeResources::workers`] is 0.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShuffleCapacity {
     /// The number of workers. With 0, the coordinator must merge the partials.
     pub workers: u32,

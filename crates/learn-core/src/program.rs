@@ -62,6 +62,10 @@ pub trait DistributedProgram: Send + Sync {
     fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
         None
     }
+    /// See [`DistributedAlgorithm::is_state_replicable`].
+    fn is_state_replicable(&self) -> bool {
+        false
+    }
     /// Returns the encoded input of the next step.
     fn step_input(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError>;
     /// Returns the shards that take part in a step; see [`DistributedAlgorithm::active_shards`].
@@ -214,6 +218,10 @@ impl<A: DistributedAlgorithm> DistributedProgram for ErasedAlgorithm<A> {
 
     fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
         self.0.as_reduce_scatter()
+    }
+
+    fn is_state_replicable(&self) -> bool {
+        self.0.is_state_replicable()
     }
 
     fn step_input(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError> {

@@ -227,6 +227,11 @@ impl DistributedAlgorithm for TreeBoosting {
         Some(self)
     }
 
+    fn is_state_replicable(&self) -> bool {
+        // A forest takes few steps for a whole batch of large trees.
+        !self.settings.forest
+    }
+
     fn step_input(&self, state: &BoostingState) -> BoostingStepInput {
         let Some(stats) = &state.statistics else { return BoostingStepInput::Statistics };
         if let Some(search) = &state.quantile_search {

@@ -9,13 +9,13 @@ use std::collections::VecDeque;
 use sheaf_cluster::StageId;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::AlgorithmProgress;
-use sheaf_learn_core::program::ProgramState;
+use sheaf_learn_core::program::{DistributedProgram, ProgramState};
 use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger};
 
 use super::event_queue::SimEvent;
 use super::invariants::SimObservation;
 use super::mutation::SimMutation;
-use super::problem::{BlockPayload, SimStageSpec};
+use super::problem::{BlockPayload, LoopOutput, SimStageSpec};
 use super::world::SimWorld;
 
 /// The step and state from which a stage starts.
@@ -31,6 +31,7 @@ pub(super) enum AggregatorCommand {
     Begin,
     Merge(ReductionBlock, BlockPayload),
     Complete,
+    EndLoop(LoopOutput),
 }
 
 /// The aggregator of one stage.
@@ -86,6 +87,10 @@ impl SimAggregator {
                 Ok(AggregatorOutput::Nothing)
             }
             AggregatorCommand::Complete => self.update(mutation),
+            AggregatorCommand::EndLoop(LoopOutput { state, steps, progress }) => {
+                let program = self.spec.program().ok_or_else(|| LearnError::Data("a loop has no algorithm".into()))?;
+                self.advance(program, program.load(&state)?, steps, progress)
+            }
         }
     }
 
@@ -106,7 +111,17 @@ impl SimAggregator {
         };
         let total = total.map(|bytes| program.decode_partial(&bytes)).transpose()?;
         let progress = program.update(&mut state, total)?;
-        self.step += 1;
+        self.advance(program, state, 1, progress)
+    }
+
+    fn advance(
+        &mut self,
+        program: &dyn DistributedProgram,
+        state: ProgramState,
+        steps: u64,
+        progress: AlgorithmProgress,
+    ) -> Result<AggregatorOutput, LearnError> {
+        self.step += steps;
         match progress {
             AlgorithmProgress::Continue => {
                 self.state = Some(state);
@@ -155,6 +170,7 @@ impl SimWorld {
             AggregatorCommand::Complete => {
                 self.checker.observe(self.node, &SimObservation::StepTotaled { stage, step, shards: work.leaf_count() })
             }
+            AggregatorCommand::EndLoop(output) => self.counts.steps += output.steps,
             AggregatorCommand::Begin => {}
         }
         if matches!(command, AggregatorCommand::Complete) {

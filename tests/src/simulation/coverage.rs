@@ -58,4 +58,8 @@ situations! {
     StopDeferred = "stop commands deferred by a commit",
     /// A leader resumes a job whose commit its predecessor decided.
     CommitResumed = "commits resumed by a new leader",
+    /// Workers run many steps under one lease, and return the state.
+    LoopCompleted = "step loops completed",
+    /// A fault ends such a loop, so its steps are computed again.
+    LoopAborted = "step loops aborted",
 }

@@ -18,7 +18,7 @@ use super::event_queue::{SECOND, SimEvent};
 use super::invariants::SimObservation;
 use super::mutation::SimMutation;
 use super::network::{BlockBatch, CoordinatorFrame};
-use super::problem::{BlockPayload, SimStageSpec, digest};
+use super::problem::{BlockPayload, LoopOutput, SimStageSpec, digest};
 use super::store::{StoreWrite, hash_content};
 use super::trace_format;
 use super::world::SimWorld;
@@ -32,6 +32,13 @@ pub(super) struct StageEntry {
     pub spec: SimStageSpec,
     pub step: Step,
     pub step_input: Arc<Vec<u8>>,
+    /// The number of aborted step loops, each of which has used a step number.
+    pub aborted_steps: u64,
+    /// The state from which the latest step loop starts.
+    pub leased_state: Arc<Vec<u8>>,
+    /// The token of the running loop, and the output that it has returned.
+    pub loop_token: Option<FencingToken>,
+    pub loop_output: Option<LoopOutput>,
     /// The ID of the driver that opened the stage.
     pub driver_id: u64,
     pub aggregator: SimAggregator,
@@ -129,6 +136,7 @@ impl SimWorld {
             SchedulerCommand::AcceptSum { .. } | SchedulerCommand::RejectSum { .. } | SchedulerCommand::Exchange(_) => {
                 self.report_violation("protocol", format!("unexpected command {command:?}"));
             }
+            SchedulerCommand::StepLoop(message) => self.execute_step_loop(message),
             SchedulerCommand::Note(_) => {}
             SchedulerCommand::Disconnect { worker, .. } => self.disconnect_worker(worker, false),
             SchedulerCommand::DrainDone { worker } => self.disconnect_worker(worker, true),
@@ -149,7 +157,7 @@ impl SimWorld {
         self.send_to_worker(worker, CoordinatorFrame::Compute { stage, step, token, ranges, message });
     }
 
-    fn send_to_worker(&mut self, worker: WorkerId, frame: CoordinatorFrame) {
+    pub fn send_to_worker(&mut self, worker: WorkerId, frame: CoordinatorFrame) {
         let connection = self.leader().and_then(|leader| leader.sessions.get(&worker)).copied();
         if let Some(connection) = connection {
             if self.is_deposed() {
@@ -186,7 +194,18 @@ impl SimWorld {
         let now = self.now;
         let Some(leader) = self.leader() else { return };
         let checkpointer = checkpoints.then(|| SimCheckpointer::new(now));
-        let entry = StageEntry { spec: work, step: Step(0), step_input: Arc::default(), driver_id, aggregator, checkpointer };
+        let entry = StageEntry {
+            spec: work,
+            step: Step(0),
+            step_input: Arc::default(),
+            aborted_steps: 0,
+            leased_state: Arc::default(),
+            loop_token: None,
+            loop_output: None,
+            driver_id,
+            aggregator,
+            checkpointer,
+        };
         leader.stages.insert(stage.clone(), entry);
         let (problem, shard_count) = (work.problem(), work.leaf_count());
         let plan = match work {
@@ -210,13 +229,16 @@ impl SimWorld {
 
     pub fn step_ready(&mut self, stage: &StageId, step: u64, message: Vec<u8>, state: Vec<u8>) {
         let Some(entry) = self.leader().and_then(|leader| leader.stages.get_mut(stage)) else { return };
-        entry.step = Step(step);
+        let announced_step = Step(step + entry.aborted_steps);
+        entry.step = announced_step;
         entry.step_input = Arc::new(message);
         if let Some(checkpointer) = &mut entry.checkpointer {
-            checkpointer.states.push_back((step, state));
+            checkpointer.states.push_back((step, state.clone()));
         }
         self.write_next_checkpoint(stage);
-        self.send_to_scheduler(SchedulerEvent::StepReady { stage: stage.clone(), step: Step(step) }, None);
+        if !self.try_begin_loop(stage, state) {
+            self.send_to_scheduler(SchedulerEvent::StepReady { stage: stage.clone(), step: announced_step }, None);
+        }
     }
 
     pub fn stage_done(&mut self, stage: &StageId, result: String) {

@@ -52,6 +52,8 @@ pub(super) enum SimEvent {
     StageOpened { connection: u64, stage: StageId, token: FencingToken },
     /// A worker has finished computing a shard assignment.
     Computed { connection: u64, task: u64 },
+    /// A member of a step loop reports its progress.
+    LoopReportDue { connection: u64, stage: StageId, token: FencingToken },
     /// The drain timeout of a worker expires.
     DrainTimeout,
     /// A leader's event loop ticks.

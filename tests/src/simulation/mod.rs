@@ -49,6 +49,7 @@ mod report;
 pub(crate) mod rng;
 mod scheduler;
 mod services;
+mod step_loop;
 mod store;
 mod trace;
 mod trace_format;

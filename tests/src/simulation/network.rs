@@ -12,7 +12,7 @@ use sheaf_cluster::{FencingToken, StageId, Step, Term, WorkerId};
 use sheaf_numeric::reduction_tree::ReductionBlock;
 
 use super::event_queue::{EventOwner, MS, SECOND, SimEvent};
-use super::problem::{BlockPayload, SimStageSpec};
+use super::problem::{BlockPayload, LoopOutput, SimStageSpec};
 use super::rng::SeededRng;
 use super::world::SimWorld;
 
@@ -25,8 +25,22 @@ pub(super) enum CoordinatorFrame {
     Welcome { worker: WorkerId, term: Term },
     Open { stage: StageId, token: FencingToken, prepare: Vec<Range<u32>>, work: SimStageSpec },
     Compute { stage: StageId, step: Step, token: FencingToken, ranges: Vec<Range<u32>>, message: Option<Arc<Vec<u8>>> },
+    Loop { stage: StageId, lease: LoopLease },
     Close { stage: StageId },
     Leave { drained: bool },
+}
+
+/// The lease of one member of a step loop.
+#[derive(Debug, Clone)]
+pub(super) struct LoopLease {
+    pub step: Step,
+    pub token: FencingToken,
+    pub work: SimStageSpec,
+    pub members: usize,
+    pub is_first: bool,
+    pub steps: u64,
+    /// The algorithm's state, unless the member continues from its previous loop.
+    pub state: Option<Arc<Vec<u8>>>,
 }
 
 /// A control stream frame from a worker to the coordinator.
@@ -38,6 +52,7 @@ pub(super) enum WorkerFrame {
     Prepared { stage: StageId, token: FencingToken },
     Failed { stage: StageId, token: FencingToken, shard: u32, message: String },
     Returned { stage: StageId, token: FencingToken, shards: Vec<Range<u32>> },
+    LoopProgress { stage: StageId, step: Step, token: FencingToken, is_finished: bool },
 }
 
 /// The partial results of one step from one worker.
@@ -65,6 +80,7 @@ pub(super) enum CallRequest {
     FetchStageSpec { work: SimStageSpec },
     FetchStepInput { stage: StageId, step: Step },
     Push(BlockBatch),
+    PushState { stage: StageId, token: FencingToken, output: LoopOutput },
 }
 
 /// The response to a worker's RPC.

@@ -196,6 +196,20 @@ impl SimStageSpec {
         }
     }
 
+    /// Runs at most `max_steps` steps over all shards from a serialized state, as the members of a step loop do.
+    pub fn run_steps(self, state: &[u8], max_steps: u64) -> Result<LoopOutput, LearnError> {
+        let program = self.program().ok_or_else(|| LearnError::Data("a stage of one-off tasks has no loops".into()))?;
+        let mut state = program.load(state)?;
+        let (mut steps, mut progress) = (0, AlgorithmProgress::Continue);
+        while steps < max_steps && progress == AlgorithmProgress::Continue {
+            let mut blocks = self.compute_blocks(std::slice::from_ref(&(0..self.leaf_count())), &program.step_input(&state)?)?;
+            let total = blocks.pop().and_then(|(_, total)| total).map(|bytes| program.decode_partial(&bytes)).transpose()?;
+            progress = program.update(&mut state, total)?;
+            steps += 1;
+        }
+        Ok(LoopOutput { state: Arc::new(program.save(&state)?), steps, progress })
+    }
+
     /// Computes the partials of these shards and merges them into complete, aligned blocks, as a worker does.
     pub fn compute_blocks(
         self,
@@ -223,6 +237,14 @@ impl SimStageSpec {
         }
         Ok(blocks)
     }
+}
+
+/// The result of a step loop.
+#[derive(Debug, Clone)]
+pub(super) struct LoopOutput {
+    pub state: Arc<Vec<u8>>,
+    pub steps: u64,
+    pub progress: AlgorithmProgress,
 }
 
 /// The bytes of a block, or `None` if its shards are empty.

@@ -46,6 +46,9 @@ impl SimWorld {
             (Some(worker), WorkerFrame::Returned { stage, token, shards }) => {
                 self.send_to_scheduler(SchedulerEvent::ShardsReturned { worker, stage, token, ranges: shards }, None);
             }
+            (Some(worker), WorkerFrame::LoopProgress { stage, step, token, is_finished }) => {
+                self.handle_loop_progress(worker, stage, step, token, is_finished);
+            }
             (id, frame) => self.report_violation("protocol", format!("worker {id:?} sent the unexpected frame {frame:?}")),
         }
     }
@@ -79,6 +82,10 @@ impl SimWorld {
                 let entry = self.leader().and_then(|leader| leader.stages.get(&stage));
                 let message = entry.filter(|entry| entry.step == step).map(|entry| entry.step_input.clone());
                 self.send_reply(&call, CallResponse::StepInput(message));
+            }
+            CallRequest::PushState { stage, token, output } => {
+                self.handle_loop_state(&stage, token, output);
+                self.send_reply(&call, CallResponse::Pushed);
             }
             CallRequest::Push(blocks) => {
                 self.handle_blocks(blocks);

@@ -37,6 +37,7 @@ pub(super) fn format_event(event: &SchedulerEvent) -> String {
         SchedulerEvent::StageClosed { stage } => format!("{stage} closed"),
         SchedulerEvent::SumArrived { .. }
         | SchedulerEvent::Exchange(_)
+        | SchedulerEvent::StepLoop(_)
         | SchedulerEvent::QuotasChanged { .. }
         | SchedulerEvent::CapabilitiesAnnounced { .. }
         | SchedulerEvent::RequirementSet { .. } => {
@@ -66,7 +67,10 @@ pub(super) fn format_command(command: &SchedulerCommand) -> String {
             format!("reject {}:{} of {stage} step {step} from worker {worker}: {reason}", block.level, block.index)
         }
         SchedulerCommand::CompleteStep { stage, step } => format!("{stage} step {step} complete"),
-        SchedulerCommand::AcceptSum { .. } | SchedulerCommand::RejectSum { .. } | SchedulerCommand::Exchange(_) => {
+        SchedulerCommand::AcceptSum { .. }
+        | SchedulerCommand::RejectSum { .. }
+        | SchedulerCommand::Exchange(_)
+        | SchedulerCommand::StepLoop(_) => {
             format!("{command:?}")
         }
         SchedulerCommand::Note(note) => format!("scheduling event in {}: {}", note.stage, note.text),

@@ -16,7 +16,7 @@ use super::coverage::FailoverSituation;
 use super::event_queue::{EventOwner, FaultRepair, MS, SECOND, SimEvent};
 use super::invariants::SimObservation;
 use super::mutation::SimMutation;
-use super::network::{BlockBatch, CallRequest, CallResponse, CoordinatorFrame, NetworkLink, WorkerCall, WorkerFrame};
+use super::network::{BlockBatch, CallRequest, CallResponse, CoordinatorFrame, LoopLease, NetworkLink, WorkerCall, WorkerFrame};
 use super::problem::{BlockPayload, SimStageSpec};
 use super::world::SimWorld;
 
@@ -62,14 +62,24 @@ struct Session {
     stages: BTreeMap<StageId, WorkerStage>,
     tasks: BTreeMap<u64, Task>,
     pending_calls: BTreeMap<u64, CallPurpose>,
+    loops: BTreeMap<StageId, MemberLoop>,
+}
+
+/// A worker's latest step loop in a stage.
+#[derive(Debug)]
+pub(super) struct MemberLoop {
+    pub lease: LoopLease,
+    pub completed_steps: u64,
+    pub is_finished: bool,
 }
 
 /// The stage or task that is waiting for the response to an RPC.
 #[derive(Debug, Clone)]
-enum CallPurpose {
+pub(super) enum CallPurpose {
     Stage(StageId),
     StepInput(u64),
     Push(u64),
+    LoopState(StageId, FencingToken),
 }
 
 /// A stage that is open on a worker.
@@ -107,6 +117,10 @@ impl WorkerMachine {
 
     fn session(&mut self) -> Option<&mut Session> {
         self.process.as_mut()?.session.as_mut()
+    }
+
+    pub fn loops(&mut self) -> Option<&mut BTreeMap<StageId, MemberLoop>> {
+        Some(&mut self.session()?.loops)
     }
 
     /// Returns the current session if it uses the given connection.
@@ -167,7 +181,8 @@ impl SimWorld {
         let threads = self.machines[machine].threads;
         if let Some(process) = self.machines[machine].process.as_mut() {
             let (stages, tasks, calls) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-            process.session = Some(Session { connection, worker: None, stages, tasks, pending_calls: calls });
+            process.session =
+                Some(Session { connection, worker: None, stages, tasks, pending_calls: calls, loops: BTreeMap::new() });
         }
         self.send_up(connection, WorkerFrame::Hello { threads });
     }
@@ -235,6 +250,7 @@ impl SimWorld {
                         format!("shards of {stage} were assigned to machine {machine} before the stage was opened"),
                     );
                 }
+                session.loops.remove(&stage);
                 let task = Task { stage: stage.clone(), step, token, ranges, message, pushes: VecDeque::new() };
                 let number = self.next_id(machine);
                 if let Some(session) = self.machines[machine].session() {
@@ -242,7 +258,9 @@ impl SimWorld {
                 }
                 self.advance_task(machine, number);
             }
+            CoordinatorFrame::Loop { stage, lease } => self.start_member_loop(machine, connection, stage, lease),
             CoordinatorFrame::Close { stage } => {
+                session.loops.remove(&stage);
                 session.stages.remove(&stage);
                 session.tasks.retain(|_, task| task.stage != stage);
             }
@@ -284,7 +302,7 @@ impl SimWorld {
         })
     }
 
-    fn start_call(&mut self, machine: usize, request: CallRequest, purpose: CallPurpose) {
+    pub fn start_call(&mut self, machine: usize, request: CallRequest, purpose: CallPurpose) {
         let number = self.next_id(machine);
         let Some(session) = self.machines[machine].session() else { return };
         let connection = session.connection;
@@ -355,6 +373,9 @@ impl SimWorld {
                 self.fail_task(machine, task, first, "fetch the step's message: the step is over", false);
             }
             (CallPurpose::Push(task), CallResponse::Pushed) => self.push_next(machine, task),
+            (CallPurpose::LoopState(stage, token), CallResponse::Pushed) => {
+                self.finish_member_loop(machine, connection, stage, token)
+            }
             (purpose, reply) => self.report_violation("protocol", format!("unexpected response for {purpose:?}: {reply:?}")),
         }
     }

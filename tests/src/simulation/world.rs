@@ -222,6 +222,7 @@ impl SimWorld {
             SimEvent::HeartbeatDue { connection } => self.send_heartbeat(machine, connection),
             SimEvent::StageOpened { connection, stage, token } => self.confirm_stage_opened(machine, connection, stage, token),
             SimEvent::Computed { connection, task } => self.finish_task(machine, connection, task),
+            SimEvent::LoopReportDue { connection, stage, token } => self.advance_member_loop(machine, connection, stage, token),
             SimEvent::DrainTimeout => self.kill_worker(machine, false),
             other => self.report_violation("protocol", format!("unexpected event for a worker: {other:?}")),
         }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use sheaf_proto::MAX_MESSAGE_BYTES;
@@ -55,16 +56,15 @@ impl ExchangeService {
     }
 
     async fn wait_for_pieces(&self, request: v1::FetchPartialsRequest) -> Result<Vec<BlockValue>, Status> {
-        let v1::FetchPartialsRequest { stage, step, partition, ranges, id: _ } = request;
-        let DecodedStage(stage) = stage.try_into()?;
+        let DecodedStage(stage) = request.stage.clone().try_into()?;
         let held_partials = lock(&self.find_exchange()?.stages).get(&stage).cloned();
         let held_partials = held_partials.ok_or_else(|| Status::not_found(format!("the worker has closed stage {stage}")))?;
-        let mut values = Vec::with_capacity(ranges.len());
-        for range in ranges {
-            let piece = held_partials.wait_for_piece(step, &(range.start..range.end), partition).await?;
-            values.push(BlockValue { present: piece.is_some(), value: piece.unwrap_or_default(), ..BlockValue::default() });
-        }
-        Ok(values)
+        let to_value = |piece: Option<Bytes>| BlockValue {
+            present: piece.is_some(),
+            value: piece.unwrap_or_default(),
+            ..BlockValue::default()
+        };
+        Ok(held_partials.wait_for(&request).await?.into_iter().map(to_value).collect())
     }
 }
 

@@ -1,7 +1,8 @@
 //! Partial result handling: accepts or rejects the partial results (partials) that workers compute for their shards.
 //!
 //! It also drives reduce-scatter steps, called *exchanges* in the code, in which workers hold their partials and merge
-//! them among themselves. See [`crate::exchange`].
+//! them among themselves. See [`crate::exchange`]. Step loops, in which workers run many steps under one lease, are
+//! driven in the same way.
 
 use std::ops::Range;
 
@@ -13,6 +14,7 @@ use crate::id::Step;
 use crate::lease::{PartialVerdict, RejectionReason, StepRun};
 use crate::replicated_state::FailKind;
 use crate::stage_run::SchedulingContext;
+use crate::step_loop::StepLoopEvent;
 
 /// The shards that a partial covers.
 pub(super) enum PartialShards {
@@ -113,11 +115,30 @@ impl SchedulerStateMachine {
         }
     }
 
-    /// Advances every reduce-scatter step after an event, and releases the draining workers that are no longer needed.
+    /// Passes the event of a step loop to its stage. Events from unknown workers are ignored.
+    pub(super) fn handle_step_loop(&mut self, message: ExchangeMessage<StepLoopEvent>, out: &mut Vec<SchedulerCommand>) {
+        if let StepLoopEvent::Progress { worker, .. } | StepLoopEvent::Failed { worker, .. } = &message.body
+            && !self.workers.record_activity(*worker, self.now)
+        {
+            return;
+        }
+        if let Some(run) = self.stages.get_mut(&message.stage) {
+            run.handle_step_loop(message.step, message.body, context!(self, out));
+        }
+    }
+
+    /// Advances every reduce-scatter step and step loop after an event, and releases the draining workers that are no
+    /// longer needed.
     pub(super) fn advance_exchanges(&mut self, out: &mut Vec<SchedulerCommand>) {
         let mut any_exchange_ended = false;
-        for run in self.stages.values_mut() {
+        let mut ended_loops = Vec::new();
+        for (stage, run) in &mut self.stages {
             any_exchange_ended |= run.advance_exchange(context!(self, &mut *out));
+            ended_loops.extend(run.advance_step_loop(context!(self, &mut *out)).map(|verdicts| (stage.clone(), verdicts)));
+        }
+        for (stage, verdicts) in ended_loops {
+            self.apply_throughput_verdicts(&stage, verdicts, out);
+            any_exchange_ended = true;
         }
         if any_exchange_ended {
             self.finish_drains(out);

@@ -41,6 +41,11 @@ impl SchedulerStateMachine {
         self.stages.get(stage).map(StageRun::progress)
     }
 
+    /// Returns the number of workers that could run a step loop of the stage now, or 0 if it must run a single step.
+    pub fn count_loop_workers(&self, stage: &StageId) -> usize {
+        self.stages.get(stage).map_or(0, |run| run.count_loop_workers(&self.workers))
+    }
+
     /// Returns the leases of the stage's current step, each with its outstanding shards.
     pub fn leases(&self, stage: &StageId) -> Vec<LeaseStatus> {
         let step = self.stages.get(stage).and_then(|run| run.step.as_ref());

@@ -23,15 +23,17 @@ impl StageRun {
     /// Adds candidate workers to the stage and sends them `OpenStage`.
     ///
     /// If the stage has a worker limit, it prefers the workers that already own the most shards of its data, then those
-    /// with the fewest outstanding shards in other stages, which `outstanding` returns.
-    pub fn add_workers(&mut self, candidates: &[WorkerId], outstanding: impl Fn(WorkerId) -> u32, cx: &mut SchedulingContext) {
+    /// with the least `load` from other stages per thread.
+    pub fn add_workers(&mut self, candidates: &[WorkerId], load: impl Fn(WorkerId) -> u32, cx: &mut SchedulingContext) {
         let is_eligible = |id: &WorkerId| !self.members.contains_key(id) && cx.workers.weight(*id).is_some();
         let mut joiners: Vec<WorkerId> = candidates.iter().copied().filter(is_eligible).collect();
         if let Some(max) = self.max_workers {
             let active_members = self.members.keys().filter(|worker| cx.workers.weight(**worker).is_some()).count();
             let owned_shards = self.shards_per_owner();
             let owned_shards = |worker: &WorkerId| owned_shards.get(worker).copied().unwrap_or(0);
-            joiners.sort_by_cached_key(|worker| (Reverse(owned_shards(worker)), outstanding(*worker), *worker));
+            // Shift into fixed point, so that the division by the weight keeps its precision.
+            let relative_load = |worker: WorkerId| (u64::from(load(worker)) << 32) / cx.workers.weight(worker).unwrap_or(1);
+            joiners.sort_by_cached_key(|worker| (Reverse(owned_shards(worker)), relative_load(*worker), *worker));
             joiners.truncate((max as usize).saturating_sub(active_members));
         }
         if joiners.is_empty() {

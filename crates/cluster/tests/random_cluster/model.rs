@@ -297,7 +297,10 @@ impl ReferenceModel {
                 assert!(current.counts.iter().all(|count| *count == 1), "{:?}", current.counts);
                 current.complete = true;
             }
-            SchedulerCommand::AcceptSum { .. } | SchedulerCommand::RejectSum { .. } | SchedulerCommand::Exchange(_) => {
+            SchedulerCommand::AcceptSum { .. }
+            | SchedulerCommand::RejectSum { .. }
+            | SchedulerCommand::Exchange(_)
+            | SchedulerCommand::StepLoop(_) => {
                 panic!("no event asked for {command:?}")
             }
             SchedulerCommand::Note(_) => {}

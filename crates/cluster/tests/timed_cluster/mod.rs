@@ -279,7 +279,10 @@ impl TimedCluster {
                 }
             }
             SchedulerCommand::Note(note) => self.notes.push((self.now, note)),
-            SchedulerCommand::AcceptSum { .. } | SchedulerCommand::RejectSum { .. } | SchedulerCommand::Exchange(_) => {
+            SchedulerCommand::AcceptSum { .. }
+            | SchedulerCommand::RejectSum { .. }
+            | SchedulerCommand::Exchange(_)
+            | SchedulerCommand::StepLoop(_) => {
                 panic!("no event asked for {command:?}")
             }
             SchedulerCommand::CancelJob { .. }

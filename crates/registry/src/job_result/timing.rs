@@ -1,6 +1,6 @@
 //! The timing sections of a job result: phase durations, and the time spent by each worker and step.
 //!
-//! A job runs in *phases*, such as prepare, train and evaluate. A *step* is one round of a distributed algorithm: the
+//! A job runs in *phases*, such as prepare, train and evaluate. A *step* is one pass of a distributed algorithm: the
 //! workers compute partial results over their *shards* (fixed ranges of rows), and the results are merged.
 //!
 //! Field names are stable JSON keys. Keys that end in `_s` are in seconds, and `blocks` counts partial results. Maps of
@@ -49,6 +49,9 @@ result_structs! {
         pub bytes_sent: u64,
         /// The totals over the phase's steps.
         pub steps: StepTiming,
+        /// The number of rounds through the coordinator, of which one can have many steps. Older results lack it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub rounds: Option<u64>,
         /// The times and counts of each worker.
         pub workers: BTreeMap<String, WorkerTiming>,
         /// How much the workers' busy times differ. It is null if no worker took part.

@@ -1,6 +1,8 @@
 //! Drain invariant: a draining worker gets no new leases, and is released only when it has no unfinished shards.
 
 use sheaf_cluster::SchedulerCommand;
+use sheaf_cluster::exchange::ExchangeMessage;
+use sheaf_cluster::step_loop::StepLoopCommand;
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 
@@ -19,6 +21,11 @@ impl SimInvariant for GracefulDrain {
                 if leases.draining.contains(worker) =>
             {
                 Err(format!("worker {worker} is draining but was sent {command:?}"))
+            }
+            SchedulerCommand::StepLoop(ExchangeMessage { body: StepLoopCommand::Start { members, .. }, .. })
+                if members.iter().any(|(worker, _)| leases.draining.contains(worker)) =>
+            {
+                Err(format!("a draining worker was sent {command:?}"))
             }
             SchedulerCommand::DrainDone { worker } if !leases.draining.contains(worker) => {
                 Err(format!("worker {worker} was released although it was not draining"))

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use sheaf_cluster::exchange::ExchangeMessage;
+use sheaf_cluster::step_loop::StepLoopCommand;
 use sheaf_cluster::{SchedulerCommand, StageId};
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
@@ -35,6 +37,16 @@ impl ExactSteps {
                 Some(_) => Ok(()),
                 None => Err(format!("{stage} is not at step {step}")),
             },
+            SchedulerCommand::StepLoop(ExchangeMessage { stage, body: StepLoopCommand::Start { members, .. }, .. }) => {
+                let leases = reference.leases();
+                let live_members = members.iter().filter(|(worker, _)| leases.alive.contains(worker));
+                let mut shards: Vec<u32> = live_members.flat_map(|(_, ranges)| ranges.iter().cloned().flatten()).collect();
+                shards.sort_unstable();
+                match leases.stages.get(stage) {
+                    Some(open) if shards.iter().copied().eq(0..open.plan.shards) => Ok(()),
+                    _ => Err(format!("the live members of a loop of {stage} have the shards {shards:?}")),
+                }
+            }
             _ => Ok(()),
         }
     }

@@ -240,7 +240,8 @@ impl LeaseModel {
             SchedulerCommand::Note(_)
             | SchedulerCommand::AcceptSum { .. }
             | SchedulerCommand::RejectSum { .. }
-            | SchedulerCommand::Exchange(_) => {}
+            | SchedulerCommand::Exchange(_)
+            | SchedulerCommand::StepLoop(_) => {}
         }
     }
 
