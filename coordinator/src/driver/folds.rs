@@ -19,7 +19,7 @@ use sheaf_registry::job_result::{CrossValidation, FoldMetric, JobResult, MetricV
 use super::JobDriver;
 use super::evaluation_requests::EvaluationData;
 use super::holdout::{HoldoutEvaluator, HoldoutResult};
-use super::stage_runner::{MAX_CONCURRENT_RUNNERS, StageRunner};
+use super::stage_runner::{RunnerPlacement, StageRunner};
 use crate::stage_timings::StageTimings;
 use crate::validate::task_of;
 
@@ -138,9 +138,10 @@ pub async fn cross_validate(
     if let Some(folds) = driver.enter_phase("cross-validate", &format!("{folds} folds")).await? {
         return Ok(Some(folds));
     }
-    let evaluations: Vec<_> = (0..folds).map(|fold| evaluate_fold(driver, job, train, data, pipeline, fold)).collect();
+    let placement = RunnerPlacement::choose(driver, data.dataset, folds as usize).await?;
+    let evaluations: Vec<_> = (0..folds).map(|fold| evaluate_fold(driver, job, train, data, pipeline, fold, placement)).collect();
     let results: Vec<(HoldoutResult, StageTimings)> =
-        futures::stream::iter(evaluations).buffered(MAX_CONCURRENT_RUNNERS).try_collect().await?;
+        futures::stream::iter(evaluations).buffered(placement.concurrency).try_collect().await?;
     let mut timings = StageTimings::default();
     let mut warnings: BTreeMap<&String, usize> = BTreeMap::new();
     for (result, fold_timings) in &results {
@@ -171,9 +172,10 @@ async fn evaluate_fold(
     data: &EvaluationData<'_>,
     pipeline: &FeaturePipeline,
     fold: u32,
+    placement: RunnerPlacement,
 ) -> Result<(HoldoutResult, StageTimings), ExecutionError> {
     let (fold_count, evaluator) = (job.folds().unwrap_or_default(), HoldoutEvaluator::new(job, fold));
-    let mut runner = StageRunner::new(driver, data.dataset, driver.next_stage_number + fold, fold_count);
+    let mut runner = StageRunner::new(driver, data.dataset, driver.next_stage_number + fold, fold_count, placement);
     let (name, metrics) = (format!("fold {} of {fold_count}", fold + 1), job.evaluate.metric_names(task_of(train)));
     let pipeline =
         evaluator.fit_features(&mut runner, data, pipeline.target.as_ref()).await.map_err(|error| error.context(&name))?;

@@ -28,7 +28,7 @@ use super::saved_values::ValueKind;
 use crate::driver::JobDriver;
 use crate::driver::evaluation_requests::EvaluationData;
 use crate::driver::holdout::{HoldoutEvaluator, HoldoutResult};
-use crate::driver::stage_runner::{MAX_CONCURRENT_RUNNERS, StageRunner};
+use crate::driver::stage_runner::{RunnerPlacement, StageRunner};
 use crate::stage_timings::StageTimings;
 
 /// The maximum number of trials in a batch.
@@ -125,8 +125,10 @@ impl TrialRunner {
         for family in &families {
             batches.extend(round.folds.clone().map(|fold| self.create_batch(family, fold)));
         }
-        let runs: Vec<_> = batches.iter().map(|batch| batch.run(trial_context)).collect();
-        let mut results = futures::stream::iter(runs).buffered(MAX_CONCURRENT_RUNNERS);
+        let placement =
+            RunnerPlacement::choose(trial_context.driver, trial_context.evaluation_data.dataset, batches.len()).await?;
+        let runs: Vec<_> = batches.iter().map(|batch| batch.run(trial_context, placement)).collect();
+        let mut results = futures::stream::iter(runs).buffered(placement.concurrency);
         while let Some((batch, result)) = results.next().await.transpose()? {
             self.timings.add(&result.timings);
             let seconds = result.seconds / batch.family.trials.len() as f64;
@@ -213,14 +215,23 @@ fn add_to_family(families: &mut Vec<TrialFamily>, trial: usize, job: Job, train:
 
 impl TrialBatch<'_> {
     /// Returns the batch with its result, which is loaded from the store if the batch ran before a restart.
-    async fn run(&self, trial_context: &TrialContext<'_>) -> Result<(&Self, BatchResult), ExecutionError> {
-        let (name, compute) = (format!("trials-{}", self.runner_index), Box::pin(self.train_and_evaluate(trial_context)));
+    async fn run(
+        &self,
+        trial_context: &TrialContext<'_>,
+        placement: RunnerPlacement,
+    ) -> Result<(&Self, BatchResult), ExecutionError> {
+        let (name, compute) =
+            (format!("trials-{}", self.runner_index), Box::pin(self.train_and_evaluate(trial_context, placement)));
         let result = open_saved_values(trial_context.driver).load_or_compute(&name, ValueKind::Reproducible, compute).await?;
         Ok((self, result))
     }
 
     /// Trains and evaluates the batch. Parameter and data errors fail only its trials; any other error fails the job.
-    async fn train_and_evaluate(&self, trial_context: &TrialContext<'_>) -> Result<BatchResult, ExecutionError> {
+    async fn train_and_evaluate(
+        &self,
+        trial_context: &TrialContext<'_>,
+        placement: RunnerPlacement,
+    ) -> Result<BatchResult, ExecutionError> {
         let (start_time, evaluator) = (Instant::now(), HoldoutEvaluator::new(&self.family.job, self.fold));
         let create_runner = |runner_index: u32| {
             StageRunner::new(
@@ -228,6 +239,7 @@ impl TrialBatch<'_> {
                 trial_context.evaluation_data.dataset,
                 FIRST_STAGE + runner_index * STAGES_PER_RUNNER,
                 1,
+                placement,
             )
         };
         let (mut feature_runner, mut training_runner) =
