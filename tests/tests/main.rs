@@ -45,6 +45,7 @@ mod spark_examples;
 mod splits;
 mod sql_command;
 mod standalone_cluster;
+mod step_loops;
 mod termination;
 mod text_features;
 mod tidy;

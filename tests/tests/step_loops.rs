@@ -1,0 +1,134 @@
+//! Step loops with real processes: workers run many steps under one lease, with few rounds through the coordinator, and
+//! faults in the middle of a loop do not change the model.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::path::Path;
+
+use serde_json::Value;
+use sheaf_tests::cluster::FollowedJob;
+use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
+const TREES: u64 = 100;
+
+fn write_job(folder: &Path, rows: usize, settings: &str) {
+    write_parts(&folder.join("data"), 11, rows);
+    let job = format!(
+        "version: 1
+name: trees
+tables: {{rows: data/}}
+prepare: SELECT id, amount, age, price, city, label FROM rows
+columns: {{target: label, key: id}}
+train: {{algorithm: gradient_boosting, task: binary, trees: {TREES}}}
+{settings}
+"
+    );
+    std::fs::write(folder.join("job.yaml"), job).unwrap();
+}
+
+/// Returns the number of rounds, of steps and of contributing workers in a phase.
+fn count_work(result: &Value, phase: &str) -> (u64, u64, usize) {
+    let work = result["work"].as_array().unwrap().iter().find(|work| work["phase"] == phase).unwrap();
+    (work["rounds"].as_u64().unwrap(), work["steps"]["count"].as_u64().unwrap(), work["shards"].as_object().unwrap().len())
+}
+
+#[test]
+fn one_worker_trains_100_trees_in_at_most_20_rounds() {
+    let sheaf = SheafRunner::new(PROGRAM);
+    write_job(sheaf.folder(), 20_000, "");
+    let result = sheaf.run_job("job.yaml", "store", &[]).json();
+    let (rounds, steps, _) = count_work(&result, "train");
+    assert!(rounds <= 20 && steps > 3 * TREES, "{rounds} rounds for {steps} steps");
+    assert_eq!(result["training"]["loss"].as_array().unwrap().len() as u64, TREES + 1);
+}
+
+#[test]
+fn folds_run_side_by_side_on_different_workers() {
+    let sheaf = SheafRunner::new(PROGRAM);
+    write_job(sheaf.folder(), 600, "shard_rows: 256\nsplit: {folds: 3}");
+    let result = sheaf.run_job("job.yaml", "store", &["--workers", "2", "--threads", "1"]).json();
+    let (rounds, steps, workers) = count_work(&result, "cross-validate");
+    assert!(workers == 2 && rounds < steps / 10, "{rounds} rounds for {steps} steps on {workers} workers");
+}
+
+/// Trains on a group of workers, and compares the model with that of steps which all pass through the coordinator.
+fn check_group(workers: usize, rows: usize, reduce_scatter: &str) {
+    let train = |arguments: &[&str]| {
+        let setup = ClusterOptions::workers(workers).without_speculation().with_coordinator_arguments(arguments);
+        let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
+        write_job(cluster.folder(), rows, "shard_rows: 64");
+        let text = std::fs::read_to_string(cluster.folder().join("job.yaml")).unwrap();
+        cluster.write("job.yaml", &text.replace("trees: 100", "trees: 20, max_leaves: 8"));
+        let job = cluster.submit("job.yaml", &[]);
+        let status = cluster.wait_end(&job);
+        let outcome = (cluster.model_hash(&status), count_work(&status["result"], "train"));
+        cluster.finish();
+        outcome
+    };
+    let (expected, (rounds, steps, _)) = train(&["--reduce-scatter", "never"]);
+    assert_eq!(rounds, steps, "the reference must not use loops");
+    let (hash, (rounds, _, contributors)) = train(&["--reduce-scatter", reduce_scatter]);
+    assert_eq!((hash, contributors), (expected, workers));
+    assert!(rounds <= 20, "{rounds} rounds for 20 trees");
+}
+
+#[test]
+fn three_workers_need_at_most_one_round_per_tree() {
+    check_group(3, 1_500, "always");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn thirty_two_workers_need_at_most_one_round_per_tree() {
+    check_group(32, 12_000, "auto");
+    check_group(32, 12_000, "always");
+}
+
+/// Waits until the job has advanced by more steps than it runs one by one after a fault.
+fn wait_for_loop(cluster: &mut TestCluster, job: &FollowedJob) {
+    cluster.wait_step(job, job.step() + 20);
+}
+
+fn wait_for_abort(cluster: &mut TestCluster, reason: &str) {
+    let note = format!("the steps of the current lease are computed again, because worker {reason}");
+    cluster.wait_until(&note, |cluster| cluster.log().contains(&note).then_some(()));
+}
+
+#[test]
+fn faults_in_the_middle_of_a_loop_do_not_change_the_model() {
+    let embedded = SheafRunner::new(PROGRAM);
+    write_job(embedded.folder(), 1_500, "shard_rows: 128");
+    let undisturbed = embedded.run_job("job.yaml", "store", &[]).sha256();
+    let setup = ClusterOptions::workers(3).with_coordinator_arguments(&["--worker-timeout", "60s"]);
+    let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
+    cluster.allow_warnings(&[
+        "not connected to the coordinator",
+        " lost",
+        "disconnected",
+        "computed again",
+        "shard failed",
+        "gave",
+    ]);
+    write_job(cluster.folder(), 1_500, "shard_rows: 128");
+    let (killed, paused) = (cluster.wait_joined(1), cluster.wait_joined(2));
+    let job = cluster.submit("job.yaml", &[]);
+
+    wait_for_loop(&mut cluster, &job);
+    cluster.kill_worker(1);
+    wait_for_abort(&mut cluster, &format!("{killed} left"));
+
+    // The other worker takes over the paused one's shards long before the heartbeat timeout.
+    wait_for_loop(&mut cluster, &job);
+    cluster.stop_worker(2);
+    wait_for_abort(&mut cluster, &format!("{paused} was silent"));
+    cluster.wait_step(&job, job.step() + 1);
+    cluster.resume_worker(2);
+
+    cluster.start_worker(4);
+    wait_for_loop(&mut cluster, &job);
+    cluster.kill_coordinator();
+    assert!(!job.has_finished_phase("train"), "training was over before the last fault");
+    cluster.start_coordinator();
+    assert_eq!(cluster.wait_model(&job), undisturbed);
+    cluster.finish();
+}
