@@ -243,6 +243,7 @@ impl StageRun {
     /// Emits a note about the loss of a worker.
     pub fn log_worker_loss(&self, worker: WorkerId, outstanding: &[Range<u32>], reason: &str, cx: &mut SchedulingContext) {
         let position = self.describe_position();
+        let outstanding = self.step_loop.as_ref().and(self.layout.get(&worker)).map_or(outstanding, Vec::as_slice);
         let text = match outstanding {
             [] => format!("worker {worker} lost {position} with no shards outstanding: {reason}"),
             outstanding => format!("worker {worker} lost {position} with {} outstanding: {reason}", DisplayShards(outstanding)),
