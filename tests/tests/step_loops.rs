@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use sheaf_tests::cluster::FollowedJob;
-use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
+use sheaf_tests::{ClusterOptions, GroupNetwork, SheafRunner, TestCluster, write_parts};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
 const TREES: u64 = 100;
@@ -130,5 +130,40 @@ fn faults_in_the_middle_of_a_loop_do_not_change_the_model() {
     assert!(!job.has_finished_phase("train"), "training was over before the last fault");
     cluster.start_coordinator();
     assert_eq!(cluster.wait_model(&job), undisturbed);
+    cluster.finish();
+}
+
+#[test]
+fn a_failover_in_the_middle_of_a_loop_does_not_change_the_model() {
+    let embedded = SheafRunner::new(PROGRAM);
+    write_job(embedded.folder(), 1_500, "shard_rows: 128");
+    let undisturbed = embedded.run_job("job.yaml", "store", &[]).sha256();
+    let mut cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(2).with_group(3, GroupNetwork::Loopback));
+    write_job(cluster.folder(), 1_500, "shard_rows: 128");
+    let job = cluster.submit("job.yaml", &[]);
+    wait_for_loop(&mut cluster, &job);
+    cluster.kill_leader();
+    let status = cluster.wait_end(&job);
+    assert!(status["restarts"].as_u64() >= Some(1), "the job ended before the failover: {status:#}");
+    assert_eq!(cluster.model_hash(&status), undisturbed);
+    let (rounds, steps, _) = count_work(&status["result"], "train");
+    assert!(rounds < steps / 4, "the new leader needed {rounds} rounds for {steps} steps");
+    cluster.finish();
+}
+
+#[test]
+fn a_loop_shares_its_worker_with_another_job_and_can_be_canceled() {
+    let mut cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(1));
+    write_job(cluster.folder(), 1_500, "");
+    let text = std::fs::read_to_string(cluster.folder().join("job.yaml")).unwrap();
+    cluster.write("long.yaml", &text.replace("trees: 100", "trees: 10000, learning_rate: 0.001"));
+    cluster.write("short.yaml", &text.replace("trees: 100", "trees: 5"));
+    let long = cluster.submit("long.yaml", &[]);
+    wait_for_loop(&mut cluster, &long);
+    let short = cluster.submit("short.yaml", &[]);
+    assert_eq!(cluster.wait_end(&short)["state"], "succeeded");
+    wait_for_loop(&mut cluster, &long);
+    cluster.run(&["jobs", "cancel", &long.id]).succeeded();
+    assert_eq!(cluster.wait_end(&long)["state"], "cancelled");
     cluster.finish();
 }
