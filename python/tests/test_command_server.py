@@ -144,6 +144,8 @@ class Scoring(Case):
         self.assertNotEqual(last_server().pid, server.pid)
 
     def test_a_signal_in_the_middle_of_a_call(self) -> None:
+        # A shell starts its background jobs with SIGINT ignored.
+        self.addCleanup(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
         row = pa.table({"log_amount": [1.5], "items": [2], "country": ["DE"]})
         pieces = list(_frames.stream(row.take(np.zeros(50_000, int)))())
         for is_python, error in [(True, KeyboardInterrupt), (False, sheaf.SheafError)]:
