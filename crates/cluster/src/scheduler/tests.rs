@@ -30,9 +30,10 @@ fn format_command(command: &SchedulerCommand) -> String {
         SchedulerCommand::Reject { worker, block, reason, .. } => {
             format!("refuse {worker} {}.{}: {reason}", block.level, block.index)
         }
-        SchedulerCommand::AcceptSum { .. } | SchedulerCommand::RejectSum { .. } | SchedulerCommand::Exchange(_) => {
-            format!("{command:?}")
-        }
+        SchedulerCommand::AcceptSum { .. }
+        | SchedulerCommand::RejectSum { .. }
+        | SchedulerCommand::Exchange(_)
+        | SchedulerCommand::StepLoop(_) => format!("{command:?}"),
         SchedulerCommand::CompleteStep { stage, step } => format!("complete {stage}#{step}"),
         SchedulerCommand::Disconnect { worker, .. } => format!("disconnect {worker}"),
         SchedulerCommand::DrainDone { worker } => format!("gone {worker}"),
