@@ -108,6 +108,7 @@ fn one_model_for_any_shape_of_the_cluster_and_through_a_kill_and_a_join() {
     let mut cluster = TestCluster::start(Path::new(program), ClusterOptions::workers(2).with_slow_workers());
     cluster.allow_warnings(&[
         " lost",
+        "computed again",
         "disconnected",
         "gave",
         "shard failed",

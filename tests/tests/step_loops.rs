@@ -138,7 +138,8 @@ fn a_failover_in_the_middle_of_a_loop_does_not_change_the_model() {
     let embedded = SheafRunner::new(PROGRAM);
     write_job(embedded.folder(), 1_500, "shard_rows: 128");
     let undisturbed = embedded.run_job("job.yaml", "store", &[]).sha256();
-    let mut cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(2).with_group(3, GroupNetwork::Loopback));
+    let setup = ClusterOptions::workers(2).with_group(3, GroupNetwork::Loopback).without_speculation();
+    let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
     write_job(cluster.folder(), 1_500, "shard_rows: 128");
     let job = cluster.submit("job.yaml", &[]);
     wait_for_loop(&mut cluster, &job);

@@ -289,7 +289,14 @@ fn cluster(more: &[&str]) -> TestCluster {
 #[ignore = "full tier"]
 fn a_worker_killed_and_another_that_joins() {
     let mut cluster = cluster(&[]);
-    cluster.allow_warnings(&[" lost", "disconnected", "not connected to the coordinator", "gave", "shard failed"]);
+    cluster.allow_warnings(&[
+        " lost",
+        "computed again",
+        "disconnected",
+        "not connected to the coordinator",
+        "gave",
+        "shard failed",
+    ]);
     cluster.hold_training_at(8);
     let job = cluster.submit("job.yaml", &[]);
     cluster.wait_held(&job);
@@ -310,6 +317,7 @@ fn a_killed_coordinator_resumes_from_its_checkpoint() {
     cluster.allow_warnings(&[
         "not connected to the coordinator",
         " lost",
+        "computed again",
         "disconnected",
         "gave",
         "shard failed",

@@ -163,6 +163,7 @@ fn dart_warm_start_with_median_leaves_survives_kills() {
     cluster.allow_warnings(&[
         "not connected to the coordinator",
         " lost",
+        "computed again",
         "disconnected",
         "gave",
         "shard failed",

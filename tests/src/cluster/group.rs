@@ -27,6 +27,7 @@ const FAILOVER_WARNINGS: &[&str] = &[
     "handshake",
     "not connected to the coordinator",
     " lost",
+    "computed again",
     "disconnected",
     "computed alone",
     "gave",

@@ -447,6 +447,7 @@ impl TestCluster {
         self.allow_warnings(&[
             "not connected to the coordinator",
             " lost",
+            "computed again",
             "disconnected",
             "gave",
             "shard failed",

@@ -243,6 +243,7 @@ fn every_objective_through_a_kill_a_join_and_a_new_coordinator() {
         cluster(ClusterOptions::workers(0).with_slow_workers().with_coordinator_arguments(&["--checkpoint-every", "200ms"]));
     cluster.allow_warnings(&[
         " lost",
+        "computed again",
         "disconnected",
         "not connected to the coordinator",
         "gave",

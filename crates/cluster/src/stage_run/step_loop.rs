@@ -29,8 +29,9 @@ pub(super) struct StepLoopRun {
     running: BTreeMap<WorkerId, Millis>,
     /// The time that each member has spent on its own shards.
     busy: BTreeMap<WorkerId, Millis>,
-    /// The reason why the loop cannot be completed.
-    failure: Option<String>,
+    /// The reason why the loop cannot be completed, and the kind of its note. Only a member's error is a warning, because
+    /// a loss has a warning of its own, and stragglers are routine.
+    failure: Option<(SchedulingNoteKind, String)>,
 }
 
 impl StageRun {
@@ -58,7 +59,7 @@ impl StageRun {
                 }
             }
             (StepLoopEvent::Failed { worker, token, message }, Some(run)) if token == run.token => {
-                run.failure.get_or_insert(format!("worker {worker} failed: {message}"));
+                run.failure.get_or_insert((SchedulingNoteKind::Retried, format!("worker {worker} failed: {message}")));
             }
             _ => {}
         }
@@ -91,7 +92,7 @@ impl StageRun {
     /// Records that a worker has left the stage.
     pub(super) fn record_loop_member_loss(&mut self, worker: WorkerId) {
         if let Some(run) = self.step_loop.as_mut().filter(|_| self.layout.contains_key(&worker)) {
-            run.failure.get_or_insert(format!("worker {worker} left"));
+            run.failure.get_or_insert((SchedulingNoteKind::Moved, format!("worker {worker} left")));
         }
     }
 
@@ -102,18 +103,19 @@ impl StageRun {
         let expected = (run.duration.0 + self.typical_step_time.unwrap_or_default().0) * u64::from(cx.concurrent_stages);
         let elapsed = cx.now.since(run.started_at);
         if let Some((worker, _)) = run.running.iter().find(|(_, reported_at)| cx.now.since(**reported_at) > max_silence) {
-            run.failure.get_or_insert(format!("worker {worker} was silent for {max_silence} ms"));
+            run.failure
+                .get_or_insert((SchedulingNoteKind::Speculated, format!("worker {worker} was silent for {max_silence} ms")));
         } else if elapsed.0 > MAX_OVERRUN_FACTOR * expected {
-            run.failure.get_or_insert(format!("it has not ended after {elapsed} ms"));
+            run.failure.get_or_insert((SchedulingNoteKind::Speculated, format!("it has not ended after {elapsed} ms")));
         }
     }
 
     /// Completes or aborts the loop if it has ended, and then returns the verdicts on its members' throughput.
     pub fn advance_step_loop(&mut self, cx: &mut SchedulingContext) -> Option<Vec<(WorkerId, ThroughputVerdict)>> {
         let run = self.step_loop.take_if(|run| run.running.is_empty() || run.failure.is_some())?;
-        if let Some(failure) = run.failure {
+        if let Some((kind, failure)) = run.failure {
             let text = format!("the steps of the current lease are computed again, because {failure}");
-            self.emit_note(SchedulingNoteKind::Retried, None, Vec::new(), text, cx);
+            self.emit_note(kind, None, Vec::new(), text, cx);
             self.send_loop_command(run.step, StepLoopCommand::Abort, cx);
             return Some(Vec::new());
         }
