@@ -241,9 +241,9 @@ impl StepClock {
             // then.
             straggler_delay_ns += max_busy_ns.saturating_sub(busy_ns).min(nanos_between(completed_at, *assignment_time));
         }
-        // Attribute the delay to the busiest worker. The lowest worker id breaks ties.
+        // Attribute the delay to the busiest worker, even if it is 0. The lowest worker id breaks ties.
         let slowest = self.busy_ns.iter().max_by_key(|(worker, busy_ns)| (**busy_ns, std::cmp::Reverse(**worker)));
-        if let (Some((worker, _)), true) = (slowest, straggler_delay_ns > 0) {
+        if let Some((worker, _)) = slowest {
             *timings.straggler_delay_ns.entry(*worker).or_default() += straggler_delay_ns;
         }
         let broadcast_ns = self.broadcast_ended_at.map_or(0, |sent| nanos_between(sent, self.started_at)) + self.fetch_ns;

@@ -40,6 +40,8 @@ fn one_worker_trains_100_trees_in_at_most_20_rounds() {
     let (rounds, steps, _) = count_work(&result, "train");
     assert!(rounds <= 20 && steps > 3 * TREES, "{rounds} rounds for {steps} steps");
     assert_eq!(result["training"]["loss"].as_array().unwrap().len() as u64, TREES + 1);
+    // Scripts that were written for two default workers expect a slowest worker in each phase.
+    assert_eq!(result["work"][0]["waited_for"], serde_json::json!({"1": 0.0}));
 }
 
 #[test]

@@ -54,7 +54,8 @@ pub fn render_timing(phases: &[PhaseTiming], style: &OutputStyle) -> String {
 pub fn bottleneck_summary(phases: &[PhaseTiming]) -> Option<String> {
     let entry = longest_phase(phases)?;
     let (wait, total_seconds) = (entry.wait_s, activity_seconds(entry).iter().sum::<f64>());
-    let mut stragglers: Vec<(&str, f64)> = entry.waited_for.iter().map(|(w, s)| (w.as_str(), *s)).collect();
+    let mut stragglers: Vec<(&str, f64)> =
+        entry.waited_for.iter().filter(|(_, s)| **s > 0.0).map(|(w, s)| (w.as_str(), *s)).collect();
     stragglers.sort_by(|a, b| b.1.total_cmp(&a.1));
     // Split the waiting time into waiting for stragglers and waiting for everything else.
     let straggler_wait = stragglers.iter().map(|(_, s)| s).sum::<f64>().min(wait);
