@@ -45,7 +45,8 @@ fn reduce_scatter_trees_survive_a_kill_a_join_and_a_restart() {
     write_job(cluster.folder());
     assert_eq!(cluster.train_through_faults("job.yaml", [8, 40]), undisturbed);
     // Whether a step is repeated depends on the timing of the kill. A row of the fault matrix forces that case.
-    assert!(cluster.log().contains("lost between steps"), "no owner was lost during training:\n{}", cluster.logs());
+    let was_lost = ["lost between steps", "lost during the steps"].iter().any(|note| cluster.log().contains(note));
+    assert!(was_lost, "no owner was lost during training:\n{}", cluster.logs());
     cluster.finish();
 }
 

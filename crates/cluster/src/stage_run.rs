@@ -284,7 +284,6 @@ impl StageRun {
         if !self.can_begin(step) {
             return;
         }
-        (self.latest_step, self.has_completed_loop) = (Some(step), false);
         (self.cold_workers, self.stragglers, self.speculative_owners) = Default::default();
         let mut run = StepRun::new(step, self.shards(), cx.now);
         // A stage without shards completes each step immediately.
@@ -305,7 +304,7 @@ impl StageRun {
         } else {
             run.defer_shards(single_range(0..self.shards()));
         }
-        self.step = Some(run);
+        (self.step, self.latest_step, self.has_completed_loop) = (Some(run), Some(step), false);
     }
 
     /// Returns the weights of the members that get a share of the stage.
