@@ -255,7 +255,9 @@ fn every_objective_through_a_kill_a_join_and_a_new_coordinator() {
     let mut jobs: Vec<WatchedJob> = long_running_learners().iter().map(|learner| WatchedJob::new(&cluster, learner)).collect();
     (1..=2).for_each(|worker| cluster.start_worker(worker));
     wait_for_all(&mut cluster, &jobs);
-    jobs.extend(short_running_learners().iter().map(|learner| WatchedJob::new(&cluster, learner)));
+    // A decision tree has too few steps for three faults. The forests grow their trees with the same code.
+    let short = short_running_learners().into_iter().filter(|learner| learner.name != "decision_tree");
+    jobs.extend(short.map(|learner| WatchedJob::new(&cluster, &learner)));
     wait_for_all(&mut cluster, &jobs);
     let killed = cluster.kill_worker(1);
     record_event(&mut jobs, "the kill");
