@@ -74,7 +74,7 @@ impl From<LearnError> for LoopError {
     }
 }
 
-/// How much of a lease's duration has passed.
+/// The expiration state of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum TimeUsed {
     Some,

@@ -23,7 +23,7 @@ const MAX_SIDE_BY_SIDE_RUNNERS: usize = 64;
 /// The number of values (rows × columns) up to which every worker may cache the whole dataset.
 const MAX_REPLICATED_VALUES: u64 = 16 << 20;
 
-/// How the runners of a search or a cross-validation share the cluster. It never changes a result.
+/// The scheduling policy for the trials of a search or the folds of a cross-validation. It does not affect results.
 #[derive(Debug, Clone, Copy)]
 pub struct RunnerPlacement {
     /// The number of runners that run at the same time.

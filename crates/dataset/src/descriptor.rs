@@ -84,7 +84,7 @@ pub struct Dataset {
     pub units: Vec<LoadUnit>,
     /// Fingerprint of the dataset that this one was materialized from, or whose query it reads in place.
     pub origin: Option<String>,
-    /// What the shard reader adds to the rows of the files.
+    /// The partition columns, row IDs and lookup tables that the scan uses in addition to the files.
     #[serde(default, skip_serializing_if = "ScanExtras::is_empty")]
     pub extras: ScanExtras,
 }
