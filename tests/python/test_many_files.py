@@ -3,6 +3,7 @@
 import contextlib
 import hashlib
 import io
+import itertools
 import json
 import os
 import re
@@ -90,15 +91,14 @@ class MockBucket:
 
 
 class ObjectStoreRequests(Case):
-    def run_job(self, bucket, code=0):
+    def run_job(self, bucket, code=0, workers=1, **sections):
         """Trains on the bucket with only the given variables, so that no real credentials or endpoints are in reach."""
-        self.write(
-            "job", tables={"t": "s3://lake/t"}, columns={"target": "y"}, train={"algorithm": "linear_regression"}
-        )
+        train = {"algorithm": "linear_regression"}
+        self.write("job", tables={"t": "s3://lake/t"}, columns={"target": "y"}, train=train, **sections)
         with mock_server(bucket.respond) as (url, _):
             store = {"prefix": "s3://lake", "endpoint": url, "access_key": "k", "secret_key": "s", "allow_http": True}
             environment = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "SHEAF_STORES": json.dumps([store])}
-            command = [PROGRAM, "run", "job.yaml", "--workers", "1", "--threads", "1", "-o", "json"]
+            command = [PROGRAM, "run", "job.yaml", "--workers", str(workers), "--threads", "1", "-o", "json"]
             done = subprocess.run(
                 command, env=environment, cwd=self.folder, capture_output=True, text=True, timeout=120
             )
@@ -136,6 +136,22 @@ class ObjectStoreRequests(Case):
         self.run_job(bucket)
         self.assertEqual(Counter(bucket.footer_reads), dict.fromkeys(bucket.objects, 2))
         self.assertCountEqual(data_reads, bucket.objects)
+
+    def test_three_workers_request_each_of_many_small_files_at_most_twice(self):
+        parquet = {f"t/{index:03}.parquet": create_file(index, padding=0) for index in range(200)}
+        csv = {
+            key.replace(".parquet", ".csv"): pq.read_table(io.BytesIO(content)).to_pandas().to_csv(index=False).encode()
+            for key, content in parquet.items()
+        }
+        for objects, shard_rows in itertools.product([parquet, csv], [730, 65_536]):
+            with self.subTest(first=min(objects), shard_rows=shard_rows):
+                bucket = MockBucket()
+                bucket.objects = objects
+                # A random split of rows without a key takes a pass that hashes them.
+                self.run_job(bucket, workers=3, shard_rows=shard_rows, split={"by": "random", "test": 0.2})
+                requests = Counter(bucket.footer_reads)
+                self.assertEqual(set(requests), set(objects))
+                self.assertEqual([key for key, count in requests.items() if count > 2], [])
 
     def create_delta_bucket(self, name, **options):
         """Returns a bucket whose folder `t` is a Delta table of six files, and the keys of those files."""

@@ -32,8 +32,8 @@ const SUFFIX_BYTES: usize = 15;
 const DUPLICATE_BYTES: usize = 12;
 /// The number of blocks to aim for.
 const TARGET_BLOCKS: u64 = 1024;
-/// The smallest and the largest target size of a block, in rows.
-const BLOCK_ROWS: [u64; 2] = [1 << 17, 1 << 20];
+/// The largest target size of a block, in rows.
+const MAX_BLOCK_ROWS: u64 = 1 << 20;
 /// The number of rows to aim for in a task that finds duplicates.
 const DUPLICATE_TASK_ROWS: u64 = 1 << 20;
 /// An upper bound on the memory that a task or a reader needs for each row, in bytes.
@@ -56,14 +56,13 @@ pub type PrefixCounts = Vec<u32>;
 
 impl ContentIds {
     /// Divides rows into blocks of whole shards. A block starts at one of the shards in `unit_boundaries`, unless it would
-    /// become too large.
+    /// become too large. The blocks of a smaller table are its load units, so the worker that hashes rows also gets their shards.
     pub(crate) fn plan(directory: String, rows: u64, shard_rows: u32, unit_boundaries: &[u32]) -> Self {
-        let [fewest, most] = BLOCK_ROWS;
-        let target_rows = (rows / TARGET_BLOCKS).clamp(fewest, most);
+        let target_rows = (rows / TARGET_BLOCKS).clamp(1, MAX_BLOCK_ROWS);
         let (mut block_bounds, mut block_start) = (vec![0], 0);
         for (shard, row) in (0..).zip((0..rows).step_by(shard_rows as usize)) {
             let length = row - block_start;
-            if length >= 2 * most || (length >= target_rows && unit_boundaries.binary_search(&shard).is_ok()) {
+            if length >= 2 * MAX_BLOCK_ROWS || (length >= target_rows && unit_boundaries.binary_search(&shard).is_ok()) {
                 block_bounds.push(row);
                 block_start = row;
             }
@@ -256,7 +255,8 @@ mod tests {
     fn blocks_start_at_load_units_unless_those_are_huge() {
         let bounds = |rows, boundaries: &[u32]| ContentIds::plan(String::new(), rows, 1 << 16, boundaries).block_bounds;
         assert_eq!(bounds(5, &[0]), [0, 5]);
-        assert_eq!(bounds(400_000, &[0, 1, 3, 4, 5]), [0, 3 << 16, 5 << 16, 400_000]);
+        assert_eq!(bounds(400_000, &[0, 1, 3, 4, 5]), [0, 1 << 16, 3 << 16, 4 << 16, 5 << 16, 400_000]);
+        assert_eq!(bounds(1 << 27, &Vec::from_iter(0..2048))[..3], [0, 2 << 16, 4 << 16]);
         assert_eq!(bounds(5_000_000, &[0]), [0, 2 << 20, 4 << 20, 5_000_000]);
     }
 

@@ -11,14 +11,19 @@ use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
 
-use super::ParquetFile;
 use super::footer::FOOTER_PREFETCH_BYTES;
+use super::large_footer::encode_sample;
+use super::{ParquetFile, read_error};
 use crate::parquet_file::footer_stats::FooterStats;
 use crate::schema_tasks::SchemaTask;
 
 /// Reads the footer of one file.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct FooterTask(pub(super) PinnedFile);
+pub(crate) struct FooterTask {
+    pub(super) file: PinnedFile,
+    /// Whether the report includes the footer.
+    pub(super) returns_footer: bool,
+}
 
 /// The result for one file.
 #[derive(Serialize, Deserialize)]
@@ -27,6 +32,8 @@ pub(crate) struct FooterReport {
     pub(super) stats: FooterStats,
     /// A hash that is equal for files whose Parquet schemas, including field ids, are equal.
     pub(super) schema_digest: [u8; 32],
+    /// The encoded footer, with a sample of the row groups.
+    pub(super) footer: Option<Vec<u8>>,
 }
 
 #[async_trait]
@@ -35,16 +42,18 @@ impl SchemaTask for FooterTask {
     type Output = FooterReport;
 
     fn file(&self) -> &PinnedFile {
-        &self.0
+        &self.file
     }
 
     fn read_bytes(&self) -> u64 {
-        self.0.size.min(FOOTER_PREFETCH_BYTES)
+        self.file.size.min(FOOTER_PREFETCH_BYTES)
     }
 
     async fn run(&self, stores: &StoreRegistry) -> Result<Self::Output, DataError> {
-        let file = ParquetFile::open(stores, &self.0).await?;
+        let file = ParquetFile::open(stores, &self.file).await?;
         let schema = format!("{:?} {:?}", file.unique_column_names(), file.metadata().file_metadata().schema());
-        Ok(FooterReport { stats: FooterStats::from_file(&file), schema_digest: Sha256::digest(schema).into() })
+        let footer = self.returns_footer.then(|| encode_sample(file.metadata())).transpose();
+        let footer = footer.map_err(|error| read_error(&self.file, error))?;
+        Ok(FooterReport { stats: FooterStats::from_file(&file), schema_digest: Sha256::digest(schema).into(), footer })
     }
 }

@@ -40,11 +40,16 @@ pub(super) async fn open_for_planning(
         return Ok((FooterStats::from_file(&footer), footer));
     }
     let (stats, sample) = TaskRunner::for_large_input(context).await.run(LargeFooterTask(file.clone())).await?;
+    Ok((stats, decode_sample(object, sample)?))
+}
+
+/// Returns a file with the footer that [`encode_sample`] has returned for it. The file is not read.
+pub(super) fn decode_sample(object: PinnedObject, sample: Vec<u8>) -> Result<ParquetFile, DataError> {
     let footer = ParquetMetaDataReader::new()
         .parse_and_finish(&Bytes::from(sample))
         .and_then(|footer| ArrowReaderMetadata::try_new(Arc::new(footer), ArrowReaderOptions::new()))
-        .map_err(|error| read_error(file, error))?;
-    Ok((stats, ParquetFile::from_footer(object, footer)?))
+        .map_err(|error| read_error(object.file(), error))?;
+    ParquetFile::from_footer(object, footer)
 }
 
 async fn has_large_footer(object: &PinnedObject) -> Result<bool, DataError> {
@@ -79,7 +84,7 @@ impl SchemaTask for LargeFooterTask {
 }
 
 /// Encodes a footer with evenly spaced row groups, including the first and the last.
-fn encode_sample(footer: &ParquetMetaData) -> Result<Vec<u8>, ParquetError> {
+pub(super) fn encode_sample(footer: &ParquetMetaData) -> Result<Vec<u8>, ParquetError> {
     let (groups, columns) = (footer.row_groups(), footer.file_metadata().schema_descr().num_columns());
     let count = (SAMPLE_COLUMN_CHUNKS / columns.max(1)).max(2).min(groups.len());
     let sample = (0..count).map(|index| groups[index * (groups.len() - 1) / (count - 1).max(1)].clone()).collect();

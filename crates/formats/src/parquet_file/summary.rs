@@ -2,7 +2,7 @@
 //!
 //! Row counts, null counts, columns and the conditions for pruning are exact. The optimizer's other statistics are
 //! estimates, so they come from an evenly spaced sample of the footers. The sample of a small table has all of them.
-//! Workers read the footers of a table with many files, and the planning process only opens a smaller sample. They
+//! Workers read the footers of a table with many files, and the planning process keeps a smaller sample. They
 //! also read any footer that is large ([`super::large_footer`]).
 
 use std::collections::HashMap;
@@ -15,7 +15,7 @@ use sheaf_storage::error::DataError;
 use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
 use sheaf_storage::stores::metadata_cache::ContentKey;
 
-use super::large_footer::open_for_planning;
+use super::large_footer::{decode_sample, open_for_planning};
 use super::{FooterTask, ParquetFile};
 use crate::parquet_file::footer_stats::{ColumnSummary, FooterStats};
 use crate::schema_tasks::TaskRunner;
@@ -91,29 +91,37 @@ impl FooterSummary {
                 summary.add(stats);
                 visit.as_mut().map_or(Ok(()), |visit| visit(file, footer))
             };
-            let sample = read_sample(context, files, add).await?;
+            let sample = read_sample(context, files, HashMap::new(), add).await?;
             return Ok(Self { sample, ..summary });
         }
-        // Workers return only statistics. For the visitor, open one example file for each distinct schema.
-        let mut reports = runner.run_all(files.iter().cloned().map(FooterTask).collect());
+        // Sample evenly spaced files, from the first to the last. Workers return the footers of the small ones among them, so
+        // that these files are not read again. Of the other files, they return only statistics.
+        let position = |index: usize| index * (files.len() - 1) / (DISTRIBUTED_SAMPLE_FILES - 1);
+        let positions: Vec<usize> = (0..DISTRIBUTED_SAMPLE_FILES).map(position).collect();
+        let task = |(index, file): (usize, &PinnedFile)| FooterTask {
+            file: file.clone(),
+            returns_footer: file.is_small() && positions.contains(&index),
+        };
+        let mut reports = runner.run_all(files.iter().enumerate().map(task).collect());
+        let mut returned: HashMap<&str, Vec<u8>> = HashMap::new();
+        // The visitor gets one example file for each distinct schema.
         let mut examples: HashMap<[u8; 32], ParquetFile> = HashMap::new();
         while let Some(report) = reports.try_next().await? {
             let file = &files[summary.file_columns.len()];
             summary.add(report.stats);
+            returned.extend(report.footer.map(|footer| (file.location.as_str(), footer)));
             let Some(visit) = &mut visit else { continue };
             if examples.len() > MAX_SCHEMA_EXAMPLES {
                 examples.clear();
             }
             let example = match examples.entry(report.schema_digest) {
                 Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => entry.insert(open_for_planning(context, file).await?.1),
+                Entry::Vacant(entry) => entry.insert(open_sampled(context, file, &returned).await?.1),
             };
             visit(file, example)?;
         }
-        // Sample evenly spaced files, from the first to the last.
-        let position = |index: usize| index * (files.len() - 1) / (DISTRIBUTED_SAMPLE_FILES - 1);
-        let sampled: Vec<PinnedFile> = (0..DISTRIBUTED_SAMPLE_FILES).map(|index| files[position(index)].clone()).collect();
-        summary.sample = read_sample(context, &sampled, |_, _, _| Ok(())).await?;
+        let sampled: Vec<PinnedFile> = positions.iter().map(|index| files[*index].clone()).collect();
+        summary.sample = read_sample(context, &sampled, returned, |_, _, _| Ok(())).await?;
         Ok(summary)
     }
 
@@ -179,13 +187,25 @@ impl FooterSummary {
     }
 }
 
+/// Opens a file for planning, unless a worker has returned its footer. The statistics are then only those of that footer.
+async fn open_sampled(
+    context: InferenceContext<'_>,
+    file: &PinnedFile,
+    returned: &HashMap<&str, Vec<u8>>,
+) -> Result<(FooterStats, ParquetFile), DataError> {
+    let Some(encoded) = returned.get(file.location.as_str()) else { return open_for_planning(context, file).await };
+    let footer = decode_sample(file.open(context.stores)?, encoded.clone())?;
+    Ok((FooterStats::from_file(&footer), footer))
+}
+
 /// Opens all files, calls `visit` with each in order, and returns an evenly spaced sample within the memory limit.
 async fn read_sample(
     context: InferenceContext<'_>,
     files: &[PinnedFile],
+    returned: HashMap<&str, Vec<u8>>,
     mut visit: impl FnMut(&PinnedFile, FooterStats, &ParquetFile) -> Result<(), DataError> + Send,
 ) -> Result<Vec<ParquetFile>, DataError> {
-    let opens = futures::stream::iter((0..files.len()).map(|index| open_for_planning(context, &files[index])));
+    let opens = futures::stream::iter((0..files.len()).map(|index| open_sampled(context, &files[index], &returned)));
     let mut open_files = opens.buffered(MAX_CONCURRENT_OPENS);
     let (mut sample, mut index, mut stride, mut sample_bytes) = (Vec::new(), 0_usize, 1, 0);
     while let Some((stats, file)) = open_files.try_next().await? {
