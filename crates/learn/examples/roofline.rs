@@ -15,7 +15,8 @@ use sheaf_numeric::philox::RandomStream;
 use sheaf_numeric::simd::{F32Vector, SimdKernel, SimdLevel, SimdVector};
 use sheaf_trees::bins::{BinMappers, FeatureBins};
 use sheaf_trees::cell_layout::CellLayout;
-use sheaf_trees::histogram::{Histogram, pack};
+use sheaf_trees::gradient_pair::pack;
+use sheaf_trees::histogram::Histogram;
 use sheaf_trees::layout::BinnedShard;
 
 const SHARDS: u32 = 16;

@@ -25,13 +25,15 @@ use sheaf_trees::CELLS_PER_FEATURE;
 use sheaf_trees::binned_tree::SplitRule;
 use sheaf_trees::bins::{BinMappers, FeatureBins};
 use sheaf_trees::cell_layout::CellLayout;
+use sheaf_trees::gradient_pair::{GradientScale, pack};
 use sheaf_trees::gradients::{GradientInputs, compute_gradients, quantize_gradients};
-use sheaf_trees::histogram::{Histogram, pack};
+use sheaf_trees::histogram::Histogram;
 use sheaf_trees::layout::BinnedShard;
 use sheaf_trees::objective::{BinaryObjective, TreeObjective};
 use sheaf_trees::partition::{PartitionSplit, RowPartition};
 use sheaf_trees::shap::contributions_with_simd_level;
-use sheaf_trees::split::{self, GradientScale, NodeHistogram, NodeTotals};
+use sheaf_trees::split::{self, NodeHistogram};
+use sheaf_trees::split_gain::NodeTotals;
 
 const SHARD_ROWS: usize = 65_536;
 

@@ -22,7 +22,7 @@ use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, Enco
 use sheaf_learn_core::shared_merger::SharedMerger;
 use sheaf_numeric::reduction_tree::{covering_blocks, reduce};
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::batch::TreeBatchLimits;
+use sheaf_trees::params::TreeBatchLimits;
 
 use crate::common::MmixRng;
 

@@ -12,10 +12,9 @@ use sheaf_learn_core::algorithm::AlgorithmProgress;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ErasedShardState, sync_broadcast_variables};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::batch::TreeBatchLimits;
 use sheaf_trees::boosting::TreeBoosting;
 use sheaf_trees::objective::{MulticlassBrierObjective, TreeObjective};
-use sheaf_trees::params::GrowthPolicy;
+use sheaf_trees::params::{GrowthPolicy, TreeBatchLimits};
 
 use crate::common::MmixRng;
 

@@ -208,7 +208,7 @@ fn staged_scores_leaves_and_importances_are_consistent() {
             assert_eq!(scores[row].to_bits(), staged[row * 21 + trees].to_bits());
         }
     }
-    let importance = importance(&model, 4);
+    let importance = importance(&model.trees, 4);
     let splits: usize = model.trees.iter().map(DecisionTree::splits).sum();
     assert_eq!(importance.iter().map(|i| i.splits).sum::<u64>(), splits as u64);
     assert!(importance[2].gain < 0.1 * importance[3].gain && importance[2].gain < 0.1 * importance[0].gain, "{importance:?}");

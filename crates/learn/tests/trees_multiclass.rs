@@ -133,7 +133,7 @@ fn scores_staged_scores_and_leaves_are_consistent() {
     LinkFunction::Softmax.predict(&mut scores, CLASSES);
     assert_eq!(scores, probabilities(&model, shard));
     assert!(accuracy(&model, &shards, 0) > 0.6, "{}", accuracy(&model, &shards, 0));
-    let importance = importance(&model, 4);
+    let importance = importance(&model.trees, 4);
     let splits: usize = model.trees.iter().map(DecisionTree::splits).sum();
     assert_eq!(importance.iter().map(|i| i.splits).sum::<u64>(), splits as u64);
     assert!((0..3).all(|j| importance[j].gain > importance[3].gain), "{importance:?}");

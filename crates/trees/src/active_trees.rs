@@ -17,13 +17,13 @@ use sheaf_numeric::simd::SimdLevel;
 
 use super::binned_tree::BinnedSplit;
 use super::bins::BinMappers;
-use super::boosting::PartialTree;
+use super::gradient_pair::GradientScale;
 use super::gradients::{RowGradient, quantize_gradients};
 use super::layout::BinnedShard;
 use super::params::TreeSettings;
 use super::partition::{PartitionSplit, RowPartition};
-use super::shard_state::TreeStepContext;
-use super::split::GradientScale;
+use super::step_context::TreeStepContext;
+use super::step_input::PartialTree;
 
 /// A tree that is being grown on one shard.
 #[derive(Debug)]

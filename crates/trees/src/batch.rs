@@ -15,55 +15,15 @@ use sheaf_learn_core::program::reduce_scatter::ExchangeResources;
 
 use super::CELLS_PER_FEATURE;
 use super::binned_tree::BinnedTree;
-use super::boosting::{BoostingStepInput, PartialTree};
 use super::feature_partitions::{FeatureRangeOwner, NodeQuery, SplitContext, feature_ranges};
+use super::gradient_pair::GradientScale;
 use super::growth::TreeGrower;
 use super::histogram::Histogram;
 use super::histogram_plan::has_node_layouts;
-use super::owner_routing::RemoteOwners;
-use super::params::TreeSettings;
+use super::owner_routing::{OwnerSplitResults, RemoteOwners};
+use super::params::{TreeBatchLimits, TreeSettings};
 use super::partial::LeafSum;
-use super::reduce_scatter::OwnerSplitResults;
-use super::split::GradientScale;
-
-/// Limits on the memory and message size of a step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TreeBatchLimits {
-    /// The maximum number of trees per batch. A worker stores a row partition for each.
-    pub max_trees: usize,
-    /// The maximum total number of leaves per batch. Every step resends the trees' splits.
-    pub max_leaves: u64,
-    /// The maximum number of histogram cells per step, although one node query is always allowed. A cell takes 8 bytes
-    /// in an accumulator, 24 once many rows were added, and at most 16 when serialized.
-    pub max_cells: usize,
-    /// The maximum number of cells cached for histogram subtraction, at 8 or 16 bytes each.
-    pub max_cached_cells: usize,
-    /// The number of features per range. Each step builds histograms for one range.
-    pub features_per_range: usize,
-    /// The memory in which a forest may grow whole trees, unless the caller offers its own amount when it plans a step.
-    pub max_table_bytes: u64,
-}
-
-impl Default for TreeBatchLimits {
-    fn default() -> Self {
-        Self {
-            max_trees: 32,
-            max_leaves: 1 << 18,
-            max_cells: 6 << 20,
-            max_cached_cells: 16 << 20,
-            features_per_range: 1_024,
-            max_table_bytes: 256 << 20,
-        }
-    }
-}
-
-impl TreeBatchLimits {
-    /// Returns the batch size for trees with `leaves` leaves.
-    pub fn trees_per_batch(&self, leaves: u64) -> usize {
-        let max_trees_by_leaves = usize::try_from(self.max_leaves / leaves.max(1)).unwrap_or(usize::MAX);
-        max_trees_by_leaves.min(self.max_trees).max(1)
-    }
-}
+use super::step_input::{BoostingStepInput, PartialTree};
 
 /// A batch of trees that are being grown.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -9,7 +9,6 @@ use sheaf_learn_core::shard::{EncodedColumn, F32Column};
 use sheaf_numeric::simd::SimdLevel;
 
 use super::bin_search::BinningKernel;
-use super::sparse::columns::SparseColumns;
 
 /// The bin mappers of all features, like LightGBM's `BinMapper`s.
 ///
@@ -50,6 +49,19 @@ impl BinMappers {
         features.extend(extra_columns);
         features
     }
+}
+
+/// The sparse features that have bins. A feature whose sampled values are all equal has none, because it cannot be
+/// split.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct SparseColumns {
+    /// The feature index of each bin column, in ascending order.
+    #[serde(rename = "slots")]
+    pub feature_indices: Vec<u32>,
+    /// The total number of sparse features in the schema.
+    pub width: u32,
+    /// The number of bins of all columns.
+    pub bin_count: u64,
 }
 
 /// The mapping from the values of one column to bins.
@@ -100,6 +112,14 @@ impl FeatureBins {
     /// Returns whether the bins are numeric, and therefore ordered.
     pub fn is_numeric(&self) -> bool {
         matches!(self, FeatureBins::Numeric { .. })
+    }
+}
+
+/// Returns the bin of a value.
+pub(super) fn find_bin(bins: &FeatureBins, value: f64) -> u8 {
+    match bins {
+        FeatureBins::Numeric { edges, .. } if !value.is_nan() => edges.partition_point(|edge| *edge < value) as u8,
+        _ => bins.missing_bin(),
     }
 }
 

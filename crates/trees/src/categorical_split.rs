@@ -10,9 +10,9 @@
 
 use super::CELLS_PER_FEATURE;
 use super::binned_tree::SplitRule;
-use super::histogram::GradientPair;
+use super::gradient_pair::GradientPair;
 use super::params::SplitRegularization;
-use super::split::{FeatureSplit, SplitEvaluator};
+use super::split_gain::{FeatureSplit, SplitEvaluator};
 
 /// Features with at most this many bins use one-vs-rest splits, like LightGBM's `max_cat_to_onehot`.
 const MAX_CAT_TO_ONEHOT: usize = 4;
@@ -225,7 +225,8 @@ fn rule_from_bins(bins: impl IntoIterator<Item = u8>) -> SplitRule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::split::{GradientScale, NodeTotals};
+    use crate::gradient_pair::GradientScale;
+    use crate::split_gain::NodeTotals;
 
     const BINS: usize = 200;
     const ROWS: i64 = 400;
@@ -265,7 +266,7 @@ mod tests {
 
     fn evaluator(histogram: &[GradientPair; CELLS_PER_FEATURE], dispersion: f64) -> SplitEvaluator {
         let total = histogram.iter().fold([0; 2], |t, c| [t[0] + c[0], t[1] + c[1]]);
-        let max_value = f64::from(crate::histogram::MAX_QUANTIZED) / 1_000.0;
+        let max_value = f64::from(crate::gradient_pair::MAX_QUANTIZED) / 1_000.0;
         let scale = GradientScale { gradient: max_value, hessian: max_value, dispersion, l2: 0.0 };
         let bounds = [f64::NEG_INFINITY, f64::INFINITY];
         SplitEvaluator::new(&regularization(), &NodeTotals { rows: BINS as u64 * ROWS as u64, total, scale, bounds })

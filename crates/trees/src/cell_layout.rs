@@ -7,8 +7,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::CELLS_PER_FEATURE;
-use super::layout::BINS_PER_WORD;
+use super::{BINS_PER_WORD, CELLS_PER_FEATURE};
 
 /// The upper limit on the number of rows in a small node, which stores its rows instead of cells.
 pub(super) const MAX_SMALL_NODE_ROWS: usize = 1_024;

@@ -22,14 +22,15 @@ use sheaf_numeric::simd::SimdLevel;
 use super::binned_tree::SplitRule;
 use super::bins::BinMappers;
 use super::column_sampling::{sample_node_features, sample_tree_features};
-use super::histogram::{GradientPair, Histogram};
+use super::gradient_pair::{GradientPair, GradientScale};
+use super::histogram::Histogram;
 use super::histogram_plan::has_node_layouts;
-use super::layout::BINS_PER_WORD;
 use super::node_sums::NodeSums;
 use super::params::{SplitRegularization, TreeSettings};
 use super::small_node_rows::SmallNodeRows;
-use super::split::{self, GradientScale, SplitCandidate};
-use super::{compact, gini_split};
+use super::split::{self, SplitCandidate};
+use super::split_gain::NodeTotals;
+use super::{BINS_PER_WORD, compact, gini_split};
 
 /// The inputs of split search that are the same for all nodes.
 #[derive(Debug, Clone, Copy)]
@@ -316,7 +317,7 @@ impl FeatureRangeOwner {
         let mut result =
             NodeSplitResult { node: open_node.node, rows, total, best: None, has_rows, is_blocked_by_group_size: false };
         if let (Some(total), true) = (total, may_split(settings, open_node.depth, rows)) {
-            let totals = split::NodeTotals { rows, total, scale: query.scale, bounds: open_node.bounds };
+            let totals = NodeTotals { rows, total, scale: query.scale, bounds: open_node.bounds };
             let search = |context| self.search_sums(context, tree, open_node, totals, |_| Cow::Borrowed(sums));
             result.best = search(context);
             // Find out whether `min_data_per_group` prevented a root split, so that the warning can name it.
@@ -334,7 +335,7 @@ impl FeatureRangeOwner {
         context: SplitContext<'_>,
         tree: u32,
         open_node: &OpenNode,
-        totals: split::NodeTotals,
+        totals: NodeTotals,
         sums_of: impl Fn(&[u32]) -> Cow<'s, NodeSums>,
     ) -> Option<SplitCandidate> {
         let random = NodeRandomness::new(context.settings, tree, open_node.node);
@@ -462,7 +463,7 @@ mod tests {
     use crate::CELLS_PER_FEATURE;
     use crate::bins::FeatureBins;
     use crate::cell_layout::CellLayout;
-    use crate::split::GradientScale;
+    use crate::gradient_pair::GradientScale;
 
     const FEATURES: usize = 56;
 

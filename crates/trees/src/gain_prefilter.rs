@@ -11,7 +11,7 @@
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
 use super::CELLS_PER_FEATURE;
-use super::histogram::{GradientPair, pack_sums};
+use super::gradient_pair::{GradientPair, pack_sums};
 
 /// The factor that lowers the target score by about 100 times the rounding error of `f32`.
 const SAFETY_MARGIN: f64 = 1.0 - 1e-5;
@@ -105,7 +105,7 @@ mod tests {
     use sheaf_numeric::philox::RandomStream;
 
     use super::*;
-    use crate::histogram::{pack, unpack};
+    use crate::gradient_pair::{pack, unpack};
 
     #[test]
     fn accepts_the_best_score_and_rejects_higher_targets() {

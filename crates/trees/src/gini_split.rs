@@ -6,21 +6,19 @@
 //! Sums of weights and of their squares are integers, so a gain depends only on the rows and not on how they were
 //! represented.
 
-use super::CELLS_PER_FEATURE;
 use super::binned_tree::{BinnedSplit, BinnedTree, SplitRule, node_splits};
 use super::bins::{BinMappers, FeatureBins};
-use super::categorical_split;
-use super::histogram::{GradientPair, Histogram};
+use super::gradient_pair::{GradientPair, GradientScale};
+use super::histogram::Histogram;
 use super::node_sums::NodeSums;
 use super::params::SplitRegularization;
 use super::partial::LeafSum;
 use super::row_table::{RowTable, SampledRow};
 use super::small_node_rows::SmallNodeRows;
-use super::sparse::histogram::SparseHistogram;
-use super::split::{
-    GradientScale, NodeTotals, SplitCandidate, SplitEvaluator, nearest_edge_to_midpoint, random_missing_left,
-    random_threshold_bin,
-};
+use super::sparse_histogram::SparseHistogram;
+use super::split::{SplitCandidate, nearest_edge_to_midpoint, random_missing_left, random_threshold_bin};
+use super::split_gain::{NodeTotals, SplitEvaluator};
+use super::{CELLS_PER_FEATURE, categorical_split};
 
 /// The maximum of classes times columns for a multiclass tree, which corresponds to 48 MiB of histograms per node.
 /// Above this, each class gets its own trees.

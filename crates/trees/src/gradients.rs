@@ -6,9 +6,8 @@
 use sheaf_learn_core::kernels::lane_sum;
 use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector};
 
-use super::histogram::MAX_QUANTIZED;
+use super::gradient_pair::{GradientScale, MAX_QUANTIZED};
 use super::objective::{MulticlassObjective, PointwiseObjective, TreeObjective};
-use super::split::GradientScale;
 
 /// The gradient and Hessian of one row, multiplied by its weight.
 pub type RowGradient = [f32; 2];
@@ -331,7 +330,7 @@ fn lowbias32(mut x: u32) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::histogram::unpack;
+    use crate::gradient_pair::unpack;
     use crate::objective::BinaryObjective;
 
     /// With calibrated probabilities, the squared gradients sum to about the same value as the Hessians.

@@ -17,10 +17,11 @@ use super::binned_tree::{BinnedSplit, BinnedTree, SplitRule, node_splits};
 use super::cell_layout::MAX_SMALL_NODE_ROWS;
 use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, OpenNode, ParentNode, SplitContext, may_split};
 use super::gini_split;
-use super::histogram::GradientPair;
+use super::gradient_pair::{GradientPair, GradientScale};
 use super::params::{GrowthPolicy, TreeSettings};
 use super::partial::LeafSum;
-use super::split::{self, GradientScale, SplitCandidate, SplitEvaluator, leaf_value};
+use super::split::SplitCandidate;
+use super::split_gain::{NodeTotals, SplitEvaluator, leaf_value};
 
 /// The state of a tree that is being grown. The `serde` names are kept for compatibility with stored checkpoints.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -372,7 +373,7 @@ fn child_bounds(settings: &TreeSettings, node: &GrowingNode, best: &SplitCandida
     }
     let total = [best.left[0] + best.right[0], best.left[1] + best.right[1]];
     let evaluator =
-        SplitEvaluator::new(&settings.regularization, &split::NodeTotals { rows: node.rows, total, scale, bounds: node.bounds });
+        SplitEvaluator::new(&settings.regularization, &NodeTotals { rows: node.rows, total, scale, bounds: node.bounds });
     let middle = (evaluator.value(best.left) + evaluator.value(best.right)) * 0.5;
     let [low, high] = node.bounds;
     if monotone > 0 { [[low, middle], [middle, high]] } else { [[middle, high], [low, middle]] }

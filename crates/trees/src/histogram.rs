@@ -4,9 +4,9 @@
 //! pair, or the one-byte bins of eight features of a row (a *bin word*).
 //!
 //! A row's gradient pair is packed as (gradient << 32) + Hessian, so updating a cell takes one load, one addition and
-//! one store. Both magnitudes are at most [`MAX_QUANTIZED`], so neither half can overflow within [`MAX_PACKED_ROWS`]
-//! rows. Beyond that, cells are flushed to pairs of `i64`. Integer sums commute, so the result does not depend on
-//! order, grouping or instruction set.
+//! one store. Both magnitudes are at most [`super::gradient_pair::MAX_QUANTIZED`], so neither half can overflow within
+//! [`MAX_PACKED_ROWS`] rows. Beyond that, cells are flushed to pairs of `i64`. Integer sums commute, so the result does
+//! not depend on order, grouping or instruction set.
 
 use std::ops::Range;
 
@@ -14,16 +14,13 @@ use sheaf_numeric::simd::prefetch;
 
 use super::bundled_bins::BundledBins;
 use super::cell_layout::CellLayout;
+use super::gradient_pair::{GradientPair, MAX_PACKED_ROWS, pack_sums, unpack};
 use super::histogram_kernels::{CELLS_PER_LINE, RowMajorBins, SEQUENTIAL_ROWS, add_all, add_to_layout};
-use super::layout::{BINS_PER_WORD, BinnedShard, bin_swizzle};
+use super::layout::{BinnedShard, bin_swizzle};
 use super::node_sums::NodeSums;
 use super::small_node_rows::SmallNodeRows;
-use super::{CELLS_PER_FEATURE, MAX_SHARD_ROWS};
+use super::{BINS_PER_WORD, CELLS_PER_FEATURE, MAX_SHARD_ROWS};
 
-/// The largest magnitude of a quantized gradient or Hessian.
-pub const MAX_QUANTIZED: i32 = 32_766;
-/// The number of rows that a packed cell can hold without overflow: 65,536 · 32,766 < 2³¹.
-pub const MAX_PACKED_ROWS: usize = MAX_SHARD_ROWS;
 /// A node with at least this many rows in a shard is added directly. Fewer rows are queued until it is worth loading
 /// the node's cells into cache.
 const MIN_DIRECT_ROWS: usize = 1_024;
@@ -31,26 +28,6 @@ const MIN_DIRECT_ROWS: usize = 1_024;
 const QUEUE_CAPACITY: usize = 1_536;
 /// The maximum row width, in words, for which rows are queued.
 const MAX_QUEUED_WORDS: usize = 8;
-/// Packs a quantized gradient and Hessian into one word.
-#[inline(always)]
-pub fn pack(gradient: i32, hessian: i32) -> u64 {
-    ((i64::from(gradient) << 32) + i64::from(hessian)) as u64
-}
-
-/// Packs the sums of at most [`MAX_PACKED_ROWS`] rows into one word.
-#[inline(always)]
-pub fn pack_sums(sums: GradientPair) -> u64 {
-    ((sums[0] << 32) + sums[1]) as u64
-}
-
-/// Returns the gradient and Hessian sums in a packed cell.
-#[inline(always)]
-pub fn unpack(cell: u64) -> [i64; 2] {
-    [i64::from((cell >> 32) as i32), i64::from(cell as u32)]
-}
-
-/// The sums of quantized gradients and Hessians, in that order.
-pub type GradientPair = [i64; 2];
 
 /// An accumulator for the gradient histogram of one node over a range of features.
 #[derive(Debug, Clone, Default)]
@@ -416,6 +393,13 @@ impl Histogram {
     }
 }
 
+/// Returns whether one pass over the occupied bins of these histograms takes longer than waking another thread.
+pub(super) fn is_worth_threads(histograms: &[Histogram]) -> bool {
+    const MIN_OCCUPIED_BINS: u64 = 16 << 10;
+    let max_occupied_bins = |histogram: &Histogram| histogram.features() as u64 * histogram.rows().min(CELLS_PER_FEATURE as u64);
+    histograms.iter().map(max_occupied_bins).sum::<u64>() >= MIN_OCCUPIED_BINS
+}
+
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
@@ -424,6 +408,7 @@ mod tests {
 
     use super::*;
     use crate::bins::{BinMappers, FeatureBins};
+    use crate::gradient_pair::{MAX_QUANTIZED, pack};
 
     fn pseudorandom(i: usize, j: usize) -> u64 {
         let mut x = (i as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (j as u64 + 1).wrapping_mul(0xd1b5_4a32_d192_ed03);

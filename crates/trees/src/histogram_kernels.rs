@@ -2,9 +2,9 @@
 
 use sheaf_numeric::simd::{prefetch, prefetch_slice};
 
-use super::CELLS_PER_FEATURE;
 use super::cell_layout::CellLayout;
-use super::layout::{BINS_PER_WORD, HALF_LINE_WORDS, bin_swizzle};
+use super::layout::{HALF_LINE_WORDS, bin_swizzle};
+use super::{BINS_PER_WORD, CELLS_PER_FEATURE};
 
 /// The prefetch distance, in rows.
 const PREFETCH_DISTANCE: usize = 24;

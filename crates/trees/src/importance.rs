@@ -2,12 +2,12 @@
 
 use sheaf_learn_core::model_kind::FeatureImportance;
 
-use super::model::TreeModel;
+use super::tree::DecisionTree;
 
-/// Returns the importance of each of the model's `features` features.
-pub fn importance(model: &TreeModel, features: usize) -> Vec<FeatureImportance> {
+/// Returns the importance of each of an ensemble's `features` features.
+pub fn importance(trees: &[DecisionTree], features: usize) -> Vec<FeatureImportance> {
     let mut importances = vec![FeatureImportance::default(); features];
-    for tree in &model.trees {
+    for tree in trees {
         for i in 0..tree.splits() {
             if let Some(entry) = importances.get_mut(tree.feature[i] as usize) {
                 entry.gain += tree.gain[i];

@@ -10,10 +10,11 @@ use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard, F32Column,
 use super::bin_edges::{MIN_DATA_IN_BIN, find_bins};
 use super::bin_sample::{COLUMNS_PER_STEP, ColumnSample, sample_rows, value_of};
 use super::bins::{BinMappers, FeatureBins};
-use super::boosting::{BoostingInit, BoostingState, TreeBoosting};
+use super::boosting::{BoostingState, TreeBoosting};
 use super::dataset_statistics::TreeDatasetStatistics;
 use super::partial::TreePartial;
 use super::quantile_leaves::weight_scale_for;
+use super::step_input::BoostingInit;
 
 /// Rounds a base score to 40 significant bits. A leaf value can then cancel it exactly, so a leaf whose targets are all
 /// zero predicts exactly zero.

@@ -12,12 +12,10 @@ use sheaf_learn_core::kernels::DesignMatrix;
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
 use sheaf_numeric::simd::SimdLevel;
 
+use super::BINS_PER_WORD;
 use super::bins::{BinMappers, bin_column};
 use super::bundled_bins::BundledBins;
-use super::sparse::layout::SparseBins;
-
-/// The number of one-byte bins in a 64-bit word.
-pub const BINS_PER_WORD: usize = 8;
+use super::sparse_layout::SparseBins;
 
 /// Rows that are transposed together, so that their output stays in the CPU cache.
 const TILE_ROWS: usize = 512;

@@ -12,7 +12,8 @@
 //! * Histogram size: [`histogram_plan`] chooses a [`cell_layout`] from the bins and the [`column_sampling`]. Mostly
 //!   constant columns are skipped by [`bundled_bins`].
 //! * Merged histograms: [`node_sums`], or [`small_node_rows`] for nodes that are cheaper to store as rows.
-//! * Split search: [`split`] and [`categorical_split`], run per range of features ([`feature_partitions`]).
+//! * Split search: [`split`] and [`categorical_split`] maximize the [`split_gain`], per range of features
+//!   ([`feature_partitions`]).
 //! * Tree growth: [`growth`] chooses the splits to apply, for several trees at a time ([`batch`]).
 //! * Split search on the workers of a large cluster: [`reduce_scatter`], with the coordinator's routing table in
 //!   [`owner_routing`].
@@ -23,11 +24,13 @@
 //! * Finished trees: [`binned_tree`] (thresholds are bins, applied by workers) and [`tree`] (thresholds are values,
 //!   stored in the model).
 //! * Prediction: [`split_inputs`] converts feature values, and [`simd_traversal`] evaluates many rows at once.
-//! * Sparse features: [`sparse`].
+//! * Sparse features: [`sparse`] for training, and [`sparse_predict`] for prediction.
 //! * Imported models that accumulate in `f32`: [`predict_f32`].
 //! * Explanations: [`importance`] and [`shap`].
 //! * Gradients: [`gradients`] for pointwise losses, and [`ranking_gradients`] for learning to rank.
+//!   [`gradient_pair`] defines their quantized form.
 //! * Training: [`boosting`] implements [`sheaf_learn_core::algorithm::DistributedAlgorithm`] for an [`objective`].
+//!   It sends a [`step_input`] to the workers.
 
 mod active_trees;
 pub mod batch;
@@ -52,6 +55,7 @@ mod fit_warnings;
 mod forest_plan;
 mod gain_prefilter;
 pub mod gini_split;
+pub mod gradient_pair;
 pub mod gradients;
 pub mod growth;
 pub mod histogram;
@@ -83,8 +87,14 @@ pub mod shard_state;
 mod simd_traversal;
 pub mod small_node_rows;
 pub mod sparse;
+mod sparse_histogram;
+mod sparse_layout;
+mod sparse_predict;
 pub mod split;
+pub mod split_gain;
 mod split_inputs;
+pub mod step_context;
+pub mod step_input;
 mod table_growth;
 pub mod tree;
 pub mod trial_pruning;
@@ -96,5 +106,7 @@ pub mod wire;
 pub const CELLS_PER_FEATURE: usize = 256;
 /// The maximum number of value bins per feature.
 pub const MAX_BINS: usize = CELLS_PER_FEATURE - 1;
+/// The number of one-byte bins in a 64-bit word.
+pub const BINS_PER_WORD: usize = 8;
 /// The maximum number of rows per shard, because row indices are 16-bit.
 pub const MAX_SHARD_ROWS: usize = 1 << 16;

@@ -13,18 +13,15 @@ use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
 
 use super::binned_tree::BinnedTree;
-use super::boosting::BoostingInit;
+use super::bins::BinMappers;
 use super::importance::importance;
-use super::numeric_traversal::NumericTree;
+use super::numeric_traversal::{BLOCK_ROWS, NumericTree};
 use super::objective::{LinkFunction, TreeObjective};
 use super::predict_f32;
 use super::simd_traversal::{MIN_SIMD_ROWS, SimdEnsemble};
-use super::sparse::predict::SparseScorer;
+use super::sparse_predict::SparseScorer;
 use super::split_inputs::{NO_CATEGORY, SplitInputEncoder};
 use super::tree::DecisionTree;
-
-/// The number of rows that are scored together.
-pub(super) const BLOCK_ROWS: usize = 64;
 
 /// An additive ensemble of decision trees.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -69,16 +66,17 @@ impl TreeModel {
     /// Returns an error if a leaf value is not finite.
     pub fn new(
         objective: TreeObjective,
-        init: &BoostingInit,
+        bins: &BinMappers,
+        base: &[f64],
         binned_trees: &[BinnedTree],
         factor: f64,
     ) -> Result<Self, LearnError> {
-        let mut trees: Vec<DecisionTree> = binned_trees.iter().map(|tree| DecisionTree::new(tree, &init.bins)).collect();
+        let mut trees: Vec<DecisionTree> = binned_trees.iter().map(|tree| DecisionTree::new(tree, bins)).collect();
         trees.iter_mut().flat_map(|t| &mut t.value).for_each(|v| *v *= factor);
         if trees.iter().any(|t| t.value.iter().any(|v| !v.is_finite())) {
             return Err(LearnError::Data("leaf values overflow: scale the target, or set `l2` above 0".into()));
         }
-        Ok(Self { task: objective.task(), link: objective.link(), base: init.base.clone(), trees, single_precision: false })
+        Ok(Self { task: objective.task(), link: objective.link(), base: base.to_vec(), trees, single_precision: false })
     }
 
     /// Prepends the trees of a warm-start model and adopts its base scores. Does nothing if `warm_start` is `None`.
@@ -96,6 +94,11 @@ impl TreeModel {
     /// Returns the number of scores per row: one, or one per class.
     pub fn outputs(&self) -> usize {
         self.base.len()
+    }
+
+    /// Returns the first `count` trees, or all of them if there are fewer.
+    fn first_trees(&self, count: usize) -> &[DecisionTree] {
+        &self.trees[..count.min(self.trees.len())]
     }
 
     /// Checks that the model is valid for `schema`.
@@ -126,7 +129,7 @@ impl TreeModel {
     /// Panics if the shard does not match the schema that the model was checked against.
     pub fn scores(&self, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>, trees: usize) -> Vec<f64> {
         if schema.is_sparse() {
-            return SparseScorer::new(self, schema, trees).margins(shard, rows);
+            return SparseScorer::new(self.first_trees(trees), &self.base, self.link, schema).margins(shard, rows);
         }
         TreeScorer::new(self, SimdLevel::detect(), schema, trees).margins(shard, rows)
     }
@@ -138,10 +141,10 @@ impl TreeModel {
     pub fn leaves(&self, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>) -> Vec<u32> {
         let tree_count = self.trees.len();
         if schema.is_sparse() {
-            return SparseScorer::new(self, schema, tree_count).leaves(shard, rows);
+            return SparseScorer::new(&self.trees, &self.base, self.link, schema).leaves(shard, rows);
         }
         let mut leaf_indices = vec![0; rows.len() * tree_count];
-        let encoder = SplitInputEncoder::new(self, self.trees.len(), schema.features.len());
+        let encoder = SplitInputEncoder::new(&self.trees, self.single_precision, schema.features.len());
         let traversals: Vec<TreeTraversal> = encoder.trees.iter().map(TreeTraversal::new).collect();
         for_each_block(&encoder, schema, shard, rows, |first_row, block| {
             for (tree_index, traversal) in traversals.iter().enumerate() {
@@ -195,9 +198,9 @@ pub(crate) struct TreeScorer {
 impl TreeScorer {
     /// Prepares the first `trees` trees of a model that was checked against the schema.
     fn new(model: &TreeModel, simd_level: SimdLevel, schema: &EncodedSchema, trees: usize) -> Self {
-        let simd_trees =
-            if model.single_precision { None } else { SimdEnsemble::new(&model.trees[..trees.min(model.trees.len())], schema) };
-        let encoder = SplitInputEncoder::new(model, trees, schema.features.len());
+        let trees = model.first_trees(trees);
+        let simd_trees = if model.single_precision { None } else { SimdEnsemble::new(trees, schema) };
+        let encoder = SplitInputEncoder::new(trees, model.single_precision, schema.features.len());
         let traversals = encoder.trees.iter().map(TreeTraversal::new).collect();
         let schema = EncodedSchema { features: schema.features.clone(), classes: Vec::new() };
         Self {
@@ -263,13 +266,13 @@ impl ModelKind for TreeModel {
 
     fn create_scorer(&self, simd_level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
         if schema.is_sparse() {
-            return Box::new(SparseScorer::new(self, schema, self.trees.len()));
+            return Box::new(SparseScorer::new(&self.trees, &self.base, self.link, schema));
         }
         Box::new(TreeScorer::new(self, simd_level, schema, self.trees.len()))
     }
 
     fn importances(&self, schema: &EncodedSchema) -> Option<BTreeMap<String, FeatureImportance>> {
-        let mut input_importances = importance(self, schema.count_inputs()).into_iter();
+        let mut input_importances = importance(&self.trees, schema.count_inputs()).into_iter();
         let mut importances_by_name = BTreeMap::new();
         for feature in &schema.features {
             let is_sparse = feature.kind.is_sparse();

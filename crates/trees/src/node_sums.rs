@@ -5,7 +5,7 @@
 //! subtracted without unpacking. The representation depends only on the number of rows.
 
 use super::cell_layout::CellLayout;
-use super::histogram::{GradientPair, MAX_PACKED_ROWS, pack_sums, unpack};
+use super::gradient_pair::{FeatureHistogram, GradientPair, MAX_PACKED_ROWS, pack_sums, unpack};
 use super::small_node_rows::{self, SmallNodeRows};
 
 /// The histogram of a range of features.
@@ -17,15 +17,6 @@ pub enum NodeSums {
     Wide(CellLayout, Vec<GradientPair>),
     /// The rows themselves, for a small node.
     Rows(SmallNodeRows),
-}
-
-/// The histogram of one feature. It has a cell for every bin, or none if the feature was not sampled.
-#[derive(Debug, Clone, Copy)]
-pub enum FeatureHistogram<'a> {
-    /// One packed word per bin.
-    Packed(&'a [u64]),
-    /// Two `i64` values per bin.
-    Wide(&'a [GradientPair]),
 }
 
 impl NodeSums {
@@ -153,40 +144,6 @@ impl NodeSumsReader<'_> {
 
 fn subtract(total: &mut GradientPair, subset: GradientPair) {
     *total = [total[0] - subset[0], total[1] - subset[1]];
-}
-
-impl FeatureHistogram<'_> {
-    /// Returns the sums of one bin.
-    #[inline(always)]
-    pub fn bin_sums(&self, bin: usize) -> GradientPair {
-        match self {
-            FeatureHistogram::Packed(words) => unpack(words[bin]),
-            FeatureHistogram::Wide(pairs) => pairs[bin],
-        }
-    }
-
-    fn cell_count(&self) -> usize {
-        match self {
-            FeatureHistogram::Packed(words) => words.len(),
-            FeatureHistogram::Wide(pairs) => pairs.len(),
-        }
-    }
-
-    /// The sum of all cells.
-    pub fn total(&self) -> GradientPair {
-        self.sum_before(self.cell_count())
-    }
-
-    /// Returns the sum of the cells before `bin`.
-    ///
-    /// # Panics
-    /// Panics if `bin` exceeds the number of cells.
-    pub fn sum_before(&self, bin: usize) -> GradientPair {
-        match self {
-            FeatureHistogram::Packed(words) => unpack(words[..bin].iter().fold(0, |sum, &word| sum.wrapping_add(word))),
-            FeatureHistogram::Wide(pairs) => pairs[..bin].iter().fold([0; 2], |sum, pair| [sum[0] + pair[0], sum[1] + pair[1]]),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -2,8 +2,10 @@
 //!
 //! [`super::model`] uses this to score blocks of rows. Feature values are passed as the bit patterns of `f32` values.
 
-use super::model::BLOCK_ROWS;
 use super::tree::DecisionTree;
+
+/// The number of rows that are scored together.
+pub(super) const BLOCK_ROWS: usize = 64;
 
 /// A tree node. The two children of a split are adjacent, and the comparison result selects one.
 #[derive(Clone, Copy)]

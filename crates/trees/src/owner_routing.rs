@@ -10,18 +10,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
 use sheaf_learn_core::program::reduce_scatter::slice_evenly;
 
-use super::CELLS_PER_FEATURE;
 use super::cell_layout::{CellLayout, MAX_SMALL_NODE_ROWS};
 use super::feature_partitions::{NodeQuery, NodeSplitResult};
-use super::layout::BINS_PER_WORD;
+use super::{BINS_PER_WORD, CELLS_PER_FEATURE};
 
 /// The minimum number of features per owner. Narrower slices cost more in requests than they save in bytes.
 const MIN_SLICE_FEATURES: usize = 2;
 
 /// The owners of a node's histogram.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodePlacement {
     /// Each of the first partitions has a slice of the features.
     ByFeature,
@@ -159,4 +159,16 @@ impl RemoteOwners {
         let first_feature = range.start;
         self.cached.iter().filter(move |(key, _)| key.2 == first_feature).map(|(key, cached)| (key.0, key.1, cached.placement))
     }
+}
+
+/// One owner's split results for one node query.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OwnerSplitResults {
+    /// The tree index.
+    pub(super) tree: u32,
+    /// The assignment of the query's histograms to owners.
+    pub(super) placement: NodePlacement,
+    /// The results for the nodes of the query. Below the root, the owner of the first slice reports every node, and the other
+    /// owners report only the nodes for which they found a split.
+    pub(super) node_results: Vec<NodeSplitResult>,
 }

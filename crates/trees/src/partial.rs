@@ -11,10 +11,10 @@ use sheaf_numeric::partial::MergeablePartial;
 use super::bin_sample::ColumnSample;
 use super::dataset_statistics::TreeDatasetStatistics;
 use super::exact_sum::ExactSum;
-use super::histogram::Histogram;
+use super::gradient_pair::GradientScale;
+use super::histogram::{Histogram, is_worth_threads};
 use super::quantile_leaves::ResidualHistogram;
 use super::shard_rows::{ShardRows, merge_shard_rows};
-use super::split::GradientScale;
 
 /// The partial result of a step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub struct LeafSum {
     pub gradient: i128,
     /// The Hessian sum, in the same fixed-point format.
     pub hessian: i128,
-    /// The sum of the sample weights, scaled by [`super::boosting::BoostingInit::weight_scale`].
+    /// The sum of the sample weights, scaled by [`super::step_input::BoostingInit::weight_scale`].
     pub weight: i64,
 }
 
@@ -160,14 +160,6 @@ impl MergeablePartial for TreePartial {
             _ => *self = TreePartial::Error("cannot merge partial results from different steps".into()),
         }
     }
-}
-
-/// Returns whether one pass over the occupied bins of these histograms takes longer than waking another thread.
-pub(super) fn is_worth_threads(histograms: &[Histogram]) -> bool {
-    const MIN_OCCUPIED_BINS: u64 = 16 << 10;
-    let max_occupied_bins =
-        |histogram: &Histogram| histogram.features() as u64 * histogram.rows().min(super::CELLS_PER_FEATURE as u64);
-    histograms.iter().map(max_occupied_bins).sum::<u64>() >= MIN_OCCUPIED_BINS
 }
 
 #[cfg(test)]

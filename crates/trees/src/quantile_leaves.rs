@@ -10,6 +10,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sheaf_errors::LearnError;
 
+use super::binned_tree::BinnedTree;
 use super::bins::{key_of, value_of};
 
 /// The number of key bits that each pass determines, most significant first.
@@ -168,6 +169,22 @@ impl QuantileSearch {
         let is_done = self.pass.pass_index as usize == PASS_BITS.len();
         let value = |(prefix, rank): (&u32, &u64)| if *rank > 0 { f64::from(value_of(*prefix)) } else { 0.0 };
         Ok(is_done.then(|| self.pass.prefixes.iter().zip(&self.ranks).map(value).collect()))
+    }
+}
+
+/// Fully grown trees whose leaf values are being recomputed as residual quantiles.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct LeafRenewal {
+    /// The trees whose leaves are renewed. The serialized name is kept for compatibility with stored checkpoints.
+    #[serde(rename = "grown")]
+    pub(super) trees: Vec<BinnedTree>,
+    pub(super) search: QuantileSearch,
+}
+
+impl LeafRenewal {
+    /// Returns the input of the next pass.
+    pub(super) fn next_pass(&self) -> &QuantilePass {
+        self.search.next_pass()
     }
 }
 

@@ -4,7 +4,6 @@
 //! Replacing a tree's leaf values with quantiles of the residuals is called *leaf renewal*, after LightGBM's
 //! `RenewTreeOutput`.
 
-use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::AlgorithmProgress;
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};
@@ -13,23 +12,7 @@ use super::binned_tree::BinnedTree;
 use super::boosting::{BoostingState, TreeBoosting};
 use super::dataset_statistics::TreeDatasetStatistics;
 use super::partial::TreePartial;
-use super::quantile_leaves::{QuantilePass, QuantileSearch, ResidualHistogram};
-
-/// Fully grown trees whose leaf values are being recomputed as residual quantiles.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct LeafRenewal {
-    /// The trees whose leaves are renewed. The serialized name is kept for compatibility with stored checkpoints.
-    #[serde(rename = "grown")]
-    trees: Vec<BinnedTree>,
-    search: QuantileSearch,
-}
-
-impl LeafRenewal {
-    /// Returns the input of the next pass.
-    pub(super) fn next_pass(&self) -> &QuantilePass {
-        self.search.next_pass()
-    }
-}
+use super::quantile_leaves::{LeafRenewal, QuantilePass, QuantileSearch, ResidualHistogram};
 
 /// Returns the leaves of a tree in ascending order.
 fn leaves(tree: &BinnedTree) -> impl Iterator<Item = usize> + use<> {

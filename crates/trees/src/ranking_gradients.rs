@@ -11,19 +11,10 @@ use sheaf_numeric::math;
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
 use super::gradients::{GradientSummary, RowGradient};
-use super::objective::{LambdarankObjective, MapObjective, PairwiseParams, QueryLoss};
+use super::objective::{PairwiseParams, QueryLoss, RankingObjective};
 
 /// The error message for a ranking objective without a query column.
 pub(super) const NO_QUERY: &str = "ranking requires a query column: name it in `columns.query`";
-
-/// An objective whose loss is computed per query.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub enum RankingObjective {
-    /// NDCG.
-    Ndcg(LambdarankObjective),
-    /// Mean average precision.
-    Map(MapObjective),
-}
 
 /// The rows of one or more complete queries.
 #[derive(Debug, Clone, Copy)]
@@ -218,6 +209,7 @@ impl QueryBuffers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::objective::{LambdarankObjective, MapObjective};
 
     fn pairwise_params(truncation_level: u32, norm: bool) -> PairwiseParams {
         PairwiseParams { truncation_level, sigmoid: 1.0, norm }

@@ -22,14 +22,15 @@ use sheaf_learn_core::program::reduce_scatter::{
 use super::batch::TreeBatch;
 use super::binned_tree::BinnedTree;
 use super::bins::FeatureBins;
-use super::boosting::{BoostingBroadcast, BoostingState, TreeBoosting};
+use super::boosting::{BoostingState, TreeBoosting};
 use super::cell_layout::MAX_SMALL_NODE_ROWS;
-use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, OpenNode, ParentNode, SplitContext};
-use super::histogram::Histogram;
-use super::owner_routing::{NodePlacement, slice_features};
-use super::partial::{LeafSum, TreePartial, is_worth_threads};
+use super::feature_partitions::{FeatureRangeOwner, NodeQuery, OpenNode, ParentNode, SplitContext};
+use super::gradient_pair::GradientScale;
+use super::histogram::{Histogram, is_worth_threads};
+use super::owner_routing::{NodePlacement, OwnerSplitResults, slice_features};
+use super::partial::{LeafSum, TreePartial};
 use super::row_table::RowTable;
-use super::split::GradientScale;
+use super::step_input::BoostingBroadcast;
 
 /// The approximate encoded size of the sums of one leaf.
 const LEAF_BYTES: u64 = 16;
@@ -115,18 +116,6 @@ pub enum TreeResult {
     Error(String),
     /// Its whole trees, and the number of its threads.
     Trees(#[serde(with = "super::compact::trees")] Vec<BinnedTree>, usize),
-}
-
-/// One owner's split results for one node query.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct OwnerSplitResults {
-    /// The tree index.
-    pub(super) tree: u32,
-    /// The assignment of the query's histograms to owners.
-    pub(super) placement: NodePlacement,
-    /// The results for the nodes of the query. Below the root, the owner of the first slice reports every node, and the other
-    /// owners report only the nodes for which they found a split.
-    pub(super) node_results: Vec<NodeSplitResult>,
 }
 
 /// The histograms that a partition caches between steps, keyed by the start and end of their feature range.

@@ -12,9 +12,9 @@ use super::batch::TreeBatch;
 use super::binned_tree::BinnedTree;
 use super::boosting::{BoostingState, RoundLosses, TreeBoosting, best_iteration};
 use super::feature_partitions::SplitContext;
+use super::gradient_pair::GradientScale;
 use super::histogram::Histogram;
 use super::partial::{GradientStatistics, LeafSum};
-use super::split::GradientScale;
 
 /// The frequency below which a class gets a default L2 penalty.
 const RARE_CLASS_FREQUENCY: f64 = 0.05;

@@ -8,10 +8,9 @@ use sheaf_learn_core::parallel::map_in_pool;
 use sheaf_learn_core::shard::EncodedShard;
 use sheaf_numeric::simd::prefetch;
 
-use super::CELLS_PER_FEATURE;
 use super::binned_tree::SplitRule;
-use super::layout::BINS_PER_WORD;
 use super::shard_rows::ShardRows;
+use super::{BINS_PER_WORD, CELLS_PER_FEATURE};
 
 /// The prefetch distance, in rows.
 const PREFETCH_DISTANCE: usize = 16;

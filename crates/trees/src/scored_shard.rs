@@ -16,7 +16,6 @@ use super::active_trees::{ActiveTrees, ActiveTreesHeader};
 use super::binned_traversal;
 use super::binned_tree::BinnedTree;
 use super::bins::BinMappers;
-use super::boosting::{BoostingInit, PartialTree};
 use super::dataset_statistics::is_valid_row;
 use super::dropout::DroppedTrees;
 use super::exact_sum::ExactSum;
@@ -26,9 +25,10 @@ use super::model::TreeModel;
 use super::partial::GradientStatistics;
 use super::partition::RowPartition;
 use super::ranking_gradients::{NO_QUERY, RankingRows, compute_ranking_gradients};
-use super::shard_state::TreeStepContext;
 use super::simd_traversal::SimdTree;
-use super::sparse::layout::SparseBins;
+use super::sparse_layout::SparseBins;
+use super::step_context::TreeStepContext;
+use super::step_input::{BoostingInit, PartialTree};
 
 /// A binned shard with its current scores, gradients and row partitions.
 #[derive(Debug)]

@@ -61,7 +61,7 @@ pub fn contributions_with_simd_level(
     // A block has one 4-byte input per feature and one 8-byte sum per result value, for each of its rows.
     let block_bytes = LANES * (4 * schema.features.len() + 8 * width);
     let chunk_rows = LANES * (CHUNK_BYTES / block_bytes).max(4);
-    let encoder = SplitInputEncoder::new(model, model.trees.len(), schema.features.len());
+    let encoder = SplitInputEncoder::new(&model.trees, model.single_precision, schema.features.len());
     for (first_row, out) in rows.clone().step_by(chunk_rows).zip(out.chunks_mut(chunk_rows * width.max(1))) {
         let mut chunk = ShapChunk::new(&encoder, schema, shard, first_row..rows.end.min(first_row + chunk_rows), model.outputs());
         for (tree_index, tree) in encoder.trees.iter().enumerate() {

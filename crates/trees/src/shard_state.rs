@@ -4,73 +4,22 @@
 //! scores and finished trees, which each worker fetches once).
 
 use sheaf_errors::LearnError;
-use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
 use sheaf_learn_core::spill::{SectionReader, StateSection};
-use sheaf_numeric::simd::{SimdLevel, prefetch_slice};
+use sheaf_numeric::simd::prefetch_slice;
 
-use super::binned_tree::BinnedTree;
-use super::boosting::{BoostingBroadcast, BoostingInit, PartialTree};
-use super::dropout::DroppedTrees;
+use super::gradient_pair::GradientScale;
 use super::gradients::{ROUNDING_BIAS, RowGradient};
 use super::histogram::Histogram;
 use super::layout::BinnedShard;
 use super::objective::TreeObjective;
-use super::params::TreeSettings;
 use super::partial::{GradientStatistics, LeafSum};
 use super::quantile_leaves::{QuantilePass, ResidualHistogram};
 use super::scored_shard::ScoredShard;
 use super::shard_rows::ShardRows;
-use super::sparse::histogram::SparseHistogram;
-use super::split::GradientScale;
-
-/// The inputs that are the same for all shards in a step.
-#[derive(Debug, Clone, Copy)]
-pub struct TreeStepContext<'a> {
-    /// The tree hyperparameters.
-    pub settings: &'a TreeSettings,
-    /// The objective function.
-    pub objective: TreeObjective,
-    /// The schema of the encoded shards.
-    pub schema: &'a EncodedSchema,
-    /// The SIMD instruction set.
-    pub simd_level: SimdLevel,
-    /// The broadcast variables: the initialization, followed by the finished trees.
-    pub broadcasts: &'a [BoostingBroadcast],
-}
-
-impl<'a> TreeStepContext<'a> {
-    /// Returns the bins and base scores.
-    ///
-    /// # Errors
-    /// Returns an error if they have not been broadcast.
-    pub fn init(&self) -> Result<&'a BoostingInit, LearnError> {
-        match self.broadcasts.first() {
-            Some(BoostingBroadcast::Init(init)) => Ok(init),
-            _ => Err(LearnError::Data("the feature bins are missing from the step's broadcast variables".into())),
-        }
-    }
-
-    /// Returns a finished tree.
-    ///
-    /// # Errors
-    /// Returns an error if it has not been broadcast.
-    pub fn tree(&self, index: usize) -> Result<&'a BinnedTree, LearnError> {
-        match self.broadcasts.get(index + 1) {
-            Some(BoostingBroadcast::Tree(tree)) => Ok(tree),
-            _ => Err(LearnError::Data(format!("tree {index} is missing from the step's broadcast variables"))),
-        }
-    }
-
-    /// Returns the trees that DART drops in a round, or `None` if it drops none.
-    pub(super) fn dropped(&self, round: usize) -> Option<&DroppedTrees> {
-        self.settings.dropout.as_ref()?.dropped(round).filter(|dropped| !dropped.trees.is_empty())
-    }
-
-    /// Returns the number of finished trees.
-    pub fn finished_trees(&self) -> usize {
-        self.broadcasts.len().saturating_sub(1)
-    }
-}
+use super::sparse_histogram::SparseHistogram;
+use super::step_context::TreeStepContext;
+use super::step_input::{BoostingInit, PartialTree};
 
 /// A worker's training state for one shard.
 #[derive(Debug, Default)]

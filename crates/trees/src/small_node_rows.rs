@@ -8,13 +8,12 @@
 
 use sheaf_numeric::simd::prefetch;
 
-use super::CELLS_PER_FEATURE;
 use super::binned_tree::SplitRule;
 use super::cell_layout::{CellLayout, MAX_SMALL_NODE_ROWS};
-use super::histogram::{GradientPair, pack, unpack};
+use super::gradient_pair::{FeatureHistogram, GradientPair, pack, unpack};
 use super::histogram_kernels::{RowMajorBins, SEQUENTIAL_ROWS, add_all, add_to_layout};
-use super::layout::{BINS_PER_WORD, BinnedShard, bin_swizzle};
-use super::node_sums::FeatureHistogram;
+use super::layout::{BinnedShard, bin_swizzle};
+use super::{BINS_PER_WORD, CELLS_PER_FEATURE};
 
 /// Up to this many rows, finding the occupied bins from the rows is faster than scanning all cells.
 const MAX_SPARSE_ROWS: usize = 96;
@@ -340,10 +339,12 @@ mod tests {
 
     use super::*;
     use crate::bins::{BinMappers, FeatureBins};
+    use crate::gradient_pair::GradientScale;
     use crate::histogram::Histogram;
     use crate::node_sums::NodeSums;
     use crate::params::{SplitRegularization, TreeSettings};
-    use crate::split::{self, GradientScale, NodeHistogram, NodeTotals};
+    use crate::split::{self, NodeHistogram};
+    use crate::split_gain::NodeTotals;
 
     const FEATURES: usize = 13;
 

@@ -10,7 +10,6 @@ use std::ops::Range;
 use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
 
 use super::bins::{clamp_to_f32_range, is_exact_f32, round_up};
-use super::model::TreeModel;
 use super::tree::DecisionTree;
 
 /// Marks a missing or unknown category.
@@ -21,15 +20,13 @@ pub(super) struct SplitInputEncoder<'a> {
     pub trees: Cow<'a, [DecisionTree]>,
     /// For each rank-encoded feature, its sorted thresholds. Empty for features that are compared directly.
     rank_thresholds: Vec<Vec<f64>>,
-    /// Whether the model compares values in single precision; see [`TreeModel::single_precision`].
+    /// Whether the model compares values in single precision; see [`super::model::TreeModel::single_precision`].
     single: bool,
 }
 
 impl<'a> SplitInputEncoder<'a> {
-    /// Creates an encoder for the first `trees` trees of a validated model. `features` is the model's number of
-    /// features.
-    pub fn new(model: &'a TreeModel, trees: usize, features: usize) -> Self {
-        let (trees, single_precision) = (&model.trees[..trees.min(model.trees.len())], model.single_precision);
+    /// Creates an encoder for the trees of a validated model. `features` is the model's number of features.
+    pub fn new(trees: &'a [DecisionTree], single_precision: bool, features: usize) -> Self {
         let mut rank_thresholds = vec![Vec::new(); features];
         let numeric_splits = |tree: &'a DecisionTree| {
             let splits = (0..tree.splits()).filter(|&i| !tree.categorical[i]);

@@ -12,18 +12,19 @@ use sheaf_learn_core::parallel::map_in_pool;
 use super::MAX_BINS;
 use super::active_trees::{MAX_BOOTSTRAP_COUNT, sample_row_counts};
 use super::binned_tree::{BinnedSplit, BinnedTree};
-use super::boosting::BoostingInit;
 use super::cell_layout::{CellLayout, MAX_SMALL_NODE_ROWS};
 use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, OpenNode, SplitContext, may_split};
 use super::gini_split::ClassHistograms;
+use super::gradient_pair::{GradientPair, GradientScale, MAX_PACKED_ROWS, unpack};
 use super::growth::TreeGrower;
-use super::histogram::{GradientPair, Histogram, MAX_PACKED_ROWS, unpack};
+use super::histogram::Histogram;
 use super::histogram_plan::has_node_layouts;
 use super::node_sums::NodeSums;
 use super::partial::LeafSum;
 use super::row_table::{RowTable, SampledRow};
 use super::small_node_rows::SmallNodeRows;
-use super::split::{GradientScale, NodeTotals};
+use super::split_gain::NodeTotals;
+use super::step_input::BoostingInit;
 
 /// The number of sampled rows whose sums always fit into packed cells.
 const CHUNK_ROWS: usize = MAX_PACKED_ROWS / MAX_BOOTSTRAP_COUNT;

@@ -14,16 +14,17 @@ use sheaf_learn_core::shard::EncodedShard;
 
 use super::active_trees::quantize_shard_gradients;
 use super::binned_tree::BinnedTree;
-use super::boosting::{BoostingInit, BoostingState, TreeBoosting};
+use super::boosting::{BoostingState, TreeBoosting};
 use super::feature_partitions::SplitContext;
 use super::forest_plan::{ForestPlan, TableShape};
+use super::gradient_pair::GradientScale;
 use super::gradients::{GradientInputs, compute_gradients};
 use super::reduce_scatter::{GrowthRequest, TreeRequest, TreeRouting};
 use super::row_table::{ExactTerms, RowTable};
 use super::scored_shard::initial_scores;
 use super::shard_rows::ShardRows;
 use super::shard_state::{fixed_point_gradients, fixed_point_weights};
-use super::split::GradientScale;
+use super::step_input::BoostingInit;
 use super::table_growth::TableGrowth;
 
 impl TreeBoosting {

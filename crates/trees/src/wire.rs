@@ -11,7 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
 use super::cell_layout::{CELL_ALIGNMENT, CellLayout};
-use super::histogram::{GradientPair, Histogram, MAX_PACKED_ROWS, pack_sums, unpack};
+use super::gradient_pair::{GradientPair, MAX_PACKED_ROWS, pack_sums, unpack};
+use super::histogram::Histogram;
 use super::small_node_rows::SmallNodeRows;
 
 /// The number of cells per 64-bit word of the bitmap.
@@ -59,7 +60,7 @@ pub(super) mod list {
         CORRUPT_HISTOGRAM, Deserialize, Deserializer, Error as _, Histogram, Serialize, Serializer, decode_histogram,
         encode_histogram,
     };
-    use crate::partial::is_worth_threads;
+    use crate::histogram::is_worth_threads;
 
     /// The encoded size from which decoding is spread over threads.
     const MIN_BYTES: usize = 64 << 10;

@@ -23,7 +23,6 @@ use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::math;
 use sheaf_numeric::simd::LANES;
 
-use super::ranking_gradients::RankingObjective;
 pub use absolute::AbsoluteObjective;
 pub use binary::BinaryObjective;
 pub use gamma::GammaObjective;
@@ -113,6 +112,15 @@ pub enum TreeObjective {
     /// The multiclass Brier score, Σ (f_k − [y = k])² / 2.
     #[serde(rename = "shares")]
     MulticlassBrier(MulticlassBrierObjective),
+}
+
+/// An objective whose loss is computed per query.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum RankingObjective {
+    /// NDCG.
+    Ndcg(LambdarankObjective),
+    /// Mean average precision.
+    Map(MapObjective),
 }
 
 /// The inverse link function, which converts raw scores to predictions.

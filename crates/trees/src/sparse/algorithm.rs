@@ -15,13 +15,14 @@ use sheaf_learn_core::spill::{SectionReader, StateSection};
 use sheaf_numeric::partial::MergeablePartial;
 
 use super::columns::{EntrySample, count_entries, sample_threshold};
-use super::histogram::{SparseCell, SparseHistogram};
 use super::search::NodeSearch;
 use crate::batch::TreeBatch;
-use crate::boosting::{BoostingBroadcast, BoostingState, BoostingStepInput, FittedTrees, PartialTree, TreeBoosting};
+use crate::boosting::{BoostingState, FittedTrees, TreeBoosting};
 use crate::feature_partitions::{NodeQuery, SplitContext};
 use crate::partial::TreePartial;
 use crate::shard_state::TreeShardState;
+use crate::sparse_histogram::{SparseCell, SparseHistogram};
+use crate::step_input::{BoostingBroadcast, BoostingStepInput, PartialTree};
 
 /// The estimated number of cells at which a step takes no further nodes.
 const MAX_STEP_CELLS: u64 = 1 << 20;

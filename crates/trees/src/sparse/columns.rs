@@ -7,25 +7,12 @@ use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
 
 use crate::bin_edges::{MIN_DATA_IN_BIN, find_bins};
 use crate::bin_sample::{self, ColumnSample, SAMPLE_ROWS, sample_rows};
-use crate::bins::{self, BinMappers, FeatureBins};
+use crate::bins::{self, BinMappers, SparseColumns};
 use crate::dataset_statistics::TreeDatasetStatistics;
 use crate::params::TreeSettings;
 
 /// The target number of sampled entries. It also bounds the total number of bins.
 const SAMPLE_ENTRIES: u64 = 1 << 22;
-
-/// The sparse features that have bins. A feature whose sampled values are all equal has none, because it cannot be
-/// split.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct SparseColumns {
-    /// The feature index of each bin column, in ascending order.
-    #[serde(rename = "slots")]
-    pub feature_indices: Vec<u32>,
-    /// The total number of sparse features in the schema.
-    pub width: u32,
-    /// The number of bins of all columns.
-    pub bin_count: u64,
-}
 
 /// The stored entries of the sampled rows.
 #[derive(Debug, Serialize, Deserialize)]
@@ -46,14 +33,6 @@ pub(super) fn count_entries(stats: &TreeDatasetStatistics) -> u64 {
 /// limits.
 pub(super) fn sample_threshold(stats: &TreeDatasetStatistics) -> Option<u64> {
     bin_sample::threshold(stats.rows.max(count_entries(stats).div_ceil(SAMPLE_ENTRIES / SAMPLE_ROWS)))
-}
-
-/// Returns the bin of a value.
-pub(super) fn find_bin(bins: &FeatureBins, value: f64) -> u8 {
-    match bins {
-        FeatureBins::Numeric { edges, .. } if !value.is_nan() => edges.partition_point(|edge| *edge < value) as u8,
-        _ => bins.missing_bin(),
-    }
 }
 
 impl EntrySample {

@@ -4,11 +4,10 @@
 //! and histograms hold the entries outside the zero bin (the bin that contains 0), and that bin is the node's total
 //! minus the others. The splits of a model refer to feature indices, numbered consecutively across all columns of the
 //! schema.
+//!
+//! The storage is defined in [`super::sparse_layout`] and [`super::sparse_histogram`].
 
 pub mod algorithm;
 pub mod columns;
-pub(super) mod histogram;
-pub(super) mod layout;
-pub(super) mod predict;
 mod sampling;
 mod search;

@@ -3,15 +3,15 @@
 //! The histogram is a sorted list of cells ([`SparseCell`]), each with the sums of one bin of one column. The bin that
 //! contains 0 is not stored, and is reconstructed from the node's totals.
 
-use super::columns::{SparseColumns, find_bin};
-use super::histogram::{SparseCell, SparseHistogram, add_pair, negate_pair};
 use super::sampling::SparseFeatureSample;
 use crate::binned_tree::SplitRule;
-use crate::bins::FeatureBins;
+use crate::bins::{FeatureBins, SparseColumns, find_bin};
 use crate::feature_partitions::{NodeQuery, NodeRandomness, NodeSplitResult, OpenNode, SplitContext, may_split};
 use crate::gini_split;
-use crate::histogram::GradientPair;
-use crate::split::{FeatureSplit, NodeTotals, SplitCandidate, SplitEvaluator, nearest_edge_to_midpoint, search_numeric_sparse};
+use crate::gradient_pair::GradientPair;
+use crate::sparse_histogram::{SparseCell, SparseHistogram, add_pair, negate_pair};
+use crate::split::{SplitCandidate, nearest_edge_to_midpoint, search_numeric_sparse};
+use crate::split_gain::{FeatureSplit, NodeTotals, SplitEvaluator};
 
 /// Looking up a sampled feature costs about as much as scanning this many cells.
 const LOOKUP_CELLS: usize = 4;

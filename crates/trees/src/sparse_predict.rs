@@ -8,9 +8,8 @@ use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
 use sheaf_numeric::simd::LANES;
 
-use crate::model::TreeModel;
-use crate::objective::LinkFunction;
-use crate::tree::DecisionTree;
+use super::objective::LinkFunction;
+use super::tree::DecisionTree;
 
 /// A split, with its children numbered as in [`DecisionTree`].
 struct SplitNode {
@@ -34,9 +33,8 @@ pub(crate) struct SparseScorer {
 }
 
 impl SparseScorer {
-    /// Prepares the first `trees` trees of a model that was checked against the schema.
-    pub fn new(model: &TreeModel, schema: &EncodedSchema, trees: usize) -> Self {
-        let trees = &model.trees[..trees.min(model.trees.len())];
+    /// Prepares the trees of a model that was checked against the schema.
+    pub fn new(trees: &[DecisionTree], base: &[f64], link: LinkFunction, schema: &EncodedSchema) -> Self {
         let mut used_features: Vec<u32> = trees.iter().flat_map(|tree| tree.feature.iter().copied()).collect();
         used_features.sort_unstable();
         used_features.dedup();
@@ -50,7 +48,7 @@ impl SparseScorer {
             ((0..tree.splits()).map(node).collect(), tree.value.clone())
         };
         let trees = trees.iter().map(convert).collect();
-        Self { schema: schema.clone(), base: model.base.clone(), link: model.link, used_features, trees }
+        Self { schema: schema.clone(), base: base.to_vec(), link, used_features, trees }
     }
 
     /// Returns the leaf index of each row in each tree, in row-major order.

@@ -7,12 +7,11 @@
 use sheaf_learn_core::kernels::DesignMatrix;
 use sheaf_numeric::simd::SimdLevel;
 
-use super::columns::{SparseColumns, find_bin};
-use super::histogram::{SparseCell, SparseHistogram, add_pair};
-use crate::binned_tree::BinnedSplit;
-use crate::bins::BinMappers;
-use crate::histogram::{GradientPair, unpack};
-use crate::partition::{PartitionSplit, RowPartition};
+use super::binned_tree::BinnedSplit;
+use super::bins::{BinMappers, SparseColumns, find_bin};
+use super::gradient_pair::{GradientPair, unpack};
+use super::partition::{PartitionSplit, RowPartition};
+use super::sparse_histogram::{SparseCell, SparseHistogram, add_pair};
 
 /// A node with more than one in this many of the shard's entries is summed by a scan of all entries, which needs no sort.
 const SCAN_RATIO: usize = 12;

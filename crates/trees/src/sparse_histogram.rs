@@ -5,9 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::columns::find_bin;
-use crate::bins::BinMappers;
-use crate::histogram::GradientPair;
+use super::bins::{BinMappers, find_bin};
+use super::gradient_pair::GradientPair;
 
 /// The sums of the rows of one class in one bin. The class is 0 unless a tree separates several classes at once.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
