@@ -8,7 +8,7 @@ use sheaf_dataflow::pipeline::{FeaturePipeline, PipelineFitter};
 use sheaf_dataflow::target::TargetSpec;
 use sheaf_errors::ExecutionError;
 use sheaf_job::{Job, SplitSpec, TrainSpec};
-use sheaf_learn::algorithms::glm::regularization_path;
+use sheaf_learn::algorithms::penalty_grid;
 use sheaf_learn::decision::with_calibration_and_threshold;
 use sheaf_learn::metrics::MetricDefinition;
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, CaseMetrics};
@@ -89,7 +89,7 @@ impl HoldoutEvaluator {
     ) -> Result<Vec<HoldoutResult>, ExecutionError> {
         let scoring_pipeline = pipeline.clone().for_scoring();
         let mut out = Vec::new();
-        for learners in learners.chunks(regularization_path::max_models_per_pass(&pipeline.schema)) {
+        for learners in learners.chunks(penalty_grid::max_models_per_pass(&pipeline.schema)) {
             let fitted = self.train(runner, pipeline, learners).await?;
             // Custom metrics that read scores are tied to one model, so such models are evaluated one at a time.
             for fitted in fitted.chunks(if data.custom_metrics.reads_scores() { 1 } else { learners.len() }) {
@@ -136,7 +136,7 @@ impl HoldoutEvaluator {
                 runner
                     .train(build_fit_request(
                         "train",
-                        regularization_path::NAME,
+                        penalty_grid::NAME,
                         encoding,
                         json!({"algorithm": algorithm, "each": param_sets}),
                     ))

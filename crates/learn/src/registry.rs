@@ -16,12 +16,12 @@ use sheaf_statistics::{
     target_association, target_summary, term_vocabulary, vocabulary, word_vectors,
 };
 
-use crate::algorithms::glm::{regularization_path, summary};
+use crate::algorithms::glm::summary;
 use crate::algorithms::{
     aft, als, auto, bisecting_kmeans, cox, decision_tree, extra_trees, factorization_machine, fp_growth, gaussian_mixture,
     generalized_linear_model, gradient_boosting, huber_regression, isolation_forest, isotonic_regression, keras, kmeans, lda,
-    linear_regression, linear_svm, logistic_regression, mlp, naive_bayes, one_vs_rest, power_iteration_clustering, prefix_span,
-    quantile_regression, random_forest, torch,
+    linear_regression, linear_svm, logistic_regression, mlp, naive_bayes, one_vs_rest, penalty_grid, power_iteration_clustering,
+    prefix_span, quantile_regression, random_forest, torch,
 };
 use crate::decision::scores;
 use crate::explain::{dependence, sample};
@@ -70,7 +70,7 @@ pub const ALGORITHMS: &[RegistryEntry] = &[
     statistic_entry("duplicates", "rows with a duplicate id", |spec, _| duplicates::build(spec)),
     statistic_entry("examples", "the first rows that meet a condition", |spec, _| examples::build(spec)),
     statistic_entry("moments", "count, missing, mean, variance, min and max of each column", moments::build),
-    statistic_entry(regularization_path::NAME, "regularization path: linear models that differ only in their penalties, trained in shared passes", regularization_path::build),
+    statistic_entry(penalty_grid::NAME, "regularization path: linear models that differ only in their penalties, trained in shared passes", penalty_grid::build),
     statistic_entry("power", "the power transform exponent that makes each column closest to normal", |spec, _| power_transform::build(spec)),
     statistic_entry("predictions", "a model's predictions on the training rows", |spec, _| predictions::build(spec)),
     statistic_entry("profile", "per-column profile of the training rows", profile::build),

@@ -15,8 +15,8 @@ use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_dataflow::target::TargetSpec;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_job::{Job, TrainSpec};
-use sheaf_learn::algorithms::glm::regularization_path;
 use sheaf_learn::algorithms::gradient_boosting::metric_to_validation_loss;
+use sheaf_learn::algorithms::penalty_grid;
 use sheaf_learn::registry;
 use sheaf_learn::search::{SearchMethod, SearchRound, SearchTrial};
 use sheaf_model_spec::user_code::list_raw_columns;
@@ -193,7 +193,7 @@ fn build_trial_job(job: &Job, trial: &SearchTrial) -> Result<(Job, TrainSpec), J
 /// Adds a trial to a compatible family that is not full, or starts a new family.
 fn add_to_family(families: &mut Vec<TrialFamily>, trial: usize, job: Job, train: TrainSpec) {
     let family_key = |train: &TrainSpec| {
-        regularization_path::shared_parameters(&train.algorithm, &train.params).map(|params| (train.algorithm.clone(), params))
+        penalty_grid::shared_parameters(&train.algorithm, &train.params).map(|params| (train.algorithm.clone(), params))
     };
     // The weights of an ensemble must not depend on the trials with which its members shared passes.
     let key = family_key(&train).filter(|_| !job.stacks());

@@ -18,9 +18,9 @@ use sheaf_numeric::simd::SimdLevel;
 
 use super::glm::family::{GlmFamily, GlmLikelihood, GlmLink};
 use super::glm::family_learner::FamilyLearner;
-use super::glm::{GlmLearner, GlmSolver, summary};
+use super::glm::{GlmLearner, GlmSolver, is_too_wide, summary, too_wide_error};
+use super::linear_regression::parse_stopping_criteria;
 use super::linear_regression::rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, SUMMARY, TOLERANCE};
-use super::linear_regression::{is_too_wide, parse_stopping_criteria, too_wide_error};
 use crate::registry_entry::RegistryEntry;
 
 /// The learner's entry in [`crate::registry`].

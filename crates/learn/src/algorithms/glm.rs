@@ -10,7 +10,7 @@
 pub(super) mod family;
 pub(super) mod family_learner;
 mod negative_binomial;
-pub mod regularization_path;
+pub(super) mod regularization_path;
 pub mod summary;
 pub mod summary_table;
 
@@ -27,7 +27,6 @@ use sheaf_numeric::linalg::SymmetricMatrix;
 use sheaf_numeric::simd::SimdLevel;
 
 use super::linear_messages::{GlmPartial, GlmStepInput, LinearFunction};
-use super::linear_regression::is_too_wide;
 use crate::model::{LinearModel, Model};
 use crate::optimizer::{LbfgsOptimizer, NewtonOptimizer, OptimizerStatus, StoppingCriteria};
 
@@ -37,6 +36,8 @@ const STALLED_TOLERANCE: f64 = 1e-6;
 const SEPARATION_LOSS: f64 = 1e-7;
 /// Partials with fewer sums than this are ignored in memory accounting.
 const NEGLIGIBLE_SUM_COUNT: usize = 1 << 16;
+/// The maximum number of coefficients for which a Gram matrix or Hessian is sent between processes.
+const MAX_GRAM_WIDTH: usize = 2048;
 /// The maximum number of features listed in one warning.
 const MAX_LISTED_NAMES: usize = 8;
 
@@ -622,6 +623,17 @@ fn read_rows<'s>(
 /// Returns the size in bytes of `sum_count` floats, or 0 if it is negligible.
 pub(super) fn estimate_sum_bytes(sum_count: usize) -> usize {
     if sum_count < NEGLIGIBLE_SUM_COUNT { 0 } else { sum_count * size_of::<f64>() }
+}
+
+/// Returns whether there are too many coefficients for a second-order solver.
+pub(super) fn is_too_wide(width: usize) -> bool {
+    width > MAX_GRAM_WIDTH
+}
+
+/// Returns the error for a second-order solver with too many coefficients.
+pub(super) fn too_wide_error(solver: &str, width: usize) -> LearnError {
+    let message = format!("`{solver}` supports at most {MAX_GRAM_WIDTH} coefficients, but the features need {width}");
+    LearnError::param("solver", message).hint("use `lbfgs`")
 }
 
 fn overflow_error() -> LearnError {

@@ -18,7 +18,7 @@ use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
 
-use super::glm::{GlmLearner, GlmSolver};
+use super::glm::{GlmLearner, GlmSolver, is_too_wide, too_wide_error};
 use crate::optimizer::StoppingCriteria;
 use crate::registry_entry::RegistryEntry;
 
@@ -48,8 +48,6 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
 
 /// The maximum number of coefficients for which `solver: auto` uses the Gram matrix.
 const AUTO_GRAM_MAX_WIDTH: usize = 512;
-/// The maximum number of coefficients for which a Gram matrix or Hessian is sent between processes.
-const MAX_GRAM_WIDTH: usize = 2048;
 
 #[rustfmt::skip]
 // The rows of the parameter table that linear and logistic regression share.
@@ -131,7 +129,7 @@ pub fn from_params(
     let choices = [("auto", SolverChoice::Auto), ("gram", SolverChoice::Gram), ("lbfgs", SolverChoice::Lbfgs)];
     let width = spec.schema.width();
     let solver = match params.choice("solver", &choices)? {
-        SolverChoice::Gram if width > MAX_GRAM_WIDTH => return Err(too_wide_error("gram", width)),
+        SolverChoice::Gram if is_too_wide(width) => return Err(too_wide_error("gram", width)),
         SolverChoice::Auto if width > AUTO_GRAM_MAX_WIDTH => GlmSolver::Lbfgs,
         SolverChoice::Auto | SolverChoice::Gram => GlmSolver::Newton,
         SolverChoice::Lbfgs => GlmSolver::Lbfgs,
@@ -162,17 +160,6 @@ pub(super) fn parse_stopping_criteria(
     let default_tolerance = if schema.is_sparse() { 1e-3 } else { 1e-9 };
     let tolerance = params.optional_number("tolerance")?.unwrap_or(default_tolerance);
     Ok(StoppingCriteria { max_iterations: params.integer("max_iterations")?, tolerance })
-}
-
-/// Returns the error for a second-order solver with too many coefficients.
-pub(super) fn too_wide_error(solver: &str, width: usize) -> LearnError {
-    let message = format!("`{solver}` supports at most {MAX_GRAM_WIDTH} coefficients, but the features need {width}");
-    LearnError::param("solver", message).hint("use `lbfgs`")
-}
-
-/// Returns whether there are too many coefficients for a second-order solver.
-pub(super) fn is_too_wide(width: usize) -> bool {
-    width > MAX_GRAM_WIDTH
 }
 
 fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {

@@ -17,9 +17,9 @@ use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, t
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
 
-use super::glm::{GlmLearner, GlmSolver};
+use super::glm::{GlmLearner, GlmSolver, is_too_wide, too_wide_error};
 use super::linear_regression::rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, SUMMARY, TOLERANCE};
-use super::linear_regression::{EXTERNAL_PARAM_HINTS, is_too_wide, parse_stopping_criteria, too_wide_error};
+use super::linear_regression::{EXTERNAL_PARAM_HINTS, parse_stopping_criteria};
 use super::softmax::SoftmaxLearner;
 use crate::registry_entry::RegistryEntry;
 

@@ -25,8 +25,9 @@ use sheaf_trees::objective::LinkFunction;
 
 use super::glm::family::sum_pairwise;
 use super::glm::family_learner::sum_products;
+use super::glm::{is_too_wide, too_wide_error};
 use super::linear_messages::LinearFunction;
-use super::linear_regression::{is_too_wide, parse_stopping_criteria, too_wide_error};
+use super::linear_regression::parse_stopping_criteria;
 use crate::explain::linear::expected_contributions;
 use crate::model::{FitResult, LinearModel, Model};
 use crate::optimizer::penalized::PenalizedOptimizer;

@@ -31,6 +31,7 @@ pub mod mlp;
 pub mod naive_bayes;
 pub mod one_vs_rest;
 mod pattern_mining;
+pub mod penalty_grid;
 pub mod power_iteration_clustering;
 pub mod prefix_span;
 pub mod quantile_regression;

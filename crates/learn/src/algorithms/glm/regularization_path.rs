@@ -1,5 +1,4 @@
-//! Regularization path: trains linear models that differ only in `l1` and `l2` in shared passes over the data. The
-//! program is registered as `penalties`.
+//! Regularization path: trains linear models that differ only in `l1` and `l2` in shared passes over the data.
 //!
 //! The loss, gradient and Hessian of the rows do not depend on the penalties, so an evaluation for one model serves all
 //! of them. The least regularized model, the leader, is fitted first. Every other model is warm-started from its best
@@ -9,32 +8,20 @@
 //! Large numeric datasets are evaluated with the f32 logistic kernel (about seven digits), as long as the Hessians are
 //! well conditioned. They are also subsampled while the leader is far from the optimum ([`SamplingPhase`]).
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
 use sheaf_learn_core::kernels::{AffineTransform, GlmLoss, logistic_f32, statistics};
-use sheaf_learn_core::program::shared_scan::{ScanMember, SharedScan};
-use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm};
 use sheaf_learn_core::scaling::{ClassWeight, FeatureScaling, numeric_feature_mask};
-use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
-use sheaf_model_spec::task::PredictionTask;
+use sheaf_learn_core::shard::{DataSplit, EncodedShard};
 use sheaf_numeric::linalg::SymmetricMatrix;
-use sheaf_numeric::simd::SimdLevel;
 
-use super::{FittedLinear, GlmLearner, GlmOptimizer, GlmSolver, GlmState, initialized_state};
+use super::{FittedLinear, GlmLearner, GlmOptimizer, GlmState, initialized_state};
 use crate::algorithms::linear_messages::{GlmPartial, GlmStepInput};
-use crate::algorithms::{linear_regression, logistic_regression};
 use crate::optimizer::quadratic::detect_dependent_columns;
 use crate::optimizer::{NewtonOptimizer, OptimizerStatus, dot, norm};
-use crate::registry_entry::RegistryEntry;
 
-/// The program's name in the registry.
-pub const NAME: &str = "penalties";
-/// The parameters in which the models of one path may differ.
-const PENALTIES: [&str; 2] = ["l1", "l2"];
 /// The maximum error of a gradient taken from the Taylor expansion. The error is of the order of the squared distance,
 /// in standardized features.
 const MAX_EXPANSION_ERROR: f64 = 1e-6;
@@ -42,10 +29,6 @@ const MAX_EXPANSION_ERROR: f64 = 1e-6;
 const HESSIAN_REUSE_DISTANCE: f64 = 2e-2;
 /// The maximum number of consecutive gradient-only steps. Together they cost about as much as one Hessian.
 const MAX_SECANT_STEPS: u32 = 8;
-/// The maximum number of coefficients for which every model keeps a Hessian.
-const MAX_HESSIAN_WIDTH: usize = 512;
-/// The maximum total number of coefficients of the models that share a pass.
-const MAX_COEFFICIENTS_PER_PASS: usize = 1 << 20;
 /// The number of rows per coefficient from which f32 rounding errors average out and a sample of the rows estimates the
 /// Hessian well.
 const MIN_ROWS_PER_COEFFICIENT: u64 = 2_000;
@@ -60,69 +43,11 @@ const MIN_EVENTS_PER_COEFFICIENT: f64 = 250.0;
 const PHASE_END_STEP_LENGTH: f64 = 0.1;
 const MAX_PASSES_PER_PHASE: u32 = 6;
 
-type Parameters = BTreeMap<String, Value>;
-
-/// Returns the entry of the learner `algorithm`, or `None` if it is not linear.
-fn find_linear_learner(algorithm: &str) -> Option<RegistryEntry> {
-    [linear_regression::ENTRY, logistic_regression::ENTRY].into_iter().find(|entry| entry.name == algorithm)
-}
-
-/// Returns the parameters that models must share to be trained in the same passes, or `None` if the learner does not
-/// support this.
-pub fn shared_parameters(algorithm: &str, params: &Parameters) -> Option<Parameters> {
-    let other_params = params.iter().filter(|(name, _)| !PENALTIES.contains(&name.as_str()));
-    find_linear_learner(algorithm).map(|_| other_params.map(|(name, value)| (name.clone(), value.clone())).collect())
-}
-
-/// Returns the maximum number of models that can share a pass. It is limited because each model has its own sums.
-pub fn max_models_per_pass(schema: &EncodedSchema) -> usize {
-    (MAX_COEFFICIENTS_PER_PASS / ((schema.width() + 1) * schema.classes.len().max(1))).max(1)
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PathParams {
-    algorithm: String,
-    /// The parameters of each model. The field name is a key of the program's JSON parameters.
-    each: Vec<Parameters>,
-}
-
-/// Builds the `penalties` program. Its parameters are `algorithm` and `each`, the parameters of every model, which must
-/// have the same [`shared_parameters`]. The result is a list of the learner's results. Models that do not use Newton's
-/// method share only the scans.
-///
-/// # Errors
-/// Returns an error if the parameters are invalid or differ in more than the penalties.
-pub fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let PathParams { algorithm, each: model_params } = sheaf_statistics::parse_params(spec)?;
-    let common_params = model_params.first().and_then(|params| shared_parameters(&algorithm, params));
-    let differ_only_in_penalties =
-        common_params.is_some() && model_params.iter().all(|params| shared_parameters(&algorithm, params) == common_params);
-    let Some(entry) = find_linear_learner(&algorithm).filter(|_| differ_only_in_penalties) else {
-        return Err(LearnError::param(NAME, "the models must be linear and differ only in their penalties"));
-    };
-    let create_learner = |params: &Parameters| match (entry.task)(params) {
-        Some(PredictionTask::Regression) => linear_regression::from_params(params, spec, simd_level).ok(),
-        Some(PredictionTask::Binary) => logistic_regression::from_params(params, spec, simd_level).ok(),
-        _ => None,
-    };
-    let is_narrow = spec.schema.width() <= MAX_HESSIAN_WIDTH && !spec.schema.is_sparse();
-    // The result of a fit that stops early depends on its starting point, so it cannot be warm-started.
-    let runs_to_convergence = ["max_iterations", "tolerance"].iter().all(|name| !model_params[0].contains_key(*name));
-    let newton_learner =
-        |params| create_learner(params).filter(|glm| is_narrow && runs_to_convergence && glm.solver == GlmSolver::Newton);
-    let Some(models) = model_params.iter().map(newton_learner).collect::<Option<Vec<GlmLearner>>>() else {
-        // The models cannot be warm-started, so train them independently in shared scans.
-        let mut members = Vec::new();
-        for params in &model_params {
-            let member_spec = ProgramSpec { name: algorithm.clone(), params: json!(params), schema: spec.schema.clone() };
-            members.push(ScanMember::new((entry.build)(&member_spec, simd_level)?, 0..spec.schema.features.len()));
-        }
-        return Ok(Box::new(SharedScan(members)));
-    };
+/// Creates the program that trains `models`, which must use Newton's method and differ only in their penalties.
+pub(crate) fn create_program(models: Vec<GlmLearner>) -> Box<dyn DistributedProgram> {
     let penalty_strength = |index: &usize| models[*index].l1 + models[*index].l2.unwrap_or(0.0);
     let leader = (0..models.len()).min_by(|a, b| penalty_strength(a).total_cmp(&penalty_strength(b))).unwrap_or(0);
-    Ok(Box::new(ErasedAlgorithm(RegularizationPath { models, leader })))
+    Box::new(ErasedAlgorithm(RegularizationPath { models, leader }))
 }
 
 /// The distributed algorithm that trains all models of a path.

@@ -21,10 +21,9 @@ use sheaf_numeric::simd::SimdLevel;
 use super::family::{GlmFamily, RowTerms, relative_entropy, sum_pairwise};
 use super::family_learner::sum_second_order;
 use super::summary_table::{RegressionSummary, tabulate};
-use super::{estimate_sum_bytes, read_rows};
+use super::{estimate_sum_bytes, is_too_wide, read_rows};
 use crate::algorithms::glm::summary_table::{SummaryRequest, SummarySums};
 use crate::algorithms::linear_messages::LinearFunction;
-use crate::algorithms::linear_regression::is_too_wide;
 
 /// The program's name in the registry.
 pub const NAME: &str = "regression_summary";
