@@ -2,10 +2,11 @@
 
 use sheaf_cluster::{CheckpointLocation, SchedulerEvent};
 
-use super::event_queue::{EventOwner, FaultRepair, MS, SECOND, SimEvent};
+use super::event_queue::{EventOwner, FaultRepair, SimEvent};
 use super::profile::Fault;
 use super::store::StoreWrite;
-use super::worker::WorkerMachine;
+use super::time::{MS, SECOND};
+use super::worker_state::WorkerMachine;
 use super::world::SimWorld;
 
 /// The maximum number of worker machines.

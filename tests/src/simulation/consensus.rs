@@ -3,21 +3,15 @@
 
 use sheaf_cluster::ClusterLogEntry;
 
-use super::coordinator::{Continuation, LeaderState};
+use super::coordinator_state::{LatestElection, LeaderState};
 use super::coverage::FailoverSituation;
-use super::event_queue::{EventOwner, FaultRepair, SECOND, SimEvent};
+use super::event_queue::{Continuation, EventOwner, FaultRepair, SimEvent};
 use super::invariants::SimObservation;
 use super::mutation::SimMutation;
 use super::raft::{RAFT_TICK, RaftEntry, RaftMessage};
+use super::time::SECOND;
 use super::trace_format;
 use super::world::SimWorld;
-
-/// The winner of the election with the highest term so far. The term is 0 before the first election.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct LatestElection {
-    pub node: usize,
-    pub raft_term: u64,
-}
 
 /// Requests from the tasks of a term.
 impl SimWorld {

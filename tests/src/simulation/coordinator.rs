@@ -4,138 +4,24 @@
 //! It mirrors the startup code of the real coordinator. The log, the services, the event loop, the drivers and the
 //! stage aggregators are in separate modules.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use sheaf_cluster::{
-    CheckpointLocation, JobId, JobOutcome, JobState, LogEntryReply, Millis, ReplicatedState, SchedulerEvent,
-    SchedulerStateMachine, SchedulingOptions, StageId, WorkerId,
+    JobId, JobState, LogEntryReply, Millis, ReplicatedState, SchedulerEvent, SchedulerStateMachine, SchedulingOptions,
 };
 
-use super::clients::{ClientResponse, JobSubmission};
+use super::coordinator_state::{CoordinatorMachine, LeaderState};
 use super::coverage::FailoverSituation;
-use super::disk::SimLogDisk;
-use super::driver::SimDriver;
-use super::event_loop::StageEntry;
-use super::event_queue::{EventOwner, MS, SECOND, SimEvent};
-use super::fencing::PendingWrite;
+use super::event_queue::{Continuation, EventOwner, SimEvent};
 use super::invariants::SimObservation;
-use super::mutation::SimMutation;
-use super::raft::{RAFT_TICK, RaftNode};
-use super::rng::SeededRng;
+use super::messages::ClientResponse;
+use super::raft::RAFT_TICK;
 use super::scheduler::SchedulerUnderTest;
-use super::services::JobRead;
+use super::time::{MS, SECOND};
 use super::world::SimWorld;
 
 /// The time between ticks of the event loop.
 pub(super) const TICK: u64 = 100 * MS;
 /// The time between writes of the logs of the running jobs.
 const JOB_LOG_INTERVAL: u64 = 2 * SECOND;
-
-/// The action to take when a log write, a quorum round, an object store operation or a delay has finished. It replaces
-/// an `await` in the real coordinator.
-#[derive(Debug, Clone)]
-pub(super) enum Continuation {
-    /// The new term is committed: start leading.
-    Lead,
-    /// A quorum has confirmed the leader: send the write to the store.
-    SendWrite(Box<PendingWrite>),
-    /// A quorum has confirmed the leader: read the job's record.
-    ReadJob(JobRead),
-    /// The job specification is stored: propose the job to the log.
-    SpecStored { client: usize, number: u64, submission: JobSubmission },
-    /// The job is in the log: queue it and respond to the client.
-    Submitted { client: usize, number: u64, submission: JobSubmission },
-    /// The cancellation request is in the log.
-    Cancelled { client: usize, number: u64, job: JobId },
-    /// The scheduler has started a job.
-    StartDriver { job: JobId },
-    /// The scheduler has failed or canceled a job.
-    StopDriver { job: JobId, outcome: JobOutcome },
-    /// A driver continues.
-    Driver { job: JobId, driver_id: u64 },
-    /// A checkpoint's object is stored: propose its pointer.
-    StateStored { stage: StageId, driver_id: u64, step: u64, state: CheckpointLocation },
-    /// A checkpoint is committed: delete the object that it supersedes.
-    CheckpointCommitted { stage: StageId, driver_id: u64, superseded: Option<String> },
-    /// The job's result is stored: log the end of the job.
-    ResultStored { job: JobId, outcome: JobOutcome },
-    /// The end of the job is in the log.
-    Ended { job: JobId, outcome: JobOutcome },
-}
-
-/// A coordinator's machine, which outlives its processes.
-#[derive(Debug)]
-pub(super) struct CoordinatorMachine {
-    pub incarnation: u32,
-    /// Whether a process is running.
-    pub is_up: bool,
-    /// The events that are deferred while the process is suspended. `None` if it is not suspended.
-    pub backlog: Option<Vec<(EventOwner, SimEvent)>>,
-    /// The offset of its wall clock, in milliseconds. Raft and the lease use a monotonic clock, which has none.
-    pub skew: i64,
-    pub disk: SimLogDisk,
-    pub raft: RaftNode,
-    /// The process's replica of the state, which is the result of applying the first `applied` entries.
-    pub durable: ReplicatedState,
-    pub applied: usize,
-    /// The state of the current term, if the process believes that it is the leader.
-    pub leader: Option<LeaderState>,
-}
-
-/// The in-memory state of one leadership term, which is lost when the leader steps down or crashes.
-#[derive(Debug, Default)]
-pub(super) struct LeaderState {
-    pub raft_term: u64,
-    /// The scheduler state machine. It exists once the term's first entry is committed.
-    pub scheduler: Option<SchedulerUnderTest>,
-    /// The continuations that wait for a log entry, by its position.
-    pub proposals: BTreeMap<usize, Continuation>,
-    /// The continuations that wait for a quorum round, each with the earliest time at which that round may have begun.
-    pub confirmations: Vec<(u64, Continuation)>,
-    pub last_worker: u64,
-    pub sessions: BTreeMap<WorkerId, u64>,
-    pub stages: BTreeMap<StageId, StageEntry>,
-    pub drivers: BTreeMap<JobId, SimDriver>,
-    /// The jobs whose drivers have been started and not yet stopped.
-    pub stoppable_jobs: BTreeSet<JobId>,
-    /// The ID of the most recently started driver. IDs distinguish the events of a stopped driver from those of its
-    /// successor.
-    pub last_driver_id: u64,
-    /// The clients that are notified when a job ends.
-    pub watchers: BTreeSet<(JobId, usize)>,
-    job_logs_stored_at: u64,
-}
-
-impl LeaderState {
-    pub fn new(raft_term: u64) -> Self {
-        Self { raft_term, ..Self::default() }
-    }
-}
-
-impl CoordinatorMachine {
-    pub fn new(seed: u64, node: usize, group_size: usize, mutation: Option<SimMutation>) -> Self {
-        let mut raft = RaftNode::new(node, group_size, SeededRng::new(seed, &format!("raft {node}")));
-        if mutation == Some(SimMutation::CommitWithoutQuorum) {
-            raft.commit_quorum = 1;
-        }
-        Self {
-            incarnation: 0,
-            is_up: false,
-            backlog: None,
-            skew: 0,
-            disk: SimLogDisk::new(SeededRng::new(seed, &format!("disk {node}"))),
-            raft,
-            durable: ReplicatedState::default(),
-            applied: 0,
-            leader: None,
-        }
-    }
-
-    /// Returns the Raft term in which the coordinator accepts workers and clients, if it does.
-    pub fn serving_term(&self) -> Option<u64> {
-        self.leader.as_ref().filter(|leader| leader.scheduler.is_some()).map(|leader| leader.raft_term)
-    }
-}
 
 /// Access to the acting coordinator, and leader discovery.
 impl SimWorld {

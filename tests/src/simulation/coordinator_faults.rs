@@ -3,9 +3,10 @@
 //! Besides the faults at random times, a coordinator can be killed or suspended at the points where that matters most:
 //! between two writes, and between the lease check and the write that it allows.
 
-use super::event_queue::{FaultRepair, MS, SECOND};
+use super::event_queue::FaultRepair;
 use super::profile::Fault;
 use super::store::StoreWrite;
+use super::time::{MS, SECOND};
 use super::world::SimWorld;
 
 impl SimWorld {

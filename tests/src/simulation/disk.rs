@@ -1,7 +1,7 @@
 //! The simulated disk that holds a coordinator's log. It determines how long a sync takes, and whether it fails.
 
-use super::event_queue::MS;
 use super::rng::SeededRng;
+use super::time::MS;
 
 /// The disk that holds the log.
 #[derive(Debug)]

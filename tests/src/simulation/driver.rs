@@ -8,99 +8,19 @@ use std::collections::BTreeMap;
 
 use sheaf_cluster::{CheckpointLocation, ClusterLogEntry, FailKind, JobId, JobOutcome, LogEntryReply, SchedulerEvent, StageId};
 
-use super::aggregator::{ResumePoint, SimAggregator};
-use super::clients::{ClientResponse, JobSpec};
-use super::coordinator::Continuation;
 use super::coverage::FailoverSituation;
+use super::driver_state::{DriverState, PHASES, SimDriver};
+use super::event_queue::Continuation;
+use super::job::hash_results;
+use super::messages::ClientResponse;
 use super::mutation::SimMutation;
 use super::problem::SimStageSpec;
-use super::rng::{FNV_OFFSET_BASIS, fnv};
+use super::stage_state::{ResumePoint, SimAggregator};
 use super::store::{StoreWrite, hash_content};
 use super::world::SimWorld;
 
 /// The number of stage numbers reserved for each phase.
 const STAGES_PER_PHASE: u32 = 10_000;
-/// The names of the phases, in order.
-const PHASES: [&str; 5] = ["plan", "prepare", "profile", "train", "publish"];
-
-/// The operation that a driver is waiting for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum DriverState {
-    /// Committing `JobStarted` to the log.
-    Starting,
-    /// Reading the job specification and the checkpoint from the store.
-    Loading,
-    /// Reading the result of a phase that an earlier leader finished.
-    Replaying,
-    /// Committing `PhaseEntered` to the log.
-    Entering,
-    /// Writing the stage specification to the store.
-    Staging,
-    /// Running the stage.
-    InStage,
-    /// Committing `CommitDecided` to the log.
-    Deciding,
-    /// Waiting to be stopped, because the log has rejected the commit decision.
-    AwaitingStop,
-    /// Recording the model version that the job is about to create.
-    Claiming(usize),
-    /// Creating that model version.
-    Publishing(usize),
-    /// Writing the phase's result to the store.
-    Storing,
-    /// Committing `PhaseFinished` to the log.
-    Finishing,
-}
-
-/// The state of one running job.
-#[derive(Debug)]
-pub(super) struct SimDriver {
-    id: u64,
-    spec: JobSpec,
-    state: DriverState,
-    phase: u32,
-    journal: BTreeMap<u32, String>,
-    checkpoint: Option<(u32, ResumePoint)>,
-    /// The hash of the current phase's result document.
-    document: String,
-    stage: Option<StageId>,
-    /// The results of the profile and train phases.
-    results: Vec<String>,
-    /// Whether a commit decision may be in the log. Stop commands are then deferred.
-    is_committing: bool,
-    deferred_stop: Option<JobOutcome>,
-}
-
-impl SimDriver {
-    fn stage_spec(&self) -> Option<SimStageSpec> {
-        let number = self.spec.problem;
-        match PHASES.get(self.phase as usize).copied() {
-            Some("prepare") if self.spec.writes => Some(SimStageSpec::Write(number)),
-            Some("prepare") => Some(SimStageSpec::Count(number)),
-            Some("profile") => Some(SimStageSpec::Profile(number)),
-            Some("train") => Some(SimStageSpec::Train(number)),
-            _ => None,
-        }
-    }
-
-    /// Records the result of the current phase and advances to the next one.
-    fn finish_phase(&mut self, document: String) {
-        if matches!(PHASES.get(self.phase as usize), Some(&"profile" | &"train")) {
-            self.results.push(document);
-        }
-        self.phase += 1;
-    }
-}
-
-/// Returns the result of a fault-free job on this problem.
-pub(super) fn expected_result(problem: usize) -> String {
-    let problem = super::problem::problem(problem);
-    hash_results(&[problem.profile.result.clone(), problem.train.result.clone()])
-}
-
-fn hash_results(results: &[String]) -> String {
-    format!("{:016x}", results.iter().fold(FNV_OFFSET_BASIS, |hash, product| fnv(hash, product.as_bytes())))
-}
 
 impl SimWorld {
     pub fn start_driver(&mut self, job: JobId) {

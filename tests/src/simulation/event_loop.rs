@@ -1,7 +1,6 @@
 //! The simulated event loop. It owns the scheduler state machine, feeds it events, and executes its commands in order.
 //! It mirrors the coordinator's `event_loop` module.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -11,54 +10,20 @@ use sheaf_cluster::{
     StagePlan, Step, WorkerId,
 };
 
-use super::aggregator::{AggregatorCommand, SimAggregator};
-use super::coordinator::Continuation;
 use super::coverage::FailoverSituation;
-use super::event_queue::{SECOND, SimEvent};
+use super::event_queue::{Continuation, SimEvent};
 use super::invariants::SimObservation;
+use super::messages::{BlockBatch, CoordinatorFrame};
 use super::mutation::SimMutation;
-use super::network::{BlockBatch, CoordinatorFrame};
-use super::problem::{BlockPayload, LoopOutput, SimStageSpec, digest};
+use super::problem::{BlockPayload, SimStageSpec, digest};
+use super::stage_state::{AggregatorCommand, SimAggregator, SimCheckpointer, StageEntry};
 use super::store::{StoreWrite, hash_content};
+use super::time::SECOND;
 use super::trace_format;
 use super::world::SimWorld;
 
 /// The minimum time between checkpoints.
 const CHECKPOINT_EVERY: u64 = 5 * SECOND;
-
-/// The event loop's state for an open stage.
-#[derive(Debug)]
-pub(super) struct StageEntry {
-    pub spec: SimStageSpec,
-    pub step: Step,
-    pub step_input: Arc<Vec<u8>>,
-    /// The number of aborted step loops, each of which has used a step number.
-    pub aborted_steps: u64,
-    /// The state from which the latest step loop starts.
-    pub leased_state: Arc<Vec<u8>>,
-    /// The token of the running loop, and the output that it has returned.
-    pub loop_token: Option<FencingToken>,
-    pub loop_output: Option<LoopOutput>,
-    /// The ID of the driver that opened the stage.
-    pub driver_id: u64,
-    pub aggregator: SimAggregator,
-    /// The checkpoint writer, if the stage has checkpoints.
-    pub checkpointer: Option<SimCheckpointer>,
-}
-
-/// The state of the driver's task that writes checkpoints.
-#[derive(Debug)]
-pub(super) struct SimCheckpointer {
-    last_saved_at: u64,
-    busy: bool,
-    states: VecDeque<(u64, Vec<u8>)>,
-}
-
-impl SimCheckpointer {
-    pub fn new(now: u64) -> Self {
-        Self { last_saved_at: now, busy: false, states: VecDeque::new() }
-    }
-}
 
 impl SimWorld {
     /// Queues an event for the scheduler and processes the queue. Every event and command passes through the invariant

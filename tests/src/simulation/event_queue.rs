@@ -4,18 +4,12 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-use sheaf_cluster::{FencingToken, JobId, StageId};
+use sheaf_cluster::{CheckpointLocation, FencingToken, JobId, JobOutcome, StageId, Term};
 
-use super::clients::{ClientAction, ClientRequest, ClientResponse};
-use super::coordinator::Continuation;
-use super::fencing::PendingWrite;
-use super::network::{CallResponse, WorkerCall};
+use super::job::JobSubmission;
+use super::messages::{CallResponse, ClientRequest, ClientResponse, WorkerCall};
 use super::raft::RaftMessage;
-
-/// One millisecond. Simulated time is measured in microseconds.
-pub(super) const MS: u64 = 1_000;
-/// One second.
-pub(super) const SECOND: u64 = 1_000_000;
+use super::store::StoreWrite;
 
 /// The process that receives an event. Events for a dead process are dropped. Events for a suspended process are
 /// delivered when it resumes.
@@ -82,6 +76,72 @@ pub(super) enum SimEvent {
     Request { client: usize, number: u64, request: ClientRequest },
     /// The response to a client's request arrives.
     Response { client: usize, number: u64, job: Option<JobId>, response: ClientResponse },
+}
+
+/// The action to take when a log write, a quorum round, an object store operation or a delay has finished. It replaces
+/// an `await` in the real coordinator.
+#[derive(Debug, Clone)]
+pub(super) enum Continuation {
+    /// The new term is committed: start leading.
+    Lead,
+    /// A quorum has confirmed the leader: send the write to the store.
+    SendWrite(Box<PendingWrite>),
+    /// A quorum has confirmed the leader: read the job's record.
+    ReadJob(JobRead),
+    /// The job specification is stored: propose the job to the log.
+    SpecStored { client: usize, number: u64, submission: JobSubmission },
+    /// The job is in the log: queue it and respond to the client.
+    Submitted { client: usize, number: u64, submission: JobSubmission },
+    /// The cancellation request is in the log.
+    Cancelled { client: usize, number: u64, job: JobId },
+    /// The scheduler has started a job.
+    StartDriver { job: JobId },
+    /// The scheduler has failed or canceled a job.
+    StopDriver { job: JobId, outcome: JobOutcome },
+    /// A driver continues.
+    Driver { job: JobId, driver_id: u64 },
+    /// A checkpoint's object is stored: propose its pointer.
+    StateStored { stage: StageId, driver_id: u64, step: u64, state: CheckpointLocation },
+    /// A checkpoint is committed: delete the object that it supersedes.
+    CheckpointCommitted { stage: StageId, driver_id: u64, superseded: Option<String> },
+    /// The job's result is stored: log the end of the job.
+    ResultStored { job: JobId, outcome: JobOutcome },
+    /// The end of the job is in the log.
+    Ended { job: JobId, outcome: JobOutcome },
+}
+
+/// A write that has not reached the store yet.
+#[derive(Debug, Clone)]
+pub(super) struct PendingWrite {
+    pub write: StoreWrite,
+    /// The term that made the write, and its epoch.
+    pub writer: EventOwner,
+    pub epoch: Term,
+    /// Whether a later leader had already been elected when the lease check began.
+    pub was_deposed: bool,
+    pub continuation: Option<Continuation>,
+}
+
+/// A client's request that begins with a linearizable read of its job's record.
+#[derive(Debug, Clone)]
+pub(super) struct JobRead {
+    pub client: usize,
+    pub number: u64,
+    pub job: JobId,
+    /// Whether the client wants to cancel the job, and not just to see its state.
+    pub cancels: bool,
+    /// The number of entries that were committed when the request arrived. Only the invariants use it.
+    pub committed_before: usize,
+}
+
+/// The next action of a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ClientAction {
+    Submit,
+    PollStatus,
+    Cancel,
+    /// Checks whether the request with this number has timed out.
+    CheckTimeout(u64),
 }
 
 /// The repair of an injected fault.

@@ -7,29 +7,16 @@
 //! It mirrors the coordinator's `fencing` module. As there, the check and the write are not atomic. A write that has
 //! passed the check reaches the store even if another leader has been elected in the meantime.
 
-use sheaf_cluster::{JobId, Term};
+use sheaf_cluster::JobId;
 
-use super::coordinator::Continuation;
 use super::coverage::FailoverSituation;
-use super::event_queue::{EventOwner, SimEvent};
+use super::event_queue::{Continuation, EventOwner, PendingWrite, SimEvent};
 use super::invariants::SimObservation;
 use super::mutation::SimMutation;
 use super::raft::LEASE;
 use super::store::StoreWrite;
 use super::trace_format;
 use super::world::SimWorld;
-
-/// A write that has not reached the store yet.
-#[derive(Debug, Clone)]
-pub(super) struct PendingWrite {
-    write: StoreWrite,
-    /// The term that made the write, and its epoch.
-    writer: EventOwner,
-    epoch: Term,
-    /// Whether a later leader had already been elected when the lease check began.
-    was_deposed: bool,
-    continuation: Option<Continuation>,
-}
 
 impl SimWorld {
     /// Changes the store once the lease is known to be valid, and then runs the continuation.

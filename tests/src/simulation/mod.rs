@@ -18,6 +18,9 @@
 //! clocks or entropy, so the same seed always produces the same trace. The properties that are checked are in
 //! [`invariants`], one per file. [`mutation`] injects deliberate bugs to prove that those checks can fail.
 //!
+//! The [`world`] holds the state of every component, which the `*_state` modules define. Event handlers are its methods,
+//! in one module per component.
+//!
 //! The production event loop, drivers, fences, services and worker agent use threads and sockets, so they are
 //! reimplemented here as faithfully as possible.
 
@@ -29,19 +32,25 @@ macro_rules! note {
 
 mod aggregator;
 mod chaos;
+mod client_state;
 mod clients;
 mod consensus;
 mod coordinator;
 mod coordinator_faults;
+mod coordinator_state;
 mod coverage;
 mod disk;
 mod driver;
+mod driver_state;
 mod event_loop;
 mod event_queue;
 mod fencing;
 mod invariants;
+mod job;
+mod messages;
 mod mutation;
 mod network;
+mod network_state;
 mod problem;
 mod profile;
 mod raft;
@@ -49,14 +58,17 @@ mod report;
 pub(crate) mod rng;
 mod scheduler;
 mod services;
+mod stage_state;
 mod step_loop;
 mod store;
+mod time;
 mod trace;
 mod trace_format;
 mod worker;
+mod worker_state;
 mod world;
 
 pub use coverage::FailoverSituation;
 pub use mutation::SimMutation;
-pub use report::{SimulationCounts, SimulationFailure, SimulationResult, SimulationSummary, run_seeds};
-pub use world::run_seed;
+pub use report::{SimulationCounts, SimulationFailure, SimulationResult, SimulationSummary};
+pub use world::{run_seed, run_seeds};

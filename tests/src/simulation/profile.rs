@@ -1,7 +1,7 @@
 //! Run profiles. The seed determines the cluster size, the network speed, the fault rate and the mix of faults.
 
-use super::event_queue::{MS, SECOND};
 use super::rng::SeededRng;
+use super::time::{MS, SECOND};
 
 /// Defines the `Fault` enum together with each fault's name in reports.
 macro_rules! faults {

@@ -14,8 +14,8 @@ use std::rc::Rc;
 
 use sheaf_cluster::ClusterLogEntry;
 
-use super::event_queue::MS;
 use super::rng::SeededRng;
+use super::time::MS;
 
 /// The time between calls of [`RaftNode::tick`], and therefore between heartbeats.
 pub(super) const RAFT_TICK: u64 = 250 * MS;

@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use sheaf_cluster::{FailKind, JobOutcome};
 
 use super::coverage::FailoverSituation;
 use super::mutation::SimMutation;
-use super::world::run_seed;
 
 /// The number of failures per invariant that a summary keeps.
 const MAX_FAILURES_PER_INVARIANT: usize = 3;
@@ -163,7 +160,7 @@ pub struct SimulationSummary {
 }
 
 impl SimulationSummary {
-    fn add(&mut self, result: SimulationResult) {
+    pub(super) fn add(&mut self, result: SimulationResult) {
         self.runs += 1;
         *self.profiles.entry(result.profile).or_default() += 1;
         self.counts.add(&result.counts);
@@ -217,26 +214,4 @@ impl fmt::Display for SimulationSummary {
         }
         Ok(())
     }
-}
-
-/// Runs `runs` consecutive seeds, starting at `first`, on a pool of threads.
-pub fn run_seeds(first: u64, runs: u64, threads: usize, mutation: Option<SimMutation>) -> SimulationSummary {
-    let next = AtomicU64::new(first);
-    let summary = Mutex::new(SimulationSummary::default());
-    let work = || {
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= first + runs {
-                return;
-            }
-            let result = run_seed(seed, mutation, false);
-            summary.lock().unwrap_or_else(std::sync::PoisonError::into_inner).add(result);
-        }
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..threads.max(1) {
-            scope.spawn(work);
-        }
-    });
-    summary.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

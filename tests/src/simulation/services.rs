@@ -3,27 +3,14 @@
 
 use sheaf_cluster::{ClusterLogEntry, JobId, LogEntryReply, Millis, SchedulerEvent, WorkerId};
 
-use super::clients::{ClientRequest, ClientResponse, JobSubmission};
-use super::coordinator::Continuation;
 use super::coverage::FailoverSituation;
-use super::event_queue::{EventOwner, SimEvent};
+use super::event_queue::{Continuation, EventOwner, JobRead, SimEvent};
 use super::invariants::SimObservation;
+use super::job::JobSubmission;
+use super::messages::{CallRequest, CallResponse, ClientRequest, ClientResponse, CoordinatorFrame, WorkerCall, WorkerFrame};
 use super::mutation::SimMutation;
-use super::network::{CallRequest, CallResponse, CoordinatorFrame, WorkerCall, WorkerFrame};
 use super::store::StoreWrite;
 use super::world::SimWorld;
-
-/// A client's request that begins with a linearizable read of its job's record.
-#[derive(Debug, Clone)]
-pub(super) struct JobRead {
-    client: usize,
-    number: u64,
-    job: JobId,
-    /// Whether the client wants to cancel the job, and not just to see its state.
-    cancels: bool,
-    /// The number of entries that were committed when the request arrived. Only the invariants use it.
-    committed_before: usize,
-}
 
 /// The worker service.
 impl SimWorld {

@@ -10,12 +10,13 @@ use sheaf_cluster::exchange::ExchangeMessage;
 use sheaf_cluster::step_loop::{StepLoopCommand, StepLoopEvent};
 use sheaf_cluster::{FencingToken, Millis, SchedulerEvent, StageId, Step, WorkerId};
 
-use super::aggregator::AggregatorCommand;
 use super::coverage::FailoverSituation;
-use super::event_queue::{MS, SimEvent};
-use super::network::{CallRequest, CoordinatorFrame, LoopLease, WorkerFrame};
+use super::event_queue::SimEvent;
+use super::messages::{CallRequest, CoordinatorFrame, LoopLease, WorkerFrame};
 use super::problem::LoopOutput;
-use super::worker::{CallPurpose, MemberLoop};
+use super::stage_state::AggregatorCommand;
+use super::time::MS;
+use super::worker_state::{CallPurpose, MemberLoop};
 use super::world::SimWorld;
 
 /// The time between a member's reports, in each of which it completes one step.

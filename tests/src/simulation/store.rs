@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use sheaf_cluster::JobId;
 
-use super::event_queue::MS;
 use super::rng::{FNV_OFFSET_BASIS, SeededRng, fnv};
+use super::time::MS;
 
 /// A change to the store.
 #[derive(Debug, Clone)]

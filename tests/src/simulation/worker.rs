@@ -4,135 +4,27 @@
 //! blocks. It drains on request, and looks for the leader again when its connection breaks or its leader stops
 //! answering. It rejects a leader of an earlier term than one that it has served.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::Arc;
 
-use sheaf_cluster::{FencingToken, StageId, Step, Term, WorkerId};
+use sheaf_cluster::{FencingToken, StageId, Term, WorkerId};
 use sheaf_numeric::reduction_tree::ReductionBlock;
 
-use super::clients::PoisonKind;
 use super::coverage::FailoverSituation;
-use super::event_queue::{EventOwner, FaultRepair, MS, SECOND, SimEvent};
+use super::event_queue::{EventOwner, FaultRepair, SimEvent};
 use super::invariants::SimObservation;
+use super::job::PoisonKind;
+use super::messages::{BlockBatch, CallRequest, CallResponse, CoordinatorFrame, WorkerCall, WorkerFrame};
 use super::mutation::SimMutation;
-use super::network::{BlockBatch, CallRequest, CallResponse, CoordinatorFrame, LoopLease, NetworkLink, WorkerCall, WorkerFrame};
 use super::problem::{BlockPayload, SimStageSpec};
+use super::time::{MS, SECOND};
+use super::worker_state::{CallPurpose, Session, SimWorkerProcess, Task};
 use super::world::SimWorld;
 
 /// The time between heartbeats, in microseconds.
 pub(super) const HEARTBEAT_INTERVAL: u64 = SECOND;
 /// The time that a draining worker waits for the coordinator to release it.
 const DRAIN_TIMEOUT: u64 = 25 * SECOND;
-
-/// A machine that can run a worker.
-#[derive(Debug, Default)]
-pub(super) struct WorkerMachine {
-    pub incarnation: u32,
-    pub process: Option<SimWorkerProcess>,
-    /// The events that are deferred while the process is suspended. `None` if it is not suspended.
-    pub backlog: Option<Vec<(EventOwner, SimEvent)>>,
-    pub link: NetworkLink,
-    /// The factor by which the machine computes more slowly than usual.
-    pub slowdown: u64,
-    /// The clock drift: the actual heartbeat interval, per mille of the nominal one.
-    pub drift: u64,
-    /// Whether the spill directory is full.
-    pub spill_full: bool,
-    pub threads: u32,
-}
-
-/// A worker process.
-#[derive(Debug, Default)]
-pub(super) struct SimWorkerProcess {
-    session: Option<Session>,
-    pub draining: bool,
-    /// The encoded shards in the cache, as (problem, shard).
-    cache: BTreeSet<(usize, u32)>,
-    /// The term of the latest leader that the process has served.
-    term: Term,
-    last_id: u64,
-}
-
-/// The state of a worker while it is connected to a coordinator.
-#[derive(Debug)]
-struct Session {
-    connection: u64,
-    worker: Option<WorkerId>,
-    stages: BTreeMap<StageId, WorkerStage>,
-    tasks: BTreeMap<u64, Task>,
-    pending_calls: BTreeMap<u64, CallPurpose>,
-    loops: BTreeMap<StageId, MemberLoop>,
-}
-
-/// A worker's latest step loop in a stage.
-#[derive(Debug)]
-pub(super) struct MemberLoop {
-    pub lease: LoopLease,
-    pub completed_steps: u64,
-    pub is_finished: bool,
-}
-
-/// The stage or task that is waiting for the response to an RPC.
-#[derive(Debug, Clone)]
-pub(super) enum CallPurpose {
-    Stage(StageId),
-    StepInput(u64),
-    Push(u64),
-    LoopState(StageId, FencingToken),
-}
-
-/// A stage that is open on a worker.
-#[derive(Debug, Default)]
-struct WorkerStage {
-    spec: Option<SimStageSpec>,
-    /// The `WorkerStage` frames that are waiting for the stage specification.
-    pending_opens: Vec<(FencingToken, Vec<Range<u32>>)>,
-    /// The tasks that are waiting for the stage specification.
-    waiting: Vec<u64>,
-    /// The tasks that are ready to run. They run one at a time.
-    queue: VecDeque<u64>,
-    busy: bool,
-}
-
-/// A shard assignment in progress.
-#[derive(Debug)]
-struct Task {
-    stage: StageId,
-    step: Step,
-    token: FencingToken,
-    ranges: Vec<Range<u32>>,
-    message: Option<Arc<Vec<u8>>>,
-    pushes: VecDeque<Vec<(ReductionBlock, BlockPayload)>>,
-}
-
-impl WorkerMachine {
-    pub fn new(threads: u32, drift: u64) -> Self {
-        Self { threads, drift, slowdown: 1, ..Self::default() }
-    }
-
-    pub fn is_up(&self) -> bool {
-        self.process.is_some()
-    }
-
-    fn session(&mut self) -> Option<&mut Session> {
-        self.process.as_mut()?.session.as_mut()
-    }
-
-    pub fn loops(&mut self) -> Option<&mut BTreeMap<StageId, MemberLoop>> {
-        Some(&mut self.session()?.loops)
-    }
-
-    /// Returns the current session if it uses the given connection.
-    fn session_for(&mut self, connection: u64) -> Option<&mut Session> {
-        self.session().filter(|session| session.connection == connection)
-    }
-
-    /// Returns the connection of the worker process, if it has one.
-    pub fn connection(&self) -> Option<u64> {
-        Some(self.process.as_ref()?.session.as_ref()?.connection)
-    }
-}
 
 /// Startup, connections and shutdown.
 impl SimWorld {
@@ -329,7 +221,7 @@ impl SimWorld {
         }
     }
 
-    /// Loads the shards of the pending `WorkerStage` frames and schedules their confirmations, once the stage specification
+    /// Loads the shards of the pending `Open` frames and schedules their confirmations, once the stage specification
     /// has arrived.
     fn load_stage_shards(&mut self, machine: usize, stage: &StageId) {
         let owner = self.owner(machine);

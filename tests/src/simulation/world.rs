@@ -2,24 +2,26 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use sheaf_cluster::{JobId, SchedulerEvent, WorkerId};
 
-use super::clients::{ClientAction, SimClient};
-use super::consensus::LatestElection;
-use super::coordinator::CoordinatorMachine;
+use super::client_state::SimClient;
+use super::coordinator_state::{CoordinatorMachine, LatestElection};
 use super::coverage::FailoverSituation;
-use super::event_queue::{EventOwner, SECOND, SimEvent, SimEventQueue};
+use super::event_queue::{ClientAction, EventOwner, SimEvent, SimEventQueue};
 use super::invariants::{InvariantChecker, InvariantViolation, SimObservation};
 use super::mutation::SimMutation;
-use super::network::SimNetwork;
+use super::network_state::SimNetwork;
 use super::problem::BlockPayload;
 use super::profile::RunProfile;
-use super::report::{SimulationCounts, SimulationFailure, SimulationResult};
+use super::report::{SimulationCounts, SimulationFailure, SimulationResult, SimulationSummary};
 use super::rng::SeededRng;
 use super::store::SimObjectStore;
+use super::time::SECOND;
 use super::trace::SimTrace;
-use super::worker::WorkerMachine;
+use super::worker_state::WorkerMachine;
 
 /// The time after the chaos period within which every job must end, in microseconds.
 pub(super) const RECOVERY_TIME_LIMIT: u64 = 180 * SECOND;
@@ -62,6 +64,28 @@ pub fn run_seed(seed: u64, mutation: Option<SimMutation>, trace: bool) -> Simula
         world.report_violation("no panics", text.unwrap_or_else(|| "a panic without a message".to_owned()));
     }
     world.into_result(seed)
+}
+
+/// Runs `runs` consecutive seeds, starting at `first`, on a pool of threads.
+pub fn run_seeds(first: u64, runs: u64, threads: usize, mutation: Option<SimMutation>) -> SimulationSummary {
+    let next = AtomicU64::new(first);
+    let summary = Mutex::new(SimulationSummary::default());
+    let work = || {
+        loop {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if seed >= first + runs {
+                return;
+            }
+            let result = run_seed(seed, mutation, false);
+            summary.lock().unwrap_or_else(std::sync::PoisonError::into_inner).add(result);
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..threads.max(1) {
+            scope.spawn(work);
+        }
+    });
+    summary.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
 impl SimWorld {

@@ -37,7 +37,7 @@ use sheaf_cluster::{
     SchedulerStateMachine, StageId, Term,
 };
 
-use super::clients::{JobSpec, PoisonShard};
+use super::job::{JobSpec, PoisonShard};
 use super::problem::SimStageSpec;
 use super::store::StoreWrite;
 pub(super) use lease_model::LeaseModel;

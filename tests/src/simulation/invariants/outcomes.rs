@@ -9,7 +9,7 @@
 
 use sheaf_cluster::{ClusterLogEntry, FailKind, JobId, JobOutcome, Millis, SchedulingOptions};
 
-use super::super::clients::JobSpec;
+use super::super::job::JobSpec;
 use super::{ReferenceModel, SimInvariant, SimObservation};
 
 #[derive(Default)]

@@ -3,7 +3,7 @@
 
 use sheaf_cluster::{ClusterLogEntry, JobId, JobOutcome};
 
-use super::super::driver::expected_result;
+use super::super::job::expected_result;
 use super::super::problem::SimStageSpec;
 use super::super::rng::{FNV_OFFSET_BASIS, fnv};
 use super::{ReferenceModel, SimInvariant, SimObservation};
