@@ -20,7 +20,8 @@ from unittest import mock
 import numpy as np
 import pandas as pd
 import pyarrow as pa
-from test_sheaf import Case, _runs, orders, returns, until
+from order_data import orders, returns
+from package_case import Case, is_running, until
 
 import sheaf
 from sheaf import _frames, _program, _subprocess
@@ -129,7 +130,7 @@ class Scoring(Case):
             result, child_server = pool.apply(predict_in_child, [self.model])
         pd.testing.assert_frame_equal(result, self.expected)
         self.assertNotIn(child_server, servers)
-        until(lambda: not _runs(child_server), "the server to end with the child that started it")
+        until(lambda: not is_running(child_server), "the server to end with the child that started it")
         self.check()
         self.assertEqual(last_server().pid, servers[-1])
 
@@ -187,7 +188,7 @@ class Scoring(Case):
         os.mkdir("temporary")
         env = os.environ | {"TMPDIR": os.path.abspath("temporary")}
         done = subprocess.run([sys.executable, "-X", "dev", "-c", script], env=env, capture_output=True, check=True)
-        self.assertEqual((_runs(int(done.stdout)), done.stderr, os.listdir("temporary")), (False, b"", []))
+        self.assertEqual((is_running(int(done.stdout)), done.stderr, os.listdir("temporary")), (False, b"", []))
 
 
 class SmallFrames(unittest.TestCase):

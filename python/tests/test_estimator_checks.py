@@ -8,8 +8,8 @@ import unittest
 from unittest import mock
 
 import pyarrow as pa
+from package_case import Case
 from sklearn.utils.estimator_checks import estimator_checks_generator
-from test_sheaf import Case
 
 from sheaf import Model, estimators
 from sheaf._estimator import Estimator

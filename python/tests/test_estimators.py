@@ -17,6 +17,7 @@ import lightgbm
 import numpy as np
 import pandas as pd
 import polars
+from package_case import Case
 from scipy import sparse
 from sklearn import cluster, isotonic, linear_model, mixture, multiclass, naive_bayes, svm, tree
 from sklearn.base import clone
@@ -26,7 +27,6 @@ from sklearn.feature_selection import SelectFromModel
 from sklearn.model_selection import GridSearchCV, cross_val_score
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
-from test_sheaf import Case
 
 import sheaf
 from sheaf import _inputs, estimators

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 import pandas as pd
-from test_sheaf import Case
+from package_case import Case
 
 import sheaf
 

@@ -23,7 +23,7 @@ os.environ["MLFLOW_SERVER_ENABLE_JOB_EXECUTION"] = "false"
 import mlflow
 import numpy as np
 import pandas as pd
-from test_sheaf import Case
+from package_case import Case
 
 import sheaf
 import sheaf.mlflow

@@ -8,7 +8,7 @@ import warnings
 import numpy as np
 import pandas as pd
 import polars
-from test_sheaf import Case
+from package_case import Case
 
 import sheaf
 

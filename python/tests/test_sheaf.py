@@ -7,8 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-import tempfile
-import time
 import unittest
 from pathlib import Path
 from unittest import mock
@@ -18,57 +16,13 @@ import pandas as pd
 import polars
 import pyarrow as pa
 import pyarrow.parquet as pq
+from order_data import ROWS, orders, returns
+from package_case import Case, is_running, until
 
 import sheaf
 import sheaf.mlflow
 from sheaf import _cluster, _results, _yaml, estimators
 from sheaf._program import call, call_json
-
-ROWS = 400
-
-
-def orders() -> pd.DataFrame:
-    """Returns orders of which the expensive ones tend to be returned. Some amounts are missing."""
-    draw = np.random.default_rng(7)
-    amount = draw.uniform(1, 100, ROWS).round(2)
-    frame = pd.DataFrame(
-        {
-            "order_id": np.arange(ROWS) + 1000,
-            "amount": np.where(draw.random(ROWS) < 0.1, np.nan, amount),
-            "items": draw.integers(1, 9, ROWS),
-            "country": draw.choice(["DE", "FR", "NO"], ROWS),
-            "returned": amount + draw.normal(0, 20, ROWS) > 60,
-        }
-    )
-    return frame.set_index(frame["order_id"].map("row {}".format).rename("row"))
-
-
-def returns(frame: object) -> sheaf.Job:
-    """Returns a job over the orders whose query filters rows and derives a column."""
-    return sheaf.Job(
-        {"name": "returns"},
-        tables={"orders": frame},
-        prepare="SELECT order_id, ln(amount) AS log_amount, items, country, returned\nFROM orders WHERE items < 8\n",
-        columns={"target": "returned", "key": "order_id"},
-        split={"by": "random", "test": 0.25},
-        features=[{"impute": {"columns": "log_amount", "strategy": "mean"}}, {"one_hot": "country"}],
-        train={"algorithm": "logistic_regression", "l2": 0.01},
-        publish={"model": "returns"},
-    )
-
-
-class Case(unittest.TestCase):
-    """Gives each test class a temporary directory and a cluster."""
-
-    @classmethod
-    def setUpClass(cls) -> None:
-        cls.folder = Path(cls.enterClassContext(tempfile.TemporaryDirectory(prefix="sheaf-test-")))
-        cls.enterClassContext(mock.patch.dict(os.environ, {"SHEAF_CONFIG_DIR": str(cls.folder / "config")}))
-        home = Path.cwd()
-        os.chdir(cls.folder)
-        cls.addClassCleanup(os.chdir, home)
-        cluster = sheaf.cluster(workers=2, threads=1, memory="512MiB")
-        cls.addClassCleanup(cluster.close)
 
 
 class Jobs(Case):
@@ -201,7 +155,7 @@ class Questions(Case):
             cluster = int(python.stdout.readline())
             os.kill(python.pid, signal.SIGKILL)
             python.wait()
-        until(lambda: not _runs(cluster), "the cluster to end with the Python that started it")
+        until(lambda: not is_running(cluster), "the cluster to end with the Python that started it")
 
 
 class FormerNames(unittest.TestCase):
@@ -260,22 +214,6 @@ def _read_yaml(text: str) -> object:
     import yaml
 
     return yaml.safe_load(text)
-
-
-def _runs(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except FileNotFoundError:
-        return False
-
-
-def until(condition, what: str) -> None:
-    """Waits up to a minute for a condition to become true."""
-    began = time.monotonic()
-    while not condition():
-        if time.monotonic() - began > 60:
-            raise AssertionError(f"waited a minute for {what}")
-        time.sleep(0.05)
 
 
 if __name__ == "__main__":

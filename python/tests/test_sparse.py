@@ -9,10 +9,10 @@ import numpy as np
 import pandas as pd
 import program
 import requests
+from package_case import Case
 from scipy import sparse
 from sklearn import cluster, ensemble, metrics, tree
 from sklearn.base import clone
-from test_sheaf import Case
 
 import sheaf
 from sheaf import estimators

@@ -7,7 +7,7 @@ import unittest
 from pathlib import Path
 
 import numpy as np
-from test_sheaf import Case
+from package_case import Case
 from test_sparse import DenseComparison, documents, small_matrix
 
 from sheaf import _cluster, estimators

@@ -11,7 +11,8 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import yaml
-from test_sheaf import Case, orders
+from order_data import orders
+from package_case import Case
 
 import sheaf
 from sheaf._program import call_json

@@ -4,13 +4,13 @@ import numpy as np
 from fairlearn import metrics as fair
 from loans import ROWS, X, job, part, run
 from numpy.testing import assert_allclose
+from package_case import Case
 from scipy import stats
 from sklearn import metrics
 from sklearn.calibration import CalibratedClassifierCV
 from sklearn.frozen import FrozenEstimator
 from sklearn.inspection import partial_dependence, permutation_importance
 from sklearn.isotonic import IsotonicRegression
-from test_sheaf import Case
 from test_tuning import logistic
 
 import sheaf

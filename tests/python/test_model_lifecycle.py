@@ -9,8 +9,8 @@ from pathlib import Path
 import numpy as np
 import onnxruntime
 import pandas as pd
+from package_case import Case
 from scipy import stats
-from test_sheaf import Case
 
 import sheaf
 from sheaf.estimators import LinearRegression, LogisticRegression

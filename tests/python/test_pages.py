@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from package_case import Case
 from readme_examples import run_examples
-from test_sheaf import Case
 
 import sheaf
 import sheaf.mlflow

@@ -8,12 +8,12 @@ import time
 from decimal import Decimal
 
 import numpy as np
+import package_case
 import pandas as pd
 import polars
 import program
 import pyarrow as pa
 import requests
-import test_sheaf
 from numpy.testing import assert_allclose
 from ratings import (
     ROWS,
@@ -50,7 +50,7 @@ def assert_top_k(found, scores, top):
         assert_allclose(result_scores, own[[scores.columns.get_loc(result) for result in results]], atol=1e-12)
 
 
-class RecommenderCase(test_sheaf.Case, program.Case):
+class RecommenderCase(package_case.Case, program.Case):
     """The Python package and the command line share one directory and store."""
 
 

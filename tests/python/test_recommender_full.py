@@ -10,12 +10,12 @@ import pandas as pd
 import pyspark
 from implicit.cpu.als import AlternatingLeastSquares
 from numpy.testing import assert_allclose
+from package_case import Case
 from pyspark.ml.evaluation import RankingEvaluator, RegressionEvaluator
 from pyspark.ml.recommendation import ALS
 from pyspark.sql import SparkSession
 from ratings import TEST, TRAIN, list_rankings, read_factors, run_job, score_unseen, solve_users
 from scipy import sparse
-from test_sheaf import Case
 
 SPARK_OPTIONS = {"userCol": "person", "itemCol": "movie", "ratingCol": "stars", "numUserBlocks": 1, "numItemBlocks": 1}
 

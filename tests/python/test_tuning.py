@@ -7,11 +7,11 @@ import numpy as np
 import pandas as pd
 from loans import ROWS, X, job, loans, part, run
 from numpy.testing import assert_allclose
+from package_case import Case
 from sklearn import metrics
 from sklearn.linear_model import ElasticNet, LogisticRegression
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
-from test_sheaf import Case
 
 import sheaf
 
