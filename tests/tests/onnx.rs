@@ -163,7 +163,10 @@ impl OnnxCases {
     fn run(&self) -> BTreeMap<String, Value> {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("reference/run_onnx.py");
         let folders = self.names.iter().map(|name| self.folder.path().join(name));
-        let output = Command::new(reference_python()).arg(script).args(folders).output().unwrap();
+        let mut python = Command::new(reference_python());
+        // Without a bytecode cache, every run would compile NumPy again.
+        python.env_remove("PYTHONDONTWRITEBYTECODE");
+        let output = python.arg(script).args(folders).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let read = |name: &String| {
             let text = std::fs::read_to_string(self.folder.path().join(name).join("out.json")).unwrap();

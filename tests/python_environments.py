@@ -1,0 +1,72 @@
+"""Creates the Python environments of the tests, with the versions that `requirements.lock` pins.
+
+`python3 tests/python_environments.py TARGET_DIRECTORY NAME...` prints the interpreter of each named environment. If
+`SHEAF_PYTHON` is set, that interpreter is checked and used instead.
+"""
+
+import fcntl
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+LOCK_FILE = Path(__file__).resolve().with_name("requirements.lock")
+XGBOOST = "xgboost-cpu" if sys.platform == "linux" else "xgboost"
+PACKAGES = {
+    # Reference implementations for exported models and for queries.
+    "judges": "onnxruntime duckdb",
+    # The libraries of a typical notebook, for testing the Python package, and maturin for building its wheel.
+    "notebook": (
+        "pyarrow pandas polars scikit-learn pyyaml lightgbm fairlearn mlflow nbclient jsonschema ipykernel maturin "
+        f"deltalake duckdb onnxruntime skl2onnx tokenizers statsmodels clarabel lifelines openpyxl xlwt {XGBOOST}"
+    ),
+    # Large reference implementations, which only the full tier needs. Spark also needs Java.
+    "spark": "pyspark implicit pyarrow pandas polars scikit-learn statsmodels clarabel networkx gensim duckdb",
+    # The tests of the web UI, which also need Chromium.
+    "browser": "playwright jsonschema pandas pyarrow",
+}
+IMPORT_NAMES = {"scikit-learn": "sklearn", "pyyaml": "yaml", "xgboost-cpu": "xgboost"}
+
+
+def has_packages(python, packages):
+    script = "import sys, importlib.util as u; sys.exit(any(u.find_spec(name) is None for name in sys.argv[1:]))"
+    modules = [IMPORT_NAMES.get(package, package) for package in packages]
+    return subprocess.run([python, "-c", script, *modules], stdout=sys.stderr).returncode == 0
+
+
+def run_setup_command(command, requirement):
+    if subprocess.run(command, stdout=sys.stderr).returncode != 0:
+        sys.exit(f"failed to create the tests' Python environment, which needs {requirement}")
+
+
+def ensure_environment(target, name):
+    """Returns the interpreter of an environment, which is replaced if its packages or the lock file have changed."""
+    packages = PACKAGES[name].split()
+    if configured := os.environ.get("SHEAF_PYTHON"):
+        if not has_packages(configured, packages):
+            sys.exit(f"SHEAF_PYTHON is {configured}, which lacks one of {packages}")
+        return configured
+    venv = target / f"python-{name}"
+    python = venv / "bin/python"
+    stamp = venv / "installed.txt"
+    expected_stamp = f"{packages}\n{LOCK_FILE.read_text()}"
+    with venv.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        is_current = stamp.exists() and stamp.read_text() == expected_stamp
+        if is_current and python.exists() and has_packages(python, packages):
+            return python
+        run_setup_command([sys.executable, "-m", "venv", "--clear", venv], "venv (Debian: python3-venv)")
+        # Only the modules that a test imports get compiled, on their first import.
+        install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
+        run_setup_command(
+            [*install, "--constraint", LOCK_FILE, *packages],
+            f"PyPI and Python 3.11 or later; or set SHEAF_PYTHON to an interpreter that has {packages}",
+        )
+        # The stamp is written last, so that an interrupted installation is repeated.
+        stamp.write_text(expected_stamp)
+    return python
+
+
+if __name__ == "__main__":
+    for name in sys.argv[2:]:
+        print(ensure_environment(Path(sys.argv[1]), name))
