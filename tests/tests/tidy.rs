@@ -315,17 +315,6 @@ fn use_trees_are_split_at_their_top_level() {
     assert_eq!(list_first_segments("{a::b,\n    c::{d, e}, f};\nfn g(h: u8, i: u8) {}"), ["a", "c", "f"]);
 }
 
-/// The modules whose children still import each other in a cycle. Do not add to this list.
-const MODULES_WITH_CYCLES: &[&str] = &[
-    // Its files recurse over nested values.
-    "formats::text",
-    // `glm` refers to the two regression learners that are built on it.
-    "learn::algorithms",
-    // Several files implement one state machine.
-    "tests::simulation",
-    "trees",
-];
-
 #[test]
 fn sibling_modules_form_no_import_cycles() {
     let mut cyclic_children = BTreeMap::<String, Vec<String>>::new();
@@ -335,9 +324,6 @@ fn sibling_modules_form_no_import_cycles() {
             let (parent, child) = module.rsplit_once("::").unwrap();
             cyclic_children.entry(parent.to_owned()).or_default().push(child.to_owned());
         }
-    }
-    for parent in MODULES_WITH_CYCLES {
-        assert!(cyclic_children.remove(*parent).is_some(), "{parent} has no cycle; remove it from MODULES_WITH_CYCLES");
     }
     assert!(cyclic_children.is_empty(), "move the shared items of these import cycles to a lower module: {cyclic_children:#?}");
 }
