@@ -26,6 +26,9 @@ pub struct StageTimings {
     /// The number of rounds through the coordinator. A step loop runs many steps in one round.
     #[serde(default)]
     pub rounds: u64,
+    /// The bytes that workers have received from each other.
+    #[serde(default)]
+    pub peer_bytes: u64,
     /// By worker id, the total time that other workers waited for it in steps where it was the slowest, in nanoseconds.
     #[serde(rename = "waited_for")]
     pub straggler_delay_ns: BTreeMap<u64, u64>,
@@ -113,6 +116,7 @@ impl StageTimings {
         self.rows += other.rows;
         self.steps.add(&other.steps);
         self.rounds += other.rounds;
+        self.peer_bytes += other.peer_bytes;
         for (worker, worker_timings) in &other.workers {
             self.workers.entry(*worker).or_default().add(worker_timings);
         }
@@ -131,6 +135,7 @@ impl StageTimings {
         worker_timings.merge_ns += times.merge_ns;
         worker_timings.rows += times.rows;
         worker_timings.bytes_read += times.bytes_read;
+        self.peer_bytes += times.peer_bytes;
         self.rows += if is_first_step { times.rows } else { 0 };
     }
 
@@ -291,7 +296,7 @@ mod tests {
     use super::*;
 
     fn worker_times(compute_ns: u64) -> v1::Spent {
-        v1::Spent { read_ns: 10, compute_ns, merge_ns: 5, rows: 100, bytes_read: 1000, fetch_ns: 3 }
+        v1::Spent { read_ns: 10, compute_ns, merge_ns: 5, rows: 100, bytes_read: 1000, fetch_ns: 3, peer_bytes: 0 }
     }
 
     fn at(start: Instant, ns: u64) -> Instant {

@@ -29,6 +29,8 @@ pub struct ComputeResult {
     pub bytes_read: u64,
     /// The time spent fetching broadcast variables and the step input, in nanoseconds.
     pub fetch_ns: u64,
+    /// The number of bytes received from other workers since the previous report.
+    pub peer_bytes: u64,
     /// The memory reservation for `blocks`, held until they are sent.
     pub grant: Option<MemoryGrant>,
 }
@@ -36,7 +38,7 @@ pub struct ComputeResult {
 impl ComputeResult {
     /// Returns the counts and times that are reported to the coordinator.
     pub(crate) fn timings(&self) -> v1::Spent {
-        let Self { read_ns, compute_ns, merge_ns, rows, bytes_read, fetch_ns, .. } = *self;
-        v1::Spent { read_ns, compute_ns, merge_ns, rows, bytes_read, fetch_ns }
+        let Self { read_ns, compute_ns, merge_ns, rows, bytes_read, fetch_ns, peer_bytes, .. } = *self;
+        v1::Spent { read_ns, compute_ns, merge_ns, rows, bytes_read, fetch_ns, peer_bytes }
     }
 }

@@ -289,7 +289,8 @@ impl CommandContext {
             .ok_or_else(|| ExecutionError::internal("a stage of one-off tasks has no partitions"))?;
         let result = self.exchange.reduce(command, iterative_stage, &stage_state.held_partials, &self.resources).await?;
         let channels = PushChannels { data_client: &mut self.client, control_stream: &self.reports };
-        let push_status = push_result(channels, header, command.partition, result, &self.resources).await;
+        let timings = v1::Spent { peer_bytes: self.exchange.peers.take_received_bytes(), ..Default::default() };
+        let push_status = push_result(channels, header, command.partition, result, Some(timings), &self.resources).await;
         push_status.map_err(|status| rpc_fault("send the result", &status))
     }
 
@@ -419,7 +420,8 @@ impl CommandContext {
         let mut result = join_result
             .map_err(|e| ShardFault { shard: first_shard, fault: retryable(format!("the compute task was aborted: {e}")) })??;
         result.fetch_ns = fetch_ns;
-        result.split_partials.drain(..).for_each(|partial| held_partials.insert(request.step, 0, partial, &self.resources.cache));
+        result.peer_bytes = self.exchange.peers.take_received_bytes();
+        result.split_partials.drain(..).for_each(|partial| held_partials.insert(request.step, partial, &self.resources.cache));
         self.resources.metrics.record_result(&result);
         debug!(step = request.step, blocks = result.blocks.len(), "step computed");
         let header = PushHeader { worker: self.worker, stage: request.stage, step: request.step, token: request.token };

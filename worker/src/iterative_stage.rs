@@ -355,14 +355,23 @@ impl IterativeStage {
         Ok(ComputedStep { blocks, split_partials, rows, compute_ns, merge_ns: merge_ns + elapsed_nanos(start_time) })
     }
 
-    /// Splits partials for the owners of a reduce-scatter step, and encodes the pieces.
-    pub(crate) fn split_partials(&self, partials: RangePartials, routing: &[u8]) -> Result<Vec<SplitPartial>, ExecutionError> {
+    /// Splits a partial into one piece per partition of a reduce-scatter step.
+    pub(crate) fn split_partial(
+        &self,
+        partial: ErasedPartial,
+        routing: &[u8],
+    ) -> Result<Vec<Option<ErasedPartial>>, ExecutionError> {
         let algorithm = self
             .program
             .as_reduce_scatter()
             .ok_or_else(|| ExecutionError::internal("the algorithm does not support reduce-scatter"))?;
+        Ok(algorithm.split_partial(routing, partial)?)
+    }
+
+    /// Splits partials for the owners of a reduce-scatter step, and encodes the pieces.
+    fn split_partials(&self, partials: RangePartials, routing: &[u8]) -> Result<Vec<SplitPartial>, ExecutionError> {
         let split = |(shards, sum): (Range<u32>, Option<ReservedPartial<ErasedPartial>>)| {
-            let pieces = sum.map(|sum| algorithm.split_partial(routing, sum.value)).transpose()?.unwrap_or_default();
+            let pieces = sum.map(|sum| self.split_partial(sum.value, routing)).transpose()?.unwrap_or_default();
             let pieces = pieces.into_par_iter().map(|piece| piece.map(|piece| Bytes::from(piece.into_bytes()))).collect();
             Ok(SplitPartial { shards, pieces })
         };

@@ -58,10 +58,11 @@ pub(crate) async fn push_result(
     header: &PushHeader,
     partition: u32,
     result: Vec<u8>,
+    timings: Option<v1::Spent>,
     resources: &WorkerResources,
 ) -> Result<(), tonic::Status> {
     let value = BlockValue { partition: Some(partition), present: true, value: result.into(), ..BlockValue::default() };
-    send(channels, header, vec![value], None, resources).await
+    send(channels, header, vec![value], timings, resources).await
 }
 
 /// Sends values in batches, with `timings` attached to the first one.

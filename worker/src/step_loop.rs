@@ -17,20 +17,21 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use sheaf_errors::{ExecutionError, LearnError};
 use sheaf_learn_core::algorithm::{AlgorithmProgress, ProgressMetric};
-use sheaf_learn_core::program::reduce_scatter::{ErasedOwnerCache, ExchangePlan, ExchangeResources};
+use sheaf_learn_core::program::reduce_scatter::{ErasedOwnerCache, ExchangeResources};
 use sheaf_learn_core::program::{ProgramState, decode, encode};
 use sheaf_learn_core::shared_merger::SharedMerger;
 use sheaf_proto::v1::join_cluster_request::Report;
-use sheaf_proto::v1::{self, LoopStatus};
+use sheaf_proto::v1::{self, LoopStatus, TimeUsed};
 use sheaf_runtime::memory::MemoryGrant;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
+use self::group::ScatteredStep;
 use crate::compute_result::ComputeResult;
 use crate::control_client::wrap_report;
 use crate::error::retryable;
-use crate::exchange::{HeldPartials, WorkerExchange, lock};
+use crate::exchange::{HeldPartials, LoopOutbox, LoopStream, WorkerExchange, lock};
 use crate::iterative_stage::{BroadcastWriteGuard, IterativeStage, StepPartials};
 use crate::partition_owner::run_on_pool;
 use crate::push::{PushChannels, PushHeader, push_result};
@@ -74,22 +75,11 @@ impl From<LearnError> for LoopError {
     }
 }
 
-/// The expiration state of a lease.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum TimeUsed {
-    Some,
-    /// The loop ends with the next broadcast variable, such as a finished tree.
-    All,
-    /// The loop ends with this step.
-    Overdue,
-}
-
 /// The reason why a time slice has ended.
 enum SliceEnd {
     Yielded,
     Finished(LoopStatus),
-    /// The partials of a step are held for their owners. Without a plan, one member merges them all.
-    Exchange(Option<ExchangePlan>),
+    Exchange(ScatteredStep),
 }
 
 /// The work that has not been reported yet.
@@ -117,6 +107,9 @@ struct StepLoop {
     stage: Arc<IterativeStage>,
     exchange_resources: ExchangeResources,
     replica: Arc<Mutex<Replica>>,
+    outbox: Arc<LoopOutbox>,
+    /// The stream from each other member.
+    streams: BTreeMap<u64, LoopStream>,
     started_at: Instant,
     progress: Arc<Mutex<PendingProgress>>,
 }
@@ -165,7 +158,7 @@ impl LoopRequest {
             status: status.into(),
             steps,
             reports: encode(&reports),
-            spent: Some(work.timings()),
+            spent: Some(v1::Spent { peer_bytes: self.exchange.peers.take_received_bytes(), ..work.timings() }),
             error: error.map_or_else(String::new, |error| serde_json::json!(error).to_string()),
         })));
     }
@@ -205,8 +198,13 @@ impl StepLoop {
         };
         lock(&replica).iteration = 0;
         let exchange_resources = decode("resources of a lease", &request.lease.resources)?;
+        let PushHeader { worker, step, .. } = request.header;
+        let outbox = request.held_partials.wait_for_outbox(step).await.map_err(|status| retryable(status.message()))?;
+        let follow = v1::FollowLoopRequest { stage: Some((&request.header.stage).into()), step, worker, position: 0 };
+        let others = request.lease.members.iter().map(|member| member.worker).filter(|member| *member != worker);
+        let streams = others.map(|member| (member, LoopStream::new(member, follow.clone()))).collect();
         let (request, progress) = (Arc::clone(request), Arc::clone(progress));
-        Ok(Self { request, runner, stage, exchange_resources, replica, started_at: Instant::now(), progress })
+        Ok(Self { request, runner, stage, exchange_resources, replica, outbox, streams, started_at: Instant::now(), progress })
     }
 
     /// Runs the steps, returns the state to the coordinator, and keeps the replica.
@@ -229,7 +227,7 @@ impl StepLoop {
             let state = self.on_pool(save).await?;
             let LoopRequest { header, exchange, control_stream, .. } = &*self.request;
             let channels = PushChannels { data_client: &mut exchange.client.clone(), control_stream };
-            let pushed = push_result(channels, header, 0, state, self.runner.resources()).await;
+            let pushed = push_result(channels, header, 0, state, /* timings */ None, self.runner.resources()).await;
             pushed.map_err(|status| LoopError::Lost(retryable(&format!("send the state: {}", status.message()))))?;
         }
         self.runner.resources().metrics.record_result(&ComputeResult::default());
@@ -239,12 +237,19 @@ impl StepLoop {
 
     async fn run_steps(self: &Arc<Self>) -> Result<LoopStatus, LoopError> {
         self.on_pool(Self::sync_broadcasts).await?;
+        let mut gathered = None;
         loop {
             let pinned_shards = self.stage.pin_shards(&self.request.ranges);
             if !self.stage.usage_guard.is_complete(&self.request.ranges) {
                 self.load_shards().await.map_err(LoopError::Step)?;
             }
             let slice = self.on_pool(move |this, replica, broadcasts| {
+                // The update of an exchanged step shares a task with the next step, which saves two thread switches.
+                if let Some(step) = gathered
+                    && let Some(status) = this.apply_results(replica, broadcasts, step)?
+                {
+                    return Ok(SliceEnd::Finished(status));
+                }
                 let end = this.run_slice(replica, broadcasts);
                 drop(pinned_shards);
                 if this.runner.resources().paranoid {
@@ -256,14 +261,11 @@ impl StepLoop {
             if let Some(failure) = self.stage.calls.take_failure() {
                 return Err(end.err().unwrap_or_else(|| LoopError::Lost(failure.into())));
             }
-            let status = match end? {
+            gathered = match end? {
                 SliceEnd::Yielded => None,
-                SliceEnd::Finished(status) => Some(status),
-                SliceEnd::Exchange(plan) => self.exchange(plan).await?,
+                SliceEnd::Finished(status) => return Ok(status),
+                SliceEnd::Exchange(step) => Some(self.exchange(step).await?),
             };
-            if let Some(status) = status {
-                return Ok(status);
-            }
         }
     }
 
@@ -293,8 +295,7 @@ impl StepLoop {
                 .map_err(|fault| LoopError::Step(fault.fault))?;
             let merge_start = Instant::now();
             let end = if plan.is_some() || !self.request.is_alone() {
-                self.hold_partials(blocks, plan.as_ref(), replica.iteration).map_err(LoopError::Step)?;
-                Some(SliceEnd::Exchange(plan))
+                Some(SliceEnd::Exchange(self.scatter(blocks, plan, replica.iteration).map_err(LoopError::Step)?))
             } else {
                 let merger = SharedMerger::new(self.stage.count_shards(), program.merge_strategy());
                 for (range, partial) in blocks {
@@ -340,7 +341,7 @@ impl StepLoop {
     fn measure_time(&self) -> TimeUsed {
         let (elapsed, duration) = (self.started_at.elapsed(), Duration::from_millis(self.request.lease.duration_ms));
         match elapsed {
-            _ if elapsed < duration => TimeUsed::Some,
+            _ if elapsed < duration => TimeUsed::Part,
             _ if elapsed < 2 * duration => TimeUsed::All,
             _ => TimeUsed::Overdue,
         }

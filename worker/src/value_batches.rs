@@ -1,5 +1,6 @@
-//! Batching of encoded partials into messages of bounded size.
+//! Batching of encoded partials into messages of bounded size, and their reassembly.
 
+use bytes::BytesMut;
 use sheaf_proto::v1::BlockValue;
 
 /// Groups values into messages of about `max_bytes` bytes. A larger value is split across several messages of its own,
@@ -29,4 +30,33 @@ pub(crate) fn batch_values(values: Vec<BlockValue>, max_bytes: usize) -> Vec<Vec
         }
     }
     messages
+}
+
+/// Reverses [`batch_values`].
+#[derive(Default)]
+pub(crate) struct ValueAssembler {
+    values: Vec<BlockValue>,
+    /// The chunks that have arrived of a large value.
+    chunks: BytesMut,
+}
+
+impl ValueAssembler {
+    /// Adds the values of the next message.
+    pub(crate) fn extend(&mut self, batch: Vec<BlockValue>) {
+        for block in batch {
+            if block.more == 0 && self.chunks.is_empty() {
+                self.values.push(block);
+                continue;
+            }
+            self.chunks.reserve(block.value.len() + block.more as usize);
+            self.chunks.extend_from_slice(&block.value);
+            if block.more == 0 {
+                self.values.push(BlockValue { value: self.chunks.split().freeze(), ..block });
+            }
+        }
+    }
+
+    pub(crate) fn finish(self) -> Vec<BlockValue> {
+        self.values
+    }
 }

@@ -3,12 +3,16 @@
 //! | file | content |
 //! |---|---|
 //! | `held_partials.rs` | the split partials that this worker keeps until their step ends |
+//! | `loop_outbox.rs` | the messages that this worker pushes to the other members of a step loop |
+//! | `loop_stream.rs` | the stream on which it receives those of another member |
 //! | `partial_stream.rs` | the stream on which an owner fetches partials from another worker |
 //! | `peers.rs` | the addresses of other workers, and the connections to them |
 //! | `relay.rs` | fetches a broadcast in pieces from other workers |
 //! | `service.rs` | the gRPC service that other workers call |
 
 mod held_partials;
+mod loop_outbox;
+mod loop_stream;
 mod partial_stream;
 mod peers;
 mod relay;
@@ -21,6 +25,8 @@ use sheaf_cluster::id::StageId;
 use sheaf_runtime::connect::ClusterCredentials;
 
 pub(crate) use self::held_partials::HeldPartials;
+pub(crate) use self::loop_outbox::LoopOutbox;
+pub(crate) use self::loop_stream::LoopStream;
 use self::peers::PeerDirectory;
 use self::relay::RelayCache;
 use crate::control_client::CoordinatorClient;

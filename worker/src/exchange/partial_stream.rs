@@ -5,12 +5,14 @@
 
 use std::collections::HashMap;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use sheaf_proto::v1::{self, peer_service_client::PeerServiceClient};
 use sheaf_runtime::connect::ClusterChannel;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status};
+
+use crate::value_batches::ValueAssembler;
 
 /// One piece per requested range, which is `None` if the partition is empty.
 pub(crate) type FetchedPieces = Vec<Option<Bytes>>;
@@ -24,9 +26,7 @@ pub(super) struct PartialStream(mpsc::UnboundedSender<(v1::FetchPartialsRequest,
 /// A request whose response is not complete yet.
 struct PendingFetch {
     reply: PiecesReply,
-    pieces: FetchedPieces,
-    /// The chunks that have arrived of a large piece.
-    chunks: BytesMut,
+    pieces: ValueAssembler,
 }
 
 impl PartialStream {
@@ -73,7 +73,7 @@ async fn exchange_messages(
             queued = queue.recv() => {
                 let Some((request, reply)) = queued else { return Ok(()) };
                 id += 1;
-                pending.insert(id, PendingFetch { reply, pieces: Vec::new(), chunks: BytesMut::new() });
+                pending.insert(id, PendingFetch { reply, pieces: ValueAssembler::default() });
                 requests.send(v1::FetchPartialsRequest { id, ..request }).map_err(|_| closed_status())?;
             }
             response = responses.message() => receive_response(response?.ok_or_else(closed_status)?, pending)?,
@@ -85,24 +85,13 @@ async fn exchange_messages(
 fn receive_response(response: v1::FetchPartialsResponse, pending: &mut HashMap<u64, PendingFetch>) -> Result<(), Status> {
     let v1::FetchPartialsResponse { id, values, has_more, error_code, error_message } = response;
     let mut fetch = pending.remove(&id).ok_or_else(|| Status::data_loss("the worker answered an unknown request"))?;
-    // A large piece arrives in chunks. `more` is the number of its bytes that are still to come.
-    for value in values {
-        if value.more == 0 && fetch.chunks.is_empty() {
-            fetch.pieces.push(value.present.then_some(value.value));
-            continue;
-        }
-        fetch.chunks.reserve(value.value.len() + value.more as usize);
-        fetch.chunks.extend_from_slice(&value.value);
-        if value.more == 0 {
-            fetch.pieces.push(Some(fetch.chunks.split().freeze()));
-        }
-    }
+    fetch.pieces.extend(values);
     if has_more {
         pending.insert(id, fetch);
         return Ok(());
     }
     let result = match Code::from(error_code) {
-        Code::Ok => Ok(fetch.pieces),
+        Code::Ok => Ok(fetch.pieces.finish().into_iter().map(|piece| piece.present.then_some(piece.value)).collect()),
         code => Err(Status::new(code, error_message)),
     };
     // The requester is gone if its step has ended.

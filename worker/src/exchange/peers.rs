@@ -1,6 +1,7 @@
 //! The other workers of the cluster, as the coordinator lists them, and one lazily opened connection to each.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,8 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct PeerDirectory {
     connector: ClusterPeers,
     peers: Mutex<BTreeMap<u64, Arc<PeerConnection>>>,
+    /// The bytes from other workers that have not been reported to the coordinator.
+    received_bytes: AtomicU64,
 }
 
 struct PeerConnection {
@@ -37,7 +40,7 @@ struct PeerConnection {
 
 impl PeerDirectory {
     pub(super) fn new(credentials: ClusterCredentials) -> Self {
-        Self { connector: ClusterPeers::for_worker(credentials), peers: Mutex::default() }
+        Self { connector: ClusterPeers::for_worker(credentials), peers: Mutex::default(), received_bytes: AtomicU64::new(0) }
     }
 
     /// Replaces the list. Connections to workers that remain are kept.
@@ -83,7 +86,18 @@ impl PeerDirectory {
                 lock(&peer.partial_stream).insert(stream).clone()
             }
         };
-        stream.fetch(request).await
+        let pieces = stream.fetch(request).await?;
+        self.record_received(pieces.iter().flatten().map(|piece| piece.len()).sum());
+        Ok(pieces)
+    }
+
+    pub(super) fn record_received(&self, bytes: usize) {
+        self.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the number of bytes that have arrived from other workers since the last call.
+    pub(crate) fn take_received_bytes(&self) -> u64 {
+        self.received_bytes.swap(0, Ordering::Relaxed)
     }
 
     /// Runs an idempotent request to a worker, and repeats it if the connection breaks while that worker is still in the cluster.

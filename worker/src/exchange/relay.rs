@@ -24,12 +24,12 @@ use crate::fetch;
 const HEAD_BYTES: u64 = 16 << 10;
 /// The same for a transient value. It is always too large for one such request, so only its size is of interest.
 const TRANSIENT_HEAD_BYTES: u64 = 64;
-/// The size of a relayed piece.
-const PIECE_BYTES: u64 = 256 << 10;
+/// The size of a relayed piece. A million weights then have 64 relays.
+const PIECE_BYTES: u64 = 128 << 10;
 /// The number of pieces that one worker fetches at once.
-const CONCURRENT_PIECES: usize = 16;
+const CONCURRENT_PIECES: usize = 32;
 /// The number of pieces that a relay caches. Workers fetch pieces in the same order, so few are needed.
-const CACHED_PIECES: usize = 64;
+const CACHED_PIECES: usize = 128;
 /// The time after which a piece is fetched from the coordinator instead of its relay.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -100,7 +100,10 @@ impl WorkerExchange {
                 self.peers.connect(relay).await?.relay_piece(request).await
             });
             match relay_request.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out"))) {
-                Ok(response) => return Ok(response.into_inner().piece),
+                Ok(response) => {
+                    self.peers.record_received(response.get_ref().piece.len());
+                    return Ok(response.into_inner().piece);
+                }
                 // The value is gone because its step has ended, which is not the relay's fault.
                 Err(status) if status.code() == Code::NotFound => return Err(status),
                 Err(status) => {

@@ -1,5 +1,5 @@
-//! The gRPC service through which workers read from each other: pieces of partial results in a reduce-scatter step, and
-//! relayed pieces of large broadcasts.
+//! The gRPC service through which workers read from each other: pieces of partial results in a reduce-scatter step, the
+//! messages of a step loop, and relayed pieces of large broadcasts.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use sheaf_proto::v1::peer_service_server::{PeerService, PeerServiceServer};
 use sheaf_proto::v1::{self, BlockValue};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{ExchangeEndpoint, WorkerExchange, lock};
+use super::{ExchangeEndpoint, HeldPartials, WorkerExchange, lock};
 use crate::metrics::WorkerMetrics;
 use crate::value_batches::batch_values;
 
@@ -38,6 +38,12 @@ impl ExchangeService {
         lock(&self.endpoint.0).upgrade().ok_or_else(|| Status::unavailable("the worker is not in the cluster"))
     }
 
+    fn find_stage(&self, stage: Option<v1::Stage>) -> Result<Arc<HeldPartials>, Status> {
+        let DecodedStage(stage) = stage.try_into()?;
+        let held_partials = lock(&self.find_exchange()?.stages).get(&stage).cloned();
+        held_partials.ok_or_else(|| Status::not_found(format!("the worker has closed stage {stage}")))
+    }
+
     /// Returns the response messages for one request, once the partials exist.
     async fn answer_request(&self, request: v1::FetchPartialsRequest) -> Vec<v1::FetchPartialsResponse> {
         let response = v1::FetchPartialsResponse { id: request.id, ..Default::default() };
@@ -56,9 +62,7 @@ impl ExchangeService {
     }
 
     async fn wait_for_pieces(&self, request: v1::FetchPartialsRequest) -> Result<Vec<BlockValue>, Status> {
-        let DecodedStage(stage) = request.stage.clone().try_into()?;
-        let held_partials = lock(&self.find_exchange()?.stages).get(&stage).cloned();
-        let held_partials = held_partials.ok_or_else(|| Status::not_found(format!("the worker has closed stage {stage}")))?;
+        let held_partials = self.find_stage(request.stage.clone())?;
         let to_value = |piece: Option<Bytes>| BlockValue {
             present: piece.is_some(),
             value: piece.unwrap_or_default(),
@@ -71,6 +75,7 @@ impl ExchangeService {
 #[tonic::async_trait]
 impl PeerService for ExchangeService {
     type FetchPartialsStream = BoxStream<'static, Result<v1::FetchPartialsResponse, Status>>;
+    type FollowLoopStream = BoxStream<'static, Result<v1::FollowLoopResponse, Status>>;
 
     async fn fetch_partials(
         &self,
@@ -83,6 +88,16 @@ impl PeerService for ExchangeService {
         });
         // There is no limit, because a request that waits for its partials must not hold up those of other stages.
         Ok(Response::new(answers.try_buffer_unordered(usize::MAX).try_flatten().boxed()))
+    }
+
+    async fn follow_loop(&self, request: Request<v1::FollowLoopRequest>) -> Result<Response<Self::FollowLoopStream>, Status> {
+        let v1::FollowLoopRequest { stage, step, worker, position } = request.into_inner();
+        let messages = self.find_stage(stage)?.wait_for_outbox(step).await?.follow(worker, position);
+        let metrics = self.metrics.clone();
+        let record = move |message: &v1::FollowLoopResponse| {
+            metrics.record_peer_bytes(message.values.iter().map(|value| value.value.len()).sum());
+        };
+        Ok(Response::new(messages.inspect_ok(record).boxed()))
     }
 
     async fn relay_piece(&self, request: Request<v1::RelayPieceRequest>) -> Result<Response<v1::RelayPieceResponse>, Status> {

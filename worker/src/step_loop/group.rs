@@ -1,140 +1,240 @@
 //! The exchange within a step loop: a reduce-scatter of the partial results (partials), followed by an all-gather.
 //!
-//! The owner of each partition merges and reduces its pieces, as in a single reduce-scatter step. Every member then
-//! fetches the results of all owners, and updates its own replica of the state. If the algorithm does not partition a
-//! step, one member merges the whole partials, and their total is its result.
+//! A step has two *phases*. In the first, each member pushes the pieces of its partials to the owners of their
+//! partitions, and keeps its own pieces without encoding them. In the second, each owner merges and reduces its
+//! partitions, and pushes the results to all members, which update their replicas of the state. If the algorithm does
+//! not partition a step, one member merges the whole partials, and their total is its result.
 //!
 //! Each result also says how much time the lease has used on its owner's clock. All members see the same results, so
 //! they stop after the same step.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::future::{try_join, try_join_all};
+use futures::future::try_join_all;
 use sheaf_errors::ExecutionError;
+use sheaf_learn_core::parallel::map_in_pool;
 use sheaf_learn_core::program::ErasedPartial;
 use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, OwnerTask};
-use sheaf_proto::v1::{self, LoopStatus};
+use sheaf_learn_core::shared_merger::SharedMerger;
+use sheaf_proto::v1::{BlockValue, FollowLoopResponse, LoopStatus, ShardRange, TimeUsed};
+use sheaf_runtime::memory::MemoryGrant;
 
-use super::{LoopError, Replica, StepLoop, TimeUsed};
+use super::{LoopError, Replica, StepLoop};
 use crate::compute_result::ComputeResult;
 use crate::error::retryable;
-use crate::exchange::lock;
 use crate::iterative_stage::{BroadcastWriteGuard, RangePartials};
-use crate::split_partial::SplitPartial;
 use crate::timing::elapsed_nanos;
 
+/// The total size from which the pieces of a partition are decoded and merged on several threads.
+const MIN_PARALLEL_BYTES: usize = 64 << 10;
+
+/// A step whose partials are divided among the owners.
+#[derive(Default)]
+pub(super) struct ScatteredStep {
+    iteration: u64,
+    /// The number of partitions, if the algorithm has planned any.
+    planned_partitions: Option<usize>,
+    /// The other members that own a partition.
+    other_owners: BTreeSet<u64>,
+    /// The encoded pieces for those of them that need partials.
+    outgoing: BTreeMap<u64, Vec<BlockValue>>,
+    owned: BTreeMap<u32, OwnedPartition>,
+    /// The reservation for the outgoing pieces.
+    grant: Option<MemoryGrant>,
+}
+
+/// A partition that this member owns.
+struct OwnedPartition {
+    task: OwnerTask,
+    own_pieces: Vec<(Range<u32>, Option<ErasedPartial>)>,
+    received_pieces: Vec<BlockValue>,
+}
+
+/// A step whose results have all arrived.
+pub(super) struct GatheredStep {
+    planned_partitions: Option<usize>,
+    /// The message of each owner.
+    results: Vec<FollowLoopResponse>,
+}
+
 impl StepLoop {
-    /// Encodes this member's partials, and holds them for the owners.
-    pub(super) fn hold_partials(
+    /// Splits this member's partials, and encodes the pieces that other members own.
+    pub(super) fn scatter(
         &self,
         partials: RangePartials,
-        plan: Option<&ExchangePlan>,
+        plan: Option<ExchangePlan>,
         iteration: u64,
-    ) -> Result<(), ExecutionError> {
-        let split_partials = match plan {
-            Some(plan) => self.stage.split_partials(partials, &plan.routing)?,
-            None => partials
-                .into_iter()
-                .map(|(shards, sum)| SplitPartial { shards, pieces: vec![sum.map(|sum| sum.value.into_bytes().into())] })
-                .collect(),
-        };
-        for partial in split_partials {
-            self.request.held_partials.insert(self.request.header.step, iteration, partial, &self.runner.resources().cache);
-        }
-        Ok(())
-    }
-
-    /// Completes a step whose partials are held, and returns the status of the loop if the step was its last.
-    pub(super) async fn exchange(self: &Arc<Self>, plan: Option<ExchangePlan>) -> Result<Option<LoopStatus>, LoopError> {
-        let iteration = lock(&self.replica).iteration;
-        let is_planned = plan.is_some();
-        let whole_partial = || vec![Some(OwnerTask { request: Vec::new(), needs_partials: true })];
-        let tasks = plan.map_or_else(whole_partial, |plan| plan.tasks);
-        let has_barrier = tasks.iter().flatten().any(|task| task.needs_partials);
-        let mut results: Vec<Option<Bytes>> = vec![None; tasks.len()];
-        let (mut reductions, mut fetches) = (Vec::new(), Vec::new());
-        let v1::StepLoop { members, .. } = &self.request.lease;
-        let header = &self.request.header;
-        for (partition, task) in tasks.into_iter().enumerate() {
-            let Some(task) = task else { continue };
-            // The stage's number spreads the first partitions of concurrent stages over different workers.
-            let owner = members[(partition + header.stage.number as usize) % members.len()].worker;
-            let (stage, step) = (Some((&header.stage).into()), header.step);
-            let source = v1::FetchPartialsRequest { stage, step, iteration, partition: partition as u32, ..Default::default() };
-            if owner == header.worker {
-                reductions.push(self.reduce(source.clone(), task, is_planned));
-            }
-            fetches.push(self.fetch_result(owner, source));
-        }
-        let (_, fetched) = try_join(try_join_all(reductions), try_join_all(fetches)).await?;
-        // An owner that had the partials of all members shows that they no longer need earlier results.
-        self.request.held_partials.end_iteration(header.step, if has_barrier { iteration } else { 0 });
-        let mut time_used = TimeUsed::Some;
-        for (partition, result, owner_time) in fetched {
-            results[partition] = result;
-            time_used = time_used.max(owner_time);
-        }
-        let update = move |this: &Self, replica: &mut Replica, broadcasts: &mut BroadcastWriteGuard| {
-            let (program, start_time) = (this.stage.program(), Instant::now());
-            let results: Vec<Option<&[u8]>> = results.iter().map(Option::as_deref).collect();
-            let progress = match program.as_reduce_scatter().filter(|_| is_planned) {
-                Some(algorithm) => algorithm.gather_results(&mut replica.state, &results)?,
-                None => program.update(&mut replica.state, results[0].map(|total| program.decode_partial(total)).transpose()?)?,
+    ) -> Result<ScatteredStep, ExecutionError> {
+        let mut split_partials = Vec::new();
+        for (shards, partial) in partials {
+            let pieces = match (partial, &plan) {
+                (Some(partial), Some(plan)) => self.stage.split_partial(partial.value, &plan.routing)?,
+                (partial, _) => vec![partial.map(|partial| partial.value)],
             };
-            this.record_work(ComputeResult { merge_ns: elapsed_nanos(start_time), ..ComputeResult::default() });
-            this.end_step(replica, broadcasts, progress, time_used)
-        };
-        self.on_pool(update).await
+            split_partials.push((shards, pieces));
+        }
+        let planned_partitions = plan.as_ref().map(|plan| plan.tasks.len());
+        let whole_partial = || vec![Some(OwnerTask { request: Vec::new(), needs_partials: true })];
+        let mut step = ScatteredStep { iteration, planned_partitions, ..ScatteredStep::default() };
+        let mut outgoing = Vec::new();
+        for (partition, task) in (0u32..).zip(plan.map_or_else(whole_partial, |plan| plan.tasks)) {
+            let Some(task) = task else { continue };
+            let needed = split_partials.iter_mut().filter(|_| task.needs_partials);
+            let pieces =
+                needed.map(|(shards, pieces)| (shards.clone(), pieces.get_mut(partition as usize).and_then(Option::take)));
+            let owner = self.find_owner(partition);
+            if owner == self.request.header.worker {
+                let own_pieces = pieces.collect();
+                step.owned.insert(partition, OwnedPartition { task, own_pieces, received_pieces: Vec::new() });
+                continue;
+            }
+            step.other_owners.insert(owner);
+            outgoing.extend(pieces.map(|(shards, piece)| (owner, partition, shards, piece)));
+            // The owner waits for a message even from a member without shards.
+            if task.needs_partials {
+                step.outgoing.entry(owner).or_default();
+            }
+        }
+        let encoded = map_in_pool(outgoing, /* is_large */ true, |(owner, partition, shards, piece)| {
+            let range = Some(ShardRange { start: shards.start, end: shards.end });
+            (owner, BlockValue { range, ..label_value(partition, piece.map(ErasedPartial::into_bytes)) })
+        });
+        // This is cached memory, because other operations would wait for working memory to be released.
+        let bytes = encoded.iter().map(|(_, piece)| piece.value.len() as u64).sum();
+        step.grant = self.runner.resources().cache.reserve_with_eviction(bytes);
+        for (owner, piece) in encoded {
+            step.outgoing.entry(owner).or_default().push(piece);
+        }
+        Ok(step)
     }
 
-    /// Merges and reduces a partition that this member owns, and holds the result for all members.
-    async fn reduce(
-        self: &Arc<Self>,
-        source: v1::FetchPartialsRequest,
-        task: OwnerTask,
+    fn find_owner(&self, partition: u32) -> u64 {
+        let members = &self.request.lease.members;
+        // The stage's number spreads the first partitions of concurrent stages over different workers.
+        members[(partition as usize + self.request.header.stage.number as usize) % members.len()].worker
+    }
+
+    /// Runs both phases of a step.
+    pub(super) async fn exchange(self: &Arc<Self>, step: ScatteredStep) -> Result<GatheredStep, LoopError> {
+        let ScatteredStep { iteration, planned_partitions, other_owners, outgoing, mut owned, grant: _grant } = step;
+        let piece_phase = 2 * iteration;
+        let result_phase = piece_phase + 1;
+        let max_bytes = self.runner.resources().upload_bytes();
+        let needs_pieces = owned.values().any(|partition| partition.task.needs_partials);
+        let has_barrier = needs_pieces || !outgoing.is_empty();
+        for (owner, values) in outgoing {
+            self.outbox.send(owner, FollowLoopResponse { values, phase: piece_phase, ..Default::default() }, max_bytes);
+        }
+        if needs_pieces {
+            let messages = try_join_all(self.streams.keys().map(|member| self.receive(*member, piece_phase))).await?;
+            for piece in messages.into_iter().flat_map(|message| message.values) {
+                let partition = piece.partition.and_then(|partition| owned.get_mut(&partition));
+                partition.ok_or_else(|| LoopError::Step(mislabeled_error()))?.received_pieces.push(piece);
+            }
+        }
+        let mut results = Vec::new();
+        if !owned.is_empty() {
+            let reduce = move |this: &Self, replica: &mut Replica, broadcasts: &mut BroadcastWriteGuard| {
+                this.reduce(replica, broadcasts, owned, planned_partitions.is_some()).map_err(LoopError::Step)
+            };
+            let values = self.on_pool(reduce).await?;
+            let message =
+                FollowLoopResponse { values, has_more: false, phase: result_phase, time_used: self.measure_time().into() };
+            self.streams.keys().for_each(|member| self.outbox.send(*member, message.clone(), max_bytes));
+            results.push(message);
+        }
+        results.extend(try_join_all(other_owners.into_iter().map(|owner| self.receive(owner, result_phase))).await?);
+        // The result of an owner that had the pieces of all members shows that they have completed the earlier steps.
+        if has_barrier {
+            self.outbox.release_before(result_phase);
+        }
+        Ok(GatheredStep { planned_partitions, results })
+    }
+
+    async fn receive(&self, member: u64, phase: u64) -> Result<FollowLoopResponse, LoopError> {
+        let message = self.streams[&member].receive(&self.request.exchange.peers, phase).await;
+        message.map_err(|status| LoopError::Step(retryable(&format!("read from worker {member}: {}", status.message()))))
+    }
+
+    /// Merges and reduces the partitions that this member owns.
+    fn reduce(
+        &self,
+        replica: &mut Replica,
+        broadcasts: &BroadcastWriteGuard,
+        owned: BTreeMap<u32, OwnedPartition>,
         is_planned: bool,
-    ) -> Result<(), LoopError> {
-        let request = &self.request;
-        let holders = if task.needs_partials { request.lease.members.as_slice() } else { &[] };
-        let merged =
-            request.exchange.merge_partition(&source, holders, &self.stage, &request.held_partials, self.runner.resources());
-        let total = merged.await.map_err(LoopError::Step)?;
-        let reduce = move |this: &Self, replica: &mut Replica, broadcasts: &mut BroadcastWriteGuard| {
-            let start_time = Instant::now();
-            let result = match this.stage.program().as_reduce_scatter().filter(|_| is_planned) {
+    ) -> Result<Vec<BlockValue>, ExecutionError> {
+        let start_time = Instant::now();
+        let mut results = Vec::new();
+        for (partition, OwnedPartition { task, own_pieces, received_pieces }) in owned {
+            let total = if task.needs_partials { self.merge_pieces(own_pieces, received_pieces)? } else { None };
+            let result = match self.stage.program().as_reduce_scatter().filter(|_| is_planned) {
                 Some(algorithm) => {
-                    let (cache, grant) = replica.owner_caches.entry(source.partition).or_default();
+                    let (cache, grant) = replica.owner_caches.entry(partition).or_default();
                     let result = algorithm.reduce_partition(&task.request, broadcasts.variables(), total, cache);
                     *grant = None;
-                    *grant = this.runner.resources().cache.reserve_with_eviction(cache.bytes() as u64);
-                    Some(result.map_err(|error| LoopError::Step(error.into()))?)
+                    *grant = self.runner.resources().cache.reserve_with_eviction(cache.bytes() as u64);
+                    Some(result?)
                 }
                 None => total.map(ErasedPartial::into_bytes),
             };
-            let time_used = Bytes::from(vec![this.measure_time() as u8]);
-            this.request.held_partials.insert_result(&source, vec![result.map(Bytes::from), Some(time_used)]);
-            this.record_work(ComputeResult { merge_ns: elapsed_nanos(start_time), ..ComputeResult::default() });
-            Ok(())
-        };
-        self.on_pool(reduce).await
+            results.push(label_value(partition, result));
+        }
+        self.record_work(ComputeResult { merge_ns: elapsed_nanos(start_time), ..ComputeResult::default() });
+        Ok(results)
     }
 
-    /// Returns a partition, its result, and the time that its owner has used.
-    async fn fetch_result(
+    fn merge_pieces(
         &self,
-        owner: u64,
-        source: v1::FetchPartialsRequest,
-    ) -> Result<(usize, Option<Bytes>, TimeUsed), LoopError> {
-        let partition = source.partition as usize;
-        let source = v1::FetchPartialsRequest { wants_result: true, ..source };
-        let values =
-            self.request.exchange.fetch_held(owner, source, &self.request.held_partials).await.map_err(LoopError::Step)?;
-        let malformed = || LoopError::Step(retryable(&format!("worker {owner} sent a malformed result")));
-        let [result, Some(time_used)] = &values[..] else { return Err(malformed()) };
-        let time_used =
-            [TimeUsed::Some, TimeUsed::All, TimeUsed::Overdue].into_iter().find(|time| time_used[..] == [*time as u8]);
-        Ok((partition, result.clone(), time_used.ok_or_else(malformed)?))
+        own_pieces: Vec<(Range<u32>, Option<ErasedPartial>)>,
+        received_pieces: Vec<BlockValue>,
+    ) -> Result<Option<ErasedPartial>, ExecutionError> {
+        let program = self.stage.program();
+        let merger = SharedMerger::new(self.stage.count_shards(), program.merge_strategy());
+        let insert = |shards, piece| merger.insert(shards, piece, |left, right| program.merge(left, right));
+        own_pieces.into_iter().try_for_each(|(shards, piece)| insert(shards, piece))?;
+        let is_large = received_pieces.iter().map(|piece| piece.value.len()).sum::<usize>() >= MIN_PARALLEL_BYTES;
+        let outcomes = map_in_pool(received_pieces, is_large, |piece| {
+            let ShardRange { start, end } = piece.range.ok_or_else(mislabeled_error)?;
+            Ok(insert(start..end, piece.present.then(|| program.decode_partial(&piece.value)).transpose()?)?)
+        });
+        outcomes.into_iter().collect::<Result<(), ExecutionError>>()?;
+        Ok(merger.take_total()?)
     }
+
+    /// Updates the replica, and returns the status of the loop if the step was its last.
+    pub(super) fn apply_results(
+        &self,
+        replica: &mut Replica,
+        broadcasts: &mut BroadcastWriteGuard,
+        step: GatheredStep,
+    ) -> Result<Option<LoopStatus>, LoopError> {
+        let program = self.stage.program();
+        let start_time = Instant::now();
+        let mut results: Vec<Option<&[u8]>> = vec![None; step.planned_partitions.unwrap_or(1)];
+        for result in step.results.iter().flat_map(|message| &message.values) {
+            let slot = result.partition.and_then(|partition| results.get_mut(partition as usize));
+            *slot.ok_or_else(|| LoopError::Step(mislabeled_error()))? = result.present.then_some(&result.value[..]);
+        }
+        let progress = match program.as_reduce_scatter().filter(|_| step.planned_partitions.is_some()) {
+            Some(algorithm) => algorithm.gather_results(&mut replica.state, &results)?,
+            None => program.update(&mut replica.state, results[0].map(|total| program.decode_partial(total)).transpose()?)?,
+        };
+        self.record_work(ComputeResult { merge_ns: elapsed_nanos(start_time), ..ComputeResult::default() });
+        let time_used = step.results.iter().map(FollowLoopResponse::time_used).max().unwrap_or(TimeUsed::Part);
+        self.end_step(replica, broadcasts, progress, time_used)
+    }
+}
+
+fn label_value(partition: u32, value: Option<Vec<u8>>) -> BlockValue {
+    let present = value.is_some();
+    BlockValue { partition: Some(partition), present, value: value.map(Bytes::from).unwrap_or_default(), ..BlockValue::default() }
+}
+
+fn mislabeled_error() -> ExecutionError {
+    retryable("another worker sent a value that does not match the plan of the step")
 }
