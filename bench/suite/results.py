@@ -30,7 +30,7 @@ def sum_job_counts(job_results: list[Any]) -> dict[str, int]:
     if not phases:
         return {}
     return {
-        "bytes_sent": sum(phase["bytes_sent"] for phase in phases),
+        "bytes_sent": sum(phase["bytes_sent"] + phase.get("peer_bytes", 0) for phase in phases),
         # In an executable that does not report its rounds, every step is one.
         "coordinator_rounds": sum(phase.get("rounds", phase["steps"]["count"]) for phase in phases),
     }

@@ -43,6 +43,7 @@ fn summarize_phase(phase: &str, timings: &StageTimings) -> PhaseTiming {
         rows: sum(|w| w.rows),
         bytes_read: sum(|w| w.bytes_read),
         bytes_sent: sum(|w| w.bytes_sent),
+        peer_bytes: Some(timings.peer_bytes),
         steps: summarize_steps(&timings.steps),
         rounds: Some(timings.rounds),
         workers,

@@ -45,8 +45,11 @@ result_structs! {
         pub rows: u64,
         /// The number of bytes read.
         pub bytes_read: u64,
-        /// The number of bytes sent.
+        /// The number of bytes sent to the coordinator.
         pub bytes_sent: u64,
+        /// The number of bytes that workers sent to each other, apart from query shuffles. Older results lack it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub peer_bytes: Option<u64>,
         /// The totals over the phase's steps.
         pub steps: StepTiming,
         /// The number of rounds through the coordinator, of which one can have many steps. Older results lack it.
@@ -80,7 +83,7 @@ result_structs! {
         pub rows: u64,
         /// The number of bytes read.
         pub bytes_read: u64,
-        /// The number of bytes sent.
+        /// The number of bytes sent to the coordinator.
         pub bytes_sent: u64,
         /// The number of shards processed.
         pub shards: u64,
