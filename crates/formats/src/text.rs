@@ -460,7 +460,8 @@ pub fn parse_column(
     to: &DataType,
     options: &CsvOptions,
 ) -> Result<ArrayRef, (Option<usize>, String)> {
-    match value::parse_strings(strings, to, &options.for_column(column)) {
+    let parse = if types::is_composite(to) { nested_json::parse_documents } else { value::parse_strings };
+    match parse(strings, to, &options.for_column(column)) {
         Ok(Ok(typed)) => Ok(typed),
         Ok(Err(invalid)) => {
             let message = format!("column `{column}`: cannot parse `{}` as {}", invalid.value, types::name(to));

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, BinaryArray, ListArray, NullArray, StringArray, StringBuilder, StructArray};
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, ListArray, NullArray, StringArray, StringBuilder, StructArray};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, Fields};
@@ -16,12 +16,12 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::value::RawValue;
 use sheaf_table_spec::CsvOptions;
 
-use super::value::parse_strings;
+use super::value::{InvalidValue, apply_null_markers, parse_strings};
 use crate::{nested, types};
 
 /// The reason why a column cannot be parsed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NestedJsonError {
+enum NestedJsonError {
     #[error("the value at index {0} does not have the expected type")]
     InvalidRow(usize),
     #[error(transparent)]
@@ -32,10 +32,20 @@ use NestedJsonError::InvalidRow;
 
 type ParseResult = Result<ArrayRef, NestedJsonError>;
 
-/// Parses a column of JSON documents. An empty string is null.
-pub(super) fn parse_documents(documents: &StringArray, to: &DataType) -> ParseResult {
-    let documents: StringArray = documents.iter().map(|text| text.filter(|text| !matches!(text.trim(), "" | "null"))).collect();
-    parse_values(&documents, to)
+/// Like [`parse_strings`], for a column of JSON documents. An empty string is null.
+pub(super) fn parse_documents(
+    strings: &ArrayRef,
+    to: &DataType,
+    options: &CsvOptions,
+) -> Result<Result<ArrayRef, InvalidValue>, ArrowError> {
+    let strings = apply_null_markers(strings, &options.null);
+    let strings = strings.as_string::<i32>();
+    let documents: StringArray = strings.iter().map(|text| text.filter(|text| !matches!(text.trim(), "" | "null"))).collect();
+    match parse_values(&documents, to) {
+        Ok(values) => Ok(Ok(values)),
+        Err(InvalidRow(row)) => Ok(Err(InvalidValue { row, value: format!("{:.200}", strings.value(row)) })),
+        Err(NestedJsonError::Arrow(error)) => Err(error),
+    }
 }
 
 /// Parses values that are JSON text, except that strings have been unquoted.

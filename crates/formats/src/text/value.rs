@@ -12,8 +12,6 @@ use arrow::error::ArrowError;
 use sheaf_table_spec::{CsvOptions, DateOrder};
 
 use super::float_parser::parse_floats;
-use super::nested_json::{NestedJsonError, parse_documents};
-use crate::types::is_composite;
 use crate::vectors;
 
 /// Common missing-value markers, in lower case.
@@ -277,7 +275,7 @@ pub(super) struct InvalidValue {
     pub(super) value: String,
 }
 
-/// Parses strings as values of `target_type`. Null markers become null.
+/// Parses strings as scalars or vectors of `target_type`. Null markers become null.
 ///
 /// The inner error is the first value that cannot be parsed. The outer error is a failure of Arrow's cast itself.
 pub(super) fn parse_strings(
@@ -288,16 +286,6 @@ pub(super) fn parse_strings(
     let strings = apply_null_markers(strings, &options.null);
     if *target_type == DataType::Utf8 {
         return Ok(Ok(strings));
-    }
-    if is_composite(target_type) {
-        let documents = strings.as_string::<i32>();
-        return match parse_documents(documents, target_type) {
-            Ok(values) => Ok(Ok(values)),
-            Err(NestedJsonError::InvalidRow(row)) => {
-                Ok(Err(InvalidValue { row, value: format!("{:.200}", documents.value(row)) }))
-            }
-            Err(NestedJsonError::Arrow(error)) => Err(error),
-        };
     }
     let has_separators =
         target_type.is_numeric() && (options.decimal.is_some_and(|point| point != '.') || options.thousands.is_some());
