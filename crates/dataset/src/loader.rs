@@ -269,6 +269,7 @@ pub struct UnitLoader {
     /// The stores that the files are read from.
     pub stores: StoreRegistry,
     open_files: Mutex<OpenFiles>,
+    text_decoders: text::DecoderPool,
     /// The query without output columns, which reads only the inputs of the filter. It is compiled when rows are first
     /// counted.
     count_query: OnceCell<Arc<CompiledPrepare>>,
@@ -292,6 +293,7 @@ impl UnitLoader {
             files,
             stores: stores.with_input_caching(),
             open_files: Mutex::default(),
+            text_decoders: text::DecoderPool::default(),
             count_query: OnceCell::new(),
         }
     }
@@ -329,7 +331,8 @@ impl UnitLoader {
         let columns = &query.file_columns.0;
         let source = if let DatasetSource::Csv(options) = &self.dataset.source {
             let fields = &self.table_schema.fields()[..self.first_partition_column()];
-            let columns = text::read_unit(&pinned.open(&self.stores)?, &unit, options, fields, columns).await?;
+            let columns =
+                text::read_unit(&pinned.open(&self.stores)?, &self.text_decoders, &unit, options, fields, columns).await?;
             SourceRows::Parsed { columns, rows: rows.start as usize..rows.end as usize }
         } else {
             let (file, group) = self.open_unit(&unit).await?;
@@ -410,11 +413,12 @@ impl UnitLoader {
     }
 
     /// Returns an upper bound on the memory that fetching a unit takes, without any I/O. Returns `None` for a local
-    /// file, and for a file whose page of the file list has not been fetched.
+    /// file, for a file whose page of the file list has not been fetched, and for a unit that needs the previous one's decoder.
     pub fn estimate_remote_bytes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Option<u64> {
         let pinned = self.files.find_loaded_file(unit.file).filter(|file| is_remote(&file.location))?;
         if unit.text.is_some() {
-            return Some(text::estimate_parsed_bytes(unit, query.file_columns.0.len()));
+            let is_independent = pinned.decoding.is_none() || unit.group == 0;
+            return is_independent.then(|| text::estimate_parsed_bytes(unit, query.file_columns.0.len()));
         }
         let known = self.open_files().by_index.get(&unit.file).and_then(|file| file.find_row_group(unit.group as usize));
         Some(known.map_or(pinned.size, |(file, group)| file.estimate_fetch_bytes(group, &query.file_columns.0)))

@@ -10,6 +10,7 @@ mod ranges;
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
@@ -21,6 +22,7 @@ use sheaf_storage::error::DataError;
 use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
 use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::schema_workers::{InferenceContext, SchemaWorkers};
@@ -28,12 +30,14 @@ pub(crate) use ranges::{FilePass, FileTask, RangeSummary, RangeTask, read_partia
 
 /// Identifies the encoding of tasks and summaries. A worker with a different value gets no tasks. Increase the number
 /// after the slash when a task, a summary or a rule of inference changes.
-pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/5");
+pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/6");
 
 /// Tables up to this size are read by the planning process, which is faster than a round trip to a worker.
 const MAX_LOCAL_BYTES: u64 = 2 << 20;
 /// The maximum number of files that the planning process opens itself.
 const MAX_LOCAL_FILES: usize = 64;
+/// The longest wait for a busy or starting worker, if the planning process can read the table itself.
+const SMALL_TABLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of tasks in flight for each task slot of the workers. Results are consumed in order, so extra tasks keep
 /// the workers busy while one task is slow.
 const TASKS_PER_SLOT: usize = 4;
@@ -133,6 +137,8 @@ pub(crate) struct TaskRunner {
     max_in_flight: usize,
     /// Limits the tasks that this process runs when no worker can take them.
     fallback_permits: Arc<Semaphore>,
+    /// The time after which this process runs a task that a worker has not finished.
+    worker_timeout: Duration,
 }
 
 impl TaskRunner {
@@ -140,6 +146,17 @@ impl TaskRunner {
     pub(crate) async fn for_contents(context: InferenceContext<'_>, files: &[PinnedFile]) -> Self {
         let bytes = files.iter().fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
         Self::new(context, bytes > MAX_LOCAL_BYTES || files.len() > MAX_LOCAL_FILES).await
+    }
+
+    /// Like [`Self::for_contents`], for tasks that leave their input in the cache for the job. A worker then gets a small
+    /// table too, so that it is parsed only once.
+    pub(crate) async fn for_cached_contents(context: InferenceContext<'_>, files: &[PinnedFile]) -> Self {
+        let runner = Self::for_contents(context, files).await;
+        if runner.is_distributed() || context.workers.is_none() || !context.stores.caches_input() {
+            return runner;
+        }
+        let distributed = timeout(SMALL_TABLE_TIMEOUT, Self::for_large_input(context)).await;
+        Self { worker_timeout: SMALL_TABLE_TIMEOUT, ..distributed.unwrap_or(runner) }
     }
 
     /// Returns a runner for tasks that read the footers of these files.
@@ -164,6 +181,7 @@ impl TaskRunner {
             workers: workers.filter(|_| slots > 0),
             max_in_flight: (slots * TASKS_PER_SLOT).max(1),
             fallback_permits: Arc::new(Semaphore::new(FALLBACK_TASKS)),
+            worker_timeout: Duration::MAX,
         }
     }
 
@@ -187,9 +205,10 @@ impl TaskRunner {
     ) -> BoxFuture<'static, Result<BatchOutput<T>, DataError>> {
         let (stores, fallback) = (self.stores.clone(), Arc::clone(&self.fallback_permits));
         let Some(workers) = self.workers.clone() else { return async move { batch.run(&stores).await }.boxed() };
+        let worker_timeout = self.worker_timeout;
         let delegated = async move {
             let encoded = serde_json::to_vec(&batch).map_err(|error| DataError::internal(batch.location(), error))?;
-            let reply = workers.run(T::KIND, encoded.into(), position).await;
+            let reply = timeout(worker_timeout, workers.run(T::KIND, encoded.into(), position)).await.unwrap_or(Ok(None));
             // No worker could take the batch, so run it in this process.
             let Some(reply) = reply.map_err(|reason| DataError::internal(batch.location(), reason))? else {
                 let _permit = fallback.acquire().await;

@@ -10,6 +10,7 @@ mod blocks;
 mod byte_masks;
 mod column_alignment;
 mod decode;
+mod decoder_pool;
 mod dialect;
 mod field_decoder;
 mod field_index;
@@ -47,6 +48,7 @@ use crate::types::{self, ColumnSpec};
 pub use batch_decoder::CsvBatchDecoder;
 use blocks::CsvRecordSummary;
 pub(crate) use decode::decoded_text;
+pub use decoder_pool::DecoderPool;
 use field_decoder::{FieldDecoder, field_decoder};
 use header::{ParsedHeader, read_header};
 pub(crate) use header::{describe_renames, make_unique, missing_header_warning};
@@ -246,7 +248,7 @@ impl CsvTableSummary {
         if let Some(summary) = SUMMARIES.get(key.as_deref()) {
             return Ok(summary);
         }
-        let runner = TaskRunner::for_contents(context, files).await;
+        let runner = TaskRunner::for_cached_contents(context, files).await;
         let mut summaries = runner.read_files(CsvSchemaPass::new(&runner, files, options).await?, files);
         let mut summary = Self::default();
         while let Some(CsvSummary { header, records }) = summaries.try_next().await? {
@@ -311,7 +313,8 @@ pub(crate) struct CsvStringReader {
     names: Vec<String>,
     warnings: Vec<String>,
     options: CsvOptions,
-    decoder: FieldDecoder,
+    /// Created for the first batch, because it is costly and most readers are opened only for the header.
+    decoder: Option<FieldDecoder>,
     bytes: BoxStream<'static, Result<Bytes, DataError>>,
     /// The part of the current chunk that the decoder has not consumed.
     pending: Bytes,
@@ -338,13 +341,12 @@ impl CsvStringReader {
         let head = &pending[..pending.len().min(decode::HEAD_BYTES)];
         let ParsedHeader { names, warnings, multiline } =
             read_header(head, options).map_err(|m| DataError::input(&file.location, m))?;
-        let (file, options, decoder) = (file.clone(), options.clone(), field_decoder(&names, options, options.header));
         let mut reader = Self {
-            file,
+            file: file.clone(),
             names,
             warnings,
-            options,
-            decoder,
+            options: options.clone(),
+            decoder: None,
             bytes,
             pending,
             records_read: 0,
@@ -369,10 +371,12 @@ impl CsvStringReader {
             }
             // An empty buffer signals the end of the file to the decoder.
             self.is_eof = self.pending.is_empty();
-            let consumed = self.decoder.decode(&self.pending).map_err(|e| self.error(&e))?;
+            let decoder = self.decoder.get_or_insert_with(|| field_decoder(&self.names, &self.options, self.options.header));
+            let to_input_error = |error: ArrowError| DataError::input(&self.file.location, parse_error_message(&error));
+            let consumed = decoder.decode(&self.pending).map_err(to_input_error)?;
             self.pending = self.pending.slice(consumed..);
-            if self.decoder.capacity() == 0 || self.is_eof {
-                let batch = self.decoder.flush().map_err(|e| self.error(&e))?;
+            if decoder.capacity() == 0 || self.is_eof {
+                let batch = decoder.flush().map_err(to_input_error)?;
                 match batch {
                     Some(batch) => {
                         self.records_read += batch.num_rows() as u64;
@@ -403,10 +407,6 @@ impl CsvStringReader {
             is_in_quoted_field
                 && text.get(position + 2).is_some_and(|next| *next != delimiter && !matches!(next, b'\n' | b'\r' | b'"'))
         });
-    }
-
-    fn error(&self, error: &ArrowError) -> DataError {
-        DataError::input(&self.file.location, parse_error_message(error))
     }
 }
 

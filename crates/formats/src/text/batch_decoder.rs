@@ -188,7 +188,8 @@ impl CsvBatchDecoder {
         self.batch_text = vec![Bytes::copy_from_slice(&self.window[start..])];
         self.batch_bytes = self.window.len() - start;
         self.options.header = false;
-        let columns = self.columns.iter_mut().map(ColumnBuilder::take_array).collect();
+        let is_last = self.rows < self.batch_rows;
+        let columns = self.columns.iter_mut().map(|column| column.take_array(is_last)).collect();
         let options = RecordBatchOptions::new().with_row_count(Some(std::mem::take(&mut self.rows)));
         RecordBatch::try_new_with_options(Arc::clone(&self.output_schema), columns, &options)
     }
@@ -244,10 +245,11 @@ impl ColumnBuilder {
         self.values.extend_from_slice(&scratch[..written]);
     }
 
-    /// Returns the values, and reserves space for a similar batch.
-    fn take_array(&mut self) -> ArrayRef {
+    /// Returns the values, and reserves space for a similar batch unless this is the last one.
+    fn take_array(&mut self, is_last: bool) -> ArrayRef {
         let (rows, bytes) = (self.offsets.len() - 1, self.values.len());
-        let Self { values, offsets } = std::mem::replace(self, Self::with_capacity(rows, bytes + bytes / 16));
+        let next = if is_last { Self::with_capacity(0, 0) } else { Self::with_capacity(rows, bytes + bytes / 16) };
+        let Self { values, offsets } = std::mem::replace(self, next);
         let has_nulls = offsets.iter().zip(&offsets[1..]).fold(false, |found, (start, end)| found | (start == end));
         let nulls = has_nulls.then(|| NullBuffer::new(BooleanBuffer::collect_bool(rows, |row| offsets[row] != offsets[row + 1])));
         // SAFETY: the offsets ascend from 0 to the length of `values`, which `MAX_BATCH_BYTES` keeps far below 2 GiB. Each value

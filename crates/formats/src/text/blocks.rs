@@ -1,7 +1,7 @@
 //! Parallel CSV type inference: splits a file into blocks at record boundaries, and summarizes the blocks in parallel.
 //!
 //! Boundaries are found by tracking quotes, without parsing the fields. The merged summary does not depend on where the
-//! blocks are split. The blocks of a file that needs no decoding become its load units.
+//! blocks are split. The blocks become the file's load units.
 
 use std::ops::Range;
 
@@ -19,12 +19,15 @@ use sheaf_table_spec::CsvOptions;
 use tokio::sync::mpsc::Receiver;
 
 use super::field_decoder::string_schema;
-use super::parsed_columns::{MAX_UNIT_BYTES, SpeculativeColumns};
+use super::parsed_columns::SpeculativeColumns;
 use super::{BOM, CsvBatchDecoder, TypeInference, batch_rows, decode, value};
 use crate::schema_tasks::read_partial_record;
 
 /// The minimum size of a block in bytes, except for the last one.
-const MIN_BLOCK_BYTES: usize = 2 << 20;
+pub(super) const MIN_BLOCK_BYTES: usize = 2 << 20;
+
+/// The maximum number of records that are split at once, so that their fields are still in the CPU cache when they are parsed.
+const MAX_BATCH_ROWS: usize = 2048;
 
 /// The number of bytes without a record boundary after which the file is left to the sequential reader.
 const MAX_BYTES_WITHOUT_BOUNDARY: usize = 16 << 20;
@@ -47,7 +50,7 @@ pub(super) struct CsvRecordSummary {
 }
 
 /// Counts the rows of a batch in which every field is empty.
-pub(super) fn count_empty_rows(batch: &RecordBatch) -> u64 {
+fn count_empty_rows(batch: &RecordBatch) -> u64 {
     let columns = batch.columns();
     if columns.iter().any(|column| column.null_count() == 0) {
         return 0;
@@ -67,14 +70,18 @@ impl CsvRecordSummary {
         }
     }
 
-    fn add_batch(&mut self, batch: &RecordBatch, options: &CsvOptions) {
+    /// Adds a batch of strings, and parses it into `parsed`.
+    pub(super) fn add_batch(&mut self, batch: &RecordBatch, options: &CsvOptions, mut parsed: Option<&mut SpeculativeColumns>) {
         self.rows += batch.num_rows() as u64;
         self.empty_rows += count_empty_rows(batch);
-        for ((inference, nulls), column) in self.inferences.iter_mut().zip(&mut self.nulls).zip(batch.columns()) {
+        for (index, (inference, column)) in self.inferences.iter_mut().zip(batch.columns()).enumerate() {
             self.multiline |= memchr::memchr(b'\n', column.as_string::<i32>().values()).is_some();
             let column = value::apply_null_markers(column, &options.null);
-            inference.observe_batch(column.as_string(), options);
-            *nulls += column.null_count() as u64;
+            let floats = inference.observe_and_cast(column.as_string(), options, parsed.is_some());
+            self.nulls[index] += column.null_count() as u64;
+            if let Some(parsed) = &mut parsed {
+                parsed.add(index, &column, floats, inference, options);
+            }
         }
     }
 
@@ -165,10 +172,6 @@ async fn read_blocks(
     let (mut blocks, mut is_past_header, mut is_finished) = (Vec::new(), !is_first, false);
     // The positions at which the next block starts, and up to which the text has been received.
     let (mut block_start, mut position) = (start, start);
-    // Parse the columns if the cache may keep them. A worker that reads a range may hold only a part of the file.
-    let mut parses_columns = object.cache_limit() >= if is_first && is_last { file.size } else { 1 };
-    // A file that must be decoded is one unit, so the columns of its blocks are collected.
-    let mut file_columns = SpeculativeColumns::new(names.len());
     let unterminated_quote = |text: String| {
         let message = format!("unterminated quoted field starting with `{text}`; it would include the rows that follow");
         let remedy =
@@ -213,32 +216,23 @@ async fn read_blocks(
         if !is_finished && blocks.len() < threads {
             continue;
         }
-        parses_columns &= file.decoding.is_none() || position <= MAX_UNIT_BYTES;
+        // Parse the columns for as long as the cache may keep them.
+        let parses_columns = position - start <= object.cache_limit();
         let summarize = |(index, (text, chunks)): (usize, &(Range<u64>, Vec<Bytes>))| {
             let mut columns = parses_columns.then(|| SpeculativeColumns::new(names.len()));
             let mut summary = summarize_block(chunks, options, names, !is_past_header && index == 0, columns.as_mut())?;
             summary.units.push((summary.rows, text.end));
-            if let Some(columns) = columns.take_if(|_| file.decoding.is_none()) {
+            if let Some(columns) = columns {
                 columns.cache(object, text.clone(), options);
             }
-            Ok((summary, columns))
+            Ok(summary)
         };
         let Ok(block_summaries) = blocks.par_iter().enumerate().map(summarize).collect::<Result<Vec<_>, ArrowError>>() else {
             return Ok(None);
         };
-        for (block_summary, columns) in block_summaries {
-            summary.merge(block_summary);
-            columns.into_iter().for_each(|columns| file_columns.append(columns));
-        }
-        parses_columns &= file.decoding.is_none() || summary.rows * (names.len() * size_of::<f64>()) as u64 <= MAX_UNIT_BYTES;
+        block_summaries.into_iter().for_each(|block_summary| summary.merge(block_summary));
         is_past_header = true;
         blocks.clear();
-    }
-    if file.decoding.is_some() {
-        summary.units = vec![(summary.rows, position)];
-        if parses_columns {
-            file_columns.cache(object, 0..position, options);
-        }
     }
     Ok(Some((summary, pending_bytes)))
 }
@@ -387,16 +381,14 @@ fn summarize_block(
 ) -> Result<CsvRecordSummary, ArrowError> {
     let block_options = CsvOptions { header: is_first && options.header, ..options.clone() };
     let projection = (0..names.len()).collect();
-    let mut decoder = CsvBatchDecoder::try_new(string_schema(names), projection, block_options, batch_rows(names.len()))?;
+    let mut decoder =
+        CsvBatchDecoder::try_new(string_schema(names), projection, block_options, batch_rows(names.len()).min(MAX_BATCH_ROWS))?;
     decoder.keep_byte_order_mark();
     block.iter().for_each(|chunk| decoder.push(chunk.clone()));
     decoder.finish();
     let mut summary = CsvRecordSummary::with_columns(names.len());
     while let Some(batch) = decoder.next_batch()? {
-        summary.add_batch(&batch, options);
-        if let Some(columns) = &mut columns {
-            columns.add_batch(&batch, &summary.inferences, options);
-        }
+        summary.add_batch(&batch, options, columns.as_deref_mut());
     }
     Ok(summary)
 }

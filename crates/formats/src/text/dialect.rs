@@ -137,14 +137,25 @@ pub(super) fn flexible_reader<'a>(text: &'a [u8], options: &CsvOptions, delimite
         .from_reader(text)
 }
 
+/// Returns the records of a text without quotes or comments, which are its non-empty lines. Building a CSV reader takes
+/// longer than splitting a small file.
+pub(super) fn split_plain_records<'a>(text: &'a [u8], options: &CsvOptions) -> Option<impl Iterator<Item = &'a [u8]> + use<'a>> {
+    let is_plain = options.comment.is_none() && memchr::memchr(options.quote.map_or(b'"', |quote| quote as u8), text).is_none();
+    let text = text.strip_prefix(BOM).unwrap_or(text);
+    let mut start = 0;
+    let ends = memchr::memchr2_iter(b'\n', b'\r', text).chain([text.len()]);
+    is_plain.then_some(ends.map(move |end| &text[std::mem::replace(&mut start, end + 1)..end]).filter(|line| !line.is_empty()))
+}
+
 /// Returns the number of fields in each of the first records. The last record is left out if it may be truncated.
 fn record_widths(text: &[u8], is_truncated: bool, options: &CsvOptions, delimiter: u8) -> Vec<usize> {
-    let mut widths: Vec<usize> = flexible_reader(text, options, delimiter)
-        .byte_records()
-        .map_while(Result::ok)
-        .take(SAMPLE_RECORDS)
-        .map(|record| record.len())
-        .collect();
+    let mut widths: Vec<usize> = match split_plain_records(text, options) {
+        Some(lines) => lines.take(SAMPLE_RECORDS).map(|line| memchr::memchr_iter(delimiter, line).count() + 1).collect(),
+        None => {
+            let records = flexible_reader(text, options, delimiter).into_byte_records().map_while(Result::ok);
+            records.take(SAMPLE_RECORDS).map(|record| record.len()).collect()
+        }
+    };
     if is_truncated && widths.len() < SAMPLE_RECORDS {
         widths.pop();
     }

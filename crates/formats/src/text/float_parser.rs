@@ -7,7 +7,7 @@ use arrow::array::{Array, Float64Array, NullBufferBuilder, StringArray};
 use arrow::compute::kernels::cast_utils::Parser;
 use arrow::datatypes::Float64Type;
 
-use super::byte_masks::digit_mask;
+use super::byte_masks::{digit_mask, equal_mask};
 
 const POWERS_OF_TEN: [f64; 16] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
 
@@ -22,7 +22,10 @@ static LAST_DIGITS: [u128; 17] = {
 };
 
 /// Returns the same array as Arrow's cast to `Float64`. Values that cannot be parsed become null.
-pub(super) fn parse_floats(strings: &StringArray) -> Float64Array {
+///
+/// Also returns the rows that may not be *plain*: a number without leading zeros, and with digits on both sides of any point.
+pub(super) fn parse_floats(strings: &StringArray) -> (Float64Array, Vec<usize>) {
+    let mut other_rows = Vec::new();
     let (bytes, offsets) = (strings.value_data(), strings.value_offsets());
     let (mut values, mut nulls) = (vec![0.0; strings.len()], NullBufferBuilder::new(strings.len()));
     match strings.nulls() {
@@ -30,7 +33,11 @@ pub(super) fn parse_floats(strings: &StringArray) -> Float64Array {
         None => nulls.append_n_non_nulls(strings.len()),
     }
     for (row, (value, ends)) in values.iter_mut().zip(offsets.windows(2)).enumerate() {
-        if let Some(parsed) = parse_short_decimal(bytes, ends[0] as usize, ends[1] as usize) {
+        let short = parse_short_decimal(bytes, ends[0] as usize, ends[1] as usize);
+        if !matches!(short, Some((_, true))) {
+            other_rows.push(row);
+        }
+        if let Some((parsed, _)) = short {
             *value = parsed;
         } else if strings.is_valid(row) {
             match Float64Type::parse(strings.value(row)) {
@@ -39,12 +46,13 @@ pub(super) fn parse_floats(strings: &StringArray) -> Float64Array {
             }
         }
     }
-    Float64Array::new(values.into(), nulls.finish())
+    (Float64Array::new(values.into(), nulls.finish()), other_rows)
 }
 
-/// Parses `bytes[start..end]` if it is a short number such as `-12.5` or `12`, and `end` is at least 16.
+/// Parses `bytes[start..end]` if it is a short number such as `-12.5` or `12`, and `end` is at least 16. Also returns whether
+/// it is plain.
 #[inline(always)]
-fn parse_short_decimal(bytes: &[u8], start: usize, end: usize) -> Option<f64> {
+fn parse_short_decimal(bytes: &[u8], start: usize, end: usize) -> Option<(f64, bool)> {
     let bytes = bytes.get(..end)?;
     let is_negative = *bytes.get(start)? == b'-';
     let length = end - start - usize::from(is_negative);
@@ -67,7 +75,11 @@ fn parse_short_decimal(bytes: &[u8], start: usize, end: usize) -> Option<f64> {
     };
     let mantissa = combine_digits(digits as u64) * 100_000_000 + combine_digits((digits >> 64) as u64);
     let magnitude = mantissa as i64 as f64 / POWERS_OF_TEN[scale];
-    Some(f64::from_bits(magnitude.to_bits() | u64::from(is_negative) << 63))
+    // These are masks of bytes, because a branch on the first digit would be unpredictable.
+    let first = 0x1_0000_u64 >> length;
+    let padded = ((equal_mask(window, b'0') & first) << 1) & (non_digits ^ 0xffff);
+    let outer_point = non_digits & (first | 0x8000);
+    Some((f64::from_bits(magnitude.to_bits() | u64::from(is_negative) << 63), padded | outer_point == 0))
 }
 
 /// Returns the number whose eight decimal digits are the bytes of `digits`, with the first digit in the lowest byte.
@@ -103,7 +115,7 @@ mod tests {
         for strings in [strings.slice(3, 1000), strings] {
             let expected = arrow::compute::cast(&strings, &DataType::Float64).unwrap();
             for ((text, found), expected) in
-                strings.iter().zip(&parse_floats(&strings)).zip(expected.as_primitive::<Float64Type>())
+                strings.iter().zip(&parse_floats(&strings).0).zip(expected.as_primitive::<Float64Type>())
             {
                 assert_eq!(found.map(f64::to_bits), expected.map(f64::to_bits), "{text:?}");
                 if let Some(expected) = text.and_then(|text| text.parse::<f64>().ok()) {

@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use arrow::csv::reader::Format;
+use arrow::error::ArrowError;
 use serde::{Deserialize, Serialize};
 use sheaf_table_spec::CsvOptions;
 
@@ -25,21 +25,12 @@ pub(super) struct ParsedHeader {
 /// Reads the header from the first bytes of a file, of which there are at most [`HEAD_BYTES`].
 pub(super) fn read_header(head: &[u8], options: &CsvOptions) -> Result<ParsedHeader, String> {
     let delimiter = options.delimiter.map_or(b',', |delimiter| delimiter as u8);
-    check_width(head, options, delimiter)?;
-    let mut format = Format::default()
-        .with_delimiter(delimiter)
-        .with_quote(options.quote.map_or(b'"', |quote| quote as u8))
-        .with_header(options.header);
-    if let Some(escape) = options.escape {
-        format = format.with_escape(escape as u8);
-    }
-    if let Some(comment) = options.comment {
-        format = format.with_comment(comment as u8);
-    }
-    let records = if options.header { 0 } else { 1 };
-    let (schema, _) = format.infer_schema(std::io::Cursor::new(head), Some(records)).map_err(|e| parse_error_message(&e))?;
-    let multiline = schema.fields().iter().any(|f| f.name().contains('\n'));
-    let raw_names: Vec<_> = schema.fields().iter().map(|f| f.name().trim().to_owned()).collect();
+    let record = read_first_record(head, options, delimiter)?;
+    let multiline = options.header && record.as_slice().contains('\n');
+    let raw_names: Vec<String> = match options.header {
+        true => record.iter().map(|name| name.trim().to_owned()).collect(),
+        false => (1..=record.len()).map(|number| format!("column_{number}")).collect(),
+    };
     if raw_names.is_empty() {
         return Err("the file is empty".to_owned());
     }
@@ -64,19 +55,28 @@ pub(super) fn read_header(head: &[u8], options: &CsvOptions) -> Result<ParsedHea
     Ok(ParsedHeader { names, warnings, multiline })
 }
 
-/// Rejects a first record with too many fields, and a header that does not end within `head`.
-fn check_width(head: &[u8], options: &CsvOptions, delimiter: u8) -> Result<(), String> {
-    let mut reader = dialect::flexible_reader(head, options, delimiter);
+/// Reads the first record. Rejects one with too many fields, and a header that does not end within `head`.
+fn read_first_record(head: &[u8], options: &CsvOptions, delimiter: u8) -> Result<csv::StringRecord, String> {
     let mut record = csv::ByteRecord::new();
-    reader.read_byte_record(&mut record).map_err(|error| format!("not readable as delimited text: {error}"))?;
+    let mut is_truncated = false;
+    if let Some(lines) = dialect::split_plain_records(head, options).filter(|_| head.len() < HEAD_BYTES) {
+        record.extend(lines.take(1).flat_map(|line| line.split(|byte| *byte == delimiter)));
+    } else {
+        let mut reader = dialect::flexible_reader(head, options, delimiter);
+        reader.read_byte_record(&mut record).map_err(|error| format!("not readable as delimited text: {error}"))?;
+        is_truncated = reader.position().byte() >= HEAD_BYTES as u64;
+    }
     let remedy = "check the delimiter, the quotes and the line endings, or split the table";
     if record.len() > MAX_COLUMNS {
         return Err(format!("the first line has more than {MAX_COLUMNS} columns, which is the limit; {remedy}"));
     }
-    if options.header && reader.position().byte() >= HEAD_BYTES as u64 {
+    if options.header && is_truncated {
         return Err(format!("the header is longer than {} MiB, which is the limit; {remedy}", HEAD_BYTES >> 20));
     }
-    Ok(())
+    csv::StringRecord::from_byte_record(record).map_err(|error| {
+        let cause = format!("Encountered UTF-8 error while reading CSV file: {} at line 1", error.utf8_error());
+        parse_error_message(&ArrowError::CsvError(cause))
+    })
 }
 
 /// Replaces an empty name by `column_N` and a repeated one by `NAME_N`, with the lowest `N` that gives an unused name.

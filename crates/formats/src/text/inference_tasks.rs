@@ -6,17 +6,16 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, AsArray};
 use async_trait::async_trait;
-use rayon::prelude::*;
 use serde::{Deserialize, Serialize};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::CsvOptions;
 
-use super::blocks::{self, CsvRecordSummary};
-use super::{CsvStringReader, CsvTypedReader, dialect, value};
+use super::blocks::{self, CsvRecordSummary, MIN_BLOCK_BYTES};
+use super::parsed_columns::SpeculativeColumns;
+use super::{CsvStringReader, CsvTypedReader, dialect};
 use crate::schema_tasks::{FilePass, InputError, RangeSummary, SchemaTask, TaskRunner};
 use crate::types::{self, ColumnSpec};
 
@@ -88,23 +87,37 @@ impl CsvSchemaPass {
             return Ok(Some(summary));
         }
         let mut summary = CsvRecordSummary::with_columns(reader.names.len());
+        let object = reader.file.open(stores)?;
+        // The position, the number of rows and the columns of the current load unit.
+        let mut unit_start = 0;
+        let mut unit_rows = 0;
+        let mut parsed = SpeculativeColumns::new(reader.names.len());
         loop {
             let result = reader.next().await;
             if reader.has_escaped_quotes {
                 return Ok(None);
             }
-            let Some(batch) = result? else { break };
-            summary.rows += batch.num_rows() as u64;
-            summary.empty_rows += blocks::count_empty_rows(&batch);
-            let columns = (&mut summary.inferences, &mut summary.nulls, batch.columns()).into_par_iter();
-            columns.for_each(|(inference, nulls, column)| {
-                let column = value::apply_null_markers(column, &options.null);
-                inference.observe_batch(column.as_string(), options);
-                *nulls += column.null_count() as u64;
-            });
+            let batch = result?;
+            // A batch ends with a record.
+            let position = reader.text_bytes - reader.pending.len() as u64;
+            let may_cache = position <= object.cache_limit();
+            if let Some(batch) = &batch {
+                unit_rows += batch.num_rows() as u64;
+                summary.add_batch(batch, options, may_cache.then_some(&mut parsed));
+            }
+            if unit_rows > 0 && (batch.is_none() || position - unit_start >= MIN_BLOCK_BYTES as u64) {
+                let columns = std::mem::replace(&mut parsed, SpeculativeColumns::new(reader.names.len()));
+                if may_cache {
+                    columns.cache(&object, unit_start..position, options);
+                }
+                summary.units.push((std::mem::take(&mut unit_rows), position));
+                unit_start = position;
+            }
+            if batch.is_none() {
+                break;
+            }
         }
         summary.multiline = reader.multiline;
-        summary.units = vec![(summary.rows, reader.text_bytes)];
         Ok(Some(summary))
     }
 }

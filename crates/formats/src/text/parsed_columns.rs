@@ -7,21 +7,21 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, RecordBatch, new_empty_array};
+use arrow::array::{Array, ArrayRef, Float64Array, new_empty_array};
 use arrow::compute::concat;
 use arrow::datatypes::{DataType, FieldRef};
 use arrow::error::ArrowError;
+use bytes::Bytes;
 use futures::TryStreamExt;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedObject;
 use sheaf_table_spec::{CsvOptions, DateOrder};
 
 use super::field_decoder::string_schema;
-use super::{CsvBatchDecoder, TypeInference, batch_rows, decoded_text, parse_column, parse_error_message, value};
+use super::{CsvBatchDecoder, DecoderPool, TypeInference, batch_rows, parse_column, parse_error_message, value};
 use crate::source::LoadUnit;
 
-/// The largest [estimate](estimate_parsed_bytes) for a unit that is read in place. Only a file that cannot be read from the
-/// middle, such as a compressed one, has a larger unit. Every worker would have to decode all of it in every phase.
+/// The largest [estimate](estimate_parsed_bytes) for a unit that is read in place. Only very long records make a larger one.
 pub(crate) const MAX_UNIT_BYTES: u64 = 128 << 20;
 
 /// Returns an upper bound on the memory of a unit's parsed columns.
@@ -74,24 +74,25 @@ impl SpeculativeColumns {
         Self(vec![Some(Vec::new()); columns])
     }
 
-    /// Parses a batch of strings that `inferences` have just observed.
-    pub(super) fn add_batch(&mut self, batch: &RecordBatch, inferences: &[TypeInference], options: &CsvOptions) {
-        let parse = |(strings, inference): (&ArrayRef, &TypeInference)| {
+    /// Parses a batch of a column that `inference` has just observed, and has cast to `floats` if those are given.
+    pub(super) fn add(
+        &mut self,
+        column: usize,
+        strings: &ArrayRef,
+        floats: Option<Float64Array>,
+        inference: &TypeInference,
+        options: &CsvOptions,
+    ) {
+        self.0[column] = self.0[column].take().and_then(|mut batches| {
+            let data_type = inference.data_type(options);
+            let parsed = match floats.filter(|_| data_type == DataType::Float64) {
+                Some(floats) => value::complete_cast(strings, Arc::new(floats), options),
+                None => value::parse_strings(strings, &data_type, options),
+            };
             // A value that does not fit is left to the reader, which knows the final type and reports the record.
-            let values = value::parse_strings(strings, &inference.data_type(options), options).ok()?.ok()?;
-            Some(vec![values])
-        };
-        self.append(Self(batch.columns().iter().zip(inferences).map(parse).collect()));
-    }
-
-    /// Appends the columns of the records that follow.
-    pub(super) fn append(&mut self, next: Self) {
-        for (column, next) in self.0.iter_mut().zip(next.0) {
-            *column = column.take().zip(next).and_then(|(mut batches, next)| {
-                batches.extend(next);
-                batches.iter().all(|values| values.data_type() == batches[0].data_type()).then_some(batches)
-            });
-        }
+            batches.push(parsed.ok()?.ok()?);
+            (*batches[0].data_type() == data_type).then_some(batches)
+        });
     }
 
     /// Offers the columns to the input cache, as those of a range of the file's text.
@@ -107,12 +108,16 @@ impl SpeculativeColumns {
 }
 
 fn concat_arrays(batches: &[ArrayRef]) -> Result<ArrayRef, ArrowError> {
+    if let [only] = batches {
+        return Ok(Arc::clone(only));
+    }
     concat(&batches.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>())
 }
 
 /// Returns some columns of a unit. `fields` are all columns of the file, with the table's types.
 pub async fn read_unit(
     object: &PinnedObject,
+    decoders: &DecoderPool,
     unit: &LoadUnit,
     options: &CsvOptions,
     fields: &[FieldRef],
@@ -126,7 +131,9 @@ pub async fn read_unit(
     let missing: Vec<usize> = columns.iter().copied().filter(|i| parsed.find(*i, &fields[*i], options).is_none()).collect();
     if !missing.is_empty() {
         let mut completed = Arc::unwrap_or_clone(parsed);
-        for (column, values) in missing.iter().zip(parse_unit(object, (unit, start..end), options, fields, &missing).await?) {
+        for (column, values) in
+            missing.iter().zip(parse_unit(object, decoders, (unit, start..end), options, fields, &missing).await?)
+        {
             let locale = locale_for(values.data_type(), &options.for_column(fields[*column].name()));
             completed.0[*column] = Some((values, locale));
         }
@@ -140,6 +147,7 @@ pub async fn read_unit(
 /// Reads a unit's text and parses some of its columns.
 async fn parse_unit(
     object: &PinnedObject,
+    decoders: &DecoderPool,
     (unit, text): (&LoadUnit, Range<u64>),
     options: &CsvOptions,
     fields: &[FieldRef],
@@ -154,31 +162,23 @@ async fn parse_unit(
     if text.start > 0 {
         decoder.keep_byte_order_mark();
     }
-    // A file that must be decoded is one unit.
-    let mut chunks = match &object.file().decoding {
-        Some(decoding) => decoded_text(object, decoding),
-        None => object.clone().stream_range(text),
+    let chunks: Vec<Bytes> = match &object.file().decoding {
+        Some(decoding) => decoders.read(object, decoding, text).await?,
+        None => object.clone().stream_range(text).try_collect().await?,
     };
+    chunks.into_iter().for_each(|chunk| decoder.push(chunk));
+    decoder.finish();
     let mut parsed: Vec<Vec<ArrayRef>> = vec![Vec::new(); columns.len()];
-    let (mut first_record, mut is_finished) = (unit.first_row + 1, false);
-    while !is_finished {
-        match chunks.try_next().await? {
-            Some(chunk) => decoder.push(chunk),
-            None => {
-                decoder.finish();
-                is_finished = true;
-            }
+    let mut first_record = unit.first_row + 1;
+    while let Some(batch) = decoder.next_batch().map_err(to_input_error)? {
+        for ((batches, strings), column) in parsed.iter_mut().zip(batch.columns()).zip(columns) {
+            let field = &fields[*column];
+            batches.push(parse_column(strings, field.name(), field.data_type(), options).map_err(|(row, message)| {
+                let record = row.map_or_else(String::new, |row| format!("record {}, ", first_record + row as u64));
+                DataError::input(location, format!("{record}{message}"))
+            })?);
         }
-        while let Some(batch) = decoder.next_batch().map_err(to_input_error)? {
-            for ((batches, strings), column) in parsed.iter_mut().zip(batch.columns()).zip(columns) {
-                let field = &fields[*column];
-                batches.push(parse_column(strings, field.name(), field.data_type(), options).map_err(|(row, message)| {
-                    let record = row.map_or_else(String::new, |row| format!("record {}, ", first_record + row as u64));
-                    DataError::input(location, format!("{record}{message}"))
-                })?);
-            }
-            first_record += batch.num_rows() as u64;
-        }
+        first_record += batch.num_rows() as u64;
     }
     let finish = |(batches, column): (Vec<ArrayRef>, &usize)| match batches.is_empty() {
         true => Ok(new_empty_array(fields[*column].data_type())),

@@ -131,7 +131,7 @@ async fn sniff_files(
         .iter()
         .map(|file| SniffTask { file: file.clone(), options: options.clone(), job_path: job_path.to_owned() })
         .collect();
-    let mut dialects = TaskRunner::for_contents(context, files).await.run_all(tasks);
+    let mut dialects = TaskRunner::for_cached_contents(context, files).await.run_all(tasks);
     let mut resolved_options = CsvOptions { lenient: true, ..options.clone() };
     // The distinct headers, and the index of each file's header among them.
     let (mut headers, mut header_index_by_file) = (Vec::<ParsedHeader>::new(), Vec::new());

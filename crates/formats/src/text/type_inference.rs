@@ -9,7 +9,7 @@ mod hints;
 mod literals;
 mod locale;
 
-use arrow::array::StringArray;
+use arrow::array::{Float64Array, StringArray};
 use arrow::compute::kernels::cast_utils::string_to_datetime;
 use arrow::datatypes::{DataType, TimeUnit};
 use chrono::Utc;
@@ -163,14 +163,26 @@ impl Default for TypeInference {
 impl TypeInference {
     /// Updates the state with the values of a batch. Nulls are ignored.
     pub(crate) fn observe_batch(&mut self, values: &StringArray, options: &CsvOptions) {
+        self.observe_and_cast(values, options, /* casts_floats */ false);
+    }
+
+    /// Like [`Self::observe_batch`]. With `casts_floats`, a column of floats may be checked by casting it, and the result of
+    /// the cast is then returned. Null values must be empty for that.
+    pub(super) fn observe_and_cast(
+        &mut self,
+        values: &StringArray,
+        options: &CsvOptions,
+        casts_floats: bool,
+    ) -> Option<Float64Array> {
         self.all_space_prefixed = self.all_space_prefixed && values.iter().flatten().all(|value| value.starts_with(' '));
         if let Some(last) = values.iter().flatten().next_back() {
             self.totals_label = Some(is_totals_label(last).then(|| last.to_owned()));
         }
-        match options.lenient {
-            true => self.observe_lenient_values(values),
-            false => values.iter().flatten().for_each(|value| self.observe_value(value, /* is_code */ false)),
+        if options.lenient {
+            return self.observe_lenient_values(values, casts_floats);
         }
+        values.iter().flatten().for_each(|value| self.observe_value(value, /* is_code */ false));
+        None
     }
 
     /// Merges the state of the values that follow. The result is the same as if they had been observed here.

@@ -287,10 +287,19 @@ pub(super) fn parse_strings(
     if *target_type == DataType::Utf8 {
         return Ok(Ok(strings));
     }
+    complete_cast(&strings, cast_or_null(&strings, target_type)?, options)
+}
+
+/// Like [`parse_strings`], for strings without null markers that a plain cast has already turned into `typed`.
+pub(super) fn complete_cast(
+    strings: &ArrayRef,
+    typed: ArrayRef,
+    options: &CsvOptions,
+) -> Result<Result<ArrayRef, InvalidValue>, ArrowError> {
+    let target_type = &typed.data_type().clone();
     let has_separators =
         target_type.is_numeric() && (options.decimal.is_some_and(|point| point != '.') || options.thousands.is_some());
     // Fast path: use Arrow's cast directly if it accepts every value and no value needs normalizing.
-    let typed = cast_or_null(&strings, target_type)?;
     if !has_separators && typed.null_count() == strings.null_count() && !(options.lenient && has_nan(&typed)) {
         return Ok(Ok(typed));
     }
@@ -333,7 +342,7 @@ fn cast_or_null(strings: &ArrayRef, target_type: &DataType) -> Result<ArrayRef, 
             let naive = cast_with_options(strings, &DataType::Timestamp(*unit, None), &options)?;
             cast_with_options(&naive, target_type, &options)
         }
-        DataType::Float64 if *strings.data_type() == DataType::Utf8 => Ok(Arc::new(parse_floats(strings.as_string()))),
+        DataType::Float64 if *strings.data_type() == DataType::Utf8 => Ok(Arc::new(parse_floats(strings.as_string()).0)),
         DataType::List(_) => cast_with_options(&vectors::parse_vectors(strings.as_string::<i32>()), target_type, &options),
         _ => cast_with_options(strings, target_type, &options),
     }

@@ -1,8 +1,9 @@
 //! Fast paths of lenient type inference: once a column's type has settled, most values only need to be counted.
 
-use arrow::array::{Array, StringArray};
+use arrow::array::{Array, Float64Array, StringArray};
 
 use super::super::byte_masks::digit_mask;
+use super::super::float_parser::parse_floats;
 use super::super::value::normalize_value;
 use super::TypeInference;
 use super::literals::{is_plain_decimal, is_plain_float};
@@ -11,21 +12,47 @@ use super::literals::{is_plain_decimal, is_plain_float};
 const MAX_INTEGER_DIGITS: usize = 18;
 
 impl TypeInference {
-    /// Updates the state with the values of a batch under the lenient rules.
-    pub(super) fn observe_lenient_values(&mut self, values: &StringArray) {
-        let mut row = self.count_plain_numbers(values, 0);
+    /// Implements [`Self::observe_and_cast`] for the lenient rules.
+    pub(super) fn observe_lenient_values(&mut self, values: &StringArray, casts_floats: bool) -> Option<Float64Array> {
+        let mut floats = None;
+        let mut row = 0;
         while row < values.len() {
-            let value = values.value(row);
-            match values.is_valid(row) {
-                false => {}
-                true if self.is_float_only() && is_plain_decimal(value) => self.number_count += 1,
-                true => match normalize_value(value) {
-                    None => self.missing_count += 1,
-                    Some(value) if self.is_string_only() && is_word(&value) => self.non_number_count += 1,
-                    Some(value) => self.observe_lenient(&value),
-                },
+            if casts_floats && self.is_float_only() {
+                // The cast has checked all rows but these.
+                let (_, other_rows) = floats.get_or_insert_with(|| {
+                    let (floats, other_rows) = parse_floats(values);
+                    (floats, other_rows.into_iter())
+                });
+                let next = other_rows.find(|other| *other >= row).unwrap_or(values.len());
+                self.number_count += (next - row) as u64;
+                row = next;
+                if let Some(&[start, end]) = values.value_offsets()[row..].first_chunk()
+                    && is_short_number(values.value_data(), start as usize, end as usize, /* allows_fraction */ true)
+                {
+                    self.number_count += 1;
+                    row += 1;
+                    continue;
+                }
+            } else {
+                row = self.count_plain_numbers(values, row);
             }
-            row = self.count_plain_numbers(values, row + 1);
+            if row < values.len() && values.is_valid(row) {
+                self.observe_raw_value(values.value(row));
+            }
+            row += 1;
+        }
+        floats.map(|(floats, _)| floats)
+    }
+
+    fn observe_raw_value(&mut self, value: &str) {
+        if self.is_float_only() && is_plain_decimal(value) {
+            self.number_count += 1;
+            return;
+        }
+        match normalize_value(value) {
+            None => self.missing_count += 1,
+            Some(value) if self.is_string_only() && is_word(&value) => self.non_number_count += 1,
+            Some(value) => self.observe_lenient(&value),
         }
     }
 
@@ -113,7 +140,7 @@ mod tests {
             };
             let column = (0..60).map(sample).collect::<StringArray>().slice(1, 58);
             let (mut found, mut expected) = (TypeInference::default(), TypeInference::default());
-            found.observe_lenient_values(&column);
+            found.observe_lenient_values(&column, /* casts_floats */ seed % 2 == 0);
             for value in column.iter().flatten() {
                 match normalize_value(value) {
                     Some(value) => expected.observe_lenient(&value),
