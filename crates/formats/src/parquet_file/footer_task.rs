@@ -23,6 +23,8 @@ pub(crate) struct FooterTask {
     pub(super) file: PinnedFile,
     /// Whether the report includes the footer.
     pub(super) returns_footer: bool,
+    /// Whether the report includes the digest of the schema.
+    pub(super) returns_digest: bool,
 }
 
 /// The result for one file.
@@ -31,7 +33,7 @@ pub(crate) struct FooterReport {
     #[serde(rename = "facts")]
     pub(super) stats: FooterStats,
     /// A hash that is equal for files whose Parquet schemas, including field ids, are equal.
-    pub(super) schema_digest: [u8; 32],
+    pub(super) schema_digest: Option<[u8; 32]>,
     /// The encoded footer, with a sample of the row groups.
     pub(super) footer: Option<Vec<u8>>,
 }
@@ -51,9 +53,10 @@ impl SchemaTask for FooterTask {
 
     async fn run(&self, stores: &StoreRegistry) -> Result<Self::Output, DataError> {
         let file = ParquetFile::open(stores, &self.file).await?;
-        let schema = format!("{:?} {:?}", file.unique_column_names(), file.metadata().file_metadata().schema());
+        let schema = || format!("{:?} {:?}", file.unique_column_names(), file.metadata().file_metadata().schema());
+        let schema_digest = self.returns_digest.then(|| Sha256::digest(schema()).into());
         let footer = self.returns_footer.then(|| encode_sample(file.metadata())).transpose();
         let footer = footer.map_err(|error| read_error(&self.file, error))?;
-        Ok(FooterReport { stats: FooterStats::from_file(&file), schema_digest: Sha256::digest(schema).into(), footer })
+        Ok(FooterReport { stats: FooterStats::from_file(&file), schema_digest, footer })
     }
 }

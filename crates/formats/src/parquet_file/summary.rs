@@ -98,9 +98,11 @@ impl FooterSummary {
         // that these files are not read again. Of the other files, they return only statistics.
         let position = |index: usize| index * (files.len() - 1) / (DISTRIBUTED_SAMPLE_FILES - 1);
         let positions: Vec<usize> = (0..DISTRIBUTED_SAMPLE_FILES).map(position).collect();
+        let returns_digest = visit.is_some();
         let task = |(index, file): (usize, &PinnedFile)| FooterTask {
             file: file.clone(),
             returns_footer: file.is_small() && positions.contains(&index),
+            returns_digest,
         };
         let mut reports = runner.run_all(files.iter().enumerate().map(task).collect());
         let mut returned: HashMap<&str, Vec<u8>> = HashMap::new();
@@ -110,11 +112,11 @@ impl FooterSummary {
             let file = &files[summary.file_columns.len()];
             summary.add(report.stats);
             returned.extend(report.footer.map(|footer| (file.location.as_str(), footer)));
-            let Some(visit) = &mut visit else { continue };
+            let Some((visit, schema_digest)) = visit.as_mut().zip(report.schema_digest) else { continue };
             if examples.len() > MAX_SCHEMA_EXAMPLES {
                 examples.clear();
             }
-            let example = match examples.entry(report.schema_digest) {
+            let example = match examples.entry(schema_digest) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(open_sampled(context, file, &returned).await?.1),
             };
