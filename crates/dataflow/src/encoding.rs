@@ -74,6 +74,9 @@ pub struct EncodingSpec {
     /// Prepared columns that identify a row in the errors of Python steps. They do not affect the encoded shard.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub label_columns: Vec<String>,
+    /// Prepared columns that later phases will encode in another way. They do not affect the encoded shard.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub reused_columns: BTreeSet<String>,
 }
 
 /// A column of the encoded shard.
@@ -149,6 +152,7 @@ impl EncodingSpec {
             params: BTreeMap::new(),
             row_ids: RowIds::Omitted,
             label_columns: Vec::new(),
+            reused_columns: BTreeSet::new(),
         }
     }
 

@@ -4,15 +4,17 @@
 //! Each load unit (a Parquet row group or a run of CSV records) is fetched and decoded once per call. Shard boundaries do not align with units,
 //! so the last shard of a range may also read the start of the following unit.
 
+mod column_cache;
 mod prefetch;
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
-use arrow::compute::concat_batches;
+use arrow::array::{Array, ArrayRef, RecordBatch};
+use arrow::compute::concat;
 use arrow::datatypes::SchemaRef;
+use datafusion::error::DataFusionError;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, try_unfold};
 use futures::{StreamExt, TryStreamExt};
@@ -20,13 +22,14 @@ use sheaf_dataset::content_ids::{ContentIds, PrefixCounts, WORKING_BYTES_PER_ROW
 use sheaf_dataset::loader::{BUFFERED_BATCHES, CompiledPrepare, DecodedBatches, PreparedBatch, UnitLoader};
 use sheaf_dataset::paged_file_list::StageDataset;
 use sheaf_dataset::sink::content_hashes;
-use sheaf_formats::batches::BATCH_ROWS;
+use sheaf_formats::batches::{BATCH_ROWS, cast_strict, new_batch_with_dictionaries};
 use sheaf_formats::source::{DatasetSource, LoadUnit};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
 use crate::encoding::EncodingSpec;
 use crate::prepared::PreparedShard;
+use column_cache::ColumnCache;
 use prefetch::{PREFETCH_BYTES, PREFETCH_UNITS, UnitQueue};
 
 /// The assumed upper bound on the bytes of decompressed Parquet pages that a decoder holds at a time, over all columns.
@@ -39,6 +42,7 @@ pub struct ShardReader {
     prepare: Arc<CompiledPrepare>,
     /// Whether row IDs are read from the dataset's files of content-based IDs.
     reads_content_ids: bool,
+    column_cache: Option<Arc<ColumnCache>>,
 }
 
 impl ShardReader {
@@ -53,13 +57,16 @@ impl ShardReader {
     }
 
     /// Opens a dataset to read the input columns of an encoding specification. Row ids are computed only if the
-    /// encoding needs them.
+    /// encoding needs them. String columns may be returned as dictionaries.
     pub async fn open_for_encoding(
         dataset: impl Into<StageDataset>,
         stores: StoreRegistry,
         encoding: &EncodingSpec,
     ) -> Result<Self, DataError> {
-        Self::open_with(dataset.into(), stores, Some(encoding.inputs()), encoding.reads_row_ids()).await
+        let mut reader = Self::open_with(dataset.into(), stores, Some(encoding.inputs()), encoding.reads_row_ids()).await?;
+        Arc::get_mut(&mut reader.prepare).expect("the reader has not been cloned").keep_dictionaries();
+        reader.column_cache = ColumnCache::open(&reader.loader, encoding).map(Arc::new);
+        Ok(reader)
     }
 
     /// Opens a dataset to write the content hashes from which its row IDs are derived.
@@ -87,7 +94,7 @@ impl ShardReader {
             let query =
                 CompiledPrepare::compile(dataset.without_paged_files(), &stores, columns.as_deref(), computes_ids).await?;
             let loader = UnitLoader::new(dataset, stores);
-            Ok(Self { loader: Arc::new(loader), prepare: Arc::new(query), reads_content_ids })
+            Ok(Self { loader: Arc::new(loader), prepare: Arc::new(query), reads_content_ids, column_cache: None })
         })
     }
 
@@ -197,10 +204,11 @@ struct ShardCursor {
     reads_content_ids: bool,
     /// The block of content-based row IDs that was read last, and its IDs.
     id_block: Option<(u32, Arc<Vec<u128>>)>,
+    column_cache: Option<Arc<ColumnCache>>,
 }
 
 impl ShardCursor {
-    fn new(ShardReader { loader, prepare: query, reads_content_ids }: ShardReader, range: Range<u32>) -> Self {
+    fn new(ShardReader { loader, prepare: query, reads_content_ids, column_cache }: ShardReader, range: Range<u32>) -> Self {
         let dataset = &loader.dataset;
         let end = range.end.min(dataset.shard_count());
         let rows = dataset.shard_row_range(range.start..end);
@@ -218,6 +226,7 @@ impl ShardCursor {
             pending_rows: 0,
             reads_content_ids,
             id_block: None,
+            column_cache,
         }
     }
 
@@ -230,6 +239,23 @@ impl ShardCursor {
             return Err(DataError::internal("reader", "the rows that pass the filter have not been counted"));
         }
         let rows = dataset.shard_row_count(self.next_shard, self.first_row) as usize;
+        // Once a shard has to be read, the following ones are read too, because their load units overlap.
+        let cache = self.column_cache.as_ref().filter(|_| self.batches.is_none());
+        let shard = match cache.and_then(|cache| cache.get(self.next_shard, &self.prepare.schema)) {
+            Some(shard) => {
+                self.units.skip_rows(rows as u64);
+                tokio::task::coop::consume_budget().await;
+                shard
+            }
+            None => self.read_shard(rows).await?,
+        };
+        self.next_shard += 1;
+        self.first_row += rows as u64;
+        Ok(Some(shard))
+    }
+
+    /// Reads the current shard from its load units.
+    async fn read_shard(&mut self, rows: usize) -> Result<PreparedShard, DataError> {
         while self.pending_rows < rows {
             let batch = self.next_batch().await?;
             self.pending_rows += batch.rows();
@@ -239,9 +265,10 @@ impl ShardCursor {
         if self.reads_content_ids {
             shard.row_ids = self.read_content_ids(rows).await?;
         }
-        self.next_shard += 1;
-        self.first_row += rows as u64;
-        Ok(Some(shard))
+        if let Some(cache) = &self.column_cache {
+            cache.insert(&shard);
+        }
+        Ok(shard)
     }
 
     /// Returns the IDs of the current shard's rows.
@@ -271,7 +298,7 @@ impl ShardCursor {
 
     /// Builds the current shard from the first `rows` rows of the pending batches.
     fn take_shard(&mut self, rows: usize) -> Result<PreparedShard, DataError> {
-        let (mut batches, mut row_ids) = (Vec::new(), Vec::with_capacity(rows));
+        let (mut batches, mut row_ids) = (Vec::new(), Vec::new());
         let mut remaining_rows = rows;
         while remaining_rows > 0 {
             let batch = self.pending.pop_front().expect("enough rows for the shard are pending");
@@ -289,11 +316,20 @@ impl ShardCursor {
     }
 }
 
-/// Concatenates the batches. Without columns, the row count must be set explicitly.
+/// Concatenates the batches. A string column stays a dictionary only if it is one in all of them.
 fn concat_shard(schema: &SchemaRef, batches: &[RecordBatch], rows: usize) -> Result<RecordBatch, DataError> {
-    let batch = match schema.fields().is_empty() {
-        true => sheaf_formats::batches::new_batch(schema, Vec::new(), rows),
-        false => concat_batches(schema, batches).map_err(Into::into),
+    if batches.is_empty() {
+        return Ok(RecordBatch::new_empty(Arc::clone(schema)));
+    }
+    let concat_column = |column: usize| -> Result<ArrayRef, DataFusionError> {
+        let arrays = || batches.iter().map(|batch| batch.column(column));
+        let first_type = batches[0].column(column).data_type();
+        let is_uniform = arrays().all(|array| array.data_type() == first_type);
+        let data_type = if is_uniform { first_type } else { schema.field(column).data_type() };
+        let arrays = arrays().map(|array| cast_strict(array, data_type)).collect::<Result<Vec<_>, _>>()?;
+        Ok(concat(&arrays.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>())?)
     };
+    let columns = (0..schema.fields().len()).map(concat_column).collect::<Result<Vec<_>, _>>();
+    let batch = columns.and_then(|columns| new_batch_with_dictionaries(schema, columns, rows));
     batch.map_err(|e| DataError::internal("shard", e))
 }

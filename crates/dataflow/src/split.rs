@@ -20,6 +20,7 @@ use sheaf_learn_core::shard::{DataSplit, ShardRowLayout};
 use sheaf_numeric::hash::{RandomFolds, time_id};
 use sheaf_statistics::strata::StratificationBuckets;
 
+use crate::features::canonical_string::for_each_string;
 use crate::features::distinct::{distinct_strings, map_strings};
 use crate::features::{FeatureType, FitError};
 use row_runs::RowRuns;
@@ -341,9 +342,10 @@ fn assign_by_value(column: &str, values: &[String; 3], text: &ArrayRef) -> Resul
         split.unwrap_or(DataSplit::Train)
     });
     is_valid.then_some(splits).ok_or_else(|| {
-        let text = text.as_string::<i32>();
-        let invalid = text.iter().find(|v| v.is_none_or(|v| split_of(v).is_none())).flatten();
-        let rows = text.iter().filter(|v| *v == invalid).count() as u64;
+        let mut strings = Vec::with_capacity(text.len());
+        for_each_string(text, FeatureType::Text, |_, value| strings.push(value));
+        let invalid = strings.iter().map(Option::as_deref).find(|v| v.is_none_or(|v| split_of(v).is_none())).flatten();
+        let rows = strings.iter().filter(|v| v.as_deref() == invalid).count() as u64;
         let displayed_value = invalid.map_or("null".to_string(), |v| format!("`{v}`"));
         invalid_value_error(column, values, &displayed_value, rows, text.len() as u64)
     })

@@ -60,7 +60,17 @@ pub fn request(job: &Job, prepared: &ArrowSchema, rows: u64) -> FitRequest {
             source: OutputSource::Flag { test: RowPredicate::AllRows, filter: None },
         });
     }
-    let encoding = EncodingSpec { outputs, split: SplitRule::for_job(job), ..EncodingSpec::new(feature_schema.inputs()) };
+    let split = SplitRule::for_job(job);
+    let columns = &job.columns;
+    let roles = [
+        columns.target.as_deref(),
+        columns.weight.as_deref(),
+        columns.offset.as_deref(),
+        split.input_column(),
+        split.fold_column(),
+    ];
+    let reused_columns = roles.into_iter().flatten().map(String::from).chain(categorical_columns).collect();
+    let encoding = EncodingSpec { outputs, split, reused_columns, ..EncodingSpec::new(feature_schema.inputs()) };
     // The parameter `draw` configures the row sample.
     let (program, params) = match has_training {
         true => ("profile", json!({"draw": sample_spec(job, rows)})),

@@ -10,16 +10,21 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::Int64Type;
 use bytes::Bytes;
+use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::local_prepare::prepare_locally;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::prepared::PreparedShard;
+use sheaf_dataflow::reader::ShardReader;
+use sheaf_dataflow::training_profile;
 use sheaf_dataset::Dataset;
 use sheaf_dataset::descriptor::DatasetSource;
 use sheaf_dataset::paged_file_list::PageIndex;
 use sheaf_dataset::plan::DatasetPlan;
 use sheaf_dataset::sink::content_hashes;
+use sheaf_formats::batches::as_string_dictionary;
 use sheaf_formats::schema_workers::SchemaWorkers;
 use sheaf_formats::task_dispatch;
 use sheaf_job::Job;
@@ -300,6 +305,96 @@ async fn small_files_are_read_at_most_twice_and_in_batches() {
         assert_eq!(worker.stores.take_bytes_read(), size);
         assert!(folder.stores.take_bytes_read() <= size);
     }
+}
+
+#[tokio::test]
+async fn a_small_csv_file_is_parsed_only_by_the_worker() {
+    for note in ["pipe", "5\" pipe"] {
+        let folder = TestDirectory::new();
+        put(&folder, "t/rows.csv", format!("id,note\n1,{note}\n2,tap\n"));
+        let job = split_job(&folder, &["t"], "SELECT * FROM t", json!({"split": null}));
+        let (planned, worker) = plan_with_worker(&folder, &job).await;
+        assert_eq!(integers(&concat(&read_all(&planned.dataset, &worker.stores).await), "id"), [Some(1), Some(2)]);
+        assert_eq!((folder.stores.take_bytes_read(), worker.stores.take_bytes_read()), (0, planned.dataset.files[0].size));
+    }
+}
+
+#[tokio::test]
+async fn a_compressed_csv_file_has_several_units_and_is_decoded_once() {
+    // The quote in the second case needs the sequential reader.
+    for first_note in ["pipe", "5\" pipe"] {
+        let folder = TestDirectory::new();
+        let member: String = (1..=100).map(|id| format!("{id},{}\r\n", "x".repeat(400))).collect();
+        let start = format!("\u{feff}id,note\r\n0,{first_note}\r\n");
+        put(&folder, "t/rows.csv.gz", [gzip(start.as_bytes()), gzip(member.as_bytes()).repeat(85)].concat());
+        let job = split_job(&folder, &["t"], "SELECT id FROM t", json!({"split": null, "shard_rows": 4200}));
+        let (_, dataset) = prepare(&folder, &job).await;
+        assert_eq!((dataset.units.len(), written_bytes(&folder).await), (2, 0));
+        let expected: Vec<_> = std::iter::once(0).chain((1..=100).cycle().take(8500)).map(Some).collect();
+        let size = dataset.files[0].size;
+        for (stores, first_shard, bytes) in
+            [(folder.stores.clone(), 0, 0), (new_stores(&folder), 0, size), (new_stores(&folder), 2, size)]
+        {
+            stores.take_bytes_read();
+            let shards = read(&dataset, &stores, first_shard..3).await.unwrap();
+            assert!(integers(&concat(&shards), "id") == expected[first_shard as usize * 4200..]);
+            assert_eq!(stores.take_bytes_read(), bytes);
+        }
+    }
+}
+
+/// Prepares a job that trains on table `t`, and returns the encoding of its first phase.
+async fn prepare_profile(folder: &TestDirectory, sql: &str, shard_rows: u32) -> (Dataset, EncodingSpec) {
+    let more = json!({"columns": {"target": "flag"}, "train": {"algorithm": "gradient_boosting"}, "shard_rows": shard_rows});
+    let job = split_job(folder, &["t"], sql, more);
+    let (_, dataset) = prepare(folder, &job).await;
+    let encoding = training_profile::request(&job, &dataset.schema(), dataset.rows()).encoding;
+    (dataset, encoding)
+}
+
+/// Reads the inputs of an encoding, and checks that they are encoded like the plain shards.
+async fn read_for_encoding(
+    folder: &TestDirectory,
+    dataset: &Dataset,
+    encoding: &EncodingSpec,
+    plain: &[PreparedShard],
+) -> Vec<PreparedShard> {
+    let reader = ShardReader::open_for_encoding(Arc::new(dataset.clone()), folder.stores.clone(), encoding).await.unwrap();
+    let shards: Vec<PreparedShard> = reader.shards(0..dataset.shard_count()).try_collect().await.unwrap();
+    let encode = |schema, shards: &[PreparedShard]| {
+        let compiled = encoding.compile(schema, &folder.execution().create_session(NOW_NS)).unwrap();
+        shards.iter().map(|shard| compiled.encode(shard).unwrap().columns).collect::<Vec<_>>()
+    };
+    assert!(encode(reader.schema(), &shards) == encode(plain[0].batch.schema(), plain));
+    shards
+}
+
+#[tokio::test]
+async fn copied_strings_keep_their_dictionaries_until_they_are_encoded() {
+    let folder = TestDirectory::new();
+    // The first shard has two dictionaries. The second one ends in a short row group, which has plain strings.
+    write_parquet(&folder.path("t/rows.parquet"), &rows(0, 16_500).project(&[0, 2, 3]).unwrap(), 8200);
+    for (filter, is_kept) in [("", true), ("WHERE id % 9 > 0", true), ("WHERE category <> 'c1'", false)] {
+        let (dataset, encoding) = prepare_profile(&folder, &format!("SELECT flag, category AS c FROM t {filter}"), 10_000).await;
+        let shards = read_for_encoding(&folder, &dataset, &encoding, &read_all(&dataset, &folder.stores).await).await;
+        let is_dictionary: Vec<bool> = shards.iter().map(|shard| as_string_dictionary(&shard.batch["c"]).is_some()).collect();
+        assert_eq!(is_dictionary, [is_kept, false], "{filter}");
+    }
+}
+
+#[tokio::test]
+async fn later_phases_take_the_target_of_many_short_units_from_the_cache() {
+    let folder = TestDirectory::new();
+    write_parquet(&folder.path("t/rows.parquet"), &rows(0, 140).project(&[0, 3]).unwrap(), 2);
+    let (dataset, mut encoding) = prepare_profile(&folder, "SELECT * FROM t", 45).await;
+    let plain = read_all(&dataset, &folder.stores).await;
+    let first_phase = ShardReader::open_for_encoding(Arc::new(dataset.clone()), folder.stores.clone(), &encoding).await.unwrap();
+    first_phase.shards(0..1).try_next().await.unwrap();
+    // The first shard is cached, and this reader continues in the middle of a row group.
+    encoding.outputs.retain(|output| output.name == "flag");
+    read_for_encoding(&folder, &dataset, &encoding, &plain).await;
+    fs::remove_file(folder.path("t/rows.parquet")).unwrap();
+    read_for_encoding(&folder, &dataset, &encoding, &plain).await;
 }
 
 const SALES: i64 = 66_000;

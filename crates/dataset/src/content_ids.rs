@@ -10,11 +10,11 @@
 //! A block's file has the prefix of each row in row order, and then the rest of each hash, ordered by prefix and row. That
 //! is 16 bytes per row. A file of duplicates has an offset for each block, and then the blocks' [`DUPLICATE_BYTES`] entries.
 
-use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use datafusion::common::HashMap;
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use sheaf_numeric::hash::content_row_id;

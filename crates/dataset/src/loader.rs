@@ -9,11 +9,12 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow::array::{ArrayRef, RecordBatch, UInt32Array, new_null_array};
+use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::ScalarValue;
 use sheaf_errors::suggest::suggest_name;
-use sheaf_formats::batches::BATCH_ROWS;
+use sheaf_formats::batches::{BATCH_ROWS, as_string_dictionary, new_batch_with_dictionaries};
 use sheaf_formats::parquet_file::{ParquetFile, RowGroupReader, SegmentedFile};
 use sheaf_formats::source::{DatasetSource, LoadUnit};
 use sheaf_formats::table::TablePartitions;
@@ -83,6 +84,8 @@ pub struct CompiledPrepare {
     ids: RowIdSource,
     /// The indexes of the output columns in the query's result.
     output_indices: Vec<usize>,
+    /// The string columns that may stay dictionaries, as their positions in the output and among the query's inputs.
+    dictionaries: Vec<(usize, usize)>,
     /// The schema of the output.
     pub schema: SchemaRef,
     /// Whether every small table that the query joins has at most one row for each key. The query fails otherwise.
@@ -121,7 +124,21 @@ impl CompiledPrepare {
         let table_types = source_types(dataset);
         let stored_columns = query.source_columns.iter().filter(|i| **i < table_types.len() - dataset.extras.partition_columns);
         let file_columns = stored_columns.map(|i| (*i, table_types[*i].clone())).unzip();
-        Ok(Self { query, file_columns, ids, output_indices, schema, has_unique_lookup_keys })
+        Ok(Self { query, file_columns, ids, output_indices, dictionaries: Vec::new(), schema, has_unique_lookup_keys })
+    }
+
+    /// Lets the string columns that the query only copies keep their Parquet dictionaries.
+    pub fn keep_dictionaries(&mut self) {
+        let inputs = self.query.find_copied_inputs();
+        let key: &[usize] = if let RowIdSource::Keyed(columns) = &self.ids { columns } else { &[] };
+        let (columns, types) = &self.file_columns;
+        let strings: HashSet<&usize> =
+            columns.iter().zip(types).filter(|(_, ty)| **ty == DataType::Utf8).map(|(i, _)| i).collect();
+        let is_kept = |input: &usize| {
+            strings.contains(&self.query.source_columns[*input]) && key.iter().all(|column| inputs[*column] != Some(*input))
+        };
+        let outputs = self.output_indices.iter().enumerate();
+        self.dictionaries = outputs.filter_map(|(output, index)| Some((output, inputs[*index].filter(is_kept)?))).collect();
     }
 
     /// Returns whether the query can drop rows.
@@ -132,20 +149,33 @@ impl CompiledPrepare {
     /// Evaluates the query on one batch of the table. `first_row` is the position of the batch's first row in its file.
     pub(crate) fn evaluate_batch(
         &self,
-        columns: Vec<ArrayRef>,
+        mut columns: Vec<ArrayRef>,
         rows: usize,
         file: &FileOrigin,
         first_row: u64,
     ) -> Result<PreparedBatch, DataError> {
+        // Dictionaries bypass the query, which is planned for plain strings and gets nulls in their place.
+        let mut dictionaries: Vec<_> =
+            self.dictionaries.iter().map(|&(output, input)| (output, input, Arc::clone(&columns[input]))).collect();
+        dictionaries.retain(|(_, _, column)| as_string_dictionary(column).is_some());
+        for (_, input, _) in &dictionaries {
+            columns[*input] = new_null_array(&DataType::Utf8, rows);
+        }
         let evaluated = self.query.evaluate(columns, rows).map_err(|e| {
             let end_row = first_row + rows as u64;
             DataError::input(&file.location, format!("`prepare` failed in rows {first_row} to {end_row}: {}", sql::message(&e)))
         })?;
         let ids = self.row_ids(&evaluated.batch, &evaluated.source_rows, file, first_row)?;
-        let columns = self.output_indices.iter().map(|i| Arc::clone(evaluated.batch.column(*i))).collect();
+        let mut columns: Vec<ArrayRef> = self.output_indices.iter().map(|i| Arc::clone(evaluated.batch.column(*i))).collect();
         let rows = evaluated.batch.num_rows();
-        let batch = sheaf_formats::batches::new_batch(&self.schema, columns, rows)
-            .map_err(|e| DataError::internal("prepared rows", e))?;
+        for (output, _, dictionary) in dictionaries {
+            columns[output] = match dictionary.len() == rows {
+                true => dictionary,
+                false => take(&dictionary, &evaluated.source_rows, None).map_err(|e| DataError::internal("prepared rows", e))?,
+            };
+        }
+        let batch =
+            new_batch_with_dictionaries(&self.schema, columns, rows).map_err(|e| DataError::internal("prepared rows", e))?;
         Ok(PreparedBatch { batch, ids })
     }
 
@@ -336,7 +366,8 @@ impl UnitLoader {
             SourceRows::Parsed { columns, rows: rows.start as usize..rows.end as usize }
         } else {
             let (file, group) = self.open_unit(&unit).await?;
-            SourceRows::RowGroup(Box::new(file.fetch(group, rows.clone(), columns).await?))
+            let dictionaries: Vec<usize> = query.dictionaries.iter().map(|(_, input)| query.source_columns()[*input]).collect();
+            SourceRows::RowGroup(Box::new(file.fetch(group, rows.clone(), columns, &dictionaries).await?))
         };
         let is_small = pinned.is_small() || unit.text.is_some();
         Ok(DecodeJob {
@@ -469,7 +500,9 @@ impl SourceRows {
             Self::Parsed { columns, rows } => {
                 let (start, length) = (rows.start, rows.len().min(BATCH_ROWS));
                 rows.start += length;
-                Ok((length > 0).then(|| (length, columns.iter().map(|column| column.slice(start, length)).collect())))
+                let slice =
+                    |column: &ArrayRef| if length == column.len() { Arc::clone(column) } else { column.slice(start, length) };
+                Ok((length > 0).then(|| (length, columns.iter().map(slice).collect())))
             }
         }
     }

@@ -1,14 +1,16 @@
-//! Arrow helpers that readers and SQL functions share: the batch size, strict casts and canonical floats.
+//! Arrow helpers that readers and SQL functions share: the batch size, strict casts, dictionaries and canonical floats.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, AsArray, ListArray, MapArray, PrimitiveArray, RecordBatch, RecordBatchOptions, StringArray, StructArray,
-    TimestampNanosecondArray,
+    Array, ArrayRef, AsArray, Int32Array, ListArray, MapArray, PrimitiveArray, RecordBatch, RecordBatchOptions, StringArray,
+    StructArray, TimestampNanosecondArray,
 };
 use arrow::compute::{CastOptions, cast, cast_with_options};
-use arrow::datatypes::{DataType, Date32Type, Field, Float32Type, Float64Type, Int64Type, Schema, SchemaRef, TimeUnit};
+use arrow::datatypes::{
+    DataType, Date32Type, Field, Float32Type, Float64Type, Int32Type, Int64Type, Schema, SchemaRef, TimeUnit,
+};
 use datafusion::common::DataFusionError;
 use sheaf_errors::JobError;
 use sheaf_numeric::hash;
@@ -50,6 +52,30 @@ pub fn cast_strict(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, DataFusi
 pub fn new_batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch, DataFusionError> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     Ok(RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)?)
+}
+
+/// Like [`new_batch`], but string columns may be dictionaries. The batch's schema has their actual types.
+pub fn new_batch_with_dictionaries(
+    schema: &SchemaRef,
+    columns: Vec<ArrayRef>,
+    rows: usize,
+) -> Result<RecordBatch, DataFusionError> {
+    if columns.iter().all(|column| as_string_dictionary(column).is_none()) {
+        return new_batch(schema, columns, rows);
+    }
+    let mut fields = schema.fields().to_vec();
+    for (field, column) in fields.iter_mut().zip(&columns).filter(|(_, column)| as_string_dictionary(column).is_some()) {
+        Arc::make_mut(field).set_data_type(column.data_type().clone());
+    }
+    new_batch(&Arc::new(Schema::new(fields)), columns, rows)
+}
+
+/// Returns the keys and the values of a dictionary of strings in the form that the shard reader keeps. No value is null,
+/// but values may be repeated or unused.
+pub fn as_string_dictionary(array: &ArrayRef) -> Option<(&Int32Array, &StringArray)> {
+    let dictionary = array.as_dictionary_opt::<Int32Type>()?;
+    let values = dictionary.values().as_string_opt::<i32>().filter(|values| values.null_count() == 0)?;
+    Some((dictionary.keys(), values))
 }
 
 /// The nanoseconds in a day.

@@ -25,7 +25,7 @@ use object_store::OBJECT_STORE_COALESCE_DEFAULT;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, RowSelection};
 use parquet::arrow::async_reader::AsyncFileReader;
 use parquet::arrow::{ParquetRecordBatchStreamBuilder, ProjectionMask};
-use parquet::basic::{Compression, LogicalType, Type as PhysicalType};
+use parquet::basic::{Compression, ConvertedType, Encoding, LogicalType, Type as PhysicalType};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use parquet::schema::types::ColumnDescPtr;
@@ -33,7 +33,7 @@ use sheaf_storage::error::DataError;
 use sheaf_storage::pin::{PinnedFile, PinnedObject};
 use sheaf_storage::stores::StoreRegistry;
 
-use crate::batches::{BATCH_ROWS, cast_strict};
+use crate::batches::{BATCH_ROWS, as_string_dictionary, cast_strict};
 use crate::{nested, types};
 pub(crate) use footer_task::FooterTask;
 pub(crate) use large_footer::LargeFooterTask;
@@ -227,10 +227,19 @@ impl ParquetFile {
 
     /// Fetches some columns of a row group, and returns a reader that decodes them in batches of [`BATCH_ROWS`].
     /// `rows.start` must be a multiple of the batch size. Column indexes refer to the file's schema.
-    pub async fn fetch(&self, group: usize, rows: Range<u64>, columns: &[usize]) -> Result<RowGroupReader, DataError> {
+    ///
+    /// Those of the string columns in `dictionaries` that are stored with a dictionary may be returned with it.
+    pub async fn fetch(
+        &self,
+        group: usize,
+        rows: Range<u64>,
+        columns: &[usize],
+        dictionaries: &[usize],
+    ) -> Result<RowGroupReader, DataError> {
+        let footer = self.request_dictionaries(group, dictionaries).unwrap_or_else(|| self.footer.clone());
         let file = self.object.file();
         let mask = ProjectionMask::roots(self.footer.parquet_schema(), columns.iter().copied());
-        let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(ObjectReader(self.object.clone()), self.footer.clone())
+        let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(ObjectReader(self.object.clone()), footer)
             .with_row_groups(vec![group])
             .with_projection(mask)
             .with_batch_size(BATCH_ROWS)
@@ -241,7 +250,29 @@ impl ParquetFile {
         let mut sorted = columns.to_vec();
         sorted.sort_unstable();
         let positions = columns.iter().map(|c| sorted.binary_search(c).expect("`sorted` contains every requested column"));
-        Ok(RowGroupReader { reader, file: file.clone(), positions: positions.collect() })
+        let outputs = positions.zip(columns.iter().map(|column| dictionaries.contains(column))).collect();
+        Ok(RowGroupReader { reader, file: file.clone(), outputs })
+    }
+
+    /// Returns a footer that makes the decoder keep the dictionaries of some string columns in a row group. Returns `None`
+    /// if there are none, if the row group is too short for that to pay, or if the decoder rejects the schema.
+    fn request_dictionaries(&self, group: usize, columns: &[usize]) -> Option<ArrowReaderMetadata> {
+        let group = self.metadata().row_groups().get(group).filter(|group| group.num_rows() >= BATCH_ROWS as i64)?;
+        let is_index = |encoding| matches!(encoding, Encoding::RLE_DICTIONARY | Encoding::PLAIN_DICTIONARY);
+        let mut fields = None;
+        for column in columns {
+            let chunk = group.columns().get(find_leaves(self.metadata(), *column).start)?;
+            // A writer falls back to plain pages if a dictionary grows too large. The decoder would build another for them.
+            if chunk.column_descr().converted_type() == ConvertedType::UTF8
+                && chunk.encodings().any(is_index)
+                && chunk.page_encoding_stats_mask().is_none_or(|pages| pages.encodings().all(is_index))
+            {
+                let field = &mut fields.get_or_insert_with(|| self.schema().fields().to_vec())[*column];
+                Arc::make_mut(field).set_data_type(DataType::Dictionary(DataType::Int32.into(), DataType::Utf8.into()));
+            }
+        }
+        let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields?)));
+        ArrowReaderMetadata::try_new(Arc::clone(self.footer.metadata()), options).ok()
     }
 }
 
@@ -267,8 +298,9 @@ pub(crate) fn find_leaves(footer: &ParquetMetaData, column: usize) -> Range<usiz
 pub struct RowGroupReader {
     reader: Option<ParquetRecordBatchReader>,
     file: PinnedFile,
-    /// For each requested column, its index in the decoded batches, which are in file order.
-    positions: Vec<usize>,
+    /// For each requested column, its index in the decoded batches, which are in file order, and whether it may be a
+    /// dictionary.
+    outputs: Vec<(usize, bool)>,
 }
 
 impl RowGroupReader {
@@ -278,8 +310,11 @@ impl RowGroupReader {
         let Some(reader) = &mut self.reader else { return Ok(None) };
         let Some(batch) = reader.next() else { return Ok(None) };
         let batch = batch.map_err(|e| corrupt_file_error(&self.file, &e.to_string()))?;
-        let cast = |(position, to): (&usize, &DataType)| cast_strict(batch.column(*position), to);
-        let columns = self.positions.iter().zip(types).map(cast).collect::<Result<Vec<_>, _>>();
+        let cast = |(&(position, keeps_dictionary), to): (&(usize, bool), &DataType)| match batch.column(position) {
+            column if keeps_dictionary && as_string_dictionary(column).is_some() => Ok(Arc::clone(column)),
+            column => cast_strict(column, to),
+        };
+        let columns = self.outputs.iter().zip(types).map(cast).collect::<Result<Vec<_>, _>>();
         Ok(Some((batch.num_rows(), columns.map_err(|e| corrupt_file_error(&self.file, &e.strip_backtrace()))?)))
     }
 }

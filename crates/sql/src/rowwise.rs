@@ -16,6 +16,7 @@ use datafusion::common::{Column, DFSchema, DataFusionError, ScalarValue};
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::physical_expr::expressions::Column as PhysicalColumn;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use datafusion::prelude::SessionContext;
@@ -176,6 +177,31 @@ impl RowwiseQuery {
         self.scan_predicates.iter().any(|predicate| {
             collect_columns(predicate).iter().all(|column| is_constant(column.index())) && matches!(rejects(predicate), Ok(true))
         })
+    }
+
+    /// Returns, for each output, the position of the input that it copies, if no expression or join reads that input.
+    pub fn find_copied_inputs(&self) -> Vec<Option<usize>> {
+        let mut origins: Vec<Option<usize>> = (0..self.source_columns.len()).map(Some).collect();
+        let mut is_read = vec![false; origins.len()];
+        for step in &self.steps {
+            let mut mark_read = |expr: &Arc<dyn PhysicalExpr>| {
+                let columns = collect_columns(expr);
+                columns.iter().filter_map(|column| *origins.get(column.index())?).for_each(|input| is_read[input] = true);
+            };
+            match step {
+                RowwiseStep::Filter(predicate) => mark_read(predicate),
+                RowwiseStep::Project(exprs, _) => {
+                    let copied = |expr: &Arc<dyn PhysicalExpr>| expr.downcast_ref::<PhysicalColumn>().map(PhysicalColumn::index);
+                    exprs.iter().filter(|expr| copied(expr).is_none()).for_each(mark_read);
+                    origins = exprs.iter().map(|expr| origins[copied(expr)?]).collect();
+                }
+                RowwiseStep::Lookup(join) => {
+                    join.probe_keys.iter().for_each(mark_read);
+                    origins = join.join_columns(&origins, &vec![None; join.schema.fields().len() - origins.len()]);
+                }
+            }
+        }
+        origins.into_iter().map(|origin| origin.filter(|input| !is_read[*input])).collect()
     }
 
     /// Returns the joins with small tables.

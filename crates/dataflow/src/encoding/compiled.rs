@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use arrow::compute::filter_record_batch;
-use arrow::datatypes::{Decimal128Type, SchemaRef};
+use arrow::datatypes::{DataType, Decimal128Type, FieldRef, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use sheaf_dataset::ranking_groups;
 use sheaf_errors::suggest::suggest_name;
+use sheaf_formats::batches::as_string_dictionary;
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, ShardRowLayout};
 use sheaf_numeric::hash::ValueHasher;
 use sheaf_statistics::profile::{abbreviate, needs_abbreviation};
@@ -21,7 +22,7 @@ use crate::encoding::auxiliary::CompiledAuxiliaryColumn;
 use crate::encoding::numeric_column::encode_numeric;
 use crate::encoding::row_labels::describe_row;
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds, RowPredicate};
-use crate::features::batch::{BatchRows, ColumnValues, ColumnsByName, TrainingRows, plain_column};
+use crate::features::batch::{BatchRows, ColumnValues, ColumnsByName, TrainingRows, category_column, plain_column};
 use crate::features::canonical_string::for_each_string;
 use crate::features::column_types::{cast_to, missing_mask, to_f64, type_name};
 use crate::features::distinct::{distinct_keys, distinct_strings};
@@ -183,14 +184,15 @@ impl CompiledEncoding {
         }
     }
 
-    /// Checks that the batch has the column names and types that the encoding was compiled for. Metadata may differ.
+    /// Checks that the batch has the column names and types that the encoding was compiled for. Metadata may differ,
+    /// and strings may be dictionaries.
     fn check_schema(&self, batch: &RecordBatch) -> Result<(), FitError> {
-        let is_same_field = |(a, b): (&Arc<_>, &Arc<_>)| {
-            let (a, b): (&arrow::datatypes::Field, &arrow::datatypes::Field) = (a, b);
-            a.name() == b.name() && a.data_type() == b.data_type()
+        let is_same_field = |((a, b), column): ((&FieldRef, &FieldRef), &ArrayRef)| {
+            let is_dictionary = *a.data_type() == DataType::Utf8 && as_string_dictionary(column).is_some();
+            a.name() == b.name() && (a.data_type() == b.data_type() || is_dictionary)
         };
         let (expected, actual) = (self.prepared.fields(), batch.schema_ref().fields());
-        if expected.len() == actual.len() && expected.iter().zip(actual.iter()).all(is_same_field) {
+        if expected.len() == actual.len() && expected.iter().zip(actual.iter()).zip(batch.columns()).all(is_same_field) {
             return Ok(());
         }
         Err(FitError::Data("the batch schema differs from the one that the encoding was compiled for".into()))
@@ -231,10 +233,11 @@ impl CompiledEncoding {
         let rows = batch.num_rows();
         let mut columns = ColumnsByName::new();
         for reader in &self.step_inputs {
-            columns.insert(reader.name.clone(), ColumnValues::Plain(reader.read(batch)?, reader.ty));
+            columns.insert(reader.name.clone(), ColumnValues::Plain(reader.read_categories(batch)?, reader.ty));
         }
         // Assign splits and folds before running the steps, because target encoders treat training rows differently.
-        let split_values = self.split.as_ref().map(|r| r.read(batch)).transpose()?;
+        let read_split = if self.spec.split.column().is_some() { ColumnReader::read_categories } else { ColumnReader::read };
+        let split_values = self.split.as_ref().map(|r| read_split(r, batch)).transpose()?;
         let assignment = self.spec.split.assign(rows, row_ids, split_values.as_ref())?;
         let groups = self.fold_column.as_ref().map(|r| r.read(batch)).transpose()?;
         let assignment = self.spec.split.with_folds(assignment, row_ids, groups.as_ref())?;
@@ -299,11 +302,11 @@ impl CompiledEncoding {
                 _ => encode_number(&output.name),
             },
             OutputSource::Key(name) => {
-                let (codes, values) = plain_column(columns, name).and_then(|(array, ty)| distinct_keys(&array, ty))?;
+                let (codes, values) = category_column(columns, name).and_then(|(array, ty)| distinct_keys(&array, ty))?;
                 Ok(EncodedColumn::Bytes { codes: permutation.apply(codes).into(), values: values.into() })
             }
             OutputSource::Text(name) | OutputSource::AbbreviatedText(name) => {
-                let (array, ty) = plain_column(columns, name)?;
+                let (array, ty) = category_column(columns, name)?;
                 let (codes, mut values) = distinct_strings(&array, ty)?;
                 if matches!(&output.source, OutputSource::AbbreviatedText(_)) {
                     values
@@ -375,6 +378,16 @@ impl CompiledEncoding {
 impl ColumnReader {
     pub(crate) fn read(&self, batch: &RecordBatch) -> Result<ArrayRef, FitError> {
         cast_to(&self.name, batch.column(self.index), self.ty)
+    }
+
+    /// Like [`Self::read`], but keeps a dictionary of strings.
+    fn read_categories(&self, batch: &RecordBatch) -> Result<ArrayRef, FitError> {
+        let column = batch.column(self.index);
+        if self.ty == FeatureType::Text && as_string_dictionary(column).is_some() {
+            Ok(Arc::clone(column))
+        } else {
+            self.read(batch)
+        }
     }
 
     /// Returns the hash of each row's value.

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::ArrayRef;
+use sheaf_formats::batches::as_string_dictionary;
 
+use crate::features::column_types::cast_to;
 use crate::features::{FeatureType, FitError};
 
 /// The values of an intermediate column.
 #[derive(Debug, Clone)]
 pub(crate) enum ColumnValues {
-    /// An Arrow array and its feature type.
+    /// An Arrow array and its feature type. Strings may be a dictionary.
     Plain(ArrayRef, FeatureType),
     /// The one-hot index of each row.
     OneHot(Vec<u32>),
@@ -41,6 +43,12 @@ pub(crate) struct TrainingRows<'a> {
 
 /// Returns the array and type of a column that has not been one-hot or sparse encoded.
 pub(crate) fn plain_column(columns: &ColumnsByName, name: &str) -> Result<(ArrayRef, FeatureType), FitError> {
+    let (array, ty) = category_column(columns, name)?;
+    Ok((if as_string_dictionary(&array).is_some() { cast_to(name, &array, ty)? } else { array }, ty))
+}
+
+/// Like [`plain_column`], but keeps a dictionary, for a caller that reads only canonical strings.
+pub(crate) fn category_column(columns: &ColumnsByName, name: &str) -> Result<(ArrayRef, FeatureType), FitError> {
     match columns.get(name) {
         Some(ColumnValues::Plain(array, ty)) => Ok((Arc::clone(array), *ty)),
         Some(_) => {

@@ -15,6 +15,7 @@ use arrow::datatypes::{
     UInt16Type, UInt32Type, UInt64Type,
 };
 use chrono::{NaiveDate, NaiveDateTime};
+use sheaf_formats::batches::as_string_dictionary;
 use sheaf_formats::types::UTC;
 pub(crate) use sheaf_table_spec::feature_type::canonical_float;
 
@@ -31,6 +32,9 @@ pub(crate) fn for_each_string<'a>(array: &'a ArrayRef, ty: FeatureType, mut visi
                 visit(i, v.map(|v| single_digit(v.into()).map_or_else(|| Cow::Owned(v.to_string()), Cow::Borrowed)));
             }
         };
+    }
+    if let Some((keys, values)) = as_string_dictionary(array) {
+        return keys.iter().enumerate().for_each(|(i, key)| visit(i, key.map(|key| Cow::Borrowed(values.value(key as usize)))));
     }
     match ty {
         FeatureType::Text => {

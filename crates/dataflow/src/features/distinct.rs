@@ -1,11 +1,12 @@
 //! Dictionary encoding of a column by canonical string, so that each distinct value is formatted once instead of once
 //! per row.
 
-use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, UInt32Array};
+use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, StringArray, UInt32Array};
 use arrow::compute::{cast, take};
 use arrow::datatypes::{
     DataType, Date32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type,
 };
+use sheaf_formats::batches::as_string_dictionary;
 use sheaf_learn_core::interner::StringInterner;
 use sheaf_learn_core::shard::NULL;
 
@@ -80,7 +81,10 @@ pub(crate) fn map_strings<T: Copy>(array: &ArrayRef, ty: FeatureType, missing: T
 /// Assigns codes to the distinct values of a column.
 fn encode_rows(array: &ArrayRef, ty: FeatureType) -> RowCodes {
     match ty {
-        FeatureType::Text => encode_strings(array),
+        FeatureType::Text => match as_string_dictionary(array) {
+            Some((keys, values)) => encode_dictionary(array, keys.values(), values),
+            None => encode_strings(array),
+        },
         FeatureType::TextList => {
             let joined: Vec<String> = (0..array.len()).map(|row| join_list(array, row)).collect();
             assign_codes(array, |row| joined[row].as_bytes())
@@ -135,6 +139,19 @@ fn encode_integers<T: ArrowPrimitiveType<Native: Into<i64>>>(array: &ArrayRef) -
             *code = next_code;
         }
         *code
+    })
+}
+
+/// Assigns the same codes as [`encode_strings`] to a dictionary, and reads each of its values at most once.
+fn encode_dictionary(array: &ArrayRef, keys: &[i32], values: &StringArray) -> RowCodes {
+    let mut interner = StringInterner::default();
+    let mut table = vec![NULL; values.len()];
+    collect_codes(array, |row, _| {
+        let key = keys[row] as usize;
+        if table[key] == NULL {
+            table[key] = interner.intern(values.value(key).as_bytes());
+        }
+        table[key]
     })
 }
 

@@ -13,7 +13,7 @@ use sheaf_sql::session::find_user_code;
 use sheaf_table_spec::time_zone::TimeZoneSpec;
 
 use crate::features::bag_of_words::WordCounter;
-use crate::features::batch::{BatchRows, ColumnValues, ColumnsByName, plain_column};
+use crate::features::batch::{BatchRows, ColumnValues, ColumnsByName, category_column, plain_column};
 use crate::features::column_types::check_timestamp_range;
 use crate::features::embed::TextEmbedder;
 use crate::features::expression::{self, CompiledExpression};
@@ -214,11 +214,11 @@ pub(crate) fn run(ops: &[CompiledOp], columns: &mut ColumnsByName, rows: &BatchR
                 (sql.column.as_str(), ColumnValues::Plain(compiled.evaluate(arrays, rows.count)?, sql.data_type))
             }
             CompiledOp::OneHot(lookup) => {
-                let (array, ty) = plain_column(columns, lookup.column())?;
+                let (array, ty) = category_column(columns, lookup.column())?;
                 (lookup.column(), ColumnValues::OneHot(lookup.encode(&array, ty)?))
             }
             CompiledOp::Table(lookup) => {
-                let (array, ty) = plain_column(columns, lookup.column())?;
+                let (array, ty) = category_column(columns, lookup.column())?;
                 (lookup.output(), numeric::float_column(lookup.encode(&array, ty, rows)?))
             }
             CompiledOp::Words(counter) => {
@@ -260,7 +260,7 @@ fn run_plain(op: &FeatureOp, columns: &mut ColumnsByName, rows: usize) -> Result
             (&fill.column, ColumnValues::Plain(impute::apply(&array, ty, fill)?, fill.data_type))
         }
         FeatureOp::Hash(hash_op) => {
-            let inputs = hash_op.columns.iter().map(|c| plain_column(columns, c)).collect::<Result<Vec<_>, _>>()?;
+            let inputs = hash_op.columns.iter().map(|c| category_column(columns, c)).collect::<Result<Vec<_>, _>>()?;
             let (offsets, entries) = hash::apply(hash_op, &inputs, rows);
             (&hash_op.output, ColumnValues::Sparse(offsets, entries))
         }

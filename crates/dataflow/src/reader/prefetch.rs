@@ -44,6 +44,11 @@ impl UnitQueue {
         Self { loader, prepare: query, rows, next_unit: 0, unit_start: 0, pending: VecDeque::new() }
     }
 
+    /// Leaves out rows at the start of the range. No unit must have been requested yet.
+    pub(crate) fn skip_rows(&mut self, rows: u64) {
+        self.rows.start += rows;
+    }
+
     /// Starts to decode the next unit. Returns `None` after the last one.
     pub(crate) async fn next(&mut self) -> Result<Option<DecodedBatches>, DataError> {
         let job = match self.pending.pop_front() {

@@ -2,7 +2,6 @@
 //!
 //! Each row of the large table matches at most one row of the small one, so the join keeps the order of the rows.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array, new_null_array};
@@ -10,7 +9,7 @@ use arrow::compute::{is_not_null, take_arrays};
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::row::{RowConverter, SortField};
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::common::{NullEquality, Result, not_impl_err};
+use datafusion::common::{HashMap, NullEquality, Result, not_impl_err};
 use datafusion::logical_expr::{Expr, ExprSchemable, Join, JoinType, LogicalPlan};
 use datafusion::physical_expr::PhysicalExpr;
 use sheaf_formats::batches::new_batch;
@@ -38,13 +37,13 @@ pub struct LookupJoin {
     /// The query over the small table whose rows are looked up.
     build: RowwiseQuery,
     build_keys: Vec<Arc<dyn PhysicalExpr>>,
-    probe_keys: Vec<Arc<dyn PhysicalExpr>>,
+    pub(super) probe_keys: Vec<Arc<dyn PhysicalExpr>>,
     converter: RowConverter,
     /// Whether a row without a match is kept, with nulls in the small table's columns.
     pub(super) keeps_unmatched: bool,
     /// Whether the large table's columns come first in the output.
     is_probe_left: bool,
-    schema: SchemaRef,
+    pub(super) schema: SchemaRef,
     /// The rows of the small table and the position of each key, once they have been loaded and found unique.
     index: Option<(RecordBatch, KeyPositions)>,
 }
@@ -116,6 +115,11 @@ impl LookupJoin {
         self.index.is_some()
     }
 
+    /// Puts the columns of the large and the small table in the order of the output.
+    pub(super) fn join_columns<T: Clone>(&self, probe: &[T], build: &[T]) -> Vec<T> {
+        if self.is_probe_left { [probe, build].concat() } else { [build, probe].concat() }
+    }
+
     /// Adds the columns of the matching rows to a batch. Also returns which rows have a match.
     pub(super) fn probe(&self, batch: &RecordBatch) -> Result<(RecordBatch, BooleanArray)> {
         let Some((table, positions)) = &self.index else {
@@ -128,7 +132,7 @@ impl LookupJoin {
             0 => table.columns().iter().map(|column| new_null_array(column.data_type(), matches.len())).collect(),
             _ => take_arrays(table.columns(), &matches, None)?,
         };
-        let columns = if self.is_probe_left { [batch.columns(), &found].concat() } else { [&found, batch.columns()].concat() };
+        let columns = self.join_columns(batch.columns(), &found);
         Ok((new_batch(&self.schema, columns, batch.num_rows())?, is_not_null(&matches)?))
     }
 }
