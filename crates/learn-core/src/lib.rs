@@ -17,6 +17,7 @@ pub mod kernels;
 pub mod model_kind;
 pub mod model_table;
 pub mod parallel;
+pub mod plain_vector;
 pub mod program;
 mod progress;
 pub mod query_group;

@@ -117,12 +117,14 @@ fn features_and_weights_of_any_magnitude_give_the_models_of_scikit_learn() {
     }
 }
 
-/// Asserts that the order of the shards, checkpoints, the number of owners and their loss do not change the result.
+/// Asserts that the order of the shards, checkpoints, the numbers of threads and owners, and the loss of owners do not
+/// change the result.
 fn assert_reproducible(algorithm: &str, params: Value, target: &str) {
     let program = build_program(algorithm, params, WIDTH);
     let (program, shards) = (program.as_ref(), generate_shards(target, 0.1));
     let expected = run(program, &shards).unwrap().to_string();
-    let exchanged = run_exchanged(program, &shards, |attempt| [3, 7, 0, 1][attempt % 4], |_| true);
+    let pool = rayon::ThreadPoolBuilder::new().num_threads(3).build().unwrap();
+    let exchanged = pool.install(|| run_exchanged(program, &shards, |attempt| [3, 7, 0, 1][attempt % 4], |_| true));
     assert!(exchanged.exchanged > 3 && exchanged.result == expected, "{algorithm} differs with owners");
     let mut random = MmixRng(5);
     let mut order: Vec<&EncodedShard> = shards.iter().collect();
@@ -144,10 +146,13 @@ fn assert_reproducible(algorithm: &str, params: Value, target: &str) {
 }
 
 #[test]
-fn order_owners_and_checkpoints_do_not_change_the_model() {
+fn order_threads_owners_and_checkpoints_do_not_change_the_model() {
     // There are more iterations than the history holds.
     let params = json!({"standardization": true, "l2": 1e-3, "tolerance": 0, "max_iterations": 14});
     assert_reproducible("logistic_regression", params, "binary");
+    // OWL-QN, with ranges that span two classes.
+    let params = json!({"task": "multiclass", "standardization": true, "l1": 0.01, "l2": 1e-3, "max_iterations": 5});
+    assert_reproducible("logistic_regression", params, "ternary");
 }
 
 #[test]

@@ -60,9 +60,12 @@ struct IntegerPartial<P> {
 /// A total, or a range of it, whose vectors are floats again.
 #[derive(Serialize, Deserialize)]
 struct FloatTotal<P> {
-    vectors: Vec<Vec<f64>>,
     remainder: Option<P>,
+    vectors: Vec<FloatVector>,
 }
+
+#[derive(Serialize, Deserialize)]
+struct FloatVector(#[serde(with = "crate::plain_vector")] Vec<f64>);
 
 impl<P: MergeablePartial> IntegerPartial<P> {
     /// Returns the sums, after extending them to at least `count` vectors. A failed shard has none.
@@ -89,7 +92,8 @@ impl<P: MergeablePartial> IntegerPartial<P> {
             left.merge(right);
             left
         });
-        Ok(FloatTotal { vectors: self.vectors.iter().map(BinnedSums::to_floats).collect::<Result<_, _>>()?, remainder })
+        let vectors = self.vectors.iter().map(|sums| sums.to_floats().map(FloatVector)).collect::<Result<_, _>>()?;
+        Ok(FloatTotal { remainder, vectors })
     }
 }
 
@@ -114,7 +118,7 @@ impl<A: ElementwisePartial> IntegerSums<A> {
         let restore = |total: FloatTotal<A::Partial>| {
             let mut partial = total.remainder?;
             for (vector, sums) in A::select_vectors(&mut partial).into_iter().zip(total.vectors) {
-                *vector = sums;
+                *vector = sums.0;
             }
             Some(partial)
         };
@@ -227,10 +231,14 @@ impl<A: ElementwisePartial> ReduceScatter for IntegerSums<A> {
     }
 
     fn gather(&self, state: &mut A::State, results: Vec<Option<Self::Reduced>>) -> Result<AlgorithmProgress, LearnError> {
-        let total = results.into_iter().flatten().flatten().reduce(|mut total, piece| {
-            total.vectors.iter_mut().zip(piece.vectors).for_each(|(vector, range)| vector.extend(range));
-            total
-        });
+        let mut pieces = results.into_iter().flatten().flatten();
+        let mut total = pieces.next();
+        let others: Vec<_> = pieces.collect();
+        for (index, FloatVector(vector)) in total.iter_mut().flat_map(|total| &mut total.vectors).enumerate() {
+            let ranges = others.iter().filter_map(|piece| piece.vectors.get(index));
+            vector.reserve_exact(ranges.clone().map(|range| range.0.len()).sum());
+            ranges.for_each(|range| vector.extend_from_slice(&range.0));
+        }
         self.update_from_floats(state, total)
     }
 }

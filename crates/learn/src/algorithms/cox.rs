@@ -25,8 +25,9 @@ use sheaf_statistics::SinglePassAlgorithm;
 use sheaf_statistics::value_grid::{GridPass, GridSource, ValueGrid};
 
 use super::linear_messages::LinearFunction;
+use super::linear_objective::standardize_gradient;
 use super::linear_regression::rows::{L1, L2, MAX_ITERATIONS, STANDARDIZATION, TOLERANCE};
-use super::m_estimator::{compute_margins, standardize_sums, warn_about_features};
+use super::m_estimator::{compute_margins, warn_about_features};
 use crate::model::survival::{SurvivalBaseline, SurvivalModel, no_events_error};
 use crate::model::{FitResult, LinearModel, Model};
 use crate::optimizer::penalized::PenalizedOptimizer;
@@ -136,7 +137,11 @@ impl CoxLearner {
     /// Accumulates the risk sets from the last time to the first.
     fn scan_risk_sets(&self, scaling: &FeatureScaling, sums: &[f64]) -> RiskSetTotals {
         let (width, is_numeric) = (self.schema.width(), numeric_feature_mask(&self.schema));
-        let standardize = |sums: &[f64]| standardize_sums(&is_numeric, scaling, sums[0], &sums[1..=width]);
+        let standardize = |sums: &[f64]| {
+            let mut standardized = vec![0.0; width];
+            standardize_gradient(&is_numeric, scaling, (sums[0], &sums[1..=width]), 1.0, &mut standardized);
+            standardized
+        };
         let (mut loss, mut gradient) = (0.0, standardize(sums).into_iter().map(|sum| -sum).collect::<Vec<_>>());
         let mut hessian = SymmetricMatrix::new(width, vec![0.0; width * (width + 1) / 2]);
         let (mut at_risk, mut increments) = (vec![0.0; width + 1], Vec::new());

@@ -27,6 +27,7 @@ use sheaf_numeric::linalg::SymmetricMatrix;
 use sheaf_numeric::simd::SimdLevel;
 
 use super::linear_messages::{GlmPartial, GlmStepInput, LinearFunction};
+use super::linear_objective::{ElasticNet, standardize_gradient};
 use crate::model::{LinearModel, Model};
 use crate::optimizer::{LbfgsOptimizer, NewtonOptimizer, OptimizerStatus, StoppingCriteria};
 
@@ -330,10 +331,8 @@ impl GlmLearner {
         self.fit_intercept.then_some(0.0).into_iter().chain(values).collect()
     }
 
-    /// Returns the penalty factor of each optimizer coordinate. It returns an iterator because every step needs the
-    /// factors, and they can take megabytes.
-    fn penalty_factors(&self, scaling: &FeatureScaling) -> impl Iterator<Item = f64> {
-        self.fit_intercept.then_some(0.0).into_iter().chain(scaling.penalty_factor.iter().copied())
+    fn elastic_net<'s>(&self, scaling: &'s FeatureScaling) -> ElasticNet<'s> {
+        ElasticNet { l1: self.l1, fit_intercept: self.fit_intercept, scaling }
     }
 
     fn l1_penalties(&self, scaling: &FeatureScaling) -> Vec<f64> {
@@ -345,12 +344,7 @@ impl GlmLearner {
     }
 
     fn penalty(&self, scaling: &FeatureScaling, point: &[f64]) -> f64 {
-        let (mut l1_sum, mut l2_sum) = (0.0, 0.0);
-        for (x, f) in point.iter().zip(self.penalty_factors(scaling)) {
-            l1_sum += self.l1 * f * x.abs();
-            l2_sum += scaling.l2 * f * f * (x * x);
-        }
-        l1_sum + 0.5 * l2_sum
+        self.elastic_net(scaling).evaluate(point)
     }
 
     /// Converts an optimizer point to a linear function of the stored columns.
@@ -467,16 +461,10 @@ impl GlmLearner {
 
     /// Returns the gradient of the mean loss in optimizer coordinates, given the sums over the stored columns.
     fn mean_gradient(&self, scaling: &FeatureScaling, residual: f64, sums: &[f64]) -> Vec<f64> {
-        let numeric = numeric_feature_mask(&self.schema);
-        let feature_gradients = (0..sums.len()).map(|j| {
-            // The kernel centers only numeric features, so center the sums of the others here.
-            let sum = if numeric[j] { sums[j] } else { sums[j] - scaling.center[j] * residual };
-            scaling.factor[j] * sum / scaling.weight
-        });
-        let mut gradient = self.with_zero_intercept(feature_gradients);
-        if self.fit_intercept {
-            gradient[0] = residual / scaling.weight;
-        }
+        let mut gradient = vec![0.0; usize::from(self.fit_intercept) + sums.len()];
+        let (intercept, features) = gradient.split_at_mut(usize::from(self.fit_intercept));
+        intercept.fill(residual / scaling.weight);
+        standardize_gradient(&numeric_feature_mask(&self.schema), scaling, (residual, sums), scaling.weight, features);
         gradient
     }
 
@@ -501,7 +489,7 @@ impl GlmLearner {
     fn tell_gradient(&self, state: &mut GlmState, loss: f64, residual: f64, sums: &[f64]) -> Result<(), LearnError> {
         let (scaling, optimizer) = initialized_state(state)?;
         let mut gradient = self.mean_gradient(scaling, residual, sums);
-        let value = self.add_l2_penalty(scaling, optimizer.ask(), loss / scaling.weight, &mut gradient);
+        let value = loss / scaling.weight + self.elastic_net(scaling).add_l2(optimizer.ask(), &mut gradient);
         let status = optimizer.tell(value, &gradient, None)?;
         // Switch to Newton's method if L-BFGS has stalled or is converging slowly.
         if let (Some(max_lbfgs_iterations), GlmOptimizer::Lbfgs(lbfgs)) = (self.switch_to_newton_after, &*optimizer)
@@ -537,20 +525,9 @@ impl GlmLearner {
         for (j, l2) in self.l2_penalties(scaling).into_iter().enumerate() {
             matrix.add_diagonal(j, l2);
         }
-        let value = self.add_l2_penalty(scaling, optimizer.ask(), loss, &mut gradient);
+        let value = loss + self.elastic_net(scaling).add_l2(optimizer.ask(), &mut gradient);
         state.status = optimizer.tell(value, &gradient, Some(matrix))?;
         Ok(())
-    }
-
-    /// Adds the L2 penalty to a gradient, and returns the penalized loss.
-    fn add_l2_penalty(&self, scaling: &FeatureScaling, point: &[f64], loss: f64, gradient: &mut [f64]) -> f64 {
-        let mut squares = 0.0;
-        for ((g, x), f) in gradient.iter_mut().zip(point).zip(self.penalty_factors(scaling)) {
-            let l2 = scaling.l2 * f * f;
-            *g += l2 * x;
-            squares += l2 * (x * x);
-        }
-        loss + 0.5 * squares
     }
 
     /// Returns warnings about constant or collinear features, perfect separation and lack of convergence.
@@ -646,15 +623,6 @@ fn initialized_state(state: &mut GlmState) -> Result<(&FeatureScaling, &mut GlmO
         (Some(scaling), Some(optimizer)) => Ok((scaling, optimizer)),
         _ => Err(LearnError::Data("received a gradient before the dataset statistics".into())),
     }
-}
-
-/// Returns the L2 penalty, Σ l2_j · x_j² / 2.
-pub(super) fn l2_penalty(x: &[f64], l2: &[f64]) -> f64 {
-    let mut sum = 0.0;
-    for (x, l) in x.iter().zip(l2) {
-        sum += l * (x * x);
-    }
-    0.5 * sum
 }
 
 /// Formats names as `a, b and 7 more`, or returns `None` if there are none.

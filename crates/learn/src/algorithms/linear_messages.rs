@@ -9,8 +9,10 @@ use std::sync::OnceLock;
 use serde::{Deserialize, Serialize};
 use sheaf_learn_core::kernels::DesignStatistics;
 use sheaf_learn_core::scaling::{FeatureScaling, numeric_feature_mask};
-use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_core::shard::{EncodedSchema, FeatureKind};
 use sheaf_numeric::partial::MergeablePartial;
+
+use crate::optimizer::ranges::{add_up, update_ranges};
 
 /// The input of one step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -38,10 +40,11 @@ pub struct LinearFunction {
     pub intercept: f64,
     /// The value subtracted from each numeric feature. Other features are not shifted and have no entry.
     pub shift: Vec<f64>,
-    /// The coefficient of each feature index, applied after the shift.
-    pub weight: Vec<f64>,
     /// The weight multipliers of the two classes.
     pub class_weight: Option<[f64; 2]>,
+    /// The coefficient of each feature index, applied after the shift. It is encoded last, so that the buffer grows once.
+    #[serde(with = "sheaf_learn_core::plain_vector")]
+    pub weight: Vec<f64>,
     /// The result of [`LinearFunction::expand_shifts`]. It can take megabytes, so all shards of a step share it.
     #[serde(skip)]
     expanded_shifts: OnceLock<Option<Vec<f64>>>,
@@ -50,16 +53,22 @@ pub struct LinearFunction {
 impl LinearFunction {
     /// Converts coefficients of standardized features to a function of the stored columns. The centers of categorical
     /// and sparse features are folded into the intercept, so that their zeros cost nothing.
-    pub fn from_standardized(schema: &EncodedSchema, scaling: &FeatureScaling, mut intercept: f64, coefficients: &[f64]) -> Self {
-        let weight: Vec<f64> = coefficients.iter().zip(&scaling.factor).map(|(b, f)| b * f).collect();
-        let mut shift = Vec::new();
-        for (j, is_numeric) in numeric_feature_mask(schema).into_iter().enumerate() {
-            if is_numeric {
-                shift.push(scaling.center[j]);
-            } else {
-                intercept -= scaling.center[j] * weight[j];
+    pub fn from_standardized(schema: &EncodedSchema, scaling: &FeatureScaling, intercept: f64, coefficients: &[f64]) -> Self {
+        let is_numeric = numeric_feature_mask(schema);
+        let mut weight = vec![0.0; is_numeric.len()];
+        let [intercept] = add_up(update_ranges(&mut weight, |range, weight| {
+            let mut intercept = if range.start == 0 { intercept } else { 0.0 };
+            let features =
+                is_numeric[range.clone()].iter().zip(&scaling.center[range.clone()]).zip(&scaling.factor[range.clone()]);
+            for ((weight, coefficient), ((is_numeric, center), factor)) in
+                weight.iter_mut().zip(&coefficients[range]).zip(features)
+            {
+                *weight = coefficient * factor;
+                intercept -= if *is_numeric { 0.0 } else { center * *weight };
             }
-        }
+            [intercept]
+        }));
+        let shift = list_numeric_indices(schema).map(|j| scaling.center[j]).collect();
         Self { intercept, shift, weight, class_weight: scaling.class_weight, expanded_shifts: OnceLock::new() }
     }
 
@@ -67,13 +76,22 @@ impl LinearFunction {
     /// features.
     pub fn expand_shifts(&self, schema: &EncodedSchema) -> Option<&[f64]> {
         let expand = || {
-            let mut numeric_shifts = self.shift.iter().copied();
-            let next_shift = |is_numeric: bool| if is_numeric { numeric_shifts.next() } else { Some(0.0) };
-            let shifts: Option<Vec<f64>> = numeric_feature_mask(schema).into_iter().map(next_shift).collect();
-            shifts.filter(|_| numeric_shifts.len() == 0)
+            let mut shifts = vec![0.0; schema.width()];
+            list_numeric_indices(schema).zip(&self.shift).for_each(|(j, shift)| shifts[j] = *shift);
+            (list_numeric_indices(schema).count() == self.shift.len()).then_some(shifts)
         };
         self.expanded_shifts.get_or_init(expand).as_deref()
     }
+}
+
+/// Returns the feature indices of the numeric columns.
+fn list_numeric_indices(schema: &EncodedSchema) -> impl Iterator<Item = usize> {
+    let mut end = 0;
+    schema.features.iter().filter_map(move |feature| {
+        let start = end;
+        end += feature.kind.width();
+        matches!(feature.kind, FeatureKind::Numeric { .. }).then_some(start)
+    })
 }
 
 /// The partial result of one step. Below, w is the row weight, r the weighted residual, c the weighted second
@@ -89,6 +107,7 @@ pub enum GlmPartial {
         /// Σ r.
         residual: f64,
         /// Σ r·x, where x is the stored columns after the shift.
+        #[serde(with = "sheaf_learn_core::plain_vector")]
         sums: Vec<f64>,
     },
     /// The sums for the loss, the gradient and the packed Hessian with respect to `[1, t]`, where 1 stands for the

@@ -27,10 +27,12 @@ use super::glm::family::sum_pairwise;
 use super::glm::family_learner::sum_products;
 use super::glm::{is_too_wide, too_wide_error};
 use super::linear_messages::LinearFunction;
+use super::linear_objective::standardize_gradient;
 use super::linear_regression::parse_stopping_criteria;
 use crate::explain::linear::expected_contributions;
 use crate::model::{FitResult, LinearModel, Model};
 use crate::optimizer::penalized::PenalizedOptimizer;
+use crate::optimizer::ranges::update_ranges;
 use crate::optimizer::{OptimizerStatus, StoppingCriteria};
 use crate::summation::{NoPrelude, SumAlgorithm, SumRunner, TrainingRows, check_finite};
 
@@ -167,13 +169,6 @@ pub(super) fn compute_margins<'f>(
     (margins, shift)
 }
 
-/// Converts Σ g and the Σ g·x of [`sum_products`] to Σ g·t for each standardized feature t.
-pub(super) fn standardize_sums(is_numeric: &[bool], scaling: &FeatureScaling, total: f64, sums: &[f64]) -> Vec<f64> {
-    let convert =
-        |(j, sum): (usize, &f64)| scaling.factor[j] * if is_numeric[j] { *sum } else { sum - scaling.center[j] * total };
-    sums.iter().enumerate().map(convert).collect()
-}
-
 /// Returns the warning about features whose coefficients are fixed at 0. `dependent` may be empty.
 pub(super) fn warn_about_features(schema: &EncodedSchema, scaling: &FeatureScaling, dependent: &[bool]) -> Option<String> {
     let names = schema.dense_feature_names();
@@ -284,25 +279,26 @@ impl<L: RowLoss> MEstimator<L> {
 
     /// Returns the gradient and, if the sums include it, the Hessian of the mean loss in the optimizer's coordinates.
     fn read_derivatives(&self, scaling: &FeatureScaling, mut sums: Vec<f64>) -> (Vec<f64>, Option<SymmetricMatrix>) {
-        sums.iter_mut().for_each(|sum| *sum /= scaling.weight);
+        update_ranges(&mut sums, |_, sums| sums.iter_mut().for_each(|sum| *sum /= scaling.weight));
         let (size, is_numeric) = (self.schema.width() + 1, numeric_feature_mask(&self.schema));
-        let read = |sums: &[f64]| {
-            [
-                vec![if self.fit_intercept { sums[0] } else { 0.0 }],
-                standardize_sums(&is_numeric, scaling, sums[0], &sums[1..size]),
-            ]
-            .concat()
+        let read = |sums: &[f64], scale_derivative: f64| {
+            let mut derivatives = vec![0.0; size + 1];
+            derivatives[0] = if self.fit_intercept { sums[0] } else { 0.0 };
+            standardize_gradient(&is_numeric, scaling, (sums[0], &sums[1..size]), 1.0, &mut derivatives[1..size]);
+            derivatives[size] = scale_derivative;
+            derivatives
         };
-        let gradient = [read(&sums[3..]), vec![sums[1]]].concat();
+        let gradient = read(&sums[3..], sums[1]);
         let Some((gram, mixed)) = sums[3 + size..].split_at_checked(size * (size + 1) / 2) else { return (gradient, None) };
         let mut hessian = SymmetricMatrix::new(size + 1, vec![0.0; (size + 1) * (size + 2) / 2]);
         let pairs = (0..size).flat_map(|i| (i..size).map(move |j| (i, j)));
         pairs.zip(gram).filter(|((i, _), _)| *i > 0 || self.fit_intercept).for_each(|((i, j), sum)| hessian.set(i, j, *sum));
         if !mixed.is_empty() {
             // Far from the optimum, the loss need not be convex in the log scale. Then step in it separately.
-            hessian.set(size, size, sums[2].abs().max(sums[1].abs()));
+            let scale_curvature = sums[2].abs().max(sums[1].abs());
+            hessian.set(size, size, scale_curvature);
             let mut joint = hessian.clone();
-            read(mixed).into_iter().enumerate().for_each(|(i, sum)| joint.set(i, size, sum));
+            read(mixed, scale_curvature).into_iter().enumerate().for_each(|(i, sum)| joint.set(i, size, sum));
             if !CholeskyFactorization::new(joint.clone(), |j| if j == size { 0.01 } else { 1e-11 }).dependent[size] {
                 hessian = joint;
             }

@@ -23,6 +23,7 @@ pub mod keras;
 pub mod kmeans;
 pub mod lda;
 pub mod linear_messages;
+mod linear_objective;
 pub mod linear_regression;
 pub mod linear_svm;
 pub mod logistic_regression;

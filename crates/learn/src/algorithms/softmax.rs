@@ -24,11 +24,12 @@ use sheaf_numeric::math;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::simd::SimdLevel;
 
-use super::glm::{estimate_sum_bytes, format_name_list, l2_penalty};
+use super::glm::{estimate_sum_bytes, format_name_list};
 use super::linear_messages::LinearFunction;
+use super::linear_objective::{ElasticNet, standardize_gradient};
 use super::softmax_hessian::{self, ClassTargets, compute_hessian_sums};
 use crate::model::{FitResult, Model, SoftmaxModel};
-use crate::optimizer::{LbfgsOptimizer, OptimizerStatus, StoppingCriteria, l1_norm};
+use crate::optimizer::{LbfgsOptimizer, OptimizerStatus, StoppingCriteria};
 
 /// A stalled fit counts as converged if its relative gradient norm is at most this.
 const STALLED_TOLERANCE: f64 = 1e-6;
@@ -168,10 +169,12 @@ impl SoftmaxLearner {
         class_penalties.repeat(self.class_count())
     }
 
+    fn elastic_net<'s>(&self, scaling: &'s FeatureScaling) -> ElasticNet<'s> {
+        ElasticNet { l1: self.l1, fit_intercept: self.fit_intercept, scaling }
+    }
+
     fn penalty(&self, progress: &SoftmaxProgress, point: &[f64]) -> f64 {
-        let l1 = self.map_penalty_factors(|f| self.l1 * f, &progress.scaling);
-        let l2 = self.map_penalty_factors(|f| progress.scaling.l2 * f * f, &progress.scaling);
-        l1_norm(point, &l1) + l2_penalty(point, &l2)
+        self.elastic_net(&progress.scaling).evaluate(point)
     }
 
     /// Splits the coordinates of one class into its intercept and coefficients.
@@ -309,29 +312,21 @@ impl SoftmaxLearner {
         sums: &[f64],
     ) -> Result<OptimizerStatus, LearnError> {
         let (scaling, numeric) = (&progress.scaling, numeric_feature_mask(&self.schema));
-        let mut gradient = Vec::with_capacity(self.class_count() * self.coordinates_per_class());
         let width = self.schema.width();
-        for (class, (residual, total)) in residuals.iter().zip(&progress.class_totals).enumerate() {
-            // Keep the coordinates of a class without training rows fixed.
-            if *total == 0.0 && self.fit_intercept {
-                gradient.resize(gradient.len() + self.coordinates_per_class(), 0.0);
-                continue;
-            }
-            let sums = sums.get(class * width..(class + 1) * width).unwrap_or_default();
-            gradient.extend(self.fit_intercept.then_some(residual / weight));
-            gradient.extend(sums.iter().enumerate().map(|(j, sum)| {
-                // The kernel centers only numeric features, so center the sums of the others here.
-                let sum = if numeric[j] { *sum } else { sum - scaling.center[j] * residual };
-                scaling.factor[j] * sum / weight
-            }));
-        }
-        let l2 = self.map_penalty_factors(|f| scaling.l2 * f * f, scaling);
-        let point = progress.optimizer.ask();
-        if gradient.len() != point.len() {
+        if residuals.len() != self.class_count() || sums.len() != self.class_count() * width {
             return Err(LearnError::Data("partial result does not match the training schema".into()));
         }
-        gradient.iter_mut().zip(point).zip(&l2).for_each(|((g, x), l)| *g += l * x);
-        let value = loss / weight + l2_penalty(point, &l2);
+        let mut gradient = vec![0.0; self.class_count() * self.coordinates_per_class()];
+        for (class, gradient) in gradient.chunks_mut(self.coordinates_per_class().max(1)).enumerate() {
+            // Keep the coordinates of a class without training rows fixed.
+            if progress.class_totals[class] == 0.0 && self.fit_intercept {
+                continue;
+            }
+            let (intercept, features) = gradient.split_at_mut(usize::from(self.fit_intercept));
+            intercept.fill(residuals[class] / weight);
+            standardize_gradient(&numeric, scaling, (residuals[class], &sums[class * width..][..width]), weight, features);
+        }
+        let value = loss / weight + self.elastic_net(scaling).add_l2(progress.optimizer.ask(), &mut gradient);
         let status = progress.optimizer.tell(value, &gradient);
         if !progress.optimizer.is_finite() {
             return Err(overflow_error());
@@ -344,7 +339,7 @@ impl SoftmaxLearner {
         // A dense preconditioner does not account for the kinks of an L1 penalty.
         progress.needs_hessian = self.l1 == 0.0 && gradient.len() <= MAX_HESSIAN_COORDINATES;
         if !progress.needs_hessian {
-            progress.optimizer = progress.optimizer.clone().warm_restart(self.stopping_criteria, None);
+            progress.optimizer.warm_restart(self.stopping_criteria, None);
         }
         Ok(OptimizerStatus::Continue)
     }
@@ -430,8 +425,8 @@ impl DistributedAlgorithm for SoftmaxLearner {
                 let l2 = self.map_penalty_factors(|f| progress.scaling.l2 * f * f, &progress.scaling);
                 let matrix = softmax_hessian::assemble_hessian(self.class_count(), self.fit_intercept, &l2, (weight, &sums));
                 let preconditioner = Some(matrix).filter(SymmetricMatrix::is_finite);
-                (progress.needs_hessian, progress.optimizer) =
-                    (false, progress.optimizer.clone().warm_restart(self.stopping_criteria, preconditioner));
+                progress.needs_hessian = false;
+                progress.optimizer.warm_restart(self.stopping_criteria, preconditioner);
             }
             (Some(SoftmaxPartial::Gradient(..) | SoftmaxPartial::Hessian(..)), None) => {
                 return Err(LearnError::Data("training has not started".into()));

@@ -1,14 +1,14 @@
 //! L-BFGS (Nocedal 1980) and, for L1 penalties, OWL-QN (Andrew and Gao 2007), with an ask-and-tell interface.
 
-use std::borrow::Cow;
-use std::mem::take;
+use std::mem::{swap, take};
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_core::plain_vector;
 use sheaf_numeric::linalg::SymmetricMatrix;
 
 use super::lbfgs_history::LbfgsHistory;
 use super::line_search::{LineSearch, LineSearchOutcome};
-use super::ranges::{combine_into, dot, norm, update_ranges};
+use super::ranges::{add_up, dot, map_ranges, norm, update_ranges};
 use super::{OptimizerStatus, StoppingCriteria, l1_norm, pseudo_gradient};
 
 /// The sufficient decrease constant of OWL-QN's backtracking line search.
@@ -24,11 +24,17 @@ pub struct LbfgsOptimizer {
     #[serde(rename = "stop")]
     stopping: StoppingCriteria,
     /// The L1 penalty of each coordinate. If empty, plain L-BFGS is used.
+    #[serde(with = "plain_vector")]
     l1: Vec<f64>,
     /// Best point so far, its objective (l1 included) and the gradient of f there.
+    #[serde(with = "plain_vector")]
     point: Vec<f64>,
     objective: f64,
+    #[serde(with = "plain_vector")]
     gradient: Vec<f64>,
+    /// With L1 penalties, the minimum-norm subgradient there.
+    #[serde(with = "plain_vector")]
+    pseudo_gradient: Vec<f64>,
     /// The norms of that gradient and of the subgradient.
     gradient_norm: f64,
     subgradient_norm: f64,
@@ -36,7 +42,9 @@ pub struct LbfgsOptimizer {
     #[serde(rename = "reference")]
     initial_gradient_norm: f64,
     /// The point to evaluate next, which lies along `direction`.
+    #[serde(with = "plain_vector")]
     trial: Vec<f64>,
+    #[serde(with = "plain_vector")]
     direction: Vec<f64>,
     search: Option<ActiveLineSearch>,
     #[serde(rename = "pairs")]
@@ -52,8 +60,8 @@ pub struct LbfgsOptimizer {
 enum ActiveLineSearch {
     /// A line search for the Wolfe conditions.
     Smooth(LineSearch),
-    /// A backtracking line search, projected onto the orthant that `signs` defines.
-    Orthant { step: f64, halvings: u32, signs: Vec<f64> },
+    /// A backtracking line search, projected onto the orthant of the best point.
+    Orthant { step: f64, halvings: u32 },
 }
 
 impl LbfgsOptimizer {
@@ -66,6 +74,7 @@ impl LbfgsOptimizer {
             point: start.clone(),
             objective: f64::INFINITY,
             gradient: Vec::new(),
+            pseudo_gradient: Vec::new(),
             gradient_norm: 0.0,
             subgradient_norm: 0.0,
             initial_gradient_norm: 0.0,
@@ -80,15 +89,13 @@ impl LbfgsOptimizer {
 
     /// Restarts from the best point on a similar objective. The tolerance stays relative to the original gradient. The
     /// history is kept, unless `hessian` replaces it.
-    #[must_use]
-    pub fn warm_restart(mut self, stopping: StoppingCriteria, hessian: Option<SymmetricMatrix>) -> Self {
+    pub fn warm_restart(&mut self, stopping: StoppingCriteria, hessian: Option<SymmetricMatrix>) {
         if hessian.is_some() {
             self.history.clear();
         }
         self.initial_hessian = hessian;
         (self.trial, self.search) = (self.point.clone(), None);
         (self.objective, self.iterations, self.stopping) = (f64::INFINITY, 0, stopping);
-        self
     }
 
     /// Returns the point to evaluate next.
@@ -129,7 +136,16 @@ impl LbfgsOptimizer {
 
     /// Receives the value and gradient of f at the point that `ask` returned.
     pub fn tell(&mut self, value: f64, gradient: &[f64]) -> OptimizerStatus {
-        let objective = value + l1_norm(&self.trial, &self.l1);
+        let [penalty] = add_up(map_ranges(self.l1.len(), |range| [l1_norm(&self.trial[range.clone()], &self.l1[range])]));
+        let status = self.advance(value + penalty, gradient);
+        if status != OptimizerStatus::Continue {
+            self.trial.clone_from(&self.point);
+        }
+        status
+    }
+
+    /// Accepts or rejects the trial point, and sets the next one unless the optimizer stops.
+    fn advance(&mut self, objective: f64, gradient: &[f64]) -> OptimizerStatus {
         // Without an active line search, this is the evaluation of the starting point.
         let Some(mut search) = self.search.take() else {
             if self.initial_gradient_norm == 0.0 {
@@ -142,16 +158,16 @@ impl LbfgsOptimizer {
             ActiveLineSearch::Smooth(line_search) => {
                 let outcome = line_search.tell(objective, dot(gradient, &self.direction));
                 if outcome == LineSearchOutcome::Retry {
-                    move_along(&mut self.trial, &self.point, line_search.step, &self.direction, &[]);
+                    self.set_trial(line_search.step);
                 }
                 outcome
             }
-            ActiveLineSearch::Orthant { step, halvings, signs } => {
+            ActiveLineSearch::Orthant { step, halvings } => {
                 let outcome = self.check_orthant_trial(objective, gradient, *halvings);
                 if outcome == LineSearchOutcome::Retry {
                     *step *= 0.5;
                     *halvings += 1;
-                    move_along(&mut self.trial, &self.point, *step, &self.direction, signs);
+                    self.set_trial(*step);
                 }
                 outcome
             }
@@ -170,35 +186,41 @@ impl LbfgsOptimizer {
                 self.search = Some(search);
                 OptimizerStatus::Continue
             }
-            LineSearchOutcome::Fail if self.history.is_empty() && self.initial_hessian.is_none() => {
-                self.trial = self.point.clone();
-                OptimizerStatus::Stalled
-            }
-            LineSearchOutcome::Fail => {
-                // The Hessian approximation may be stale, so retry with steepest descent.
-                self.history.clear();
-                self.initial_hessian = None;
-                self.choose_direction()
-            }
+            LineSearchOutcome::Fail => self.retry_with_steepest_descent(),
         }
     }
 
-    /// Returns the gradient or, with L1 penalties, the minimum-norm subgradient.
-    fn subgradient<'g>(&self, point: &[f64], gradient: &'g [f64]) -> Cow<'g, [f64]> {
-        if self.l1.is_empty() { Cow::Borrowed(gradient) } else { Cow::Owned(pseudo_gradient(point, gradient, &self.l1)) }
+    /// Discards the Hessian approximation, which may be stale. Stops if there is none.
+    fn retry_with_steepest_descent(&mut self) -> OptimizerStatus {
+        if self.history.is_empty() && self.initial_hessian.is_none() {
+            return OptimizerStatus::Stalled;
+        }
+        self.history.clear();
+        self.initial_hessian = None;
+        self.choose_direction()
+    }
+
+    /// Returns the minimum-norm subgradient at the trial point, in the allocation of `out`.
+    fn find_pseudo_gradient(&self, gradient: &[f64], mut out: Vec<f64>) -> Vec<f64> {
+        out.resize(self.l1.len(), 0.0);
+        update_ranges(&mut out, |range, out| {
+            out.copy_from_slice(&pseudo_gradient(&self.trial[range.clone()], &gradient[range.clone()], &self.l1[range]));
+        });
+        out
     }
 
     /// Decides whether OWL-QN's backtracking search accepts the trial point.
     fn check_orthant_trial(&self, objective: f64, gradient: &[f64], halvings: u32) -> LineSearchOutcome {
-        let subgradient = self.subgradient(&self.point, &self.gradient);
-        let displacement: Vec<f64> = self.trial.iter().zip(&self.point).map(|(a, b)| a - b).collect();
-        let expected_change = dot(&subgradient, &displacement);
-        if displacement.iter().all(|&m| m == 0.0) {
+        if self.trial.iter().zip(&self.point).all(|(new, old)| new - old == 0.0) {
             return LineSearchOutcome::Fail;
         }
+        let [expected_change] = add_up(map_ranges(gradient.len(), |range| {
+            let displacement = self.trial[range.clone()].iter().zip(&self.point[range.clone()]).map(|(new, old)| new - old);
+            [displacement.zip(&self.pseudo_gradient[range]).map(|(d, g)| d * g).sum()]
+        }));
         let has_decreased = objective <= self.objective + ARMIJO * expected_change;
         let is_flat = (objective - self.objective).abs() <= ROUNDING_TOLERANCE * self.objective.abs();
-        let has_smaller_gradient = || norm(&self.subgradient(&self.trial, gradient)) < self.subgradient_norm;
+        let has_smaller_gradient = || norm(&self.find_pseudo_gradient(gradient, Vec::new())) < self.subgradient_norm;
         // Accept a sufficient decrease. If the change is within rounding error, compare the gradient norms instead.
         if objective.is_finite() && expected_change < 0.0 && (has_decreased && !is_flat || is_flat && has_smaller_gradient()) {
             LineSearchOutcome::Accept
@@ -209,92 +231,76 @@ impl LbfgsOptimizer {
         }
     }
 
-    /// Makes the trial point the best point.
+    /// Makes the trial point the best point. The caller must set a new trial point.
     fn accept(&mut self, objective: f64, gradient: &[f64]) {
-        self.point.clone_from(&self.trial);
+        let allocation = take(&mut self.pseudo_gradient);
+        self.pseudo_gradient = self.find_pseudo_gradient(gradient, allocation);
+        swap(&mut self.point, &mut self.trial);
         self.objective = objective;
-        gradient.clone_into(&mut self.gradient);
+        self.gradient.resize(gradient.len(), 0.0);
+        update_ranges(&mut self.gradient, |range, copy| copy.copy_from_slice(&gradient[range]));
         self.gradient_norm = norm(gradient);
-        self.subgradient_norm =
-            if self.l1.is_empty() { self.gradient_norm } else { norm(&self.subgradient(&self.point, gradient)) };
+        self.subgradient_norm = if self.l1.is_empty() { self.gradient_norm } else { norm(&self.pseudo_gradient) };
     }
 
-    /// Adds the last step and its gradient change to the history. This overwrites the direction and the old gradient.
+    /// Adds the last step and its gradient change to the history. This overwrites the old point and its gradient.
     fn update_history(&mut self, gradient: &[f64]) {
-        combine_into(&mut self.direction, &self.trial, &self.point, |new, old| new - old);
-        update_ranges(&mut self.gradient, |range, old| {
-            old.iter_mut().zip(&gradient[range]).for_each(|(old, new)| *old = new - *old);
-        });
-        (self.direction, self.gradient) = self.history.push(take(&mut self.direction), take(&mut self.gradient));
+        for (old, new) in [(&mut self.point, self.trial.as_slice()), (&mut self.gradient, gradient)] {
+            update_ranges(old, |range, old| old.iter_mut().zip(&new[range]).for_each(|(old, new)| *old = new - *old));
+        }
+        (self.point, self.gradient) = self.history.push(take(&mut self.point), take(&mut self.gradient));
     }
 
     /// Chooses the next search direction from the best point, or stops.
     fn choose_direction(&mut self) -> OptimizerStatus {
         if self.subgradient_norm <= self.stopping.tolerance * self.initial_gradient_norm {
-            self.trial = self.point.clone();
             return OptimizerStatus::Converged;
         }
-        let subgradient = self.subgradient(&self.point, &self.gradient);
+        let subgradient = if self.l1.is_empty() { &self.gradient } else { &self.pseudo_gradient };
         if !self.objective.is_finite() || !(self.subgradient_norm.is_finite() || subgradient.iter().all(|g| g.is_finite())) {
             return OptimizerStatus::Stalled;
         }
-        let mut direction = take(&mut self.direction);
-        self.history.find_direction(&subgradient, self.initial_hessian.as_ref(), &mut direction);
+        self.history.find_direction(subgradient, self.initial_hessian.as_ref(), &mut self.direction);
         // OWL-QN drops the components of penalized coordinates that do not point downhill.
         if !self.l1.is_empty() {
-            for ((d, g), &l) in direction.iter_mut().zip(subgradient.iter()).zip(&self.l1) {
-                *d = if *d * g < 0.0 || l == 0.0 { *d } else { 0.0 };
-            }
+            update_ranges(&mut self.direction, |range, direction| {
+                for ((d, g), &l) in direction.iter_mut().zip(&subgradient[range.clone()]).zip(&self.l1[range]) {
+                    *d = if *d * g < 0.0 || l == 0.0 { *d } else { 0.0 };
+                }
+            });
         }
-        let directional_derivative = dot(&direction, &subgradient);
-        // If this is not a descent direction, discard the Hessian approximation and retry with steepest descent.
+        let directional_derivative = dot(&self.direction, subgradient);
         if directional_derivative.is_nan() || directional_derivative >= 0.0 {
-            if self.history.is_empty() && self.initial_hessian.is_none() {
-                return OptimizerStatus::Stalled;
-            }
-            drop(subgradient);
-            self.history.clear();
-            self.initial_hessian = None;
-            return self.choose_direction();
+            return self.retry_with_steepest_descent();
         }
-        self.direction = direction;
-        if self.l1.is_empty() {
-            move_along(&mut self.trial, &self.point, 1.0, &self.direction, &[]);
-            self.search = Some(ActiveLineSearch::Smooth(LineSearch::new(self.objective, directional_derivative, 1.0)));
-        } else {
-            let signs = self.orthant(&subgradient);
-            move_along(&mut self.trial, &self.point, 1.0, &self.direction, &signs);
-            self.search = Some(ActiveLineSearch::Orthant { step: 1.0, halvings: 0, signs });
-        }
+        self.set_trial(1.0);
+        self.search = Some(match self.l1.is_empty() {
+            true => ActiveLineSearch::Smooth(LineSearch::new(self.objective, directional_derivative, 1.0)),
+            false => ActiveLineSearch::Orthant { step: 1.0, halvings: 0 },
+        });
         OptimizerStatus::Continue
     }
 
-    /// Returns the sign of each coordinate or, if it is 0, the sign of its descent direction. Unpenalized coordinates
-    /// are unconstrained and get NaN.
-    fn orthant(&self, subgradient: &[f64]) -> Vec<f64> {
-        let sign = |((&x, &g), &l): ((&f64, &f64), &f64)| {
-            if l == 0.0 {
-                f64::NAN
-            } else if x != 0.0 {
-                x.signum()
-            } else if g != 0.0 {
-                -g.signum()
-            } else {
-                0.0
+    /// Sets the trial point to `point + step * direction`. Penalized coordinates that leave their orthant become 0.
+    fn set_trial(&mut self, step: f64) {
+        self.trial.resize(self.point.len(), 0.0);
+        update_ranges(&mut self.trial, |range, trial| {
+            let point = &self.point[range.clone()];
+            for ((trial, x), d) in trial.iter_mut().zip(point).zip(&self.direction[range.clone()]) {
+                *trial = x + step * d;
             }
-        };
-        self.point.iter().zip(subgradient).zip(&self.l1).map(sign).collect()
-    }
-}
-
-/// Sets `trial` to `point + step * direction`. With `signs`, the coordinates that leave their orthant become 0. A sign of
-/// NaN means unconstrained.
-fn move_along(trial: &mut Vec<f64>, point: &[f64], step: f64, direction: &[f64], signs: &[f64]) {
-    combine_into(trial, point, direction, |x, d| x + step * d);
-    for (x, &s) in trial.iter_mut().zip(signs) {
-        if !s.is_nan() && *x * s <= 0.0 {
-            *x = 0.0;
-        }
+            if self.l1.is_empty() {
+                return;
+            }
+            for (((trial, &x), &g), &l) in
+                trial.iter_mut().zip(point).zip(&self.pseudo_gradient[range.clone()]).zip(&self.l1[range])
+            {
+                // The orthant has the sign of the coordinate or, if that is 0, the sign of its descent direction.
+                let side = if x != 0.0 { x } else { -g };
+                let sign = if side != 0.0 { side.signum() } else { 0.0 };
+                *trial = if l != 0.0 && *trial * sign <= 0.0 { 0.0 } else { *trial };
+            }
+        });
     }
 }
 
@@ -351,7 +357,9 @@ mod tests {
         let mut hessian = SymmetricMatrix::new(5, vec![0.0; 15]);
         [1.1, 11.0, 90.0, 1e3, 3.0].into_iter().enumerate().for_each(|(i, k)| hessian.add_diagonal(i, k));
         for hessian in [None, Some(hessian)] {
-            let (state, status, warm_calls) = minimize(similar_solution.clone().warm_restart(STOPPING, hessian), quadratic_bowl);
+            let mut restarted = similar_solution.clone();
+            restarted.warm_restart(STOPPING, hessian);
+            let (state, status, warm_calls) = minimize(restarted, quadratic_bowl);
             assert_eq!(status, OptimizerStatus::Converged);
             assert!(
                 (state.point()[4] + 7.0).abs() < 1e-8 && 4 * warm_calls < 3 * calls,

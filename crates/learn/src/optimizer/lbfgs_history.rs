@@ -5,6 +5,7 @@
 //! new dot products and one for the direction, both in parallel over ranges of the coordinates.
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_core::plain_vector;
 use sheaf_numeric::linalg::{CholeskyFactorization, SymmetricMatrix};
 
 use super::ranges::{dot, dot_products, is_wide, map_ranges, update_ranges};
@@ -19,7 +20,9 @@ pub(super) struct LbfgsHistory(Vec<CorrectionPair>);
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct CorrectionPair {
     /// A step, the change of the gradient, and 1 / s·y.
+    #[serde(with = "plain_vector")]
     s: Vec<f64>,
+    #[serde(with = "plain_vector")]
     y: Vec<f64>,
     rho: f64,
     /// For wide vectors, s_i·y and y_i·y for each pair i up to this one. They are computed with the next direction.

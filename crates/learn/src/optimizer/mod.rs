@@ -9,7 +9,7 @@ pub mod line_search;
 pub mod newton;
 pub(crate) mod penalized;
 pub mod quadratic;
-mod ranges;
+pub(crate) mod ranges;
 
 use serde::{Deserialize, Serialize};
 

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_numeric::linalg::{CholeskyFactorization, SymmetricMatrix};
 
+use crate::optimizer::ranges::{add_up, update_ranges};
 use crate::optimizer::{LbfgsOptimizer, NewtonOptimizer, OptimizerStatus, StoppingCriteria, dot};
 
 #[derive(Serialize, Deserialize)]
@@ -20,7 +21,7 @@ pub(crate) struct PenalizedOptimizer {
     l2: Vec<f64>,
     /// The number of accepted steps before the last restart.
     earlier_iterations: u32,
-    /// The largest change of a coordinate in the step to the best point.
+    /// For Newton's method, the largest change of a coordinate in the step to the best point.
     last_step: f64,
     /// The loss at the best point, without the penalties.
     pub loss: f64,
@@ -41,7 +42,7 @@ impl PenalizedOptimizer {
         (self.earlier_iterations, self.status) = (self.iterations(), OptimizerStatus::Continue);
         match &mut self.solver {
             Solver::Newton(newton) => *newton = NewtonOptimizer::new(start, self.l1.clone(), self.l2.clone(), false, stopping),
-            Solver::Lbfgs(lbfgs) => *lbfgs = lbfgs.clone().warm_restart(stopping, None),
+            Solver::Lbfgs(lbfgs) => lbfgs.warm_restart(stopping, None),
         }
     }
 
@@ -91,20 +92,29 @@ impl PenalizedOptimizer {
 
     /// Receives the loss and its derivatives at the point that `ask` returned. Fails if they overflow at the first point.
     pub fn tell(&mut self, loss: f64, mut gradient: Vec<f64>, mut hessian: Option<SymmetricMatrix>) -> Result<(), LearnError> {
-        let (point, mut value) = (self.ask().to_vec(), loss);
-        for (j, (x, l2)) in point.iter().zip(&self.l2).enumerate() {
-            value += 0.5 * l2 * x * x;
-            gradient[j] += l2 * x;
-            hessian.iter_mut().for_each(|hessian| hessian.add_diagonal(j, *l2));
+        let point = self.ask().to_vec();
+        let [mut value, squared_norm] = add_up(update_ranges(&mut gradient, |range, gradient| {
+            let mut value = if range.start == 0 { loss } else { 0.0 };
+            let mut squared_norm = 0.0;
+            for ((g, x), l2) in gradient.iter_mut().zip(&point[range.clone()]).zip(&self.l2[range]) {
+                value += 0.5 * l2 * x * x;
+                *g += l2 * x;
+                squared_norm += *g * *g;
+            }
+            [value, squared_norm]
+        }));
+        if let Some(hessian) = &mut hessian {
+            self.l2.iter().enumerate().for_each(|(j, l2)| hessian.add_diagonal(j, *l2));
         }
-        if !((value + dot(&gradient, &gradient)).is_finite() && hessian.as_ref().is_none_or(SymmetricMatrix::is_finite)) {
+        if !((value + squared_norm).is_finite() && hessian.as_ref().is_none_or(SymmetricMatrix::is_finite)) {
             if point == self.point() {
                 return Err(LearnError::Data("the loss overflows: scale the features, the target or the weights".into()));
             }
             value = f64::INFINITY;
             gradient.fill(0.0);
         }
-        let step = point.iter().zip(self.point()).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
+        let best_point = self.newton().map(NewtonOptimizer::point).unwrap_or_default();
+        let step = point.iter().zip(best_point).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
         self.status = match &mut self.solver {
             Solver::Newton(newton) => newton.tell(value, &gradient, hessian),
             Solver::Lbfgs(lbfgs) => lbfgs.tell(value, &gradient),

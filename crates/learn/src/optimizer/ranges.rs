@@ -1,7 +1,7 @@
 //! Data-parallel vector operations for the optimizers of wide models.
 //!
 //! A wide vector is divided into ranges of a fixed length, which the caller's threads process independently. Sums over
-//! the ranges are added in order, so no result depends on the number of threads.
+//! the ranges are added in order, so no result depends on the number of threads. A narrow vector is a single range.
 
 use std::ops::Range;
 
@@ -17,28 +17,31 @@ pub(super) fn is_wide(length: usize) -> bool {
     length >= 1 << 16
 }
 
-/// Returns the results of `map` for the ranges of a vector, in order.
-pub(super) fn map_ranges<T: Send>(length: usize, map: impl Fn(Range<usize>) -> T + Send + Sync) -> Vec<T> {
+/// Returns the results of `map` for the ranges of a vector, in order. There is at least one.
+pub(crate) fn map_ranges<T: Send>(length: usize, map: impl Fn(Range<usize>) -> T + Sync) -> Vec<T> {
+    if !is_wide(length) {
+        return vec![map(0..length)];
+    }
     let starts = (0..length).step_by(RANGE_LENGTH).collect();
-    map_in_pool(starts, is_wide(length), |start| map(start..length.min(start + RANGE_LENGTH)))
+    map_in_pool(starts, /* is_large */ true, |start| map(start..length.min(start + RANGE_LENGTH)))
 }
 
-/// Calls `update` with each range and its values.
-pub(super) fn update_ranges(values: &mut [f64], update: impl Fn(Range<usize>, &mut [f64]) + Send + Sync) {
-    let is_large = is_wide(values.len());
+/// Like [`map_ranges`], but `update` also gets the values of its range.
+pub(crate) fn update_ranges<V: Send, T: Send>(values: &mut [V], update: impl Fn(Range<usize>, &mut [V]) -> T + Sync) -> Vec<T> {
+    if !is_wide(values.len()) {
+        return vec![update(0..values.len(), values)];
+    }
     let ranges = (0..).step_by(RANGE_LENGTH).zip(values.chunks_mut(RANGE_LENGTH)).collect();
-    map_in_pool(ranges, is_large, |(start, values): (usize, &mut [f64])| update(start..start + values.len(), values));
+    map_in_pool(
+        ranges,
+        /* is_large */ true,
+        |(start, values): (usize, &mut [V])| update(start..start + values.len(), values),
+    )
 }
 
-/// Sets each element of `out` to a function of the elements of `a` and `b`. It reuses the allocation, because for a
-/// million coordinates, allocating costs more than computing.
-pub(super) fn combine_into(out: &mut Vec<f64>, a: &[f64], b: &[f64], combine: impl Fn(f64, f64) -> f64 + Send + Sync) {
-    out.resize(a.len(), 0.0);
-    update_ranges(out, |range, out| {
-        for ((out, a), b) in out.iter_mut().zip(&a[range.clone()]).zip(&b[range]) {
-            *out = combine(*a, *b);
-        }
-    });
+/// Adds up the `N` sums of each range, in order.
+pub(crate) fn add_up<const N: usize>(sums: impl IntoIterator<Item = [f64; N]>) -> [f64; N] {
+    sums.into_iter().reduce(|total, sums| std::array::from_fn(|i| total[i] + sums[i])).unwrap_or([0.0; N])
 }
 
 /// Returns the dot product of each of the `left` vectors with each of the `right` ones, from one pass over them.
