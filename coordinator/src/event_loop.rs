@@ -189,6 +189,11 @@ impl EventLoop {
             }
             LoopInput::OpenStage(launch) => self.open_stage(*launch),
             LoopInput::StepReady(ready) => self.start_step(*ready),
+            LoopInput::StateSaved { stage, state } => {
+                if let Some(position) = self.stages.get(&stage).and_then(|entry| entry.launch.position.as_ref()) {
+                    position.send_modify(|position| position.take_snapshot(state));
+                }
+            }
             LoopInput::StageDone { stage, output, report } => self.finish_stage(&stage, output, report),
             LoopInput::StageFailed { stage, error } => {
                 self.record_stage_timings(&stage);
@@ -383,8 +388,7 @@ impl EventLoop {
 
     /// Ends the previous step, records its report, and has the scheduler assign the shards of the next one.
     fn start_step(&mut self, ready_step: ReadyStep) {
-        let ReadyStep { stage, step, completed_steps, step_input, broadcast_variables, exchange, step_loop, state, report } =
-            ready_step;
+        let ReadyStep { stage, step, completed_steps, step_input, broadcast_variables, exchange, step_loop, report } = ready_step;
         self.end_step(&stage);
         let Some(entry) = self.stages.get_mut(&stage) else { return };
         let event = match (&exchange, step_loop) {
@@ -412,8 +416,11 @@ impl EventLoop {
         self.metrics.round_started();
         if let Some(report) = report {
             if let Some(position) = &entry.launch.position {
-                // Update the position that checkpoints are written from.
-                position.send_if_modified(|position| position.advance(completed_steps, state, &report));
+                // Update the position that checkpoints are written from, without waking their writer.
+                position.send_if_modified(|position| {
+                    position.advance(completed_steps, &report);
+                    false
+                });
             }
             self.record_step_report(&stage, completed_steps, report);
         }

@@ -166,14 +166,13 @@ impl AggregatorThread {
         Ok(())
     }
 
-    /// Sends the next step to the event loop: its input, any new broadcast variables, and the state if a checkpoint is
-    /// due. If the step begins a loop, its input is the state.
+    /// Sends the next step to the event loop: its input and any new broadcast variables. If the step begins a loop, its
+    /// input is the state. If a checkpoint is due, the state is then serialized while the workers compute.
     ///
     /// `report` is present if a step has just been completed.
     fn announce(&mut self, offer: StepOffer, report: Option<Vec<ProgressMetric>>) -> Result<(), ExecutionError> {
         let max_steps = hold::wait_while_held(&self.phase, self.completed_steps)?;
-        let (mut step_input, mut new_variables, mut state, mut plan, mut step_loop) =
-            (Bytes::new(), Vec::new(), None, None, None);
+        let (mut step_input, mut new_variables, mut plan, mut step_loop) = (Bytes::new(), Vec::new(), None, None);
         if let (Some(program), Some(algorithm_state)) = (self.program.as_deref(), &mut self.state) {
             let exchange = self.fallback.restrict(offer.exchange);
             // Only the state of a stage with checkpoints is known to survive serialization. Other stages have few steps.
@@ -187,13 +186,11 @@ impl AggregatorThread {
                 if let Some(reduce_scatter) = program.as_reduce_scatter() {
                     plan = reduce_scatter.plan_step(program_state, exchange)?;
                 }
-                step_input = program.step_input(program_state)?.into();
+                step_input = self.merger.compute(program_state, |state| program.step_input(state))?.into();
                 new_variables = broadcast_variables_from(program, program_state, self.announced_variables)?;
             }
-            if report.is_some() && self.checkpoint_schedule.as_ref().is_some_and(|schedule| schedule.claim_if_due()) {
-                state = Some(algorithm_state.serialize(program)?.into());
-            }
         }
+        let has_advanced = report.is_some();
         self.announced_variables += new_variables.len();
         self.partition_results = plan.as_ref().map(|plan| vec![None; plan.tasks.len()]);
         let add_key =
@@ -213,9 +210,14 @@ impl AggregatorThread {
             broadcast_variables: new_variables.into_iter().map(Bytes::from).map(to_payload).collect(),
             exchange: plan.map(add_keys),
             step_loop,
-            state,
             report,
         })));
+        if let (Some(program), Some(state), Some(schedule)) = (self.program.as_deref(), &self.state, &self.checkpoint_schedule)
+            && has_advanced
+            && schedule.claim_if_due()
+        {
+            self.events.send(LoopInput::StateSaved { stage: self.stage.clone(), state: state.serialize(program)?.into() });
+        }
         Ok(())
     }
 
@@ -238,7 +240,7 @@ impl AggregatorThread {
             }
             _ => self.merger.update(program.as_ref(), state)?,
         };
-        let report = program.report(state)?;
+        let report = self.merger.compute(state, |state| program.report(state))?;
         self.completed_steps += 1;
         self.fallback.record_success();
         self.loops.record_step();

@@ -12,20 +12,26 @@ pub struct StagePosition {
     pub step: u64,
     /// The reports of the completed steps.
     pub reports: Vec<Vec<ProgressMetric>>,
+    /// The number of reports before `step`. A step loop adds its reports before the position advances.
+    pub earlier_reports: usize,
     /// The latest serialized state, which is often from an earlier step.
     pub snapshot: Option<StageSnapshot>,
 }
 
 impl StagePosition {
-    /// Records a completed step and its report, if any. Returns `true` if `state` provided a new snapshot.
-    pub fn advance(&mut self, step: u64, state: Option<Vec<u8>>, report: &[ProgressMetric]) -> bool {
+    /// Records a completed step and its report, if any.
+    pub fn advance(&mut self, step: u64, report: &[ProgressMetric]) {
         self.step = step;
         if !report.is_empty() {
             self.reports.push(report.to_vec());
         }
-        let Some(state) = state else { return false };
-        self.snapshot = Some(StageSnapshot { step, state: Arc::new(state), reports: self.reports.clone() });
-        true
+        self.earlier_reports = self.reports.len();
+    }
+
+    /// Records the serialized state before the next step.
+    pub fn take_snapshot(&mut self, state: Vec<u8>) {
+        let reports = self.reports[..self.earlier_reports].to_vec();
+        self.snapshot = Some(StageSnapshot { step: self.step, state: Arc::new(state), reports });
     }
 }
 

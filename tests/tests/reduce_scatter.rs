@@ -1,5 +1,5 @@
-//! Reduce-scatter between worker processes: the trees stay bit-for-bit identical when a worker joins, a worker is
-//! killed or paused, and the coordinator restarts.
+//! Reduce-scatter between worker processes: trees and wide linear models stay bit-for-bit identical when a worker
+//! joins, a worker is killed or paused, and the coordinator restarts.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -47,6 +47,29 @@ fn reduce_scatter_trees_survive_a_kill_a_join_and_a_restart() {
     // Whether a step is repeated depends on the timing of the kill. A row of the fault matrix forces that case.
     let was_lost = ["lost between steps", "lost during the steps"].iter().any(|note| cluster.log().contains(note));
     assert!(was_lost, "no owner was lost during training:\n{}", cluster.logs());
+    cluster.finish();
+}
+
+#[test]
+fn a_wide_model_survives_a_kill_a_join_and_a_restart() {
+    let job = "version: 1
+name: wide
+shard_rows: 256
+tables: {rows: data/}
+prepare: SELECT id, city, CAST(id % 101 AS VARCHAR) AS lot, CAST(id % 37 AS VARCHAR) AS zone, label FROM rows
+columns: {target: label, key: id}
+features: [{hash: {columns: [city, lot, zone], size: 65536}}]
+train: {algorithm: logistic_regression, tolerance: 0, max_iterations: 13}
+";
+    let arguments = ["--checkpoint-every", "1ms", "--reduce-scatter", "always"];
+    let mut cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(2).with_coordinator_arguments(&arguments));
+    cluster.allow_warnings(&["reduce-scatter failed twice", "did not converge"]);
+    let embedded = SheafRunner::new(PROGRAM);
+    for folder in [embedded.folder(), cluster.folder()] {
+        write_parts(&folder.join("data"), 11, 1_000);
+        std::fs::write(folder.join("job.yaml"), job).expect("the directory is writable");
+    }
+    assert_eq!(cluster.train_through_faults("job.yaml", [3, 9]), embedded.run_job("job.yaml", "store", &[]).sha256());
     cluster.finish();
 }
 

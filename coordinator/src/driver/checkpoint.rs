@@ -191,11 +191,12 @@ mod tests {
 
     fn snapshot() -> StageSnapshot {
         let mut position = StagePosition { step: 3, ..StagePosition::default() };
-        for step in 4..8 {
-            let state = (step < 7).then(|| vec![step as u8; 100]);
-            let report = [ProgressMetric { name: "loss".into(), value: 0.5 / step as f64 }];
-            assert_eq!(position.advance(step, state, &report), step < 7);
-        }
+        let report = |step: u64| [ProgressMetric { name: "loss".into(), value: 0.5 / step as f64 }];
+        (4..7).for_each(|step| position.advance(step, &report(step)));
+        // A step loop ends before the state from which it started arrives.
+        position.reports.push(report(7).to_vec());
+        position.take_snapshot(vec![6; 100]);
+        position.advance(7, &[]);
         assert_eq!((position.step, position.reports.len()), (7, 4));
         position.snapshot.unwrap()
     }

@@ -402,7 +402,8 @@ impl JobDriver {
         let schedule = use_checkpoints.then(|| Arc::new(CheckpointSchedule::new(self.context.checkpoint_interval)));
         let checkpoint_writer = CheckpointWriter::new(self.context.clone(), stage.clone(), schedule.clone(), record.as_ref());
         let (step, reports) = (resume.step, resume.reports.clone());
-        let (position, position_receiver) = watch::channel(StagePosition { step, reports, snapshot: None });
+        let (position, position_receiver) =
+            watch::channel(StagePosition { step, earlier_reports: reports.len(), reports, snapshot: None });
         let (store, job_directory) = (self.context.store_root.clone(), self.temporary_directory());
         let blobs = BlobLocations { store, job_directory, stage: number, keeps_model: phase == run::TRAIN_PHASE };
         let spec = spec.with_blob_locations(blobs);

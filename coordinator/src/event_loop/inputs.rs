@@ -61,6 +61,13 @@ pub enum LoopInput {
     OpenStage(Box<StageLaunch>),
     /// The input of a stage's next step is ready.
     StepReady(Box<ReadyStep>),
+    /// A stage has serialized its state for a checkpoint.
+    StateSaved {
+        /// The stage.
+        stage: StageId,
+        /// The state before the step that was announced last.
+        state: Vec<u8>,
+    },
     /// A stage has finished.
     StageDone {
         /// The stage.
@@ -136,8 +143,6 @@ pub struct ReadyStep {
     pub exchange: Option<ExchangePlan<Bytes, KeyedPayload>>,
     /// Present if the workers run many steps from this one on. The step input is then the algorithm's state.
     pub step_loop: Option<LoopLease>,
-    /// The serialized state before this step, if a checkpoint is due.
-    pub state: Option<Vec<u8>>,
     /// The report of the step that has just been completed, if one has.
     pub report: Option<Vec<ProgressMetric>>,
 }

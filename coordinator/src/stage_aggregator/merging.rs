@@ -28,6 +28,8 @@ pub(super) struct StepMerger {
     pool: MergePool,
     /// The outcome of each merge that was given to the pool.
     pending_merges: Vec<mpsc::Receiver<Result<(), ExecutionError>>>,
+    /// Whether the last total was a large integer sum, such as histograms or the gradient of a wide model.
+    is_large_sum: bool,
 }
 
 /// The state that the aggregator thread shares with the merges on the pool.
@@ -40,7 +42,7 @@ struct SharedState {
 impl StepMerger {
     pub fn new(program: Option<Arc<dyn DistributedProgram>>, shards: u32, pool: MergePool) -> Self {
         let merger = SharedMerger::new(shards, program.as_ref().map_or(MergeStrategy::Tree, |program| program.merge_strategy()));
-        Self { shared: Arc::new(SharedState { program, merger }), pool, pending_merges: Vec::new() }
+        Self { shared: Arc::new(SharedState { program, merger }), pool, pending_merges: Vec::new(), is_large_sum: false }
     }
 
     /// Merges a partial, now or in the background.
@@ -59,34 +61,35 @@ impl StepMerger {
         Ok(())
     }
 
+    /// Runs a task on the algorithm's state. After a large integer sum, it runs on the pool, so that tree learners can
+    /// search for splits in parallel, and wide linear models can process their coefficients in parallel.
+    pub fn compute<T: Send>(&self, state: &mut ProgramState, task: impl FnOnce(&mut ProgramState) -> T + Send) -> T {
+        if self.is_large_sum { self.pool.install(|| task(state)) } else { task(state) }
+    }
+
     /// Updates the algorithm's state with the merged total.
-    ///
-    /// If the partials were large integer sums, such as histograms, the update runs on the pool so that tree learners
-    /// can search for splits in parallel, and wide linear models can update their coefficients in parallel.
     pub fn update(
         &mut self,
         program: &dyn DistributedProgram,
         state: &mut ProgramState,
     ) -> Result<AlgorithmProgress, ExecutionError> {
-        let is_large = !self.pending_merges.is_empty() && program.merge_strategy() == MergeStrategy::Sum;
+        self.is_large_sum = !self.pending_merges.is_empty() && program.merge_strategy() == MergeStrategy::Sum;
         let total = if let Some(MergedValue::Partial(total)) = self.take_total()? { Some(total) } else { None };
-        let update = || program.update(state, total);
-        Ok(if is_large { self.pool.install(update) } else { update() }?)
+        Ok(self.compute(state, |state| program.update(state, total))?)
     }
 
-    /// Updates the algorithm's state with the results of a reduce-scatter. Like [`StepMerger::update`], it runs on the
-    /// pool if they come from large integer sums.
+    /// Updates the algorithm's state with the results of a reduce-scatter.
     pub fn gather(
-        &self,
+        &mut self,
         algorithm: &dyn ErasedReduceScatter,
         strategy: MergeStrategy,
         state: &mut ProgramState,
         results: &[Option<Bytes>],
     ) -> Result<AlgorithmProgress, ExecutionError> {
         let bytes: usize = results.iter().flatten().map(Bytes::len).sum();
-        let is_large = bytes > SMALL_PARTIAL_BYTES && strategy == MergeStrategy::Sum;
-        let mut gather = || algorithm.gather_results(state, &results.iter().map(Option::as_deref).collect::<Vec<_>>());
-        Ok(if is_large { self.pool.install(gather) } else { gather() }?)
+        self.is_large_sum = bytes > SMALL_PARTIAL_BYTES && strategy == MergeStrategy::Sum;
+        let results: Vec<_> = results.iter().map(Option::as_deref).collect();
+        Ok(self.compute(state, |state| algorithm.gather_results(state, &results))?)
     }
 
     /// Waits for the background merges and returns the total.
