@@ -107,6 +107,19 @@ fn assert_penalties(shards: &[EncodedShard]) {
 }
 
 #[test]
+fn penalties_are_warm_started_unless_the_fits_stop_early() {
+    let shards = rows(500, DataSplit::Train).shards(500);
+    for (max_iterations, tolerance, is_path) in [(100, 1e-4, true), (2, 1e-4, false), (100, 0.1, false)] {
+        let each = [0.0, 0.01].map(|l2| json!({"l2": l2, "max_iterations": max_iterations, "tolerance": tolerance}));
+        let together = run(&*program("penalties", json!({"algorithm": "logistic_regression", "each": each}), &NAMES), &shards);
+        let alone = run(&*program("logistic_regression", each[1].clone(), &NAMES), &shards);
+        assert_eq!(together[1]["model"] != alone["model"], is_path, "{}", each[1]);
+        let loss = |fit: &Value| fit["loss"].as_f64().unwrap();
+        assert!((loss(&together[1]) - loss(&alone)).abs() < 1e-4, "got {}, expected {alone}", together[1]);
+    }
+}
+
+#[test]
 fn threshold_from_binned_scores_is_nearly_optimal() {
     let rows = rows(100_000, DataSplit::Validation);
     let scores = program("scores", json!({"model": model(), "features": 2, "terms": []}), &NAMES);

@@ -3,6 +3,7 @@
 //! The program is registered as `penalties`. It follows a [`regularization_path`] if the models can be warm-started.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -28,6 +29,11 @@ const MAX_HESSIAN_WIDTH: usize = 512;
 
 /// The maximum total number of coefficients of the models that share a pass.
 const MAX_COEFFICIENTS_PER_PASS: usize = 1 << 20;
+
+/// The stopping criteria that allow a path. The loosest are the defaults of scikit-learn. A tolerance below Sheaf's
+/// default asks for more precision than a path has.
+const MIN_PATH_ITERATIONS: u32 = 100;
+const PATH_TOLERANCES: RangeInclusive<f64> = 1e-9..=1e-4;
 
 type Parameters = BTreeMap<String, Value>;
 
@@ -77,9 +83,11 @@ pub fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn Distri
     };
     let is_narrow = spec.schema.width() <= MAX_HESSIAN_WIDTH && !spec.schema.is_sparse();
     // The result of a fit that stops early depends on its starting point, so it cannot be warm-started.
-    let runs_to_convergence = ["max_iterations", "tolerance"].iter().all(|name| !model_params[0].contains_key(*name));
+    let runs_to_convergence = |glm: &GlmLearner| {
+        glm.stopping_criteria.max_iterations >= MIN_PATH_ITERATIONS && PATH_TOLERANCES.contains(&glm.stopping_criteria.tolerance)
+    };
     let newton_learner =
-        |params| create_learner(params).filter(|glm| is_narrow && runs_to_convergence && glm.solver == GlmSolver::Newton);
+        |params| create_learner(params).filter(|glm| is_narrow && runs_to_convergence(glm) && glm.solver == GlmSolver::Newton);
     let Some(models) = model_params.iter().map(newton_learner).collect::<Option<Vec<GlmLearner>>>() else {
         // The models cannot be warm-started, so train them independently in shared scans.
         let mut members = Vec::new();
