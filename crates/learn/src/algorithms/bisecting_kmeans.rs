@@ -23,6 +23,7 @@ use sheaf_numeric::simd::SimdLevel;
 use sheaf_statistics::value_grid::ValueGrid;
 use sheaf_trees::params::seed;
 
+use crate::clusters::cluster_rows::ClusterRows;
 use crate::model::hierarchy::{ClusterNode, ClusterSplit, HierarchyModel};
 use crate::model::{FitResult, Model};
 use crate::optimizer::dot;
@@ -123,8 +124,8 @@ fn create_node(sums: &[f64]) -> ClusterNode {
 impl SumAlgorithm for BisectingLearner {
     type State = BisectingState;
     type Input = BisectingStep;
-    /// The number of nodes when the rows were last routed, and the node of each row.
-    type Cache = (usize, Vec<u32>);
+    /// The rows of each node that is a leaf.
+    type Cache = Vec<Option<ClusterRows>>;
     type Prelude = NoPrelude;
 
     fn schema(&self) -> &EncodedSchema {
@@ -162,56 +163,63 @@ impl SumAlgorithm for BisectingLearner {
         state.step.trials.len() * 2 * (self.schema.width() + 2)
     }
 
-    fn refresh_cache(&self, step: &BisectingStep, rows: &TrainingRows<'_>, (count, nodes): &mut Self::Cache) -> usize {
-        if *count == 0 || *count > step.splits.len() {
-            (*count, *nodes) = (1, vec![0; rows.design.rows]);
+    fn refresh_cache(&self, step: &BisectingStep, rows: &TrainingRows<'_>, clusters: &mut Self::Cache) -> usize {
+        if clusters.is_empty() || clusters.len() > step.splits.len() {
+            *clusters = vec![Some(ClusterRows::new(self.simd, &rows.design))];
         }
-        if std::mem::replace(count, step.splits.len()) < *count {
-            let (dense, mut entries) = (DenseRows::new(&rows.design), Vec::new());
-            let splits = step.splits.iter().map(|split| split.as_ref().map(|split| (split, dense.gather(|j| split.normal[j]))));
-            let splits: Vec<_> = splits.collect();
-            dense.for_each(
+        clusters.resize_with(step.splits.len(), || None);
+        let (dense, mut entries) = (DenseRows::new(&rows.design), Vec::new());
+        // Children follow their parents, so one pass moves the rows to the leaves.
+        for (node, split) in step.splits.iter().enumerate() {
+            let Some(split) = split else { continue };
+            let Some(cluster) = clusters[node].take() else { continue };
+            let normal = dense.gather(|j| split.normal[j]);
+            let mut sides = [Vec::new(), Vec::new()];
+            cluster.for_each(
                 self.simd,
+                &dense,
                 step.transform.as_affine(),
                 #[inline(always)]
                 |row, numbers| {
-                    while let Some((split, normal)) = &splits[nodes[row] as usize] {
-                        step.transform.read_entries(&dense.others, row, &mut entries);
-                        let side = split.complete_side(multiply_quads(normal, numbers), dense.indices().len(), &entries);
-                        nodes[row] = (split.first_child + side) as u32;
+                    step.transform.read_entries(&dense.others, row, &mut entries);
+                    let position = sides[0].len() + sides[1].len();
+                    sides[split.complete_side(multiply_quads(&normal, numbers), dense.indices().len(), &entries)].push(position);
+                },
+            );
+            for (child, positions) in (split.first_child..).zip(sides) {
+                clusters[child] = Some(cluster.take(&positions));
+            }
+        }
+        size_of_val(clusters.as_slice()) + clusters.iter().flatten().map(ClusterRows::bytes).sum::<usize>()
+    }
+
+    fn sum(&self, step: &BisectingStep, rows: &TrainingRows<'_>, clusters: &Self::Cache) -> Vec<f64> {
+        let stride = rows.design.width + 2;
+        let (dense, mut entries) = (DenseRows::new(&rows.design), Vec::new());
+        let mut sums = vec![0.0; step.trials.len() * 2 * stride];
+        let mut numeric_sums = vec![dense.gather(|_| 0.0); step.trials.len() * 2];
+        for (trial, (node, split, _)) in step.trials.iter().enumerate() {
+            let normal = dense.gather(|j| split.normal[j]);
+            clusters[*node].as_ref().expect("only leaves are split").for_each(
+                self.simd,
+                &dense,
+                step.transform.as_affine(),
+                #[inline(always)]
+                |row, numbers| {
+                    step.transform.read_entries(&dense.others, row, &mut entries);
+                    let child =
+                        2 * trial + split.complete_side(multiply_quads(&normal, numbers), dense.indices().len(), &entries);
+                    let (sums, weight) = (&mut sums[child * stride..][..stride], rows.weight(row));
+                    add_scaled_quads(&mut numeric_sums[child], weight, numbers);
+                    let mut squares: f64 = multiply_quads(numbers, numbers).iter().sum();
+                    for (j, x) in &entries {
+                        sums[2 + j] += weight * x;
+                        squares += x * x;
                     }
+                    add_scaled(&mut sums[..2], weight, &[1.0, squares]);
                 },
             );
         }
-        size_of_val(nodes.as_slice())
-    }
-
-    fn sum(&self, step: &BisectingStep, rows: &TrainingRows<'_>, (_, nodes): &Self::Cache) -> Vec<f64> {
-        let (stride, mut trials) = (rows.design.width + 2, vec![None; step.splits.len()]);
-        let (dense, mut entries) = (DenseRows::new(&rows.design), Vec::new());
-        for (trial, (node, split, _)) in step.trials.iter().enumerate() {
-            trials[*node] = Some((trial, split, dense.gather(|j| split.normal[j])));
-        }
-        let mut sums = vec![0.0; step.trials.len() * 2 * stride];
-        let mut numeric_sums = vec![dense.gather(|_| 0.0); step.trials.len() * 2];
-        dense.for_each(
-            self.simd,
-            step.transform.as_affine(),
-            #[inline(always)]
-            |row, numbers| {
-                let Some((trial, split, normal)) = &trials[nodes[row] as usize] else { return };
-                step.transform.read_entries(&dense.others, row, &mut entries);
-                let child = 2 * trial + split.complete_side(multiply_quads(normal, numbers), dense.indices().len(), &entries);
-                let (sums, weight) = (&mut sums[child * stride..][..stride], rows.weight(row));
-                add_scaled_quads(&mut numeric_sums[child], weight, numbers);
-                let mut squares: f64 = multiply_quads(numbers, numbers).iter().sum();
-                for (j, x) in &entries {
-                    sums[2 + j] += weight * x;
-                    squares += x * x;
-                }
-                add_scaled(&mut sums[..2], weight, &[1.0, squares]);
-            },
-        );
         for (sums, numeric_sums) in sums.chunks_exact_mut(stride).zip(numeric_sums) {
             dense.indices().zip(numeric_sums.as_flattened()).for_each(|(j, sum)| sums[2 + j] = *sum);
         }

@@ -3,6 +3,7 @@
 mod assign;
 mod assignment;
 mod bounds;
+pub(crate) mod cluster_rows;
 pub(crate) mod distances;
 pub(crate) mod initialization;
 pub mod kmeans;
