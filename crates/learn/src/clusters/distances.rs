@@ -11,7 +11,7 @@ use sheaf_learn_core::kernels::{ColumnFloat, DesignMatrix};
 use sheaf_learn_core::scaling::{feature_shifts_and_scales, numeric_feature_mask};
 use sheaf_learn_core::shard::EncodedSchema;
 use sheaf_learn_core::sparse_entry::SparseEntry;
-use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector, prefetch};
+use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector, prefetch_l2};
 
 /// The prefetch distance in rows. There are more columns than the hardware prefetcher can track.
 const PREFETCH_ROWS: usize = 4 * LANES;
@@ -170,7 +170,7 @@ fn fill_numeric<V: SimdVector, T: ColumnFloat, const ROWS: usize>(
 ) {
     const { assert!(ROWS.is_multiple_of(LANES)) };
     for row in (0..ROWS).step_by(CACHE_LINE_BYTES / size_of::<T>()) {
-        prefetch(values.as_ptr().wrapping_add(PREFETCH_ROWS + row));
+        prefetch_l2(values.as_ptr().wrapping_add(PREFETCH_ROWS + row));
     }
     let Some(values) = values.first_chunk::<ROWS>() else {
         return out.iter_mut().zip(values).for_each(|(out, value)| *out = (value.as_f64() - shift) * scale - origin);
