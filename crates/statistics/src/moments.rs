@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
+use sheaf_learn_core::kernels::statistics::count_where;
 use sheaf_learn_core::kernels::{ColumnFloat, lane_sum};
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard, F32Column, NarrowColumn};
@@ -92,10 +93,10 @@ impl<T: ColumnFloat + 'static> SimdKernel for MomentsKernel<'_, T> {
 
     #[inline(always)]
     fn run<V: SimdVector>(self) -> NumericMoments {
-        let mut out = counts_and_extremes(self.0);
+        let mut out = counts_and_extremes::<V, _>(self.0);
         if out.finite > 0 {
-            let [sum, _] = sum_in_lanes(self.0, |v| [v, 0.0]);
-            (out.mean, out.m2) = mean_and_m2(self.0, &out, sum);
+            let [sum, _] = sum_deviations::<V, _>(self.0, 0.0);
+            (out.mean, out.m2) = mean_and_m2::<V, _>(self.0, &out, sum);
         }
         out
     }
@@ -113,37 +114,32 @@ impl SimdKernel for DeviationsKernel<'_> {
 
     #[inline(always)]
     fn run<V: SimdVector>(self) -> (f64, f64) {
-        mean_and_m2(self.values, &self.extremes, self.sum)
+        mean_and_m2::<V, _>(self.values, &self.extremes, self.sum)
     }
 }
 
 /// Computes the counts, the minimum and the maximum. If 0.0 and −0.0 tie, the first one wins.
 #[inline(always)]
-fn counts_and_extremes<T: ColumnFloat>(values: &[T]) -> NumericMoments {
+fn counts_and_extremes<V: SimdVector, T: ColumnFloat>(values: &[T]) -> NumericMoments {
     let (mut lane_min, mut lane_max) = ([f64::INFINITY; LANES], [f64::NEG_INFINITY; LANES]);
-    let (mut finite, mut missing) = ([0_u64; LANES], [0_u64; LANES]);
+    let mut finite = [0.0; LANES];
     let (blocks, tail) = values.as_chunks::<LANES>();
-    let mut update_lane = |lane: usize, value: f64| {
-        let is_finite = value.is_finite();
-        lane_min[lane] = if is_finite && value < lane_min[lane] { value } else { lane_min[lane] };
-        lane_max[lane] = if is_finite && value > lane_max[lane] { value } else { lane_max[lane] };
-        finite[lane] += u64::from(is_finite);
-        missing[lane] += u64::from(value.is_nan());
-    };
     for block in blocks {
-        for (lane, value) in block.iter().enumerate() {
-            update_lane(lane, value.as_f64());
+        for part in 0..V::PARTS {
+            let value = T::load::<V>(block, part);
+            V::load(&finite, part).plus(select_if_finite(value, V::splat(1.0), 0.0)).store(&mut finite, part);
+            let value = select_if_finite(value, value, f64::NAN);
+            let (min, max) = (V::load(&lane_min, part), V::load(&lane_max, part));
+            V::select_if_less(value, min, value, min).store(&mut lane_min, part);
+            V::select_if_less(max, value, value, max).store(&mut lane_max, part);
         }
     }
-    for (lane, value) in tail.iter().enumerate() {
-        update_lane(lane, value.as_f64());
-    }
-    let (mut out, mut min, mut max) = (NumericMoments::empty(), f64::INFINITY, f64::NEG_INFINITY);
-    for lane in 0..LANES {
-        out.finite += finite[lane];
-        out.missing += missing[lane];
-        min = if lane_min[lane] < min { lane_min[lane] } else { min };
-        max = if lane_max[lane] > max { lane_max[lane] } else { max };
+    let finite_tail = || tail.iter().map(|value| value.as_f64()).filter(|value| value.is_finite());
+    let min = finite_tail().chain(lane_min).fold(f64::INFINITY, f64::min);
+    let max = finite_tail().chain(lane_max).fold(f64::NEG_INFINITY, f64::max);
+    let mut out = NumericMoments { finite: lane_sum(&finite) as u64 + finite_tail().count() as u64, ..NumericMoments::empty() };
+    if out.finite < values.len() as u64 {
+        out.missing = count_where(values, f64::is_nan);
     }
     out.infinite = values.len() as u64 - out.finite - out.missing;
     (out.min, out.max) = (first_equal_value(values, min), first_equal_value(values, max));
@@ -167,39 +163,43 @@ fn first_equal_value<T: ColumnFloat>(values: &[T], value: f64) -> f64 {
 /// Computes the mean and the sum of squared deviations with the corrected two-pass algorithm, whose first pass gave
 /// `sum`. A constant column gets exactly its value as the mean and zero variance.
 #[inline(always)]
-fn mean_and_m2<T: ColumnFloat>(values: &[T], extremes: &NumericMoments, sum: f64) -> (f64, f64) {
+fn mean_and_m2<V: SimdVector, T: ColumnFloat>(values: &[T], extremes: &NumericMoments, sum: f64) -> (f64, f64) {
     if extremes.min == extremes.max {
         return (extremes.min, 0.0);
     }
     let n = extremes.finite as f64;
     let initial_mean = sum / n;
-    let [residual_sum, squares] = sum_in_lanes(values, |v| [v - initial_mean, (v - initial_mean) * (v - initial_mean)]);
+    let [residual_sum, squares] = sum_deviations::<V, _>(values, initial_mean);
     let m2 = squares - residual_sum * residual_sum / n;
     // Rounding can make the result negative. A NaN caused by overflow is preserved.
     (initial_mean + residual_sum / n, if m2 < 0.0 { 0.0 } else { m2 })
 }
 
-/// Sums `f` over the finite values. Lane i takes rows i, i + 16 and so on, and the lanes are added pairwise.
+/// Selects `yes` where `value` is finite, and `no` elsewhere.
 #[inline(always)]
-fn sum_in_lanes<T: ColumnFloat>(values: &[T], f: impl Fn(f64) -> [f64; 2]) -> [f64; 2] {
+fn select_if_finite<V: SimdVector>(value: V, yes: V, no: f64) -> V {
+    // The difference is 0 or NaN.
+    V::select_if_less(value.minus(value), V::splat(1.0), yes, V::splat(no))
+}
+
+/// Sums the deviations of the finite values from `center`, and their squares. Lane i takes rows i, i + 16 and so on, and
+/// the lanes are added pairwise.
+#[inline(always)]
+fn sum_deviations<V: SimdVector, T: ColumnFloat>(values: &[T], center: f64) -> [f64; 2] {
     let (mut first, mut second) = ([0.0; LANES], [0.0; LANES]);
     let (blocks, tail) = values.as_chunks::<LANES>();
-    let term = |v: f64| if v.is_finite() { f(v) } else { [0.0; 2] };
     for block in blocks {
-        // Compute the terms before summing them, because the compiler does not vectorize a single combined loop.
-        let (mut a, mut b) = ([0.0; LANES], [0.0; LANES]);
-        for lane in 0..LANES {
-            [a[lane], b[lane]] = term(block[lane].as_f64());
-        }
-        for lane in 0..LANES {
-            first[lane] += a[lane];
-            second[lane] += b[lane];
+        for part in 0..V::PARTS {
+            let value = T::load::<V>(block, part);
+            let deviation = select_if_finite(value, value.minus(V::splat(center)), 0.0);
+            V::load(&first, part).plus(deviation).store(&mut first, part);
+            V::load(&second, part).plus(deviation.times(deviation)).store(&mut second, part);
         }
     }
     for (lane, value) in tail.iter().enumerate() {
-        let [a, b] = term(value.as_f64());
-        first[lane] += a;
-        second[lane] += b;
+        let deviation = if value.as_f64().is_finite() { value.as_f64() - center } else { 0.0 };
+        first[lane] += deviation;
+        second[lane] += deviation * deviation;
     }
     [lane_sum(&first), lane_sum(&second)]
 }
