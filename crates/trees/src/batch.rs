@@ -14,6 +14,7 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::program::reduce_scatter::ExchangeResources;
 
 use super::CELLS_PER_FEATURE;
+use super::best_first_lookahead::LookaheadWidth;
 use super::binned_tree::BinnedTree;
 use super::feature_partitions::{FeatureRangeOwner, NodeQuery, SplitContext, feature_ranges};
 use super::gradient_pair::GradientScale;
@@ -46,8 +47,8 @@ pub struct TreeBatch {
 
 impl TreeBatch {
     /// Creates a batch of root nodes from tree indices and gradient scales.
-    pub fn new(trees: impl Iterator<Item = (u32, GradientScale)>) -> Self {
-        let trees = trees.map(|(tree, scale)| TreeGrower::new(tree, scale)).collect();
+    pub fn new(trees: impl Iterator<Item = (u32, GradientScale)>, lookahead: LookaheadWidth) -> Self {
+        let trees = trees.map(|(tree, scale)| TreeGrower::new(tree, scale, lookahead)).collect();
         Self { trees, range_index: 0, query_counts: Vec::new(), owners: Vec::new(), remote: None }
     }
 

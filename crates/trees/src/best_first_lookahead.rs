@@ -11,8 +11,20 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
+use serde::{Deserialize, Serialize};
+
 /// Other leaves are split speculatively if their gain is at least this fraction of the best pending gain.
 const LOOKAHEAD_GAIN_RATIO: f64 = 0.5;
+
+/// The number of leaves that a step may split speculatively. It decides the nodes' indices, which break ties between
+/// equal gains, so it must not depend on the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LookaheadWidth {
+    /// As many as the tree has splits left, which takes the fewest steps.
+    Full,
+    /// A quarter of that, which wastes few histograms.
+    Narrow,
+}
 
 /// The properties of a node that determine the split order.
 #[derive(Debug, Clone, Copy)]
@@ -61,7 +73,7 @@ impl Eq for RankedLeaf {}
 
 /// Returns the committed splits in best-first order (at most `max_splits`), and the nodes to split next in ascending
 /// order. The second list is empty when the tree is complete.
-pub(super) fn plan_splits(nodes: &[LookaheadNode], max_splits: usize) -> (Vec<u32>, Vec<ScheduledSplit>) {
+pub(super) fn plan_splits(nodes: &[LookaheadNode], max_splits: usize, width: LookaheadWidth) -> (Vec<u32>, Vec<ScheduledSplit>) {
     let to_ranked_leaf = |node: u32| Some(RankedLeaf { gain: nodes.get(node as usize)?.gain?, node });
     let mut leaves: BinaryHeap<RankedLeaf> = to_ranked_leaf(0).into_iter().collect();
     let mut committed = Vec::new();
@@ -75,19 +87,22 @@ pub(super) fn plan_splits(nodes: &[LookaheadNode], max_splits: usize) -> (Vec<u3
     }
     let remaining = max_splits - committed.len();
     let next_splits = match leaves.peek() {
-        Some(best) if remaining > 0 => choose_speculative_splits(nodes, &leaves, best.gain * LOOKAHEAD_GAIN_RATIO, remaining),
+        Some(best) if remaining > 0 => {
+            choose_speculative_splits(nodes, &leaves, best.gain * LOOKAHEAD_GAIN_RATIO, remaining, width)
+        }
         _ => Vec::new(),
     };
     (committed, next_splits)
 }
 
-/// Returns the unsplit nodes that are among the next `remaining` in the currently known order and whose priority is at
+/// Returns the unsplit nodes that are first in the currently known order and whose priority is at
 /// least `min_gain`.
 fn choose_speculative_splits(
     nodes: &[LookaheadNode],
     leaves: &BinaryHeap<RankedLeaf>,
     min_gain: f64,
     remaining: usize,
+    width: LookaheadWidth,
 ) -> Vec<ScheduledSplit> {
     let mut priority_order = Vec::new();
     let mut stack: Vec<RankedLeaf> = leaves.iter().copied().collect();
@@ -104,7 +119,7 @@ fn choose_speculative_splits(
     let count_better = |candidate: &RankedLeaf| priority_order.partition_point(|other| other.gain > candidate.gain);
     let next_candidates = priority_order
         .iter()
-        .take(remaining)
+        .take(if width == LookaheadWidth::Full { remaining } else { remaining.div_ceil(4) })
         .filter(|candidate| candidate.gain >= min_gain && nodes[candidate.node as usize].split.is_none());
     let mut next_splits: Vec<ScheduledSplit> = next_candidates
         .map(|candidate| ScheduledSplit { node: candidate.node, can_split_children: count_better(candidate) + 1 < remaining })
@@ -119,12 +134,12 @@ mod tests {
 
     /// Grows a tree whose gains are all known, and returns the committed gains and the number of steps. Node `i` has
     /// children `2i + 1` and `2i + 2`.
-    fn grow(gains: &[f64], max_splits: usize) -> (Vec<f64>, usize) {
+    fn grow(gains: &[f64], max_splits: usize, width: LookaheadWidth) -> (Vec<f64>, usize) {
         // `gain_indices` maps each node that has been created to its index in `gains`.
         let (mut nodes, mut gain_indices) = (vec![LookaheadNode { gain: Some(gains[0]), split: None }], vec![0]);
         let (mut split_gains, mut steps) = (Vec::new(), 0);
         loop {
-            let (committed, next_splits) = plan_splits(&nodes, max_splits);
+            let (committed, next_splits) = plan_splits(&nodes, max_splits, width);
             if next_splits.is_empty() {
                 return (committed.iter().map(|split| split_gains[*split as usize]).collect(), steps);
             }
@@ -174,24 +189,32 @@ mod tests {
                 .collect();
             let gains = [&[1.0], &gains[1..]].concat();
             let max_splits = 1 + case % 60;
-            let (committed_gains, steps) = grow(&gains, max_splits);
-            assert_eq!(committed_gains, grow_sequentially(&gains, max_splits), "case {case}");
-            assert!(steps <= max_splits, "{steps} steps for {max_splits} splits");
+            for width in [LookaheadWidth::Full, LookaheadWidth::Narrow] {
+                let (committed_gains, steps) = grow(&gains, max_splits, width);
+                assert_eq!(committed_gains, grow_sequentially(&gains, max_splits), "case {case}");
+                assert!(steps <= max_splits, "{steps} steps for {max_splits} splits");
+            }
         }
     }
 
     #[test]
     fn similar_gains_need_one_step_per_level() {
         let gains: Vec<f64> = (0..511u32).map(|i| 1.0 - f64::from(i) * 1e-3).collect();
-        let (committed_gains, steps) = grow(&gains, 255);
+        let (committed_gains, steps) = grow(&gains, 255, LookaheadWidth::Full);
         assert_eq!((committed_gains.len(), steps), (255, 8));
     }
 
     #[test]
     fn children_of_the_last_split_are_not_evaluated() {
         let nodes = [LookaheadNode { gain: Some(1.0), split: None }];
-        assert_eq!(plan_splits(&nodes, 1), (Vec::new(), vec![ScheduledSplit { node: 0, can_split_children: false }]));
-        assert_eq!(plan_splits(&nodes, 2), (Vec::new(), vec![ScheduledSplit { node: 0, can_split_children: true }]));
-        assert_eq!(plan_splits(&nodes, 0), (Vec::new(), Vec::new()));
+        assert_eq!(
+            plan_splits(&nodes, 1, LookaheadWidth::Full),
+            (Vec::new(), vec![ScheduledSplit { node: 0, can_split_children: false }])
+        );
+        assert_eq!(
+            plan_splits(&nodes, 2, LookaheadWidth::Full),
+            (Vec::new(), vec![ScheduledSplit { node: 0, can_split_children: true }])
+        );
+        assert_eq!(plan_splits(&nodes, 0, LookaheadWidth::Full), (Vec::new(), Vec::new()));
     }
 }

@@ -23,6 +23,8 @@ const MIN_CLASS_FRACTION: f64 = 1e-15;
 pub struct TreeDatasetStatistics {
     /// Training rows.
     pub rows: u64,
+    /// Shards with training or validation rows.
+    pub shards: u32,
     /// Training rows without a finite target.
     #[serde(rename = "bad_targets")]
     pub invalid_targets: u64,
@@ -74,7 +76,7 @@ impl TreeDatasetStatistics {
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[row]);
         let train = shard.range(DataSplit::Train);
-        let mut stats = Self { rows: train.len() as u64, ..Self::default() };
+        let mut stats = Self { rows: train.len() as u64, shards: 1, ..Self::default() };
         let (mut weights, mut total_weight, mut target_sum, mut exposure) =
             (vec![0.0; objective.outputs().max(2)], 0.0, 0.0, 0.0);
         for row in train.clone() {
@@ -144,6 +146,7 @@ impl TreeDatasetStatistics {
     /// Adds the statistics of other shards.
     pub fn merge(&mut self, other: Self) {
         self.rows += other.rows;
+        self.shards += other.shards;
         self.invalid_targets += other.invalid_targets;
         self.invalid_weights += other.invalid_weights;
         self.invalid_offsets += other.invalid_offsets;

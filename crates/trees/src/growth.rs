@@ -12,7 +12,7 @@
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 
-use super::best_first_lookahead::{self, ScheduledSplit};
+use super::best_first_lookahead::{self, LookaheadWidth, ScheduledSplit};
 use super::binned_tree::{BinnedSplit, BinnedTree, SplitRule, node_splits};
 use super::cell_layout::MAX_SMALL_NODE_ROWS;
 use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, OpenNode, ParentNode, SplitContext, may_split};
@@ -43,6 +43,7 @@ pub struct TreeGrower {
     /// Whether `min_data_per_group` prevented the root from being split.
     #[serde(rename = "is_held_back")]
     pub is_blocked_by_group_size: bool,
+    lookahead: LookaheadWidth,
 }
 
 /// A node of a growing tree.
@@ -79,7 +80,7 @@ struct PendingNodes {
 impl TreeGrower {
     /// Creates a tree whose root is pending. If all gradients or all Hessians are zero, the tree is complete as a
     /// single leaf.
-    pub fn new(tree: u32, scale: GradientScale) -> Self {
+    pub fn new(tree: u32, scale: GradientScale, lookahead: LookaheadWidth) -> Self {
         let root = GrowingNode {
             depth: 0,
             rows: 0,
@@ -100,6 +101,7 @@ impl TreeGrower {
             pending,
             committed: Vec::new(),
             is_blocked_by_group_size: false,
+            lookahead,
         }
     }
 
@@ -228,7 +230,7 @@ impl TreeGrower {
         };
         let nodes: Vec<best_first_lookahead::LookaheadNode> =
             self.nodes.iter().map(|n| best_first_lookahead::LookaheadNode { gain: gain(n), split: n.split }).collect();
-        let (committed, next_splits) = best_first_lookahead::plan_splits(&nodes, max_splits);
+        let (committed, next_splits) = best_first_lookahead::plan_splits(&nodes, max_splits, self.lookahead);
         self.committed = committed;
         next_splits
     }

@@ -9,6 +9,7 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::AlgorithmProgress;
 
 use super::batch::TreeBatch;
+use super::best_first_lookahead::LookaheadWidth;
 use super::binned_tree::BinnedTree;
 use super::boosting::{BoostingState, RoundLosses, TreeBoosting, best_iteration};
 use super::feature_partitions::SplitContext;
@@ -122,9 +123,15 @@ impl TreeBoosting {
         let leaves = settings.bound_leaves(state.statistics.as_ref().map_or(0, |stats| stats.rows));
         let rounds = if settings.forest { settings.trees as usize } else { first / scales.len() + 1 };
         let end = (first + settings.limits.trees_per_batch(leaves)).min(rounds * scales.len());
+        // The steps of a single shard need no messages. Where a node's index seeds random choices, it stays the same for
+        // any number of shards.
+        let has_random_nodes = self.settings.forest || self.settings.random_thresholds || self.settings.colsample_bynode < 1.0;
+        let has_one_shard = state.statistics.as_ref().is_some_and(|stats| stats.shards == 1);
+        let lookahead = if has_one_shard && !has_random_nodes { LookaheadWidth::Narrow } else { LookaheadWidth::Full };
         // A multiclass tree has the index of its first class.
         TreeBatch::new(
             (first..end).map(|position| ((position * settings.classes_per_tree) as u32, scales[position % scales.len()])),
+            lookahead,
         )
     }
 

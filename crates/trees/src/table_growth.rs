@@ -11,6 +11,7 @@ use sheaf_learn_core::parallel::map_in_pool;
 
 use super::MAX_BINS;
 use super::active_trees::{MAX_BOOTSTRAP_COUNT, sample_row_counts};
+use super::best_first_lookahead::LookaheadWidth;
 use super::binned_tree::{BinnedSplit, BinnedTree};
 use super::cell_layout::{CellLayout, MAX_SMALL_NODE_ROWS};
 use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, OpenNode, SplitContext, may_split};
@@ -56,7 +57,7 @@ pub(super) struct TableGrowth<'a> {
 impl TableGrowth<'_> {
     /// Grows a tree. A multiclass tree is returned as one tree per class. `buffer` is reused between calls.
     pub fn grow(&self, tree: u32, scale: GradientScale, buffer: &mut Vec<SampledRow>) -> Result<Vec<BinnedTree>, LearnError> {
-        let mut grower = TreeGrower::new(tree, scale);
+        let mut grower = TreeGrower::new(tree, scale, LookaheadWidth::Full);
         let mut root = self.sample_rows(tree, buffer);
         if grower.pending_count() > 0 {
             let query = grower.node_query(0);
