@@ -105,7 +105,7 @@ fn greedy_boundaries(runs: &[ValueRun], total: usize, max_bins: usize) -> Vec<us
             rows_left -= run.rows;
         }
     }
-    let mean_bin_size = |rows: usize, bins: usize| if bins == 0 { f64::INFINITY } else { rows as f64 / bins as f64 };
+    let mean_bin_size = |rows: usize, bins: usize| if bins == 0 { usize::MAX } else { rows.div_ceil(bins) };
     let mut target_bin_size = mean_bin_size(rows_left, bins_left);
     let mut boundaries = Vec::with_capacity(max_bins - 1);
     let mut rows = 0;
@@ -117,9 +117,9 @@ fn greedy_boundaries(runs: &[ValueRun], total: usize, max_bins: usize) -> Vec<us
             rows_left -= run.rows;
         }
         rows += run.rows;
-        let is_full = rows as f64 >= target_bin_size;
+        let is_full = rows >= target_bin_size;
         // Close a bin that is at least half full if the next value needs a bin of its own.
-        let closes_before_heavy = is_heavy(i + 1) && rows as f64 >= (target_bin_size * 0.5).max(1.0);
+        let closes_before_heavy = is_heavy(i + 1) && rows >= target_bin_size.div_ceil(2).max(1);
         if is_heavy(i) || is_full || closes_before_heavy {
             boundaries.push(i + 1);
             rows = 0;

@@ -14,6 +14,8 @@ use super::bins::clamp_to_f32_range;
 pub const SAMPLE_ROWS: u64 = 1 << 18;
 /// The number of columns sampled per step, which keeps a partial result below 64 MiB.
 pub const COLUMNS_PER_STEP: usize = 32;
+/// The number of sorted runs up to which merging them is faster than sorting their keys again.
+const MAX_MERGED_RUNS: usize = 16;
 
 /// Returns the threshold below which a row's 64-bit random key puts it in the sample, or `None` to sample all rows.
 pub fn threshold(rows: u64) -> Option<u64> {
@@ -28,7 +30,14 @@ pub fn threshold(rows: u64) -> Option<u64> {
 pub fn sample_rows(seed: u64, shard: u32, rows: usize, threshold: Option<u64>) -> Vec<u32> {
     let Some(threshold) = threshold else { return (0..rows as u32).collect() };
     let stream = RandomStream::new(seed, "bins", 0, u64::from(shard));
-    (0..).zip(generate_bits(stream, rows as u32)).filter(|(_, bits)| *bits < threshold).map(|(row, _)| row).collect()
+    let (mut sampled, mut count) = (vec![0; rows], 0);
+    for (row, bits) in (0..).zip(generate_bits(stream, rows as u32)) {
+        // The next row overwrites one that is not sampled, which avoids a branch.
+        sampled[count] = row;
+        count += usize::from(bits < threshold);
+    }
+    sampled.truncate(count);
+    sampled
 }
 
 /// The key of 0.
@@ -95,9 +104,18 @@ impl ColumnSample {
 
     /// Returns all keys in ascending order.
     pub fn sorted(mut self) -> Vec<u64> {
-        // The keys arrive in sorted runs, which the stable sort merges efficiently.
-        self.keys.sort();
-        self.keys
+        // The keys of other workers arrive in sorted runs, which the stable sort merges efficiently.
+        if self.keys.chunk_by(|a, b| a <= b).nth(MAX_MERGED_RUNS).is_none() {
+            self.keys.sort();
+            return self.keys;
+        }
+        let trailing_zeros = self.count_trailing_zeros();
+        sort_keys(self.keys, trailing_zeros)
+    }
+
+    /// Returns the number of trailing zero bits that all keys share. It is at most 63, even if there are no keys.
+    fn count_trailing_zeros(&self) -> u32 {
+        self.keys.iter().fold(ZERO_KEY, |combined_bits, key| combined_bits | key).trailing_zeros()
     }
 }
 
@@ -149,8 +167,7 @@ impl Serialize for DeltaEncodedKeys<'_> {
 impl Serialize for ColumnSample {
     /// Serializes the keys in sorted order, so that equal samples have equal bytes.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Starting from `ZERO_KEY` limits the shift to 63 bits, even if there are no keys.
-        let shift = self.keys.iter().fold(ZERO_KEY, |combined_bits, key| combined_bits | key).trailing_zeros();
+        let shift = self.count_trailing_zeros();
         let sorted = sort_keys(self.keys.clone(), shift);
         (shift, DeltaEncodedKeys { keys: &sorted, zeros: shift }, self.zeros, self.missing).serialize(serializer)
     }

@@ -44,11 +44,16 @@ impl TreeBoosting {
         threshold: Option<u64>,
     ) -> Result<TreePartial, LearnError> {
         let rows = sample_rows(self.settings.seed, shard.index, shard.range(DataSplit::Train).len(), threshold);
+        let mut mask = vec![0; shard.range(DataSplit::Train).len().div_ceil(8)];
+        rows.iter().for_each(|&row| mask[row as usize / 8] |= 1 << (row % 8));
         let sample_column = |&column: &u32| {
             let mut sample = ColumnSample::default();
             match shard.columns.get(column as usize) {
                 Some(EncodedColumn::F32(F32Column::Narrow(x))) => {
-                    let counts = x.count_values_at(rows.iter().map(|&row| row as usize));
+                    let counts = match rows.len() > mask.len() {
+                        true => x.count_masked_values(&mask),
+                        false => x.count_values_at(rows.iter().map(|&row| row as usize)),
+                    };
                     counts.into_iter().for_each(|(value, count)| sample.add_repeated(value.into(), count));
                 }
                 Some(EncodedColumn::F32(F32Column::Plain(x))) => {

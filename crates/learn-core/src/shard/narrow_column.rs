@@ -173,6 +173,25 @@ impl NarrowColumn {
         self.list_counts([row_count - ones, ones])
     }
 
+    /// Like [`Self::count_values_at`], for the rows whose bits are set in `mask`. It is faster if they are many.
+    pub fn count_masked_values(&self, mask: &[u8]) -> Vec<(f32, u64)> {
+        let first = self.layout.rows.start;
+        if !self.layout.is_bits {
+            let mut counts = [0; CODES];
+            let codes = (0..8 * mask.len()).zip(&self.storage.codes[first..]);
+            codes.for_each(|(row, code)| counts[usize::from(*code)] += u64::from(read_bit(mask, row)));
+            return self.list_counts(counts);
+        }
+        // Each byte of the mask overlaps two stored bytes.
+        let codes = &self.storage.codes[first / 8..];
+        let shifted = || mask.iter().map(|byte| (u16::from(*byte) << (first % 8)).to_le_bytes());
+        let low: u32 = shifted().zip(codes).map(|([low, _], code)| (low & code).count_ones()).sum();
+        let next_codes = codes.get(1..).unwrap_or_default();
+        let high: u32 = shifted().zip(next_codes).map(|([_, high], code)| (high & code).count_ones()).sum();
+        let rows: u32 = mask.iter().map(|byte| byte.count_ones()).sum();
+        self.list_counts([rows - low - high, low + high].map(u64::from))
+    }
+
     fn count_bytes(&self, codes: impl Iterator<Item = u8>) -> Vec<(f32, u64)> {
         // Neighboring rows use different tables, so that the increments of a frequent code do not wait for each other.
         let mut tables = [[0_u64; CODES]; 4];
@@ -302,6 +321,10 @@ mod tests {
                     assert_eq!(format!("{counts:?}"), count_naively(values[rows.clone()].iter().copied()));
                     let sample = || rows.clone().step_by(3);
                     assert_eq!(format!("{:?}", column.count_values_at(sample())), count_naively(sample().map(|row| values[row])));
+                    let mut mask = vec![0; rows.len().div_ceil(8)];
+                    sample().map(|row| row - rows.start).for_each(|row| mask[row / 8] |= 1 << (row % 8));
+                    let counts = column.slice(rows.clone()).count_masked_values(&mask);
+                    assert_eq!(format!("{counts:?}"), count_naively(sample().map(|row| values[row])));
                     let hash = |value: &f32| (value.to_bits() % 251) as u8;
                     let mut out = vec![0; rows.len()];
                     column.map_to_bytes(rows.start, &mut out, |values, table| {
