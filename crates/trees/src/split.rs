@@ -324,7 +324,7 @@ impl SimdKernel for PrefixSumKernel<'_> {
         match self.histogram {
             FeatureHistogram::Packed(packed_cells) => {
                 let (mut sums, mut sum) = ([0u64; CELLS_PER_FEATURE], 0u64);
-                for (out, packed_cell) in sums.iter_mut().zip(packed_cells).take(self.count) {
+                for (out, packed_cell) in sums[..self.count].iter_mut().zip(packed_cells) {
                     sum = sum.wrapping_add(*packed_cell);
                     *out = sum;
                 }
@@ -410,16 +410,15 @@ impl SimdKernel for ThresholdScan<'_> {
         // Compute the gain of every threshold. A threshold that leaves a child too small gets −∞.
         let mut gains = [f64::NEG_INFINITY; CELLS_PER_FEATURE];
         let chunk_count = range.end.div_ceil(LANES);
-        let sums = prefix.gradient.as_chunks::<LANES>().0.iter().zip(prefix.hessian.as_chunks::<LANES>().0);
-        for (gains, (gradient, hessian)) in gains.as_chunks_mut::<LANES>().0.iter_mut().zip(sums).take(chunk_count) {
-            for lane in 0..LANES {
-                let (left_gradient, left_hessian) = (gradient[lane] + extra_gradient, hessian[lane] + extra_hessian);
-                let (right_gradient, right_hessian) = (total_gradient - left_gradient, total_hessian - left_hessian);
-                let (left, right) = (left_gradient * gradient_unit, right_gradient * gradient_unit);
-                let gain = left * left / (left_hessian * hessian_unit + l2) + right * right / (right_hessian * hessian_unit + l2)
-                    - parent_score;
-                gains[lane] = if left_hessian >= min_hessian && right_hessian >= min_hessian { gain } else { f64::NEG_INFINITY };
-            }
+        // The compiler vectorizes a loop over chunks with gathers, so this one is flat.
+        let sums = prefix.gradient.iter().zip(&prefix.hessian);
+        for (out, (gradient, hessian)) in gains[..chunk_count * LANES].iter_mut().zip(sums) {
+            let (left_gradient, left_hessian) = (gradient + extra_gradient, hessian + extra_hessian);
+            let (right_gradient, right_hessian) = (total_gradient - left_gradient, total_hessian - left_hessian);
+            let (left, right) = (left_gradient * gradient_unit, right_gradient * gradient_unit);
+            let gain = left * left / (left_hessian * hessian_unit + l2) + right * right / (right_hessian * hessian_unit + l2)
+                - parent_score;
+            *out = if (left_hessian >= min_hessian) & (right_hessian >= min_hessian) { gain } else { f64::NEG_INFINITY };
         }
         // Exclude the thresholds outside `range`.
         let gains = &mut gains[..chunk_count * LANES];
@@ -433,7 +432,8 @@ impl SimdKernel for ThresholdScan<'_> {
             }
         }
         let best = max_gain.into_iter().fold(f64::NEG_INFINITY, |a, b| if b > a { b } else { a });
-        let bin = gains.iter().position(|&gain| gain == best)?;
+        let best_lanes = (0..LANES).filter(|lane| max_gain[*lane] == best);
+        let bin = best_lanes.filter_map(|lane| (lane..gains.len()).step_by(LANES).find(|bin| gains[*bin] == best)).min()?;
         (best > f64::NEG_INFINITY).then_some((bin, best))
     }
 }
