@@ -33,7 +33,7 @@ pub(super) struct BundledBins {
     first_slots: Vec<u16>,
     /// The first word of each row, followed by the number of words.
     row_starts: Vec<u32>,
-    words: Vec<u64>,
+    words: Vec<[u16; SLOTS_PER_WORD]>,
 }
 
 impl BundledBins {
@@ -82,7 +82,7 @@ impl BundledBins {
             slots.as_flattened_mut()[positions[usize::from(row)]] = slot;
             positions[usize::from(row)] += 1;
         }
-        self.words.extend(slots.iter().map(|slots| slots.iter().fold(0, |word, slot| word << 16 | u64::from(*slot))));
+        self.words.extend(slots);
     }
 
     /// Returns the heap size in bytes.
@@ -97,8 +97,7 @@ impl BundledBins {
     /// Returns the features of a row that are not in their default bins, with their bins.
     pub fn other_bins(&self, row: usize) -> impl Iterator<Item = (usize, u8)> {
         let words = &self.words[self.row_starts[row] as usize..self.row_starts[row + 1] as usize];
-        let slots = words.iter().flat_map(|word| (0..SLOTS_PER_WORD).map(move |position| (word >> (16 * position)) as u16));
-        slots.filter_map(|slot| {
+        words.as_flattened().iter().filter_map(|&slot| {
             // Padding lies before the first feature.
             let feature = self.first_slots.partition_point(|first_slot| *first_slot <= slot).checked_sub(1)?;
             Some((feature, (slot - self.first_slots[feature]) as u8))
@@ -112,7 +111,8 @@ impl BundledBins {
     /// Returns whether [`Self::add`] is faster for this many rows than updating every feature.
     pub fn is_faster(&self, layout: &CellLayout, rows: usize) -> bool {
         let row_cost = SLOT_COST * SLOTS_PER_WORD * self.words.len() / self.row_starts.len() + ROW_COST;
-        rows * row_cost + self.slot_count() / SLOTS_PER_UPDATE < rows * layout.present_features().count()
+        let cost = rows * row_cost + self.slot_count() / SLOTS_PER_UPDATE;
+        rows > 0 && layout.present_features().nth(cost / rows).is_some()
     }
 
     /// Adds rows to packed cells in natural bin order. The layout's features start at `first_feature`.
@@ -132,6 +132,7 @@ impl BundledBins {
     /// Adds the gradient pair of each row to the sums of its slots, and returns the total of the rows.
     #[inline(never)]
     fn sum_slots(&self, pairs: &[u64], rows: &[u16], sums: &mut [u64]) -> u64 {
+        assert_eq!(sums.len(), self.slot_count(), "expected one sum per slot");
         let (mut total, mut tile) = (0u64, [(0, &self.words[..0]); GATHERED_ROWS]);
         for rows in rows.chunks(GATHERED_ROWS) {
             // Locate the rows first. These loads are independent, so their cache misses overlap.
@@ -142,9 +143,10 @@ impl BundledBins {
             }
             for &(pair, words) in &tile[..rows.len()] {
                 total = total.wrapping_add(pair);
-                for &word in words {
-                    for position in 0..SLOTS_PER_WORD {
-                        let sum = &mut sums[usize::from((word >> (16 * position)) as u16)];
+                for word in words {
+                    for slot in word {
+                        // SAFETY: `new` gives each feature slots up to its highest bin, so all are below their count.
+                        let sum = unsafe { sums.get_unchecked_mut(usize::from(*slot)) };
                         *sum = sum.wrapping_add(pair);
                     }
                 }

@@ -17,7 +17,7 @@ const MAX_NODE_SAMPLING_RATIO: f64 = 0.3;
 /// The typical serialized size of a cell.
 pub(super) const CELL_BYTES: usize = 6;
 /// Rows up to this size are sent even if the histogram is smaller, because they save all further steps for the subtree.
-const MIN_ROW_BYTES: usize = 32 << 10;
+const MIN_ROW_BYTES: usize = 8 << 10;
 
 /// Returns whether the histograms below the root cover only the features sampled for their node. They then cannot be
 /// subtracted from each other.

@@ -87,7 +87,7 @@ impl RowPartition {
             let by_column = split_indices.chunk_by(|&a, &b| splits[a].column.as_ptr() == splits[b].column.as_ptr());
             for (i, same_column) in by_column.flat_map(|group| group.iter().map(move |i| (*i, group))) {
                 // Small nodes read a column in an order that the hardware cannot predict.
-                if i == same_column[0] && same_column.len() > 1 {
+                if i == same_column[0] {
                     let rows: usize = same_column.iter().map(|&other| self.spans[splits[other].node].len()).sum();
                     if rows * BINS_PER_CACHE_LINE > splits[i].column.len() {
                         prefetch_slice(splits[i].column);
