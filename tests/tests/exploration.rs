@@ -126,6 +126,8 @@ fn sql_supports_common_date_and_statistical_functions() {
     let overall = rows(&sheaf, &format!("SELECT {test} FROM o"));
     assert!(overall[0]["p"].as_f64().unwrap() > 0.01 && overall[0]["c"].as_f64().unwrap() > 0.0, "{overall:?}");
     assert_eq!(rows(&sheaf, &format!("SELECT id % 3 AS k, {test} FROM o GROUP BY id % 3")).len(), 3);
+    let csv = sheaf.run(&["sql", "--functions", "date", "-o", "csv"]).succeeded().stdout;
+    assert!(csv.starts_with("function,kind,description\n") && csv.contains("date_trunc("), "{csv}");
     let listed = sheaf.run(&["sql", "--functions", "date"]).succeeded().stdout;
     assert!(listed.contains("date_diff('day', from, to)") && !listed.contains("regr_slope"), "{listed}");
 }

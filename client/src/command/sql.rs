@@ -5,7 +5,9 @@
 
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use serde_json::json;
 use sheaf_dataset::query::wire::QueryResultDecoder;
 use sheaf_errors::{ExecutionError, ExitReason};
@@ -88,10 +90,30 @@ fn print_functions(keyword: &str, output: Option<RowFormat>) -> Result<ExitReaso
     if output == Some(RowFormat::Json) {
         return print_json(&serde_json::to_value(&functions).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?);
     }
+    if let Some(format) = output.filter(|format| *format != RowFormat::Table) {
+        return write_functions(&functions, format);
+    }
     let style = OutputStyle::stdout();
     let row = |function: SqlFunctionInfo| vec![function.usage, function.kind.to_owned(), function.description];
     let columns = [("function", ColumnAlign::Left), ("kind", ColumnAlign::Left), ("description", ColumnAlign::Left)];
     print(&table_of(&style, &columns, &functions.into_iter().map(row).collect::<Vec<_>>()))
+}
+
+/// Writes the list of functions like the result of a query.
+fn write_functions(functions: &[SqlFunctionInfo], format: RowFormat) -> Result<ExitReason, CommandError> {
+    let column =
+        |field: fn(&SqlFunctionInfo) -> &str| Arc::new(StringArray::from_iter_values(functions.iter().map(field))) as ArrayRef;
+    let columns = [
+        ("function", column(|function| &function.usage)),
+        ("kind", column(|function| function.kind)),
+        ("description", column(|function| &function.description)),
+    ];
+    let batch = RecordBatch::try_from_iter(columns).expect("the columns have one length");
+    let mut writer = ResultWriter::new(format, None)?;
+    writer.start(&batch.schema())?;
+    writer.add(&batch)?;
+    writer.finish(&ResultSummary { rows: functions.len() as u64, truncated: false, seconds: 0.0 })?;
+    Ok(ExitReason::Success)
 }
 
 /// Completes the output and prints warnings. Fails if the result exceeded `--max-bytes`.
