@@ -248,10 +248,21 @@ impl TaskRunner {
     fn group_into_batches<T: SchemaTask>(&self, tasks: Vec<T>) -> Vec<TaskBatch<T>> {
         let max_tasks = if self.is_distributed() { MAX_BATCH_TASKS } else { 1 };
         let (mut batches, mut batch_bytes) = (Vec::<TaskBatch<T>>::new(), 0_u64);
+        // A batch ends where a worker's part of the table may end. Later phases divide the table at the same points.
+        let is_divided = self.stores.caches_input() && tasks.len() > max_tasks;
+        let slots = if is_divided { self.max_in_flight / TASKS_PER_SLOT } else { 0 };
+        let total_bytes = tasks.iter().map(|task| task.input_bytes() as f64).sum::<f64>().max(1.0);
+        let mut bytes_before = 0.0;
+        let mut previous_slot = 0;
         for task in tasks {
+            let slot = ((bytes_before + task.input_bytes() as f64 / 2.0) / total_bytes * slots as f64) as usize;
+            bytes_before += task.input_bytes() as f64;
+            let is_same_slot = std::mem::replace(&mut previous_slot, slot) == slot;
             batch_bytes = batch_bytes.saturating_add(task.read_bytes());
             match batches.last_mut() {
-                Some(batch) if batch.tasks.len() < max_tasks && batch_bytes <= MAX_BATCH_BYTES => batch.tasks.push(task),
+                Some(batch) if is_same_slot && batch.tasks.len() < max_tasks && batch_bytes <= MAX_BATCH_BYTES => {
+                    batch.tasks.push(task)
+                }
                 _ => {
                     batch_bytes = task.read_bytes();
                     batches.push(TaskBatch { tasks: vec![task], caches_input: self.stores.caches_input() });
