@@ -33,6 +33,22 @@ class ReduceScatter(Case):
         training = self.train_on_one_and_four(rows, shard_rows=1000, features=features, train=train)
         # The first step has two vectors. Four workers that sent their own partials would send at least four per step.
         self.assertLess(training["bytes_sent"], 1.1 * 8 * slots * (training["steps"]["count"] + 1))
+        # Each of them sends at least a bit per slot to the three other owners.
+        self.assertGreater(training["peer_bytes"], 3 * slots / 8)
+
+    def test_the_forest_workload_sends_at_most_five_times_its_bins_in_full_tier(self):
+        rng = np.random.default_rng(4)
+        rows = pd.DataFrame(rng.normal(size=(400_000, 28)).astype("float32")).add_prefix("x")
+        bin_bytes = rows.size
+        rows["y"] = (rows.sum(axis=1) / 4 + rng.logistic(size=len(rows)) > 0).astype("int8")
+        rows.to_parquet(self.folder / "rows.parquet", index=False, row_group_size=65_536)
+        train = {"algorithm": "random_forest", "task": "binary", "trees": 30, "max_depth": 14}
+        train |= {"max_bins": 255, "min_samples_leaf": 1, "colsample_bynode": 5 / 28}
+        self.write("forest", tables={"rows": "rows.parquet"}, columns={"target": "y"}, train=train)
+        work = self.ask("run forest.yaml --workers 2 --threads 1 --speculation off")["work"]
+        peer_bytes = sum(phase["peer_bytes"] for phase in work)
+        self.assertGreater(peer_bytes, bin_bytes / 2)
+        self.assertLessEqual(peer_bytes + sum(phase["bytes_sent"] for phase in work), 5 * bin_bytes)
 
     def test_the_coordinator_receives_splits_instead_of_histograms_in_full_tier(self):
         rng = np.random.default_rng(2)

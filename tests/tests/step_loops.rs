@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use serde_json::Value;
-use sheaf_tests::cluster::FollowedJob;
+use sheaf_tests::cluster::{DEFAULT_TIMEOUT, FollowedJob};
 use sheaf_tests::{ClusterOptions, GroupNetwork, SheafRunner, TestCluster, write_parts};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
@@ -26,9 +26,13 @@ train: {{algorithm: gradient_boosting, task: binary, trees: {TREES}}}
     std::fs::write(folder.join("job.yaml"), job).unwrap();
 }
 
+fn find_work<'r>(result: &'r Value, phase: &str) -> &'r Value {
+    result["work"].as_array().unwrap().iter().find(|work| work["phase"] == phase).unwrap()
+}
+
 /// Returns the number of rounds, of steps and of contributing workers in a phase.
 fn count_work(result: &Value, phase: &str) -> (u64, u64, usize) {
-    let work = result["work"].as_array().unwrap().iter().find(|work| work["phase"] == phase).unwrap();
+    let work = find_work(result, phase);
     (work["rounds"].as_u64().unwrap(), work["steps"]["count"].as_u64().unwrap(), work["shards"].as_object().unwrap().len())
 }
 
@@ -63,15 +67,17 @@ fn check_group(workers: usize, rows: usize, reduce_scatter: &str) {
         cluster.write("job.yaml", &text.replace("trees: 100", "trees: 20, max_leaves: 8"));
         let job = cluster.submit("job.yaml", &[]);
         let status = cluster.wait_end(&job);
-        let outcome = (cluster.model_hash(&status), count_work(&status["result"], "train"));
+        let hash = cluster.model_hash(&status);
+        let peer_bytes = find_work(&status["result"], "train")["peer_bytes"].as_u64().unwrap();
         cluster.finish();
-        outcome
+        (hash, count_work(&status["result"], "train"), peer_bytes)
     };
-    let (expected, (rounds, steps, _)) = train(&["--reduce-scatter", "never"]);
-    assert_eq!(rounds, steps, "the reference must not use loops");
-    let (hash, (rounds, _, contributors)) = train(&["--reduce-scatter", reduce_scatter]);
+    let (expected, (rounds, steps, _), peer_bytes) = train(&["--reduce-scatter", "never"]);
+    assert_eq!((rounds, peer_bytes), (steps, 0), "the reference must not use loops");
+    let (hash, (rounds, _, contributors), peer_bytes) = train(&["--reduce-scatter", reduce_scatter]);
     assert_eq!((hash, contributors), (expected, workers));
     assert!(rounds <= 20, "{rounds} rounds for 20 trees");
+    assert!(peer_bytes > 20 * rows as u64, "the workers exchanged only {peer_bytes} bytes");
 }
 
 #[test]
@@ -136,6 +142,47 @@ fn faults_in_the_middle_of_a_loop_do_not_change_the_model() {
 }
 
 #[test]
+fn loops_save_checkpoints_and_admit_a_new_worker() {
+    let embedded = SheafRunner::new(PROGRAM);
+    write_job(embedded.folder(), 1_500, "shard_rows: 128");
+    let undisturbed = embedded.run_job("job.yaml", "store", &[]).sha256();
+    let setup = ClusterOptions::workers(2).without_speculation().with_coordinator_arguments(&["--checkpoint-every", "200ms"]);
+    let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
+    cluster.allow_warnings(&[
+        "not connected to the coordinator",
+        "aborting as requested",
+        "lost",
+        "disconnected",
+        "shard failed",
+    ]);
+    write_job(cluster.folder(), 1_500, "shard_rows: 128");
+    cluster.kill_coordinator();
+    cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", "after-pointer#2")]);
+    let job = cluster.submit("job.yaml", &[]);
+    cluster.coordinator().wait(DEFAULT_TIMEOUT);
+    cluster.start_coordinator();
+    let find_resumed_step = |_: &mut TestCluster| {
+        job.lines().into_iter().find(|line| line.text.starts_with("resuming from the checkpoint")).and_then(|line| line.step)
+    };
+    let resumed_step = cluster.wait_until("training to resume from a checkpoint", find_resumed_step);
+
+    // The hold keeps the job from ending before the new worker has loaded its shards.
+    cluster.hold_training_at(resumed_step + 2 * TREES);
+    cluster.wait_step(&job, resumed_step + 20);
+    cluster.start_worker(3);
+    let joined = cluster.wait_joined(3);
+    let note = format!("worker {joined} is ready");
+    cluster.wait_until(&note, |cluster| cluster.log().contains(&note).then_some(()));
+    cluster.release_training();
+    let status = cluster.wait_end(&job);
+    assert_eq!(cluster.model_hash(&status), undisturbed);
+    let (rounds, steps, _) = count_work(&status["result"], "train");
+    assert!(rounds < steps / 2, "{rounds} rounds for {steps} steps");
+    assert!(find_work(&status["result"], "train")["shards"][joined.to_string()].as_u64() > Some(0), "{status:#}");
+    cluster.finish();
+}
+
+#[test]
 fn a_failover_in_the_middle_of_a_loop_does_not_change_the_model() {
     let embedded = SheafRunner::new(PROGRAM);
     write_job(embedded.folder(), 1_500, "shard_rows: 128");
@@ -156,8 +203,17 @@ fn a_failover_in_the_middle_of_a_loop_does_not_change_the_model() {
 
 #[test]
 fn a_loop_shares_its_worker_with_another_job_and_can_be_canceled() {
-    let mut cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(1));
-    write_job(cluster.folder(), 1_500, "");
+    check_sharing_and_cancellation(1, "");
+}
+
+#[test]
+fn a_group_shares_its_workers_with_another_job_and_can_be_canceled() {
+    check_sharing_and_cancellation(2, "shard_rows: 128");
+}
+
+fn check_sharing_and_cancellation(workers: usize, settings: &str) {
+    let mut cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(workers));
+    write_job(cluster.folder(), 1_500, settings);
     let text = std::fs::read_to_string(cluster.folder().join("job.yaml")).unwrap();
     cluster.write("long.yaml", &text.replace("trees: 100", "trees: 10000, learning_rate: 0.001"));
     cluster.write("short.yaml", &text.replace("trees: 100", "trees: 5"));

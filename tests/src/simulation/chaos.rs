@@ -2,6 +2,7 @@
 
 use sheaf_cluster::{CheckpointLocation, SchedulerEvent};
 
+use super::coverage::FailoverSituation;
 use super::event_queue::{EventOwner, FaultRepair, SimEvent};
 use super::profile::Fault;
 use super::store::StoreWrite;
@@ -101,6 +102,9 @@ impl SimWorld {
     }
 
     fn crash_worker(&mut self, machine: usize, silent: bool) {
+        if self.machines[machine].is_in_loop() {
+            self.counts.record_situation(FailoverSituation::KillInLoop);
+        }
         self.kill_worker(machine, silent);
         if !self.fault_rng.chance(self.profile.no_restart_per_mille) {
             self.schedule_repair(200 * MS, 4 * SECOND, FaultRepair::StartWorker(machine));
@@ -111,6 +115,9 @@ impl SimWorld {
         let host = &mut self.machines[machine];
         if host.backlog.is_some() {
             return false;
+        }
+        if host.is_in_loop() {
+            self.counts.record_situation(FailoverSituation::PauseInLoop);
         }
         host.backlog = Some(Vec::new());
         let incarnation = host.incarnation;
@@ -135,6 +142,9 @@ impl SimWorld {
     fn add_worker(&mut self) -> bool {
         if self.machines.len() >= MAX_MACHINES {
             return false;
+        }
+        if self.machines.iter_mut().any(WorkerMachine::is_in_loop) {
+            self.counts.record_situation(FailoverSituation::JoinInLoop);
         }
         let (threads, drift) = (self.fault_rng.between(1, 4) as u32, self.fault_rng.between(700, 1300));
         self.machines.push(WorkerMachine::new(threads, drift));

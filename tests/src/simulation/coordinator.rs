@@ -93,8 +93,9 @@ impl SimWorld {
     /// Stops every task of the current term and closes its connections. Writes that are under way are not recalled.
     pub fn end_term(&mut self, silent: bool) {
         let owner = self.term_owner();
-        if self.coordinators[self.node].leader.take().is_none() {
-            return;
+        let Some(leader) = self.coordinators[self.node].leader.take() else { return };
+        if self.coordinators.len() > 1 && leader.stages.values().any(|entry| entry.loop_token.is_some()) {
+            self.counts.record_situation(FailoverSituation::FailoverInLoop);
         }
         // Drop the queued scheduler events. The first one stays, because it is being processed.
         self.inbox.truncate(1);

@@ -62,4 +62,12 @@ situations! {
     LoopCompleted = "step loops completed",
     /// A fault ends such a loop, so its steps are computed again.
     LoopAborted = "step loops aborted",
+    /// A worker is killed in the middle of a loop.
+    KillInLoop = "workers killed in a step loop",
+    /// A worker is paused in the middle of a loop.
+    PauseInLoop = "workers paused in a step loop",
+    /// A worker is added while others run a loop.
+    JoinInLoop = "workers added during a step loop",
+    /// The leader of several coordinators is lost while workers run a loop.
+    FailoverInLoop = "leaders lost during a step loop",
 }

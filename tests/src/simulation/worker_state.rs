@@ -46,6 +46,10 @@ impl WorkerMachine {
         Some(&mut self.session()?.loops)
     }
 
+    pub fn is_in_loop(&mut self) -> bool {
+        self.loops().is_some_and(|loops| loops.values().any(|run| !run.is_finished))
+    }
+
     /// Returns the current session if it uses the given connection.
     pub fn session_for(&mut self, connection: u64) -> Option<&mut Session> {
         self.session().filter(|session| session.connection == connection)
