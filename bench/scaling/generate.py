@@ -33,8 +33,8 @@ def draw_clicks(random: np.random.Generator) -> tuple[dict[str, np.ndarray], np.
     return columns, 0.4 * sum(np.sin(1.7 * column) for column in columns.values())
 
 
-def write_table(folder: pathlib.Path, draw: RowGenerator, rows: int, seed: int) -> pathlib.Path:
-    """Writes uncompressed files of up to 16 row groups, and returns their folder. Every 16th row is a test row."""
+def write_table(folder: pathlib.Path, draw: RowGenerator, rows: int, seed: int, row_group: int) -> pathlib.Path:
+    """Writes uncompressed files of up to 2^20 rows, and returns their folder. Every 16th row is a test row."""
     folder.mkdir(parents=True)
     random = np.random.default_rng(seed)
     part = pa.array(np.where(np.arange(ROW_GROUP) % 16 == 15, "test", "train"))
@@ -45,7 +45,7 @@ def write_table(folder: pathlib.Path, draw: RowGenerator, rows: int, seed: int) 
             label = random.random(ROW_GROUP, dtype=np.float32) * (1 + np.exp(-log_odds)) < 1
             groups.append(pa.table(columns | {"label": label, "part": part}).slice(0, rows - start))
         path, table = folder / f"{first:012}.parquet", pa.concat_tables(groups)
-        pq.write_table(table, path, row_group_size=ROW_GROUP, compression="none", use_dictionary=["part"])
+        pq.write_table(table, path, row_group_size=row_group, compression="none", use_dictionary=["part"])
     return folder
 
 

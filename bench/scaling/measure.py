@@ -7,8 +7,8 @@ Needs Linux, `ip` and `tc` from iproute2, an idle machine, and root or `unshare 
 Markdown tables of docs/benchmarks.md and docs/operations/scaling.md.
 
 The parts are `peers` and `trees` (the benchmark), `fit-trees` and `fit-hashed` (the calibration of the cost model), and
-`hashed` (a further test of that model). Parts that are not measured come from the results file, and `--parts none`
-only prints it.
+`hashed`, `overhead` and `latency` (further tests of that model). `latency` needs the packages vde-switch and
+vde-wirefilter. Parts that are not measured come from the results file, and `--parts none` only prints it.
 """
 
 import argparse
@@ -22,6 +22,7 @@ import sys
 import report
 from cost_model import fit_hashed, fit_trees
 from experiments import BENCHMARK_HASHED, BENCHMARK_TREES, LARGE_TREE_LEAVES, PARTS, RunResult
+from workloads import BoostedTrees, HashedLogistic
 
 
 def print_report(results: dict[str, list[RunResult]], cores: int) -> None:
@@ -35,11 +36,12 @@ def print_report(results: dict[str, list[RunResult]], cores: int) -> None:
         by_leaves = fit_trees(results["fit-trees"])
         sizes = [BENCHMARK_TREES.leaves, LARGE_TREE_LEAVES]
         models = [(dataclasses.replace(BENCHMARK_TREES, leaves=size), by_leaves[size]) for size in sizes]
-        predicted = [(run, by_leaves[run.workload.leaves]) for run in trees]
+        tests = [run for part in ("trees", "hashed", "overhead", "latency") for run in results.get(part, [])]
+        predicted = [(run, by_leaves[run.workload.leaves]) for run in tests if isinstance(run.workload, BoostedTrees)]
         if "fit-hashed" in results:
             hashed = fit_hashed(results["fit-hashed"], by_leaves[BENCHMARK_TREES.leaves])
             models.append((BENCHMARK_HASHED, hashed))
-            predicted += [(run, hashed) for run in results.get("hashed", [])]
+            predicted += [(run, hashed) for run in tests if isinstance(run.workload, HashedLogistic)]
         sections["Unit costs"] = report.format_unit_costs(models)
         sections["Errors of the cost model"] = report.format_errors(predicted, cores)
         sections["Projection"] = report.format_projection(models)

@@ -24,6 +24,8 @@ class IterationCost:
     """Means per iteration. Each list has one entry per host, and the coordinator or tracker comes first."""
 
     seconds: float
+    steps: float
+    # The rounds through the coordinator. A step loop is one.
     rounds: float
     cpu_seconds: list[float]
     received: list[float]
@@ -47,12 +49,17 @@ class IterationMeter:
         # One more iteration keeps the processes alive and in their steady state at the last sample.
         self.iterations = max(window.end for window in windows) + 1
 
-    def record(self, iteration: int, pids: list[int], rounds: int = 0) -> None:
+    def list_boundaries(self) -> list[int]:
+        """Returns the iterations after which `record` has something to do."""
+        shaped = {window.start - 1 for window in self.windows if window.megabits}
+        return sorted(shaped.union(*((window.start, window.end) for window in self.windows)))
+
+    def record(self, iteration: int, pids: list[int], steps: int = 0, rounds: int = 0) -> None:
         """Samples the counters at the end of an iteration. `pids` has the process of each host."""
         if any(iteration in (window.start, window.end) for window in self.windows):
             now = time.monotonic()
             received, sent = zip(*(host.count_bytes() for host in self.network.hosts), strict=True)
-            self.samples[iteration] = [now, rounds, [read_cpu_seconds(pid) for pid in pids], received, sent]
+            self.samples[iteration] = [now, steps, rounds, [read_cpu_seconds(pid) for pid in pids], received, sent]
         for window in self.windows:
             # The rate changes one iteration early, so that no measured iteration sees both rates.
             if window.megabits and iteration == window.start - 1:

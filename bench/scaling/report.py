@@ -1,21 +1,26 @@
 """The results of the network benchmark and the cost model, as Markdown tables."""
 
 import dataclasses
+import math
 
-from cost_model import ClusterHardware, CostModel
+from cost_model import QUANTITIES, ClusterHardware, CostModel, count_run, price
 from experiments import RunResult
 from workloads import BoostedTrees, Workload
 
 PROJECTED_ROWS = 1_000_000_000
-PROJECTED_MACHINES = [1, 16, 64, 256]
+PROJECTED_MACHINES = [1, 4, 16, 64, 256]
 PROJECTED_HARDWARE = ClusterHardware(megabits=10_000, round_trip_seconds=0.0005, cores=16)
 UNIT_NAMES = {
     "rows": "Row",
     "values": "Cell or sum sent to an owner",
+    "row_values": "Bin of a row sent to an owner",
     "copies": "Weight relayed to a worker",
     "slots": "Weight of the model",
-    "requests": "Request of an owner to a holder",
-    "orders": "Round, per worker",
+    "messages": "Message between workers",
+    "steps": "Step of a loop, per worker",
+    "leases": "Lease of a loop, per worker",
+    "loop_seconds": "Second of a loop, per worker",
+    "orders": "Command to a worker, and its answer",
 }
 
 
@@ -30,7 +35,9 @@ def round_figure(value: float) -> str:
 
 
 def name_workload(workload: Workload) -> str:
-    return f"Tree of {workload.leaves} leaves" if isinstance(workload, BoostedTrees) else "Hashed gradient step"
+    if isinstance(workload, BoostedTrees):
+        return f"Tree of {workload.leaves} leaves"
+    return "Hashed gradient step" if workload.is_wide else "Narrow gradient step"
 
 
 def format_benchmark(runs: list[RunResult], cores: int) -> str:
@@ -70,13 +77,25 @@ def format_unit_costs(models: list[tuple[Workload, CostModel]]) -> str:
 
 
 def format_errors(predicted_runs: list[tuple[RunResult, CostModel]], cores: int) -> str:
+    """Compares the wall time if the links limit a run, and the CPU times otherwise."""
     rows = []
     for run, model in predicted_runs:
-        hardware = ClusterHardware(run.windows[0].megabits, 0, cores, are_cores_shared=True)
-        predicted, measured = model.predict_time(run.workload, run.workers, hardware).seconds, run.costs[0].seconds
-        cells = [f"{hardware.megabits:g}", f"{measured:.2f}", f"{predicted:.2f}", f"{predicted / measured - 1:+.0%}"]
-        rows.append([name_workload(run.workload), str(run.workers), *cells])
-    return format_table(["Iteration", "Workers", "Mbit/s", "Measured s", "Predicted s", "Error"], rows)
+        cost, megabits = run.costs[0], run.windows[0].megabits
+        if megabits or run.round_trip_seconds:
+            hardware = ClusterHardware(megabits or math.inf, run.round_trip_seconds, cores, are_cores_shared=True)
+            link = f"{megabits:g} Mbit/s" if megabits else f"{run.round_trip_seconds * 1e3:.0f} ms per round trip"
+            times = {
+                f"Wall time at {link}": (cost.seconds, model.predict_time(run.workload, run.workers, hardware).seconds)
+            }
+        else:
+            times = {
+                name: (QUANTITIES[quantity](cost), price(model.costs[quantity], count_run(run)))
+                for name, quantity in [("Workers' CPU", "worker_cpu"), ("Coordinator's CPU", "coordinator_cpu")]
+            }
+        for name, (measured, predicted) in times.items():
+            cells = [round_figure(measured * 1e3), round_figure(predicted * 1e3), f"{predicted / measured - 1:+.0%}"]
+            rows.append([name_workload(run.workload), str(run.workers), name, *cells])
+    return format_table(["Iteration", "Workers", "Quantity", "Measured ms", "Predicted ms", "Error"], rows)
 
 
 def format_projection(models: list[tuple[Workload, CostModel]]) -> str:
@@ -84,11 +103,12 @@ def format_projection(models: list[tuple[Workload, CostModel]]) -> str:
     for workload, model in models:
         workload = dataclasses.replace(workload, rows=PROJECTED_ROWS)
         times = [model.predict_time(workload, machines, PROJECTED_HARDWARE) for machines in PROJECTED_MACHINES]
-        serial = [time.seconds + time.exchange_cpu * (PROJECTED_HARDWARE.cores - 1) for time in times]
+        hardware = dataclasses.replace(PROJECTED_HARDWARE, is_overhead_parallel=False)
+        serial = [model.predict_time(workload, machines, hardware).seconds for machines in PROJECTED_MACHINES]
         for machines, time, pessimistic in zip(PROJECTED_MACHINES, times, serial, strict=True):
             speedup = f"{times[0].seconds / time.seconds:.1f} ({serial[0] / pessimistic:.1f})"
             parts = [f"{part * 1e3:,.0f}" for part in dataclasses.astuple(time)]
-            name = f"{name_workload(workload)} ({model.rounds:.0f})"
+            name = f"{name_workload(workload)} ({model.steps:.0f})"
             rows.append([name, str(machines), f"{time.seconds * 1e3:,.0f}", speedup, *parts])
     parts = ["Rows", "Exchange CPU", "Coordinator CPU", "Transfer", "Latency"]
-    return format_table(["Iteration (rounds)", "Machines", "Projected ms", "Speed-up", *parts], rows)
+    return format_table(["Iteration (steps)", "Machines", "Projected ms", "Speed-up", *parts], rows)

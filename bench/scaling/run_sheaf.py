@@ -1,6 +1,7 @@
 """Trains with a Sheaf cluster on a virtual network, over TLS as on real machines."""
 
 import contextlib
+import http.client
 import json
 import pathlib
 import re
@@ -11,12 +12,13 @@ from collections.abc import Callable
 
 from meter import IterationMeter
 from namespaces import VirtualHost, VirtualNetwork, die_with_parent
-from workloads import Workload
+from workloads import BoostedTrees, Workload
 
 PORT = 7433
-START_TIMEOUT_SECONDS = 120
+ADMIN_PORT = 7434
+WAIT_TIMEOUT_SECONDS = 120
 JOB_DEADLINE = "10m"
-ITERATION_LINE = re.compile(r"(?:tree|step) (\d+) done:")
+TREE_LINE = re.compile(r"tree (\d+) done:")
 # Workers that share a few cores look like stragglers to each other, and checkpoints would fall into some windows only.
 COORDINATOR_OPTIONS = ["--speculation", "off", "--worker-timeout", "60s", "--checkpoint-every", "1h"]
 WORKER_OPTIONS = ["--threads", "1", "--memory", "4GiB"]
@@ -39,6 +41,7 @@ class SheafCluster:
     def spawn(self, host: VirtualHost, name: str, arguments: list[str]) -> subprocess.Popen:
         (self.home / "tmp" / name).mkdir(parents=True, exist_ok=True)
         environment = {"HOME": str(self.home), "TMPDIR": str(self.home / "tmp" / name), "SHEAF_LOG": "warn,sheaf=info"}
+        environment["SHEAF_HOLD_FILE"] = str(self.home / "hold")
         with host.enter(), (self.home / f"{name}.log").open("w") as log:
             process = subprocess.Popen(
                 [self.program, *arguments],
@@ -64,12 +67,12 @@ class SheafCluster:
         return output
 
     def wait_until(self, condition: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + START_TIMEOUT_SECONDS
+        deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
         while not condition():
             if time.monotonic() > deadline or any(server.poll() is not None for server in self.servers):
                 logs = "".join(f"{path.name}:\n{path.read_text()[-1000:]}" for path in self.home.glob("*.log"))
-                raise RuntimeError(f"the cluster did not start\n{logs}")
-            time.sleep(0.05)
+                raise RuntimeError(f"the cluster has failed or is stuck\n{logs}")
+            time.sleep(0.01)
 
     def start(self, table: pathlib.Path) -> None:
         address, store = self.network.coordinator.address, self.home / "store"
@@ -81,26 +84,58 @@ class SheafCluster:
         allowed = ["--allow", str(table), "--allow", str(store)]
         coordinator = ["coordinator", "--listen", f"0.0.0.0:{PORT}", "--state", "state", "--store", str(store)]
         coordinator += ["--address-file", "address", *allowed, *select_identity("coordinator"), *COORDINATOR_OPTIONS]
+        coordinator += ["--admin", f"127.0.0.1:{ADMIN_PORT}"]
         self.servers.append(self.spawn(self.network.coordinator, "coordinator", coordinator))
         self.wait_until((self.home / "address").exists)
         worker = ["worker", "--join", f"{address}:{PORT}", *allowed, *select_identity("worker"), *WORKER_OPTIONS]
         self.servers += [self.spawn(host, host.address, worker) for host in self.network.workers]
         self.wait_until(lambda: self.read_log("coordinator").count("worker joined") >= len(self.network.workers))
 
+    def submit(self, job: dict) -> str:
+        (self.home / "job.yaml").write_text(json.dumps(job))
+        return self.run_command(
+            "submit", "job.yaml", "--quiet", "--deadline", JOB_DEADLINE, *self.client_options
+        ).strip()
+
+    def hold_training(self, step: int) -> None:
+        """Lets training run up to this step (coordinator/src/hold.rs)."""
+        (self.home / "hold.reached").unlink(missing_ok=True)
+        (self.home / "hold.new").write_text(f"train {step}")
+        (self.home / "hold.new").replace(self.home / "hold")
+
+    def count_rounds(self) -> int:
+        connection = http.client.HTTPConnection("127.0.0.1", ADMIN_PORT, timeout=WAIT_TIMEOUT_SECONDS)
+        with self.network.coordinator.enter(), contextlib.closing(connection):
+            connection.request("GET", "/metrics")
+            return int(re.search(rb"^sheaf_rounds_total (\d+)", connection.getresponse().read(), re.M)[1])
+
+    def find_tree_ends(self, job: dict) -> dict[int, int]:
+        """Runs a job, and returns the step that completes each tree."""
+        log = self.run_command("jobs", "logs", self.submit(job), "--follow", "-o", "json", *self.client_options)
+        lines = map(json.loads, log.splitlines())
+        return {int(found[1]): line["step"] for line in lines if (found := TREE_LINE.match(line["text"]))}
+
 
 def train_sheaf(program: str, workload: Workload, table: pathlib.Path, meter: IterationMeter) -> float:
-    """Trains a model while `meter` records its iterations, and returns the test AUC."""
-    job = workload.describe_job(table, meter.iterations) | {"evaluate": {"metrics": ["auc"], "segments": ["test"]}}
+    """Trains a model while `meter` records its iterations, and returns the test AUC.
+
+    A step loop reports its progress late, so training is held at the ends of each window. Each window therefore begins
+    with a new lease.
+    """
+    job = workload.describe_job(table, meter.iterations) | {"shard_rows": workload.shard_rows}
+    job["evaluate"] = {"metrics": ["auc"], "segments": ["test"]}
     with contextlib.ExitStack() as cleanup:
         cluster = SheafCluster(program, meter.network, cleanup)
         cluster.start(table)
-        (cluster.home / "job.yaml").write_text(json.dumps(job))
         client, pids = cluster.client_options, [server.pid for server in cluster.servers]
-        job_id = cluster.run_command("submit", "job.yaml", "--quiet", "--deadline", JOB_DEADLINE, *client).strip()
-        follow = ["jobs", "logs", job_id, "--follow", "-o", "json", *client]
-        for line in map(json.loads, cluster.spawn(meter.network.coordinator, "follower", follow).stdout):
-            if line["phase"] == "train" and (found := ITERATION_LINE.match(line["text"])):
-                meter.record(int(found[1]), pids, line["step"])
+        last_steps = cluster.find_tree_ends(job) if isinstance(workload, BoostedTrees) else range(meter.iterations)
+        job_id = None
+        for iteration in meter.list_boundaries():
+            cluster.hold_training(last_steps[iteration])
+            job_id = job_id or cluster.submit(job)
+            cluster.wait_until((cluster.home / "hold.reached").exists)
+            meter.record(iteration, pids, last_steps[iteration], cluster.count_rounds())
+        (cluster.home / "hold").unlink()
         result = json.loads(cluster.run_command("jobs", "watch", job_id, "--quiet", "-o", "json", *client))
     training = next(work for work in result["work"] if work["phase"] == "train")
     if len(training["blocks"]) != len(meter.network.workers):

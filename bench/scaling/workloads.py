@@ -3,10 +3,11 @@
 import dataclasses
 import pathlib
 
-from generate import CLICK_COLUMNS, draw_clicks, draw_floats, write_table
+from generate import CLICK_COLUMNS, ROW_GROUP, draw_clicks, draw_floats, write_table
 
 LEARNING_RATE = 0.1
 MIN_LEAF_ROWS = 20
+MIN_WIDE_SLOTS = 65_536
 
 
 def describe_job(table: pathlib.Path, train: dict) -> dict:
@@ -29,9 +30,10 @@ class BoostedTrees:
     leaves: int = 31
     features: int = 28
     bins: int = 255
+    shard_rows: int = ROW_GROUP
 
     def write_table(self, folder: pathlib.Path, seed: int) -> pathlib.Path:
-        return write_table(folder, draw_floats(self.features), self.rows, seed)
+        return write_table(folder, draw_floats(self.features), self.rows, seed, self.shard_rows)
 
     def describe_job(self, table: pathlib.Path, iterations: int) -> dict:
         train = {
@@ -52,12 +54,18 @@ class HashedLogistic:
 
     rows: int
     slots: int = 1 << 20
+    shard_rows: int = ROW_GROUP
+
+    @property
+    def is_wide(self) -> bool:
+        """Whether the workers merge the gradients, instead of the coordinator."""
+        return self.slots >= MIN_WIDE_SLOTS
 
     def write_table(self, folder: pathlib.Path, seed: int) -> pathlib.Path:
-        return write_table(folder, draw_clicks, self.rows, seed)
+        return write_table(folder, draw_clicks, self.rows, seed, self.shard_rows)
 
     def describe_job(self, table: pathlib.Path, iterations: int) -> dict:
-        train = {"algorithm": "logistic_regression", "max_iterations": iterations, "tolerance": 0}
+        train = {"algorithm": "logistic_regression", "solver": "lbfgs", "max_iterations": iterations, "tolerance": 0}
         columns = [f"c{index:02}" for index in range(CLICK_COLUMNS)]
         return describe_job(table, train) | {"features": [{"hash": {"columns": columns, "size": self.slots}}]}
 
