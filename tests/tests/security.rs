@@ -117,7 +117,7 @@ fn a_worker_serves_partials_only_to_workers() {
     cluster.allow_warnings(&["call rejected"]);
     cluster.wait_joined(2);
     let methods: Vec<&str> = every_method().into_iter().filter(|method| method.starts_with(PEER_SERVICE)).collect();
-    assert_eq!(methods.len(), 2);
+    assert_eq!(methods.len(), 3);
     let callers = [
         (cluster.derive_secret(PeerRole::Worker), true),
         (cluster.derive_secret(PeerRole::Client), false),
