@@ -173,9 +173,10 @@ async fn partitioned_parquet_writes_no_rows() {
         prepare(&folder, &split_job(&folder, &["t"], "SELECT * FROM t", more)).await;
         assert_eq!(written_bytes(&folder).await, 0);
     }
-    // A random split without a key needs a hash for each row, and an entry for each of the 30 repeated rows.
+    // A random split without a key needs a hash for each row, the offsets of six blocks, and an entry for each of the 30
+    // repeated rows.
     prepare(&folder, &split_job(&folder, &["t"], "SELECT * FROM t", json!({}))).await;
-    assert_eq!(written_bytes(&folder).await, 330 * 16 + 16 + 30 * 12);
+    assert_eq!(written_bytes(&folder).await, 330 * 16 + 7 * 8 + 30 * 12);
 }
 
 /// Returns text as a gzip file with one uncompressed block.
