@@ -39,7 +39,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies the number of rows or calls")
     parser.add_argument("--systems", default=",".join(known_systems), help="default: %(default)s")
     parser.add_argument("--results", type=Path, help="a JSON file to update; entries that are not measured are kept")
-    parser.add_argument("--write-docs", action="store_true", help="rewrites the tables in docs/benchmarks.md")
+    parser.add_argument("--write-docs", action="store_true", help="rewrites the tables, chart and data file in docs")
     arguments = parser.parse_intermixed_args()
     arguments.systems = arguments.systems.split(",")
     for given, known in ((arguments.workloads, list(WORKLOADS)), (arguments.systems, known_systems)):
@@ -130,10 +130,10 @@ def main() -> None:
     results = measure_all(arguments) if arguments.program else load(arguments.results)
     if not results.workloads:
         return
-    tables = report.render(results)
-    print("\n\n".join(filter(None, [tables, report.render_comparison(results)])))
+    tables = [report.render_summary(results), report.render_details(results), report.render_comparison(results)]
+    print("\n\n".join(filter(None, tables)))
     if arguments.write_docs:
-        report.write_docs(tables)
+        report.write_docs(results)
     if any(outcome.error for outcomes in results.workloads.values() for outcome in outcomes.values()):
         sys.exit(1)
 

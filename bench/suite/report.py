@@ -2,14 +2,17 @@
 
 import statistics
 import textwrap
+from dataclasses import replace
 from pathlib import Path
 
+import chart
 from peers import PEERS
 from results import BASELINE, SHEAF, Outcome, Results, Round
 from workloads import WORKLOADS
 
 DOCS = Path(__file__).resolve().parents[2] / "docs/benchmarks.md"
 BEGIN, END = "<!-- BEGIN bench/suite -->", "<!-- END bench/suite -->"
+SPARK = "spark"
 MEASURES = ("cpu_s", "wall_s", "pss_mib")
 RATIO_HEADER = ["CPU ratio", "Wall ratio", "Memory ratio"]
 COUNT_HEADER = ["Page faults", "MiB written", "MiB sent", "Coordinator rounds"]
@@ -64,17 +67,19 @@ def format_failures(outcomes: dict[str, Outcome]) -> str:
 
 
 def format_summary(name: str, outcomes: dict[str, Outcome]) -> list[str]:
-    """Returns Sheaf's ratio to the best peer by each measure, and the metrics of Sheaf and the fastest peers."""
+    """Returns Sheaf's ratio to the best peer by each measure, and the figures of Sheaf and the fastest peer."""
     row = [f"`{name}`: {WORKLOADS[name].title}{format_failures(outcomes)}"]
     ratios, medians = compute_ratios(outcomes), compute_medians(outcomes)
     if not ratios:
         return row
-    fastest = dict.fromkeys(peer for _, peer in ratios[:2])
+    _, peer = ratios[0]
     return [
         *row,
-        *(f"{ratio:.2f} ({format_system(peer)})" for ratio, peer in ratios),
-        f"`{WORKLOADS[name].metric}` {format_metric(medians[SHEAF].metric)}",
-        "; ".join(f"{format_metric(medians[peer].metric)} ({format_system(peer)})" for peer in fastest),
+        *(f"{ratio:.2f}" for ratio, _ in ratios),
+        format_system(peer),
+        f"{medians[SHEAF].cpu_s:.2f} : {medians[peer].cpu_s:.2f}",
+        f"`{WORKLOADS[name].metric}` {format_metric(medians[SHEAF].metric)} : {format_metric(medians[peer].metric)}",
+        str(min(len(outcomes[system].rounds) for system in (SHEAF, peer))),
     ]
 
 
@@ -102,18 +107,6 @@ def format_outcome(outcome: Outcome) -> list[str]:
     ]
 
 
-def format_csv_cost(results: Results) -> str:
-    csv, parquet = (
-        compute_medians(results.workloads.get(name, {})).get(SHEAF) for name in ("logistic-csv", "logistic")
-    )
-    if not csv or not parquet:
-        return ""
-    return (
-        f"Sheaf's logistic regression from CSV takes {csv.cpu_s / parquet.cpu_s:.1f} times the CPU time and "
-        f"{csv.wall_s / parquet.wall_s:.1f} times the wall time of the same job from Parquet."
-    )
-
-
 def select_outcomes(results: Results, systems: list[str]) -> dict[str, dict[str, Outcome]]:
     """Returns the outcomes of some systems, for the workloads in the order of the registry."""
     selected = {
@@ -123,25 +116,40 @@ def select_outcomes(results: Results, systems: list[str]) -> dict[str, dict[str,
     return {name: outcomes for name, outcomes in selected.items() if outcomes}
 
 
-def render(results: Results) -> str:
+def split_by_peer(results: Results) -> dict[str, dict[str, dict[str, Outcome]]]:
+    """Returns the workloads that have a single-machine library, and those that have Spark, each under a title."""
+    groups = {"the fastest library": [peer for peer in PEERS if peer != SPARK], "Spark MLlib": [SPARK]}
+    return {
+        title: {name: found for name, found in select_outcomes(results, [SHEAF, *peers]).items() if len(found) > 1}
+        for title, peers in groups.items()
+    }
+
+
+def render_summary(results: Results) -> str:
     """Returns the comparison of Sheaf with its peers."""
-    workloads = select_outcomes(results, [SHEAF, *PEERS])
-    outcomes = [(name, system, outcome) for name in workloads for system, outcome in workloads[name].items()]
-    versions = ", ".join(dict.fromkeys(outcome.version for _, _, outcome in outcomes))
-    blocks = [
-        textwrap.fill(f"Hardware: {results.hardware}. Versions: {versions}.", 120, break_on_hyphens=False),
-        f"**The numbers of rows and calls were multiplied by {results.scale}.**" if results.scale != 1 else "",
-        format_table(
-            ["Workload", *RATIO_HEADER, "Sheaf's metric", "Fastest peer's metric"],
-            [format_summary(name, workloads[name]) for name in workloads] + format_geometric_means(workloads),
-        ),
-        textwrap.fill(format_csv_cost(results), 120),
-        format_table(
-            ["Workload", "System", "CPU s", "Wall s", "Peak PSS, MiB", "Test metric", *COUNT_HEADER, "Rounds"],
-            [[f"`{name}`", format_system(system), *format_outcome(outcome)] for name, system, outcome in outcomes],
-        ),
-    ]
-    return "\n\n".join(filter(None, blocks))
+    measured = select_outcomes(results, [SHEAF, *PEERS]).values()
+    versions = ", ".join(dict.fromkeys(outcome.version for outcomes in measured for outcome in outcomes.values()))
+    blocks = [textwrap.fill(f"Hardware: {results.hardware}. Versions: {versions}.", 120, break_on_hyphens=False)]
+    if results.scale != 1:
+        blocks.append(f"**The numbers of rows and calls were multiplied by {results.scale}.**")
+    for title, workloads in split_by_peer(results).items():
+        if workloads:
+            rows = [format_summary(name, outcomes) for name, outcomes in workloads.items()]
+            header = [f"Against {title}", *RATIO_HEADER, "Peer", "CPU s, Sheaf : peer", "Test metric", "Rounds"]
+            blocks.append(format_table(header, rows + format_geometric_means(workloads)))
+    return "\n\n".join(blocks)
+
+
+def render_details(results: Results) -> str:
+    """Returns the medians of every system."""
+    return format_table(
+        ["Workload", "System", "CPU s", "Wall s", "Peak PSS, MiB", "Test metric", *COUNT_HEADER, "Rounds"],
+        [
+            [f"`{name}`", format_system(system), *format_outcome(outcome)]
+            for name, outcomes in select_outcomes(results, [SHEAF, *PEERS]).items()
+            for system, outcome in outcomes.items()
+        ],
+    )
 
 
 def format_change(name: str, outcomes: dict[str, Outcome]) -> list[str]:
@@ -175,9 +183,16 @@ def render_comparison(results: Results) -> str:
     return f"The ratios below are Sheaf ÷ baseline, and the other figures are baseline → Sheaf.\n\n{table}"
 
 
-def write_docs(tables: str) -> None:
+def write_docs(results: Results) -> None:
+    """Writes the tables, the chart and the data file."""
     before, _, rest = DOCS.read_text().partition(BEGIN)
     _, end, after = rest.partition(END)
     if not end:
         raise SystemExit(f"{DOCS} has no place for the tables; add the lines {BEGIN} and {END}")
-    DOCS.write_text(f"{before}{BEGIN}\n\n{tables}\n\n{END}{after}")
+    DOCS.write_text(f"{before}{BEGIN}\n\n{render_summary(results)}\n\n{END}{after}")
+    replace(results, workloads=select_outcomes(results, [SHEAF, *PEERS])).save(DOCS.with_suffix(".json"))
+    cpu_ratios = {
+        title: {name: ratios[0][0] for name, outcomes in workloads.items() if (ratios := compute_ratios(outcomes))}
+        for title, workloads in split_by_peer(results).items()
+    }
+    (DOCS.parent / "images/speed.svg").write_text(chart.draw(cpu_ratios))
