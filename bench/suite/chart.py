@@ -2,7 +2,7 @@
 
 import math
 
-BAR_PITCH = 22
+BAR_PITCH = 26
 PIXELS_PER_DOUBLING = 26
 MARGIN = 16
 # The height of the heading and the legend, and that of the workloads' names.
