@@ -115,7 +115,7 @@ def measure(system: Sheaf | Peer, split: Split, cache: Path) -> Outcome:
     if not path.exists():
         cache.mkdir(parents=True, exist_ok=True)
         if isinstance(system, Sheaf):
-            # After a failure the directory stays, so that the job can be repeated by hand.
+            # After a failure the directory stays, so that the job can be rerun manually.
             folder = Path(tempfile.mkdtemp(prefix="job-", dir=cache))
             predictions, cpu_s = system.run(split, folder)
             shutil.rmtree(folder)
