@@ -46,6 +46,7 @@ pub use backends::StoreSettings;
 pub use location::{bucket_root, canonical_location, is_remote};
 use metadata_cache::{EncodedFooter, InputCache, MetadataCache};
 pub use object_entries::{ObjectEntry, ObjectVersion};
+pub use s3::open_signed_bucket;
 pub use uploads::StagedUpload;
 
 /// The number of deletions that are in flight at the same time.

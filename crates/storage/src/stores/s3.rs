@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::{Certificate, ClientOptions};
 use serde::Deserialize;
 
@@ -53,6 +53,21 @@ const ROLE_ENV_VARS: [&str; 9] = [
 fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
     let store = configure_builder(bucket, store_settings.parse_as()?, environment)?.build().map_err(|e| e.to_string())?;
     Ok(BucketClient::new(store))
+}
+
+/// Opens a bucket with a client whose credentials can also sign requests to other AWS services.
+///
+/// # Errors
+/// The settings are invalid or select no credentials. An anonymous client would ask the instance metadata service for them.
+pub fn open_signed_bucket(bucket: &str, settings: &StoreSettings) -> Result<AmazonS3, String> {
+    let environment = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let builder = configure_builder(bucket, settings.parse_as()?, &environment)?;
+    if is_truthy(builder.get_config_value(&AmazonS3ConfigKey::SkipSignature)) {
+        return Err("no AWS credentials were found; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY or AWS_PROFILE, or set \
+                    `credentials: role` to use the machine's role"
+            .to_owned());
+    }
+    builder.build().map_err(|e| e.to_string())
 }
 
 /// Returns a client builder with the credentials, region and endpoint that the settings select.
