@@ -7,6 +7,7 @@
 //! `substitution` replaces `$name`. Each file in `sections` parses one section and defines its JSON Schema.
 //! `key_aliases` lists the deprecated names of keys, and `render` formats the errors.
 
+pub mod document;
 mod job_keys;
 mod key_aliases;
 mod overrides;
