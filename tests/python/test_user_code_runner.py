@@ -124,6 +124,38 @@ class Functions(unittest.TestCase):
         for kind in (pa.list_(pa.float64()), pa.list_(pa.float32(), 2)):
             self.assertEqual(self.apply("def f(x): return np.outer(x, [1, 2])", [1, 2], kind), [[1, 2], [2, 4]])
 
+    def test_nested_results(self):
+        pair = pa.struct({"a": pa.int32(), "b": pa.string()})
+        counts = pa.map_(pa.string(), pa.int8())
+        for value, kind, expected in (
+            ("{'b': 'é', 'a': x}", pair, {"a": 2, "b": "é"}),
+            ("(x, None)", pair, {"a": 2, "b": None}),
+            ("[None, (x, '')]", pa.list_(pair), [None, {"a": 2, "b": ""}]),
+            ("{'k': x, 'l': None}", counts, [("k", 2), ("l", None)]),
+            ("{'y': {}}", pa.struct({"y": counts}), {"y": []}),
+            ("[['a'], []]", pa.list_(pa.list_(pa.string())), [["a"], []]),
+        ):
+            with self.subTest(value):
+                result = self.apply(f"def f(x: int): return {value} if x else None", [0, 2, 0, 2], kind)
+                self.assertEqual(result, [None, expected] * 2)
+        for source in (
+            "def f(x: pd.Series): return pd.DataFrame({'b': x.astype(str), 'a': x}).iloc[::-1]",
+            "def f(x): return pa.StructArray.from_arrays([x.cast('string'), x], ['b', 'a'])",
+        ):
+            self.assertEqual(self.apply(source, [1, 2], pair), [{"a": 1, "b": "1"}, {"a": 2, "b": "2"}])
+        result = self.apply("def f(x: int): return {'a': float('nan')}", returns=pa.struct({"a": pa.float64()}))
+        self.assertEqual(repr(result[0]), "{'a': nan}")
+        for value, kind in (
+            ("(1.5, 'b')", pair),
+            ("{'a': 1, 'c': 'b'}", pair),
+            ("'ab'", pair),
+            ("{'k': 300}", counts),
+            ("{None: 1}", counts),
+            ("[('k', 1), ('k', 2)]", counts),
+        ):
+            with self.subTest(value), self.assertRaisesRegex(RunnerError, "does not have the declared type"):
+                self.apply(f"def f(x: int): return {value}", returns=kind)
+
     def test_a_class_is_constructed_with_its_arguments(self):
         source = """
             class f:

@@ -26,7 +26,7 @@ from .inputs import (
 )
 from .probe import PROBE_ROWS, check_group_is_deterministic, check_nulls_are_isolated, check_rows_are_independent
 from .protocol import ContextError, Reply, Request, UserError, error_context, load_object
-from .results import align_series, convert_columns, find_named_columns, find_row_columns, is_column, restore_input_order
+from .results import align_series, convert_columns, convert_rows, find_named_columns, is_column
 
 _PANDAS_KINDS = frozenset({InputKind.SERIES, InputKind.FRAME})
 _DTYPE_KINDS = _PANDAS_KINDS | {InputKind.NUMPY}
@@ -159,10 +159,7 @@ def _apply_to_rows(function: _UserFunction, schema: pa.Schema, rows: pa.Table) -
                 raise ContextError(f"for the input {', '.join(f'{value!r:.80}' for value in values)}") from error
     else:
         result = function.call(*map(convert_column, rows.columns, kinds))
-    columns = find_row_columns(result, schema)
-    if _PANDAS_KINDS.intersection(kinds):
-        columns = {name: restore_input_order(values) for name, values in columns.items()}
-    return convert_columns(columns, schema, len(rows))
+    return convert_rows(result, schema, len(rows), is_indexed=bool(_PANDAS_KINDS.intersection(kinds)))
 
 
 def map_groups(request: Request) -> Reply:

@@ -97,5 +97,7 @@ def _find_difference(left: pa.Table, right: pa.Table, tolerance: float) -> str |
     return None
 
 
-def _flatten(values: list[Any]) -> list[Any]:
-    return [item for value in values for item in (value if isinstance(value, list) else [value])]
+def _flatten(value: Any) -> list[Any]:
+    if not isinstance(value, (list, tuple, dict)):
+        return [value]
+    return [item for part in (value.values() if isinstance(value, dict) else value) for item in _flatten(part)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Mapping
 from typing import Any
 
@@ -44,7 +45,24 @@ def find_named_columns(result: Any) -> dict[str, Any] | None:
     return dict(pairs)
 
 
-def find_row_columns(result: Any, schema: pa.Schema) -> dict[str, Any]:
+def convert_rows(result: Any, schema: pa.Schema, rows: int, is_indexed: bool) -> pa.Table:
+    """Converts the result of a row function. With `is_indexed`, a pandas index says which row a value belongs to."""
+    kind = schema.types[0]
+    if len(schema) > 1 or not (pa.types.is_struct(kind) or pa.types.is_map(kind)):
+        columns = _find_row_columns(result, schema)
+    elif pa.types.is_struct(kind) and not isinstance(result, (list, pa.Array)) and find_named_columns(result):
+        fields = convert_columns(_restore_order(find_named_columns(result) or {}, is_indexed), pa.schema(kind), rows)
+        columns = {schema.names[0]: fields.to_struct_array()}
+    else:
+        columns = {schema.names[0]: result}
+    return convert_columns(_restore_order(columns, is_indexed), schema, rows)
+
+
+def _restore_order(columns: dict[str, Any], is_indexed: bool) -> dict[str, Any]:
+    return {name: _sort_by_index(values) for name, values in columns.items()} if is_indexed else columns
+
+
+def _find_row_columns(result: Any, schema: pa.Schema) -> dict[str, Any]:
     """Returns the columns of a row function's result. Unnamed ones are matched to the schema by position."""
     if (named := find_named_columns(result)) is not None:
         return named
@@ -65,7 +83,7 @@ def _is_series(value: Any) -> bool:
     return _is_from(value, "pandas") and hasattr(value, "iloc") and value.ndim == 1
 
 
-def restore_input_order(values: Any) -> Any:
+def _sort_by_index(values: Any) -> Any:
     """Sorts a Series whose index is a permutation of the input's, so that each value returns to its row."""
     if not _is_series(values) or values.index.is_monotonic_increasing or values.index.dtype.kind not in "iu":
         return values
@@ -127,6 +145,8 @@ def _to_arrow(values: Any, target: pa.DataType) -> pa.Array:
         flat = pa.array(values.ravel(), from_pandas=True)
         return pa.FixedSizeListArray.from_arrays(flat, len(flat) // len(values))
     if not isinstance(values, (pa.Array, pa.ChunkedArray)):
+        if _has_named_parts(target):
+            return _build_nested(values, target)
         # pandas and NumPy receive nulls as NaN, so their NaN becomes null again.
         is_nan_null = _is_from(values, "pandas") or _is_from(values, "numpy")
         try:
@@ -136,6 +156,52 @@ def _to_arrow(values: Any, target: pa.DataType) -> pa.Array:
                 raise
             values = pa.array(values, target)
     return values.combine_chunks() if isinstance(values, pa.ChunkedArray) else values
+
+
+def _has_named_parts(kind: pa.DataType) -> bool:
+    """Returns whether a type has a struct or a map, which cannot be inferred from Python values."""
+    if pa.types.is_list(kind):
+        return _has_named_parts(kind.value_type)
+    return bool(pa.types.is_struct(kind) or pa.types.is_map(kind))
+
+
+def _build_nested(values: Any, target: pa.DataType) -> pa.Array:
+    """Builds structs, maps or lists from their parts, so that each part is converted strictly."""
+
+    def convert(parts: list[Any], kind: pa.DataType) -> pa.Array:
+        return _cast(_to_arrow(parts, kind), kind)
+
+    is_null = list(values.isna()) if _is_series(values) else [value is None for value in values]
+    rows = [None if null else _list_parts(value, target) for value, null in zip(values, is_null, strict=True)]
+    if pa.types.is_struct(target):
+        columns = [convert([row and row[index] for row in rows], field.type) for index, field in enumerate(target)]
+        return pa.StructArray.from_arrays(columns, fields=list(target), mask=pa.array(is_null, pa.bool_()))
+    parts = [part for row in rows for part in row or ()]
+    starts = itertools.accumulate((len(row or ()) for row in rows), initial=0)
+    # A null offset marks a null row.
+    offsets = pa.array([None if null else at for at, null in zip(starts, [*is_null, False], strict=True)], pa.int32())
+    if pa.types.is_list(target):
+        return pa.ListArray.from_arrays(offsets, convert(parts, target.value_type))
+    keys = convert([key for key, _ in parts], target.key_type)
+    return pa.MapArray.from_arrays(offsets, keys, convert([item for _, item in parts], target.item_type))
+
+
+def _list_parts(value: Any, target: pa.DataType) -> list[Any]:
+    """Returns the fields of a struct, the entries of a map or the elements of a list."""
+    if not is_column(value) and (pa.types.is_list(target) or not isinstance(value, Mapping)):
+        raise TypeError(f"a value is a {type(value).__name__}")
+    if pa.types.is_struct(target):
+        names = [field.name for field in target]
+        fields = value._asdict() if hasattr(value, "_asdict") else value
+        if len(fields) != len(names) or (isinstance(fields, Mapping) and fields.keys() != set(names)):
+            raise ValueError(f"{value!r:.80} has other fields")
+        return [fields[name] for name in names] if isinstance(fields, Mapping) else list(fields)
+    if pa.types.is_map(target):
+        entries = dict(value)
+        if None in entries or len(entries) != len(value):
+            raise ValueError(f"{value!r:.80} has a null or duplicate key")
+        return list(entries.items())
+    return list(value)
 
 
 def _find_family(kind: pa.DataType) -> object:
@@ -160,6 +226,15 @@ def _cast(array: pa.Array, target: pa.DataType) -> pa.Array:
     family = _find_family(target)
     if _find_family(array.type) != family and not (pa.types.is_boolean(array.type) and family == "number"):
         raise TypeError(f"it is {_name_type(array.type)}")
+    if family == "struct":
+        children = dict(zip((field.name for field in array.type), array.flatten(), strict=True))
+        if children.keys() != {field.name for field in target}:
+            raise TypeError(f"it has the fields {list(children)}")
+        columns = [_cast(children[field.name], field.type) for field in target]
+        return pa.StructArray.from_arrays(columns, fields=list(target), mask=array.is_null())
+    if family == "map":
+        _cast(array.keys, target.key_type)
+        _cast(array.items, target.item_type)
     if family == "list":
         _cast(array.flatten(), target.value_type)
     if pa.types.is_floating(array.type) and pa.types.is_integer(target):

@@ -11,13 +11,16 @@ use sheaf_table_spec::python::{DEFAULT_MAX_GROUP_ROWS, PythonCall, PythonTable};
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::sections::sql_names::{read_type_name, validate_sql_name};
 use crate::file::substitution::is_url;
-use crate::file::yaml::{YamlNode, YamlScalar, shorten};
+use crate::file::yaml::{YamlNode, YamlScalar, YamlValue, shorten};
 use crate::python::{PythonSection, is_object_reference};
 use crate::python_pinning::PRETRAINED_KEY;
 use crate::{Job, PINNED_KEYS, TrainSpec};
 
 /// The types that a function can return.
-const RETURN_TYPES: &[&str] = &["int64", "int32", "float64", "float32", "utf8", "bool", "date", "timestamp", "binary", "vector"];
+const RETURN_TYPES: &[&str] =
+    &["int64", "int32", "int16", "int8", "float64", "float32", "utf8", "bool", "date", "timestamp", "binary", "vector"];
+/// The beginnings of the other return types. The rest is parsed when the query is planned.
+const RETURN_TYPE_PREFIXES: [&str; 5] = ["list(", "map(", "struct(", "decimal(", "timestamp_"];
 
 const LOCK_HINT: &str = "list the packages in pyproject.toml, run `uv lock`, and write `lock: uv.lock`";
 const INTERPRETER_HINT: &str = "write `lock: uv.lock`, or start the workers with SHEAF_WORKER_PYTHON set to an interpreter";
@@ -103,8 +106,8 @@ pub fn read_functions(reader: &mut JobFileReader<'_>, node: &YamlNode) -> BTreeM
         validate_sql_name(reader, entry, &key_path, "function");
         let Some(fields) = reader.fields(&entry.value, &key_path, &FUNCTION) else { continue };
         let returns = require_key(reader, &fields, "returns", "declare the type of the result, as in `returns: float64`")
-            .and_then(|n| read_type_name(reader, n, &fields.path_of("returns"), RETURN_TYPES))
-            .map(|type_name| vec![(entry.key.clone(), type_name.to_owned())]);
+            .and_then(|n| read_return_type(reader, n, &fields.path_of("returns")))
+            .map(|type_name| vec![(entry.key.clone(), type_name)]);
         functions.extend(read_call(reader, &fields, "call", returns).map(|function| (entry.key.clone(), function)));
     }
     functions
@@ -137,14 +140,28 @@ pub fn read_table(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &st
     Some(())
 }
 
+fn read_return_type(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Option<String> {
+    match &node.value {
+        YamlValue::Scalar { text, .. } if RETURN_TYPE_PREFIXES.iter().any(|prefix| text.starts_with(prefix)) => {
+            Some(text.trim_end().to_owned())
+        }
+        _ => read_type_name(reader, node, path, RETURN_TYPES).map(str::to_owned),
+    }
+}
+
+fn return_type_schema() -> Value {
+    let pattern = format!("^({})", RETURN_TYPE_PREFIXES.join("|").replace('(', r"\("));
+    json!({"anyOf": [{"enum": RETURN_TYPES}, {"type": "string", "pattern": pattern}]})
+}
+
 fn read_result_columns(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Option<Vec<(String, String)>> {
     let (entries, mut columns) = (reader.entries(node, path)?, Vec::new());
     if entries.is_empty() {
         reader.error_at(path, format!("`{path}` is empty")).set_hint("declare at least one column");
     }
     for entry in entries.iter().filter(|entry| !entry.value.is_null()) {
-        let type_name = read_type_name(reader, &entry.value, &join(path, &entry.key), RETURN_TYPES);
-        columns.extend(type_name.map(|type_name| (entry.key.clone(), type_name.to_owned())));
+        let type_name = read_return_type(reader, &entry.value, &join(path, &entry.key));
+        columns.extend(type_name.map(|type_name| (entry.key.clone(), type_name)));
     }
     Some(columns)
 }
@@ -238,7 +255,7 @@ pub fn functions_schema() -> Value {
             "additionalProperties": false,
             "properties": {
                 "call": {"type": "string", "description": "Function or class, as module:name"},
-                "returns": {"enum": RETURN_TYPES},
+                "returns": return_type_schema(),
                 "arguments": {"type": "object", "description": "Keyword arguments"}
             }
         }
@@ -256,7 +273,7 @@ pub fn table_schema() -> Value {
             "from": {"type": "string", "description": "The earlier table whose rows the function receives"},
             "by": super::columns_schema(),
             "order": super::columns_schema(),
-            "returns": {"type": "object", "minProperties": 1, "additionalProperties": {"enum": RETURN_TYPES}},
+            "returns": {"type": "object", "minProperties": 1, "additionalProperties": return_type_schema()},
             "arguments": {"type": "object", "description": "Keyword arguments"},
             "max_group_rows": {"type": "integer", "minimum": 1, "default": DEFAULT_MAX_GROUP_ROWS},
             "time": {"type": "string", "description": "The column that holds the time at which each row became known"}
