@@ -219,6 +219,7 @@ impl EventLoop {
             }
             LoopInput::Heartbeat(worker, heartbeat) => self.record_heartbeat(worker, &heartbeat),
             LoopInput::JobOutput(worker, output) => self.log_job_output(worker, output),
+            LoopInput::PythonQueryEnded(query) => self.send_end_to_python_workers(&query),
             LoopInput::RefreshGauges(reply) => {
                 self.metrics.refresh_gauges(&self.scheduler);
                 let _ = reply.send(());

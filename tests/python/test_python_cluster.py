@@ -116,6 +116,7 @@ class Operations(FunctionCase):
             "plan existing.yaml --remote",
             "data head query.yaml --after prepare --remote",
             f"jobs retry {failed}",
+            "sql --job query.yaml SELECT(own(2.0))",
         ]
         lines += [
             f"predict step@1 --remote --input {self.directory}/rows.parquet --to {self.directory}/scored --mode append"

@@ -36,6 +36,15 @@ class RowsCase(PythonSqlCase):
 
 
 class Functions(RowsCase):
+    def test_an_ad_hoc_query_uses_the_functions_and_tables_of_a_job_file(self):
+        tables = {"t": "small", "unused": "missing.csv", "summary": group_table(order="at")}
+        name = self.write_job(tables=tables, functions=declare(square="float64"))
+        query = b"SELECT *, square(total) AS squared FROM summary"
+        output = self.sheaf(f"sql --job {name}.yaml --workers 2 -o arrow", given=query).stdout
+        found = pa.ipc.open_stream(output).read_pandas()
+        np.testing.assert_array_equal(found.pop("squared"), found["total"] ** 2)
+        self.assert_equals_groupby(found, self.small, "at")
+
     def test_views_filters_constants_and_guards(self):
         job = {
             "functions": declare(square="float64", root="float64"),

@@ -118,6 +118,9 @@ pub struct SqlArgs {
     /// Registers a table from a file, directory, glob or URL; can be repeated
     #[arg(long, value_name = "NAME=PATH", value_parser = parse_name_value)]
     pub table: Vec<(String, String)>,
+    /// Takes the tables, views, parameters and Python functions from a job file; --table and --set then override them
+    #[arg(long, value_name = "FILE", conflicts_with = "CsvArgs")]
+    pub job: Option<PathBuf>,
     /// Binds a value to the query parameter `$NAME` (not a text substitution)
     #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = parse_name_value)]
     pub set: Vec<(String, String)>,
@@ -163,9 +166,9 @@ pub struct SqlArgs {
     /// Starts an embedded cluster with this many worker processes; if omitted, the query is sent to a running cluster
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256), conflicts_with_all = ["addr", "context", "secret_file", "tls_ca"], help_heading = "Embedded cluster")]
     pub workers: Option<u32>,
-    /// Allows access to another directory or object store URL (paths on the command line and the current directory are
-    /// always allowed)
-    #[arg(long, value_name = "DIR", requires = "workers", help_heading = "Embedded cluster")]
+    /// Allows access to another directory or object store URL, for an embedded cluster or an upload (paths on the command
+    /// line and the job file's directory are always allowed, and so is the current directory for an embedded cluster)
+    #[arg(long, value_name = "DIR")]
     pub allow_root: Vec<PathBuf>,
     /// Embedded cluster settings.
     #[command(flatten, next_help_heading = "Embedded cluster")]

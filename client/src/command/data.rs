@@ -191,7 +191,7 @@ fn path_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), Comm
     }
     let path = setup::absolute_location(&args.path)?;
     let roots = implicit_root(&path).into_iter().filter(|root| is_remote(&path) || root.is_dir()).collect();
-    let mut table = super::sql::table_from_flag(("data".to_owned(), path), &args.csv);
+    let mut table = super::sql_catalog::table_from_flag(("data".to_owned(), path), &args.csv);
     table.format = args.csv.implies_csv(&table.path).then_some(FileFormat::Csv);
     Ok((PreviewSource::Path(Box::new(table)), roots))
 }

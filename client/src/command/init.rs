@@ -161,9 +161,7 @@ impl InspectedTable {
             tables: vec![self.table.clone()],
             params: BTreeMap::new(),
             now_ns: setup::now_ns(),
-            sql_models: BTreeMap::new(),
-            row_limit: None,
-            partitions: None,
+            ..QueryRequest::default()
         };
         let mut rows = runner.run(request, progress).await?;
         let mut batches = Vec::new();

@@ -46,6 +46,7 @@ mod serve;
 mod setup;
 mod shell;
 mod sql;
+mod sql_catalog;
 mod sql_models;
 mod start;
 mod streaming;

@@ -21,7 +21,7 @@ use sheaf_table_spec::{PREPARED, TableFormat as FileFormat, TableSpec};
 use super::preview::is_job_file;
 use super::python::{CodeSnapshot, pin_job};
 use super::scoring_input::implicit_root;
-use super::{setup, sql};
+use super::{setup, sql_catalog};
 use crate::cli::{JobFileArgs, ProfileArgs};
 use crate::command::inspection_context::{InspectionContext, InspectionReport};
 use crate::error::CommandError;
@@ -135,7 +135,7 @@ pub(super) async fn job_to_profile(args: &ProfileArgs) -> Result<(Job, Vec<PathB
     let named_paths = if is_query { args.table.clone() } else { vec![("data".to_owned(), args.source.clone())] };
     let to_table = |named_paths: (String, String)| TableSpec {
         format: args.csv.implies_csv(&named_paths.1).then_some(FileFormat::Csv),
-        ..sql::table_from_flag(named_paths, &args.csv)
+        ..sql_catalog::table_from_flag(named_paths, &args.csv)
     };
     let tables: Vec<TableSpec> = setup::absolute_tables(&named_paths)?.into_iter().map(to_table).collect();
     let roots = tables

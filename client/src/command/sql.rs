@@ -11,7 +11,6 @@ use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use serde_json::json;
 use sheaf_dataset::query::wire::QueryResultDecoder;
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_job::file::parse_query_param;
 use sheaf_proto::v1;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_report::format;
@@ -20,16 +19,17 @@ use sheaf_runtime::connect::{ClusterChannel, split_addresses};
 use sheaf_runtime::leader::is_not_leader;
 use sheaf_sql::functions::catalog::SqlFunctionInfo;
 use sheaf_sql::session::list_functions;
-use sheaf_table_spec::{JobParam, SqlDialect, TableSpec};
+use sheaf_table_spec::SqlDialect;
 use tonic::{Status, Streaming};
 
 use super::remote::{RemoteCluster, UploadSources};
 use super::result_writer::{ResultSummary, ResultWriter};
 use super::scoring_input::implicit_root;
+use super::sql_catalog::{QueryCatalog, add_to_request};
 use super::sql_models::ModelStatement;
 use super::upload::PendingUpload;
 use super::{print, print_json, print_warning, setup};
-use crate::cli::{CsvArgs, OnOff, RowFormat, SqlArgs};
+use crate::cli::{OnOff, RowFormat, SqlArgs};
 use crate::command::job_outcome::job_error_from_proto;
 use crate::connect::{connect_query_service, resolve_connection};
 use crate::embedded::{EmbeddedCluster, QueryClient};
@@ -152,39 +152,19 @@ fn output_format(requested: Option<RowFormat>, output_path: Option<&Path>) -> Re
     }
 }
 
-/// Builds the gRPC request from the flags. A limit or partition count of 0 means that none was given.
+/// Builds the gRPC request without its catalog. A limit or partition count of 0 means that none was given.
 fn build_request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryRequest, CommandError> {
-    let tables = list_tables(args)?;
-    let param = |(name, value): &(String, String)| -> Result<(String, JobParam), CommandError> {
-        let param = parse_query_param(name, value).map_err(|e| CommandError::usage(format!("--set {name}: {e}")))?;
-        Ok((name.clone(), param))
-    };
-    let params = args.set.iter().map(param).collect::<Result<std::collections::BTreeMap<_, _>, _>>()?;
-    let serialization_error =
-        |e: serde_json::Error| CommandError::new(ExitReason::Failed, format!("failed to serialize the request: {e}"));
     let default_limit = if format == RowFormat::Table { DEFAULT_TABLE_ROWS } else { 0 };
     Ok(v1::RunQueryRequest {
         sql: SqlDialect::from_name(&args.dialect).unwrap_or_default().mark(&read_statement(args.statement.as_deref())?),
-        tables: serde_json::to_string(&tables).map_err(serialization_error)?,
-        params: serde_json::to_string(&params).map_err(serialization_error)?,
         max_rows: args.limit.unwrap_or(default_limit),
         max_bytes: args.max_bytes.unwrap_or(0),
         explain: args.explain,
         partitions: args.target_partitions.unwrap_or(0),
         now_ns: args.now,
         user: std::env::var("USER").or_else(|_| std::env::var("LOGNAME")).unwrap_or_default(),
-        namespace: String::new(),
+        ..v1::RunQueryRequest::default()
     })
-}
-
-/// Returns the tables that the flags register.
-fn list_tables(args: &SqlArgs) -> Result<Vec<TableSpec>, CommandError> {
-    Ok(setup::absolute_tables(&args.table)?.into_iter().map(|table| table_from_flag(table, &args.csv)).collect())
-}
-
-/// Builds a table from a `--table` flag. The CSV options only affect delimited text files.
-pub fn table_from_flag((name, path): (String, String), csv_args: &CsvArgs) -> TableSpec {
-    TableSpec { csv: csv_args.options(), excel: csv_args.excel_options(&path), ..TableSpec::from_path(name, path) }
 }
 
 /// Returns the SQL statement from the command line, or reads it from standard input.
@@ -225,10 +205,11 @@ enum QueryOutcome {
 /// Runs the query on a running cluster, or on an embedded one if `--workers` is given.
 async fn execute_query(
     args: &SqlArgs,
-    request: v1::RunQueryRequest,
+    mut request: v1::RunQueryRequest,
     writer: &mut ResultWriter,
     progress: &ProgressReporter,
 ) -> Result<QueryOutcome, CommandError> {
+    let QueryCatalog { mut job, code, roots } = Box::pin(QueryCatalog::load(args, &request.sql)).await?;
     let Some(workers) = args.workers else {
         let connection = resolve_connection(&args.connect).map_err(|failure| match failure.exit {
             ExitReason::Usage => {
@@ -236,14 +217,17 @@ async fn execute_query(
             }
             _ => failure,
         })?;
-        let namespace = args.namespace.clone().unwrap_or_else(|| connection.namespace.clone());
-        let mut request = v1::RunQueryRequest { namespace, ..request };
-        if args.upload.map_or(connection.uses_api_token(), OnOff::is_on) {
-            let (mut tables, uploads) = (list_tables(args)?, UploadSources::new(&[], args.table.iter().map(|(_, path)| path))?);
+        request.namespace = args.namespace.clone().unwrap_or_else(|| connection.namespace.clone());
+        let uploads_tables = args.upload.map_or(connection.uses_api_token(), OnOff::is_on);
+        if uploads_tables || job.uses_python() {
             let cluster = RemoteCluster::connect(&connection, Some(&request.namespace)).await?;
-            cluster.upload_tables(&mut tables, &uploads.with_quiet(args.quiet)).await?;
-            request.tables = json!(tables).to_string();
+            code.upload(&cluster, &roots).await?;
+            if uploads_tables {
+                let uploads = UploadSources::new(&roots, args.table.iter().map(|(_, path)| path))?;
+                cluster.upload_tables(&mut job.tables, &uploads.with_quiet(args.quiet)).await?;
+            }
         }
+        add_to_request(&job, &mut request);
         let client = connect_query_service(&connection).await?;
         if let Some(statement) = ModelStatement::parse(&request, args.quiet)? {
             let cluster = RemoteCluster::connect(&connection, Some(&request.namespace)).await?;
@@ -255,10 +239,16 @@ async fn execute_query(
             () = interrupted() => Err(cancelled()),
         };
     };
+    add_to_request(&job, &mut request);
     let statement = ModelStatement::parse(&request, args.quiet)?;
     let store = setup::store_location(&args.store)?;
-    let store_options = setup::store_options(&store, &allowed_roots(args)?)?;
-    let mut cluster = EmbeddedCluster::start(setup::embedded_options(&args.cluster, workers, store, store_options)).await?;
+    let store_options = setup::store_options(&store, &allowed_roots(args, roots)?)?;
+    let mut options = setup::embedded_options(&args.cluster, workers, store, store_options);
+    if job.uses_python() {
+        options.python = options.python.allow_all();
+        code.store(&setup::open_registry(&args.store)?.documents()).await?;
+    }
+    let mut cluster = EmbeddedCluster::start(options).await?;
     let run_statement = async |client: QueryClient, channel: ClusterChannel| {
         let request = match statement {
             Some(statement) => Box::pin(statement.run(&RemoteCluster::for_embedded(channel), &client)).await?,
@@ -289,12 +279,12 @@ fn cancelled() -> CommandError {
 }
 
 /// Returns the locations that the embedded cluster may read.
-fn allowed_roots(args: &SqlArgs) -> Result<Vec<PathBuf>, CommandError> {
+fn allowed_roots(args: &SqlArgs, roots: Vec<PathBuf>) -> Result<Vec<PathBuf>, CommandError> {
     let current_dir = std::env::current_dir()
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to determine the current directory: {e}")))?;
     let tables = setup::absolute_tables(&args.table)?;
     let table_roots = tables.iter().filter_map(|(_, path)| implicit_root(path));
-    Ok(std::iter::once(current_dir).chain(args.allow_root.iter().cloned()).chain(table_roots).collect())
+    Ok(std::iter::once(current_dir).chain(roots).chain(table_roots).collect())
 }
 
 /// The reason why one attempt to run a query failed.
@@ -405,6 +395,9 @@ fn update_progress(phase: &PhaseTracker, update: &v1::QueryProgress) {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+    use sheaf_job::file::parse_query_param;
+    use sheaf_table_spec::JobParam;
+
     use super::*;
 
     #[test]

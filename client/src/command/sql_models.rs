@@ -28,7 +28,7 @@ use crate::watch::interrupted;
 /// A statement that runs jobs.
 pub struct ModelStatement {
     request: v1::RunQueryRequest,
-    /// A job that has only the statement's tables and parameters.
+    /// A job that has only the statement's tables, parameters and functions.
     base: Job,
     creation: Option<CreateModel>,
     quiet: bool,
@@ -44,6 +44,8 @@ impl ModelStatement {
         let mut base = Job::named("statement");
         base.tables = serde_json::from_str(&request.tables).map_err(ExecutionError::internal)?;
         base.params = serde_json::from_str(&request.params).map_err(ExecutionError::internal)?;
+        base.functions = serde_json::from_str(&request.functions).map_err(ExecutionError::internal)?;
+        base.python = serde_json::from_str(&request.python).map_err(ExecutionError::internal)?;
         let creation = CreateModel::parse(&request.sql, &base.params).map_err(statement_error)?;
         if creation.is_none() && EvaluateCall::find_last(&request.sql, &base.params).map_err(statement_error)?.is_none() {
             return Ok(None);
@@ -73,7 +75,8 @@ impl ModelStatement {
         let is_read =
             |name: &str| name.contains(is_separator) || sql.split(is_separator).any(|word| word.eq_ignore_ascii_case(name));
         let is_query = self.creation.is_none();
-        self.base.tables.retain(|table| is_query && is_read(&table.name));
+        let has_views = self.base.tables.iter().any(|table| table.sql.is_some());
+        self.base.tables.retain(|table| is_query && (has_views || is_read(&table.name)));
         Ok(v1::RunQueryRequest { sql, tables: json!(self.base.tables).to_string(), ..self.request })
     }
 
@@ -100,6 +103,7 @@ impl ModelStatement {
             () = interrupted() => return Err(CommandError::new(ExitReason::Interrupted, "interrupted; nothing was trained")),
         };
         let job = creation.build_job(&self.base, &schema, &classes).map_err(statement_error)?;
+        let job = Job { functions: self.base.functions.clone(), python: self.base.python.clone(), ..job };
         let result = self.run_job(job, cluster).await?;
         Ok(result.model.get().and_then(|model| model.version.get().copied()))
     }

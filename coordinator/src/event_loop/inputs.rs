@@ -116,6 +116,8 @@ pub enum LoopInput {
     Heartbeat(WorkerId, v1::Heartbeat),
     /// A line that a job's Python code has printed on a worker.
     JobOutput(WorkerId, v1::JobOutput),
+    /// The end of an ad-hoc query that could call Python. Workers treat its ID like a job's.
+    PythonQueryEnded(JobId),
     /// Requests a refresh of the gauges. The reply also shows that the loop is responsive.
     RefreshGauges(oneshot::Sender<()>),
     /// Requests the stage timings of a job.

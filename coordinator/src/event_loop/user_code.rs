@@ -19,9 +19,13 @@ impl EventLoop {
     /// Tells the workers that a job with Python code has ended. Closing its stages does not interrupt a call that hangs.
     pub(super) fn stop_python_calls(&self, job: &JobId) {
         if self.scheduler.requirement(job).is_some() {
-            for (worker, _) in self.workers.iter().filter(|(_, entry)| entry.summary.python.is_some()) {
-                self.send_to_worker(*worker, WireCommand::EndJob(v1::EndJob { job: job.0.clone() }));
-            }
+            self.send_end_to_python_workers(job);
+        }
+    }
+
+    pub(super) fn send_end_to_python_workers(&self, job: &JobId) {
+        for (worker, _) in self.workers.iter().filter(|(_, entry)| entry.summary.python.is_some()) {
+            self.send_to_worker(*worker, WireCommand::EndJob(v1::EndJob { job: job.0.clone() }));
         }
     }
 }

@@ -82,6 +82,7 @@ pub(super) fn summarize_stages(progress: QueryProgressSnapshot) -> Vec<v1::Query
         // `does` is the protobuf name of the stage's description.
         does: stage_progress.description,
         state: stage_progress.state.name().to_owned(),
+        consumers: stage_progress.consumers,
         tasks: stage_progress.tasks,
         tasks_done: stage_progress.tasks_done,
         tasks_running: stage_progress.running_executors.len() as u32,

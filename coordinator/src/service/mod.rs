@@ -7,6 +7,7 @@ pub mod members;
 pub mod models;
 pub mod nodes;
 pub mod queries;
+mod query_code;
 mod query_slots;
 pub mod reassembly;
 pub mod schema_pool;

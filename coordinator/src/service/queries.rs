@@ -4,9 +4,11 @@
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+use serde::de::DeserializeOwned;
 use sheaf_dataset::query::wire::{QueryResultEncoder, split_batch};
 use sheaf_dataset::query::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, QueryRunner};
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
+use sheaf_job::Job;
 use sheaf_proto::v1::query_service_server::QueryService;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
@@ -19,6 +21,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use super::query_code::enable_python;
 use super::query_slots::{QuerySlots, QueryTicket};
 use crate::access::{Caller, NamespaceRole};
 use crate::clock::now;
@@ -109,6 +112,9 @@ impl QueryService for QueryServiceImpl {
 /// A query and the limits on its result.
 struct DecodedQuery {
     request: QueryRequest,
+    namespace: String,
+    /// The tables and functions in the form in which a job's code is checked.
+    code: Job,
     max_rows: u64,
     max_bytes: u64,
     explain: bool,
@@ -116,29 +122,52 @@ struct DecodedQuery {
 
 impl DecodedQuery {
     fn decode(request: v1::RunQueryRequest) -> Result<Self, Status> {
-        let malformed = |field: &str, e: serde_json::Error| Status::invalid_argument(format!("malformed {field}: {e}"));
-        let v1::RunQueryRequest { sql, tables, params, max_rows, max_bytes, explain, partitions, now_ns, .. } = request;
-        let tables = serde_json::from_str(&tables).map_err(|e| malformed("tables", e))?;
-        let params = match params.is_empty() {
-            true => Default::default(),
-            false => serde_json::from_str(&params).map_err(|e| malformed("parameters", e))?,
-        };
+        let namespace = tenancy::resolve_namespace(&request.namespace).to_owned();
+        let mut code = Job::named("query");
+        code.tables = parse_json("tables", &request.tables)?;
+        code.functions = parse_json("functions", &request.functions)?;
+        code.python = parse_json("python section", &request.python)?;
+        let params = parse_json("parameters", &request.params)?;
+        let v1::RunQueryRequest { sql, max_rows, max_bytes, explain, partitions, now_ns, .. } = request;
         let current_time = || i64::try_from(now().0.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
         let now_ns = now_ns.unwrap_or_else(current_time);
         // Compute one extra row, to detect whether the result was truncated.
         let row_limit = (max_rows > 0).then(|| max_rows.saturating_add(1));
         let partitions = (partitions > 0).then(|| (partitions as usize).min(MAX_PARTITIONS));
-        let request = QueryRequest { sql, tables, params, sql_models: SqlModels::new(), now_ns, row_limit, partitions };
+        let request = QueryRequest {
+            sql,
+            tables: code.tables.clone(),
+            params,
+            functions: code.functions.clone(),
+            sql_models: SqlModels::new(),
+            now_ns,
+            row_limit,
+            partitions,
+        };
         let zero_to_unlimited = |limit: u64| if limit == 0 { u64::MAX } else { limit };
-        Ok(Self { request, max_rows: zero_to_unlimited(max_rows), max_bytes: zero_to_unlimited(max_bytes), explain })
+        Ok(Self {
+            request,
+            namespace,
+            code,
+            max_rows: zero_to_unlimited(max_rows),
+            max_bytes: zero_to_unlimited(max_bytes),
+            explain,
+        })
     }
+}
+
+/// Parses a JSON field of a request, which may be empty.
+fn parse_json<T: DeserializeOwned + Default>(field: &str, text: &str) -> Result<T, Status> {
+    if text.is_empty() {
+        return Ok(T::default());
+    }
+    serde_json::from_str(text).map_err(|e| Status::invalid_argument(format!("malformed {field}: {e}")))
 }
 
 /// Runs a query until it completes, the client disconnects, it is cancelled, the caller loses access, or the term
 /// ends.
 async fn serve_query(context: CoordinatorContext, caller: Caller, query: DecodedQuery, stream: QueryStream) {
     let QueryStream { responses, registration, .. } = &stream;
-    let runner = context.queries.with_progress_tracker(&registration.progress);
     let outcome = tokio::select! {
         biased;
         () = responses.closed() => return,
@@ -147,7 +176,7 @@ async fn serve_query(context: CoordinatorContext, caller: Caller, query: Decoded
         () = registration.cancel.cancelled() => {
             Err(Status::cancelled(format!("query {} was cancelled with `sheaf jobs cancel` or in `sheaf top`", registration.id)))
         }
-        outcome = execute_query(&runner, &context.registry, query, &stream) => match outcome {
+        outcome = execute_query(&context, query, &stream) => match outcome {
             // Workers leave a deposed leader, which can fail the query before the term is closed.
             Err(status) => Err(if context.has_term_ended().await { context.step_down_status() } else { status }),
             Ok(end_state) => Ok(end_state),
@@ -167,21 +196,24 @@ async fn serve_query(context: CoordinatorContext, caller: Caller, query: Decoded
 ///
 /// An error in the query text is sent in the final message of the stream. Any other error is returned as a gRPC status.
 async fn execute_query(
-    runner: &dyn QueryRunner,
-    registry: &ModelRegistry,
+    context: &CoordinatorContext,
     mut query: DecodedQuery,
     responses: &QueryStream,
 ) -> Result<QueryEndState, Status> {
     responses.wait_for_slot().await;
     let start_time = Instant::now();
-    let end = match expand_model_calls(registry, &mut query.request).await {
-        Err(error) => Err(error),
-        Ok(()) if query.explain => {
-            runner.explain(query.request).await.map(|plan| (Some(Part::Plan(plan)), v1::QueryEnd::default()))
+    let registration = &responses.registration;
+    let mut runner = context.queries.with_progress_tracker(&registration.progress);
+    let run = async {
+        let guard = enable_python(context, &mut runner, &query.namespace, &registration.id, &query.code).await;
+        let _python_calls = guard.map_err(to_query_error)?;
+        expand_model_calls(&context.registry, &mut query.request).await?;
+        match query.explain {
+            true => runner.explain(query.request).await.map(|plan| (Some(Part::Plan(plan)), v1::QueryEnd::default())),
+            false => send_rows_and_progress(&runner, query, responses).await.map(|end| (None, end)),
         }
-        Ok(()) => send_rows_and_progress(runner, query, responses).await.map(|end| (None, end)),
     };
-    let (plan, end) = match end {
+    let (plan, end) = match run.await {
         Ok(output) => output,
         Err(DataError::Job(error)) => (None, error_end_message(&error)),
         Err(error) => return Err(to_status(error)),
@@ -198,19 +230,22 @@ async fn execute_query(
 
 /// Pins the models that a query calls, once for all its attempts, and expands the calls.
 async fn expand_model_calls(registry: &ModelRegistry, request: &mut QueryRequest) -> Result<(), DataError> {
-    let functions = Default::default();
-    let scope = ModelCallScope { params: &request.params, functions: &functions };
+    let scope = ModelCallScope { params: &request.params, functions: &request.functions };
     let calls = scope.list_references(&request.tables, &request.sql, JOB_PATH)?;
-    let models = pin_models(registry, calls, &request.sql_models).await.map_err(|error| match error.errors.first() {
-        Some(job_error) => DataError::Job(job_error.clone()),
-        None => DataError::internal("query", &error.message),
-    })?;
+    let models = pin_models(registry, calls, &request.sql_models).await.map_err(to_query_error)?;
     if !models.is_empty() {
         scope.expand_views(&mut request.tables, &models)?;
         request.sql = scope.expand(&request.sql, &models, JOB_PATH)?;
         request.sql_models = models;
     }
     Ok(())
+}
+
+fn to_query_error(error: ExecutionError) -> DataError {
+    match error.errors.into_iter().next() {
+        Some(job_error) => DataError::Job(job_error),
+        None => DataError::internal("query", &error.message),
+    }
 }
 
 /// Returns the final message of a query that failed because of an error in its text.

@@ -17,6 +17,7 @@ use async_trait::async_trait;
 use futures::{Stream, TryStreamExt};
 pub use sheaf_sql::sql::JOB_PATH;
 use sheaf_storage::error::DataError;
+use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::sql_models::SqlModels;
 use sheaf_table_spec::{JobParam, TableSpec};
 use tokio::sync::watch;
@@ -32,6 +33,8 @@ pub struct QueryRequest {
     pub tables: Vec<TableSpec>,
     /// The values of the `$name` placeholders in the statement.
     pub params: BTreeMap<String, JobParam>,
+    /// The Python functions that the statement and its views can call.
+    pub functions: BTreeMap<String, PythonCall>,
     /// The pinned models that the statement and its views call. The calls must already be expanded.
     pub sql_models: SqlModels,
     /// The value of `now()`, in nanoseconds since the Unix epoch.

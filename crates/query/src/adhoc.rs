@@ -10,14 +10,11 @@ use async_trait::async_trait;
 use ballista_core::client_pool::BallistaClientPool;
 use ballista_core::serde::scheduler::{PartitionLocation, ShuffleLayout};
 use ballista_core::utils::GrpcClientConfig;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
 use datafusion::prelude::SessionContext;
 use futures::{StreamExt, TryStreamExt};
 use sheaf_dataset::query::planned_query::AdhocQueryPlan;
 use sheaf_dataset::query::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, QueryRunner, RowStream};
-use sheaf_errors::JobError;
-use sheaf_sql::python::PythonTableExec;
 use sheaf_storage::error::DataError;
 use tokio::sync::{broadcast, watch};
 
@@ -70,15 +67,9 @@ impl DistributedQueryRunner {
         let workers = self.wait_for_workers(report).await;
         let mut tuning = QueryTuning::new(&workers, mode, request.partitions, None);
         loop {
-            let state = config::session_state(&self.execution, config::query_config(&tuning), request.now_ns);
-            let context = SessionContext::new_with_state(state);
+            let context = self.create_session(config::query_config(&tuning), request.now_ns);
             let query_plan = AdhocQueryPlan::plan(&context, &self.execution, request, JOB_PATH).await?;
             let physical = query_plan.create_physical_plan(&context.state()).await?;
-            // The permission to run code is checked only for jobs.
-            if physical.exists(|node| Ok(node.is::<PythonTableExec>())).map_err(|e| sheaf_dataset::query::to_data_error(&e))? {
-                let error = JobError::at(JOB_PATH, "an ad-hoc query on a cluster cannot read a Python table");
-                return Err(error.hint("run the query as the `prepare` of a job, with `write.prepared`").into());
-            }
             let required_partitions =
                 partition_count::partitions(&physical, &tuning, &workers).map_err(|e| sheaf_dataset::query::to_data_error(&e))?;
             if request.partitions.is_some() || required_partitions <= tuning.partitions {

@@ -142,7 +142,7 @@ impl DistributedQueryRunner {
         Self { execution, ..self.clone() }
     }
 
-    /// Returns a handle to the same scheduler that runs a job's queries only on workers that satisfy `requirement`. Their
+    /// Returns a handle to the same scheduler that runs queries only on workers that satisfy `requirement`. Their
     /// tasks wait while there is no such worker.
     pub fn with_requirement(&self, requirement: Option<WorkerRequirement>) -> Self {
         Self { requirement: requirement.map(Arc::new), ..self.clone() }

@@ -13,7 +13,7 @@ use datafusion::common::DataFusionError;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::{ExecutionPlan, Partitioning};
-use datafusion::prelude::SessionContext;
+use datafusion::prelude::{SessionConfig, SessionContext};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use sheaf_dataset::Dataset;
@@ -138,11 +138,16 @@ impl DistributedQueryRunner {
         if let Some(rows) = dataset_plan.distributed_query.as_ref().and_then(|query| query.max_batch_rows) {
             config = config::limit_batch_rows(config, rows);
         }
+        self.create_session(config, dataset_plan.now_ns)
+    }
+
+    /// Creates a session whose tasks run only on the workers that satisfy this handle's requirement.
+    pub(super) fn create_session(&self, mut config: SessionConfig, now_ns: i64) -> SessionContext {
         if let Some(requirement) = &self.requirement {
             config.set_extension(Arc::clone(requirement));
             config = config.set_bool("sheaf.uses_python", true);
         }
-        SessionContext::new_with_state(config::session_state(&self.execution, config, dataset_plan.now_ns))
+        SessionContext::new_with_state(config::session_state(&self.execution, config, now_ns))
     }
 
     /// Runs the query for the buckets that are not committed yet. Returns the number of rows that were shuffled to the

@@ -77,6 +77,8 @@ pub struct QueryStageProgress {
     pub stage: u32,
     /// A short description of the stage's operations.
     pub description: String,
+    /// The stages that read this stage's output.
+    pub consumers: Vec<u32>,
     /// The state of the stage.
     pub state: StageState,
     /// Number of tasks, or 0 while the stage is waiting.

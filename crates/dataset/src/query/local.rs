@@ -113,9 +113,10 @@ impl LocalQueryRunner {
             None => (format!("tables.{}", last_table.name), sql::select_all_sql(&last_table.name)),
         };
         let (tables, params, sql_models) = (job.tables.to_vec(), job.params.clone(), job.sql_models.clone());
-        let request = QueryRequest { sql, tables, params, sql_models, now_ns, row_limit: rows, partitions: None };
+        let functions = job.functions.clone();
+        let request = QueryRequest { sql, tables, params, functions, sql_models, now_ns, row_limit: rows, partitions: None };
         let (progress, _) = watch::channel(QueryProgress::default());
-        let session = sql::with_python_functions(&self.session(now_ns, None)?, job.functions)?;
+        let session = self.session(now_ns, None)?;
         let result = self.start(session, &request, &path, progress).await?;
         let schema = batches::prepared_schema(&result.schema, &path)?;
         let target_schema = Arc::clone(&schema);

@@ -1,6 +1,5 @@
 //! Planning of ad-hoc queries, shared by local and distributed execution.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::datatypes::Schema;
@@ -41,6 +40,7 @@ impl AdhocQueryPlan {
         path: &'a str,
     ) -> BoxFuture<'a, Result<Self, DataError>> {
         Box::pin(async move {
+            let session = &sql::with_python_functions(session, &request.functions)?;
             let session = &with_model_functions(session, &request.sql_models, &execution.models)?;
             let result = Self::plan_once(session, execution, request, &request.tables, path).await;
             // If planning fails, retry with the legacy rules for reading text tables, so that older queries keep
@@ -69,12 +69,11 @@ impl AdhocQueryPlan {
         let (mentioned_tables, other_tables): (Vec<&TableSpec>, _) =
             tables.iter().filter(|table| table.sql.is_none()).partition(|table| is_mentioned(&table.name, request));
         let views: Vec<_> = tables.iter().filter_map(to_sql_view).collect();
-        let functions = BTreeMap::new();
         let pruning_query = PruningQuery {
             sql: &request.sql,
             views: &views,
             params: &request.params,
-            functions: &functions,
+            functions: &request.functions,
             sql_models: &request.sql_models,
             now_ns: request.now_ns,
             unpruned_tables: Vec::new(),

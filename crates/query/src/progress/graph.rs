@@ -51,6 +51,7 @@ fn stage_progress(stage_number: usize, stage: &ExecutionStage, now_ms: u128) -> 
     QueryStageProgress {
         stage: stage_number as u32,
         description: labels.join("; "),
+        consumers: stage.output_links().iter().map(|number| *number as u32).collect(),
         state,
         tasks: tasks as u32,
         // One task may cover all partitions of its stage.

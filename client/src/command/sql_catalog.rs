@@ -1,0 +1,92 @@
+//! The catalog of `sheaf sql`: the tables, parameters and Python functions that its flags or a job file declare.
+
+use std::path::PathBuf;
+
+use serde_json::json;
+use sheaf_job::Job;
+use sheaf_job::file::parse_query_param;
+use sheaf_proto::v1;
+use sheaf_table_spec::TableSpec;
+
+use super::python::{CodeSnapshot, pin_job};
+use super::setup;
+use crate::cli::{CsvArgs, JobFileArgs, SqlArgs};
+use crate::error::CommandError;
+
+/// What a statement can refer to.
+pub struct QueryCatalog {
+    /// A job that has only tables, parameters and functions.
+    pub job: Job,
+    /// The files of the functions.
+    pub code: CodeSnapshot,
+    /// The locations that may be read besides the tables on the command line.
+    pub roots: Vec<PathBuf>,
+}
+
+impl QueryCatalog {
+    /// Reads the flags, and the job file if there is one.
+    pub async fn load(args: &SqlArgs, statement: &str) -> Result<Self, CommandError> {
+        let mut roots = args.allow_root.clone();
+        let Some(file) = &args.job else {
+            return Ok(Self { job: read_flags(args)?, code: CodeSnapshot::default(), roots });
+        };
+        let loaded = setup::load_job_file(&JobFileArgs { file: file.clone(), set: args.set.clone(), table: args.table.clone() })?;
+        roots.push(loaded.directory.clone());
+        // The feature steps and learners may name pretrained models, which a query does not need.
+        let mut job = Job { features: Vec::new(), train: None, tune: None, ..loaded.file.job.clone() };
+        let code = match select_mentioned(&job, statement).uses_python() {
+            true => pin_job(&loaded, &mut job).await?,
+            false => CodeSnapshot::default(),
+        };
+        Ok(Self { job: select_mentioned(&job, statement), code, roots })
+    }
+}
+
+/// Writes the tables, parameters and functions of `job` into a request.
+pub fn add_to_request(job: &Job, request: &mut v1::RunQueryRequest) {
+    request.tables = json!(job.tables).to_string();
+    request.params = json!(job.params).to_string();
+    request.functions = json!(job.functions).to_string();
+    request.python = json!(job.python).to_string();
+}
+
+/// Builds a table from a `--table` flag. The CSV options only affect delimited text files.
+pub fn table_from_flag((name, path): (String, String), csv_args: &CsvArgs) -> TableSpec {
+    TableSpec { csv: csv_args.options(), excel: csv_args.excel_options(&path), ..TableSpec::from_path(name, path) }
+}
+
+fn read_flags(args: &SqlArgs) -> Result<Job, CommandError> {
+    let mut job = Job::named("statement");
+    job.tables = setup::absolute_tables(&args.table)?.into_iter().map(|table| table_from_flag(table, &args.csv)).collect();
+    for (name, value) in &args.set {
+        let param = parse_query_param(name, value).map_err(|e| CommandError::usage(format!("--set {name}: {e}")))?;
+        job.params.insert(name.clone(), param);
+    }
+    Ok(job)
+}
+
+/// Returns the tables and functions that the statement may use, directly or through views. The others need no upload
+/// and no permission.
+fn select_mentioned(job: &Job, statement: &str) -> Job {
+    let mut selected = Job::named("statement");
+    selected.params.clone_from(&job.params);
+    // The names in a job file are in lower case, and a view refers only to earlier tables.
+    let mut text = statement.to_lowercase();
+    let mentions = |text: &str, name: &str| {
+        let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+        name.split(is_separator).all(|part| text.split(is_separator).any(|word| word == part))
+    };
+    for table in job.tables.iter().rev() {
+        if mentions(&text, &table.name) {
+            text.push(' ');
+            text.push_str(&table.sql.as_deref().unwrap_or_default().to_lowercase());
+            selected.tables.insert(0, table.clone());
+        }
+    }
+    selected.functions.clone_from(&job.functions);
+    selected.functions.retain(|name, _| mentions(&text, name));
+    if selected.uses_python() {
+        selected.python.clone_from(&job.python);
+    }
+    selected
+}
