@@ -22,6 +22,9 @@ use crate::types::{canonical_type, common_type, contains_type, list_of, map_type
 /// The upper bound of the arity of a variadic function.
 pub(crate) const VARIADIC: usize = usize::MAX;
 
+/// The functions whose kernels get a constant first argument as one row, because a copy for each row would be large.
+const LOOKUPS: [&str; 4] = ["element_at", "get", "subscript", "try_element_at"];
+
 /// The signature of functions that check and cast their own arguments.
 pub(crate) static ANY_ARGUMENTS: LazyLock<Signature> =
     LazyLock::new(|| Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::VariadicAny], Volatility::Immutable));
@@ -238,7 +241,10 @@ impl ScalarUDFImpl for NamedFunction<ScalarKernel> {
         }
         let types: Vec<DataType> = call.args.iter().map(ColumnarValue::data_type).collect();
         let (types, result_type) = self.entry.resolve_types(&types, &constants)?;
-        let arrays = call.args.iter().zip(&types).map(|(arg, to)| cast_array(&arg.to_array(row_count)?, to));
+        let arrays = call.args.iter().zip(&types).enumerate().map(|(index, (arg, to))| {
+            let is_shared = index == 0 && LOOKUPS.contains(&self.entry.name());
+            cast_array(&arg.to_array(if is_shared { 1 } else { row_count })?, to)
+        });
         let result = (self.entry.kernel)(&arrays.collect::<Result<Vec<_>>>()?, &result_type)?;
         Ok(if is_constant {
             ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?)

@@ -1,5 +1,6 @@
 //! Element access, struct construction and casts.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, BinaryArray, Int32Array, StructArray};
@@ -81,14 +82,19 @@ fn resolve_lookup(call: &mut CallTypes<'_>) -> Result<DataType> {
 }
 
 /// Looks up a key or an index. An index out of range is an error if there is a `lenient_function` to suggest.
+/// A single collection is shared by all rows.
 fn look_up(args: &[ArrayRef], first_index: i64, lenient_function: Option<&str>) -> Result<ArrayRef> {
     let lists = ListColumn::new(&args[0])?;
+    let is_shared = lists.row_count() < args[1].len();
     if matches!(args[0].data_type(), DataType::Map(..)) {
-        return take_positions(&lists.field(1), &find_first(&lists.with_values(lists.field(0)), &args[1])?);
+        let keys = lists.field(0);
+        let positions = if is_shared { find_shared(&keys, &args[1])? } else { find_first(&lists.with_values(keys), &args[1])? };
+        return take_positions(&lists.field(1), &positions);
     }
-    let mut positions = vec![NULL_POSITION; lists.row_count()];
+    let mut positions = vec![NULL_POSITION; args[1].len()];
     for (row, position) in positions.iter_mut().enumerate() {
-        let (Some(range), Some(index)) = (lists.range(row), integer_at(&args[1], row)) else { continue };
+        let range = lists.range(if is_shared { 0 } else { row });
+        let (Some(range), Some(index)) = (range, integer_at(&args[1], row)) else { continue };
         let length = range.len() as i64;
         let offset = match (first_index, index) {
             (1, 0) => return exec_err!("the index 0 is invalid; element_at counts from 1, or from -1 at the end"),
@@ -104,6 +110,15 @@ fn look_up(args: &[ArrayRef], first_index: i64, lenient_function: Option<&str>) 
         }
     }
     take_positions(&lists.values, &positions)
+}
+
+/// Returns the position of each wanted value among the keys of one map.
+fn find_shared(keys: &ArrayRef, wanted: &ArrayRef) -> Result<Vec<usize>> {
+    let keys = encode_sort_keys(keys)?;
+    let wanted = encode_sort_keys(wanted)?;
+    let positions: HashMap<&[u8], usize> =
+        (0..keys.num_rows()).rev().map(|position| (keys.row(position).data(), position)).collect();
+    Ok(wanted.iter().map(|key| positions.get(key.data()).copied().unwrap_or(NULL_POSITION)).collect())
 }
 
 /// Returns the fields of an array of structs that is subscripted by a string.
