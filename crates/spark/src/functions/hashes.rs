@@ -4,6 +4,7 @@ use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::Result;
 use num_bigint::BigInt;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
+use sheaf_numeric::murmur3::murmur3_32;
 use twox_hash::XxHash64;
 
 use super::encodings::to_hex;
@@ -32,6 +33,8 @@ pub(super) static FUNCTIONS: &[ScalarEntry] = &[
     )
     .described("Spark's 64-bit xxHash of the arguments, which depends on their types."),
     strict("crc32(bytes)", &[Bytes], BIGINT, |r| value(i64::from(crc32fast::hash(r.bytes(0))))).described("The CRC-32 checksum."),
+    // The hash of Spark ML's `HashingTF`, which is the standard MurmurHash3.
+    strict("ml_term_hash(bytes)", &[Bytes], BIGINT, |r| value(i64::from(murmur3_32(r.bytes(0), SEED as u32) as i32))),
     strict("md5(bytes)", &[Bytes], STRING, |r| value(to_hex(&md5::Md5::digest(r.bytes(0))))),
     // The `sha1` crate implements another version of the `Digest` trait.
     strict("sha1(bytes)", &[Bytes], STRING, |r| value(to_hex(&<sha1::Sha1 as sha1::Digest>::digest(r.bytes(0)))))
