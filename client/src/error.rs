@@ -2,6 +2,7 @@
 
 use sheaf_consensus::ConsensusError;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, ExitReason};
+use sheaf_providers::ProviderError;
 use sheaf_registry::models::RegistryError;
 use sheaf_runtime::admin::AdminAddressError;
 use sheaf_runtime::connect::{ConnectError, JoinError, ListenError};
@@ -60,6 +61,13 @@ fn exit_code_for_chain(error: &anyhow::Error) -> ExitReason {
 impl From<PkiError> for CommandError {
     fn from(error: PkiError) -> Self {
         Self::usage(error.to_string())
+    }
+}
+
+impl From<ProviderError> for CommandError {
+    fn from(error: ProviderError) -> Self {
+        let exit = if matches!(error, ProviderError::Invalid(_)) { ExitReason::Usage } else { ExitReason::Failed };
+        Self::new(exit, error.to_string())
     }
 }
 

@@ -27,6 +27,7 @@ check_settings() {
     poweroff | none) ;;
     *) refuse "set SHEAF_ON_UNHEALTHY to poweroff or none" ;;
   esac
+  check_quotes "${AWS_METADATA_ENDPOINT:-}"
   check_quotes "$SHEAF_JOIN$SHEAF_ALLOW${SHEAF_STORES:-}${SHEAF_OPTIONS:-}${SHEAF_METADATA_URL:-}${SHEAF_HEALTH_FAILURES:-}"
 }
 
@@ -51,6 +52,7 @@ write_settings() {
   {
     printf "SHEAF_WORKER_OPTIONS='%s'\n" "$options ${SHEAF_OPTIONS:-}"
     [ -z "${SHEAF_STORES:-}" ] || printf "SHEAF_STORES='%s'\n" "$SHEAF_STORES"
+    [ -z "${AWS_METADATA_ENDPOINT:-}" ] || printf "AWS_METADATA_ENDPOINT='%s'\n" "$AWS_METADATA_ENDPOINT"
   } >/etc/sheaf/worker.env
   printf "SHEAF_CLOUD='%s'\nSHEAF_METADATA_URL='%s'\n" "$SHEAF_CLOUD" "${SHEAF_METADATA_URL:-}" >/etc/sheaf/spot.env
   printf "SHEAF_HEALTH_ADDRESS='%s'\nSHEAF_HEALTH_FAILURES='%s'\n" $admin "${SHEAF_HEALTH_FAILURES:-}" >/etc/sheaf/health.env

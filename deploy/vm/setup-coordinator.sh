@@ -26,6 +26,7 @@ check_settings() {
   esac
   [ -n "${SHEAF_STORE:-}" ] || refuse "set SHEAF_STORE to the location of the store, which all coordinators share"
   [ -n "${SHEAF_ALLOW:-}" ] || refuse "set SHEAF_ALLOW to the locations of the data, separated by spaces"
+  check_quotes "${AWS_METADATA_ENDPOINT:-}"
   check_quotes "$SHEAF_PEERS$SHEAF_STORE$SHEAF_ALLOW${SHEAF_STORES:-}${SHEAF_OPTIONS:-}"
 }
 
@@ -49,6 +50,7 @@ write_settings() {
     printf "SHEAF_NODE_ID='%s'\nSHEAF_PEERS='%s'\n" "$SHEAF_NODE_ID" "$SHEAF_PEERS"
     printf "SHEAF_COORDINATOR_OPTIONS='%s'\n" "$options ${SHEAF_OPTIONS:-}"
     [ -z "${SHEAF_STORES:-}" ] || printf "SHEAF_STORES='%s'\n" "$SHEAF_STORES"
+    [ -z "${AWS_METADATA_ENDPOINT:-}" ] || printf "AWS_METADATA_ENDPOINT='%s'\n" "$AWS_METADATA_ENDPOINT"
   } >/etc/sheaf/coordinator.env
   make_writable sheaf-coordinator.service "$SHEAF_STORE $SHEAF_ALLOW"
 }

@@ -31,6 +31,7 @@ const CRATE_LAYERS: &[(&str, u32)] = &[
     ("output", 5),
     ("dataset", 6),
     ("registry", 6),
+    ("providers", 6),
     ("dataflow", 7),
     ("query", 7),
     ("requests", 7),

@@ -1,0 +1,159 @@
+//! Sections of a cluster file, with their defaults.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::units::{read_duration, read_optional_duration, read_optional_size, write_duration};
+
+/// The section `workers`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default, expecting = "a map with keys such as `max`")]
+pub struct WorkerPool {
+    /// The number of workers that run even without work.
+    pub min: u32,
+    /// The highest number of workers.
+    pub max: u32,
+    /// The time without work after which a worker is stopped.
+    #[serde(deserialize_with = "read_duration", serialize_with = "write_duration")]
+    pub idle: Duration,
+    /// The time after which a machine whose worker has not joined is terminated.
+    #[serde(deserialize_with = "read_duration", serialize_with = "write_duration")]
+    pub join_timeout: Duration,
+    #[serde(deserialize_with = "read_optional_duration", serialize_with = "write_duration")]
+    pub(crate) boot_time: Option<Duration>,
+    /// The price of one worker.
+    pub price_per_hour: Option<f64>,
+    /// A worker's `--threads`.
+    pub threads: Option<u32>,
+    /// A worker's `--memory`, in bytes.
+    #[serde(deserialize_with = "read_optional_size")]
+    pub memory: Option<u64>,
+    pub(crate) arguments: Vec<String>,
+    /// EC2 instance types, in order of preference.
+    pub(crate) types: Vec<String>,
+    pub(crate) spot: bool,
+    pub(crate) on_demand_fallback: bool,
+    pub(crate) on_demand_price_per_hour: Option<f64>,
+}
+
+impl Default for WorkerPool {
+    fn default() -> Self {
+        Self {
+            min: 0,
+            max: 0,
+            idle: Duration::from_secs(300),
+            join_timeout: Duration::from_secs(600),
+            boot_time: None,
+            price_per_hour: None,
+            threads: None,
+            memory: None,
+            arguments: Vec::new(),
+            types: Vec::new(),
+            spot: false,
+            on_demand_fallback: true,
+            on_demand_price_per_hour: None,
+        }
+    }
+}
+
+impl WorkerPool {
+    /// Returns the arguments of a launch, followed by those that this section sets.
+    pub(crate) fn extend_arguments(&self, launch_arguments: &[String]) -> Vec<String> {
+        let mut arguments = launch_arguments.to_vec();
+        for (flag, value) in [("--threads", self.threads.map(u64::from)), ("--memory", self.memory)] {
+            if let Some(value) = value {
+                arguments.extend([flag.to_owned(), value.to_string()]);
+            }
+        }
+        arguments.extend_from_slice(&self.arguments);
+        arguments
+    }
+}
+
+/// The section `coordinators`, which only `sheaf cluster up` reads.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default, expecting = "a map with keys such as `count`")]
+pub struct CoordinatorGroup {
+    pub(crate) count: usize,
+    /// The name under which workers reach a coordinator on the operator's machine.
+    pub(crate) host: Option<String>,
+    pub(crate) port: u16,
+    #[serde(rename = "type")]
+    pub(crate) instance_type: Option<String>,
+    pub(crate) price_per_hour: Option<f64>,
+    pub(crate) arguments: Vec<String>,
+}
+
+impl Default for CoordinatorGroup {
+    fn default() -> Self {
+        Self { count: 1, host: None, port: 7433, instance_type: None, price_per_hour: None, arguments: Vec::new() }
+    }
+}
+
+/// The section `local`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default, expecting = "a map")]
+pub struct LocalSettings {
+    /// The directory of the workers' PID files and log, which replicated coordinators must share.
+    pub directory: Option<PathBuf>,
+}
+
+/// The section `command`. Each command is a program and its arguments.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default, expecting = "a map")]
+pub struct CommandSettings {
+    pub(crate) launch: Vec<String>,
+    pub(crate) list: Vec<String>,
+    pub(crate) terminate: Vec<String>,
+    pub(crate) environment: BTreeMap<String, String>,
+    pub(crate) directory: Option<PathBuf>,
+    #[serde(deserialize_with = "read_optional_duration", serialize_with = "write_duration")]
+    pub(crate) timeout: Option<Duration>,
+}
+
+/// The section `kubernetes`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default, expecting = "a map")]
+pub struct KubernetesSettings {
+    pub(crate) image: String,
+    pub(crate) namespace: String,
+    pub(crate) context: Option<String>,
+    pub(crate) service_account: Option<String>,
+    pub(crate) storage_class: Option<String>,
+    /// Fields to merge into every `PodSpec`. The API server validates them.
+    pub(crate) pod: Map<String, Value>,
+    pub(crate) worker_pod: Map<String, Value>,
+    pub(crate) container: Map<String, Value>,
+    pub(crate) endpoint: Option<String>,
+    /// A directory with the files `token` and `ca.crt`.
+    pub(crate) credentials: Option<PathBuf>,
+}
+
+/// The section `aws`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default, expecting = "a map")]
+pub struct AwsSettings {
+    pub(crate) region: String,
+    /// `environment` or `role`, as for a store.
+    pub(crate) credentials: Option<String>,
+    pub(crate) image: Option<String>,
+    pub(crate) subnets: Vec<String>,
+    pub(crate) security_groups: Vec<String>,
+    pub(crate) instance_profile: Option<String>,
+    pub(crate) key_name: Option<String>,
+    pub(crate) disk_gib: Option<u32>,
+    /// The S3 URL of the archive that `deploy/vm/bundle.sh` describes.
+    pub(crate) bundle: Option<String>,
+    pub(crate) bundle_sha256: Option<String>,
+    pub(crate) program: Option<PathBuf>,
+    /// The CIDR blocks from which clients may connect.
+    pub(crate) clients: Vec<String>,
+    /// Whether the coordinators get no Elastic IP addresses.
+    pub(crate) private: bool,
+    pub(crate) endpoint: Option<String>,
+    pub(crate) metadata_url: Option<String>,
+}

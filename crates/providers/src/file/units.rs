@@ -1,0 +1,30 @@
+//! Serde adapters for durations and sizes, which have the same syntax as on the command line.
+
+use std::time::Duration;
+
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+use sheaf_runtime::memory::parse_size;
+use sheaf_table_spec::duration::parse_duration;
+
+fn scalar_text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+pub(super) fn read_duration<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
+    parse_duration(&scalar_text(&Value::deserialize(input)?)).map_err(D::Error::custom)
+}
+
+pub(super) fn read_optional_duration<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Duration>, D::Error> {
+    Option::<Value>::deserialize(input)?.map(|value| parse_duration(&scalar_text(&value))).transpose().map_err(D::Error::custom)
+}
+
+pub(super) fn read_optional_size<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u64>, D::Error> {
+    Option::<Value>::deserialize(input)?.map(|value| parse_size(&scalar_text(&value))).transpose().map_err(D::Error::custom)
+}
+
+pub(super) fn write_duration<T: Copy + Into<Option<Duration>>, S: Serializer>(value: &T, output: S) -> Result<S::Ok, S::Error> {
+    let duration: Option<Duration> = (*value).into();
+    duration.map(|duration| format!("{}s", duration.as_secs_f64())).serialize(output)
+}

@@ -1,0 +1,164 @@
+//! Kubernetes provider: one pod per worker, through the API server's `core/v1` endpoints.
+//!
+//! A pod is named after its launch, so a repeated request cannot create a second one.
+
+pub(crate) mod pod;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use async_trait::async_trait;
+use reqwest::{Certificate, Client, Method, StatusCode};
+use serde::Deserialize;
+use serde_json::Value;
+use sheaf_errors::truncate_message;
+use tracing::warn;
+
+use crate::error::{ProviderError, file_error, require};
+use crate::file::ClusterFile;
+use crate::http::{RETRY_PERIOD, RetryTimer, build_client, is_transient_status, send};
+use crate::provider::{CLUSTER_TAG, LAUNCH_TAG, LaunchedMachine, WorkerLaunch, WorkerProvider};
+
+/// The directory in which a pod finds its service account's credentials.
+const SERVICE_ACCOUNT_DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+#[derive(Deserialize)]
+struct PodList {
+    items: Vec<ListedPod>,
+}
+
+#[derive(Deserialize)]
+struct ListedPod {
+    metadata: PodMetadata,
+    status: Value,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodMetadata {
+    labels: BTreeMap<String, String>,
+    deletion_timestamp: Option<String>,
+}
+
+/// The body of an error response.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ApiStatus {
+    reason: String,
+    message: String,
+}
+
+#[derive(Debug)]
+pub(crate) struct KubernetesProvider {
+    cluster_id: String,
+    file: ClusterFile,
+    client: Client,
+    pods_url: String,
+    token_file: PathBuf,
+}
+
+impl KubernetesProvider {
+    pub(crate) fn open(file: &ClusterFile) -> Result<Self, ProviderError> {
+        let settings = &file.kubernetes;
+        let cluster_id = file.require_id()?.clone();
+        let endpoint = settings.endpoint.clone().or_else(find_in_cluster_endpoint);
+        let endpoint = require(&endpoint, "kubernetes.endpoint", "the API server's URL, or run the coordinator in a pod")?;
+        let credentials = settings.credentials.clone().unwrap_or_else(|| PathBuf::from(SERVICE_ACCOUNT_DIRECTORY));
+        let ca_file = credentials.join("ca.crt");
+        let pem = std::fs::read(&ca_file).map_err(file_error("read the API server's CA certificate", &ca_file))?;
+        let authorities = Certificate::from_pem_bundle(&pem)
+            .map_err(|error| ProviderError::Invalid(format!("{}: {error}", ca_file.display())))?;
+        let builder = Client::builder().no_proxy().tls_built_in_root_certs(false);
+        Ok(Self {
+            cluster_id,
+            file: file.clone(),
+            client: build_client(authorities.into_iter().fold(builder, reqwest::ClientBuilder::add_root_certificate))?,
+            pods_url: format!("{}/api/v1/namespaces/{}/pods", endpoint.trim_end_matches('/'), settings.namespace),
+            token_file: credentials.join("token"),
+        })
+    }
+
+    fn pod_name(&self, launch_id: &str) -> String {
+        format!("{}-{launch_id}", self.cluster_id)
+    }
+
+    /// Sends a request to the URL of the pods followed by `suffix`, and repeats it after transient errors.
+    async fn call(&self, method: Method, suffix: &str, body: &str) -> Result<String, ProviderError> {
+        let mut timer = RetryTimer::new(RETRY_PERIOD);
+        loop {
+            match self.call_once(&method, suffix, body).await {
+                Err(ProviderError::Transient(_)) if timer.has_time_left() => timer.pause().await,
+                result => return result,
+            }
+        }
+    }
+
+    async fn call_once(&self, method: &Method, suffix: &str, body: &str) -> Result<String, ProviderError> {
+        // The kubelet rotates the token.
+        let token = std::fs::read_to_string(&self.token_file).map_err(file_error("read", &self.token_file))?;
+        let request = self.client.request(method.clone(), format!("{}{suffix}", self.pods_url)).bearer_auth(token.trim());
+        let request = request.header("content-type", "application/json").body(body.to_owned());
+        let (status, text) = send(request).await.map_err(ProviderError::Transient)?;
+        if status.is_success() {
+            return Ok(text);
+        }
+        let error: ApiStatus = serde_json::from_str(&text).unwrap_or(ApiStatus { reason: String::new(), message: text.clone() });
+        // An earlier attempt has succeeded.
+        if error.reason == "AlreadyExists" || (error.reason == "NotFound" && *method == Method::DELETE) {
+            return Ok(text);
+        }
+        let message = truncate_message(format!("Kubernetes answered {status}: {}", error.message));
+        // Concurrent updates of a resource quota are reported as conflicts.
+        if is_transient_status(status) || status == StatusCode::CONFLICT {
+            Err(ProviderError::Transient(message))
+        } else if error.message.contains("exceeded quota") {
+            Err(ProviderError::NoCapacity(message))
+        } else {
+            Err(ProviderError::Invalid(message))
+        }
+    }
+}
+
+fn find_in_cluster_endpoint() -> Option<String> {
+    let host = std::env::var("KUBERNETES_SERVICE_HOST").ok()?;
+    let port = std::env::var("KUBERNETES_SERVICE_PORT").ok()?;
+    Some(if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") })
+}
+
+#[async_trait]
+impl WorkerProvider for KubernetesProvider {
+    async fn launch(&self, launch: &WorkerLaunch) -> Result<LaunchedMachine, ProviderError> {
+        let name = self.pod_name(&launch.id);
+        let body = pod::build_worker_pod(&self.file, &name, launch)?.to_string();
+        // By default, the server would drop a misspelled field of `kubernetes.pod`.
+        self.call(Method::POST, "?fieldValidation=Strict", &body).await?;
+        Ok(LaunchedMachine { description: format!("pod {name}"), price_per_hour: self.file.workers.price_per_hour })
+    }
+
+    /// Also deletes the pods that have ended, which Kubernetes would keep.
+    async fn list(&self) -> Result<Vec<String>, ProviderError> {
+        let query = format!("?labelSelector={CLUSTER_TAG}%3D{},{LAUNCH_TAG}", self.cluster_id);
+        let text = self.call(Method::GET, &query, "").await?;
+        let pods: PodList = serde_json::from_str(&text)
+            .map_err(|error| ProviderError::Transient(format!("Kubernetes returned an invalid list of pods: {error}")))?;
+        let mut ids = Vec::new();
+        for ListedPod { mut metadata, status } in pods.items {
+            let (Some(id), None) = (metadata.labels.remove(LAUNCH_TAG), metadata.deletion_timestamp) else { continue };
+            match status["phase"].as_str() {
+                Some("Succeeded") => self.terminate(&id).await?,
+                Some("Failed") => {
+                    let reason = status.get("message").unwrap_or(&status["containerStatuses"][0]["state"]).to_string();
+                    warn!(launch = %id, %reason, "a worker's pod has failed");
+                    self.terminate(&id).await?;
+                }
+                _ => ids.push(id),
+            }
+        }
+        Ok(ids)
+    }
+
+    async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError> {
+        let path = format!("/{}", self.pod_name(launch_id));
+        self.call(Method::DELETE, &path, "").await.map(drop)
+    }
+}

@@ -1,0 +1,19 @@
+//! Machine providers: start and stop the machines of an elastic cluster, as its cluster file describes them.
+//!
+//! The coordinator's autoscaler decides how many workers to run, and calls a [`WorkerProvider`].
+
+mod aws;
+mod command;
+mod error;
+mod file;
+mod http;
+mod kubernetes;
+mod local;
+mod process;
+mod provider;
+mod registry;
+
+pub use error::ProviderError;
+pub use file::{ClusterFile, ProviderKind, WorkerPool};
+pub use provider::{LaunchedMachine, WorkerLaunch, WorkerProvider};
+pub use registry::open_provider;
