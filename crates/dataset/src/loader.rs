@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use arrow::array::{ArrayRef, RecordBatch, UInt32Array, new_null_array};
+use arrow::array::{ArrayRef, Int64Array, RecordBatch, UInt32Array, new_null_array};
 use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::ScalarValue;
@@ -17,7 +17,7 @@ use sheaf_errors::suggest::suggest_name;
 use sheaf_formats::batches::{BATCH_ROWS, as_string_dictionary, new_batch_with_dictionaries};
 use sheaf_formats::parquet_file::{ParquetFile, RowGroupReader, SegmentedFile};
 use sheaf_formats::source::{DatasetSource, LoadUnit};
-use sheaf_formats::table::TablePartitions;
+use sheaf_formats::table::{TablePartitions, row_position};
 use sheaf_formats::{rowid, table, text, types};
 use sheaf_numeric::hash::FileRowIds;
 use sheaf_sql::rowwise::RowwiseQuery;
@@ -370,10 +370,13 @@ impl UnitLoader {
             SourceRows::RowGroup(Box::new(file.fetch(group, rows.clone(), columns, &dictionaries).await?))
         };
         let is_small = pinned.is_small() || unit.text.is_some();
+        let position_column = row_position::find_column(&self.dataset.table_columns);
+        let position_input = query.source_columns().iter().position(|column| Some(*column) == position_column);
         Ok(DecodeJob {
             query: Arc::clone(query),
             source,
             partition_values: self.partition_values(query, pinned),
+            row_positions: position_input.map(|input| (input, row_position::first_position(unit.file as usize))),
             is_small,
             origin: FileOrigin {
                 table: self.dataset.table.clone(),
@@ -392,7 +395,8 @@ impl UnitLoader {
 
     /// Returns a file's values of the partition columns that a query reads, each with its position among the query's inputs.
     fn partition_values(&self, query: &CompiledPrepare, file: &PinnedFile) -> Vec<(usize, ScalarValue)> {
-        let columns = self.dataset.table_columns[self.first_partition_column()..].to_vec();
+        let mut columns = self.dataset.table_columns[self.first_partition_column()..].to_vec();
+        columns.retain(|column| column.kind != types::ROW_POSITION);
         let values = TablePartitions::from_paths([file.path.as_str()].into_iter(), columns).values.concat();
         let value = |(position, column): (usize, &usize)| {
             Some((position, values.get(column.checked_sub(self.first_partition_column())?)?.clone()))
@@ -514,6 +518,8 @@ pub struct DecodeJob {
     source: SourceRows,
     /// The values of the partition columns that the query reads, each with its position among the query's inputs.
     partition_values: Vec<(usize, ScalarValue)>,
+    /// The index of the row position among the query's inputs, and its value in the first row of the file.
+    row_positions: Option<(usize, i64)>,
     /// Whether decoding is too little work for another thread.
     is_small: bool,
     origin: FileOrigin,
@@ -538,6 +544,10 @@ impl DecodeJob {
             let Some((rows, mut columns)) = self.source.next(&self.query.file_columns.1)? else { break };
             for (position, value) in &self.partition_values {
                 columns.insert(*position, value.to_array_of_size(rows).map_err(|e| DataError::internal("partition column", e))?);
+            }
+            if let Some((input, first_position)) = self.row_positions {
+                let start = first_position + self.first_row as i64;
+                columns.insert(input, Arc::new(Int64Array::from_iter_values(start..start + rows as i64)));
             }
             let batch = self.query.evaluate_batch(columns, rows, &self.origin, self.first_row)?;
             self.first_row += rows as u64;

@@ -6,6 +6,7 @@ pub mod delta_table;
 pub mod discovery;
 pub mod listing;
 pub mod partitions;
+pub mod row_position;
 mod schema_merge;
 mod statistics;
 

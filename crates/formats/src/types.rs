@@ -38,6 +38,9 @@ pub(crate) const TIME_OF_DAY: &str = "time";
 /// Type name for Spark ML vectors, which are read as lists of floats.
 pub const VECTOR: &str = "vector";
 
+/// Type name for the column of row positions, which are computed and not read.
+pub const ROW_POSITION: &str = "row_position";
+
 /// Assumed length of a vector when only its type is known.
 const ASSUMED_VECTOR_LENGTH: u64 = 512;
 
@@ -231,7 +234,7 @@ fn parse_scalar(name: &str) -> Option<DataType> {
         "int8" => T::Int8,
         "int16" => T::Int16,
         "int32" => T::Int32,
-        "int64" | "int" | "integer" => T::Int64,
+        "int64" | "int" | "integer" | ROW_POSITION => T::Int64,
         "uint8" => T::UInt8,
         "uint16" => T::UInt16,
         "uint32" => T::UInt32,

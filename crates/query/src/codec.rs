@@ -26,6 +26,7 @@ use sheaf_sql::physical::{RequireSinglePartitionExec, ResetEquivalencesExec, Seq
 use sheaf_sql::python::{GroupKeyExec, PythonFunc, PythonTableExec, PythonTableSpec};
 use sheaf_sql::recursion::{RecursionExec, RecursionSpec};
 use sheaf_sql::scan::read_files::{ReadFilesExec, ReadFilesSpec};
+use sheaf_sql::scan::row_positions::RowPositionExec;
 use sheaf_sql::scan::row_source::{from_serializable_scan, to_serializable_scan};
 use sheaf_sql::sql::bundles::{BatchLayout, BundleExec};
 use sheaf_sql::workarounds::window_ignore_nulls::{self, FlaggedWindowFunc};
@@ -72,6 +73,8 @@ enum EncodedOperator {
     GroupKey(Vec<String>),
     /// A [`PythonTableExec`].
     PythonTable(Box<PythonTableSpec>),
+    /// A [`RowPositionExec`] with the index of its column.
+    RowPosition(usize),
     /// A [`ReadFilesExec`].
     ReadFiles(ReadFilesSpec),
     /// A [`RecursionExec`]. The JSON is followed by the plan of its step.
@@ -189,6 +192,7 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::GroupKey(by) => Arc::new(GroupKeyExec::new(input, by)),
             EncodedOperator::PythonTable(spec) => Arc::new(PythonTableExec::try_new(input, *spec, self.host.clone())?),
             EncodedOperator::ReadFiles(spec) => Arc::new(ReadFilesExec::try_new(input, spec)?),
+            EncodedOperator::RowPosition(column) => Arc::new(RowPositionExec::new(input, column)),
             EncodedOperator::RequireSinglePartition => input,
             EncodedOperator::JoinBarrier => Arc::new(JoinBarrierExec::new(input)?),
             EncodedOperator::ResetEquivalences => Arc::new(ResetEquivalencesExec::new(input)?),
@@ -216,6 +220,8 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::PythonTable(Box::new(table.spec().clone()))
         } else if let Some(files) = node.downcast_ref::<ReadFilesExec>() {
             EncodedOperator::ReadFiles(files.spec().clone())
+        } else if let Some(positions) = node.downcast_ref::<RowPositionExec>() {
+            EncodedOperator::RowPosition(positions.column())
         } else if node.is::<RequireSinglePartitionExec>() {
             EncodedOperator::RequireSinglePartition
         } else if node.is::<ResetEquivalencesExec>() {

@@ -25,6 +25,7 @@ use sheaf_sql::physical::{
     self, ENSURE_REQUIREMENTS_RULE, PhysicalRules, QuerySettings, estimate_output_bytes, estimate_row_bytes,
     position_after_join_selection,
 };
+use sheaf_sql::scan::row_positions::RowPositionExec;
 
 use super::semi_join_reduction::SemiJoinReduction;
 use crate::small_broadcasts::MergeSmallBroadcasts;
@@ -144,7 +145,7 @@ fn build_side_fits(join: &HashJoinExec, partitions: usize, limit: usize) -> Resu
 /// Returns a bound on the size of a hash table of `side`, if it only filters and projects a table whose size is known.
 fn max_hash_table_bytes(side: &Arc<dyn ExecutionPlan>) -> Result<Option<usize>> {
     let mut scan = side;
-    while scan.is::<FilterExec>() || scan.is::<ProjectionExec>() {
+    while scan.is::<FilterExec>() || scan.is::<ProjectionExec>() || scan.is::<RowPositionExec>() {
         scan = scan.children()[0];
     }
     if !scan.is::<DataSourceExec>() {

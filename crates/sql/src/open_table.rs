@@ -11,7 +11,7 @@ use sheaf_formats::schema_workers::InferenceContext;
 use sheaf_formats::source::{QueryTable, TableInferenceStats};
 use sheaf_formats::table::listing::pin_files;
 use sheaf_formats::table::partitions::{self, TablePartitions};
-use sheaf_formats::table::{OpenTable, delta_table, find_table_files};
+use sheaf_formats::table::{OpenTable, delta_table, find_table_files, row_position};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_storage::error::DataError;
 use sheaf_table_spec::{TableFormat, TableSpec};
@@ -27,6 +27,19 @@ pub async fn open_table(context: InferenceContext<'_>, table: &TableSpec) -> Res
 /// Opens the files of a table that `pruner` does not exclude. Returns the table and the number of files that were
 /// skipped.
 async fn open_pruned(
+    context: InferenceContext<'_>,
+    table: &TableSpec,
+    pruner: Option<&FilePruner<'_>>,
+) -> Result<(OpenTable, usize), DataError> {
+    let Some(name) = &table.row_position else { return open_files(context, table, pruner).await };
+    // Positions count all files, so only the scan may skip some.
+    let (mut opened_table, _) = open_files(context, table, None).await?;
+    row_position::add_column(&mut opened_table, name, &format!("tables.{}.row_position", table.name))?;
+    Ok((opened_table, 0))
+}
+
+/// Does the same as [`open_pruned`], without adding row positions.
+async fn open_files(
     context: InferenceContext<'_>,
     table: &TableSpec,
     pruner: Option<&FilePruner<'_>>,

@@ -17,6 +17,7 @@
 pub(crate) mod csv_source;
 mod file_list;
 pub mod read_files;
+pub mod row_positions;
 pub mod row_source;
 mod statistics;
 #[cfg(test)]
@@ -47,7 +48,7 @@ use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 use object_store::ObjectMeta;
-use sheaf_formats::table::{self, OpenTable, TablePartitions};
+use sheaf_formats::table::{self, OpenTable, TablePartitions, row_position};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_formats::{formats, pinned};
 use sheaf_storage::error::DataError;
@@ -55,6 +56,7 @@ use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::{CsvOptions, TableFormat};
 
+use self::row_positions::RowPositionExec;
 use self::statistics::ScanProperties;
 use crate::functions::from_text::{ConversionSpec, from_text};
 
@@ -75,7 +77,7 @@ pub fn table_provider(stores: &StoreRegistry, name: &str, table: &OpenTable) -> 
         let provider = file_list::FileListProvider::try_new(url, table, &files).map_err(|e| internal(&e.strip_backtrace()))?;
         return Ok(Arc::new(provider));
     }
-    Ok(Arc::new(PinnedTableProvider {
+    let mut provider = PinnedTableProvider {
         name: name.to_owned(),
         url,
         files,
@@ -85,7 +87,16 @@ pub fn table_provider(stores: &StoreRegistry, name: &str, table: &OpenTable) -> 
         csv_options: table.source.csv_options().cloned().unwrap_or_default(),
         properties: statistics::scan_properties(&table.stats, &table.columns, table.partitions.columns.len())?,
         partitions: table.partitions.clone(),
-    }))
+        first_splits: Vec::new(),
+    };
+    let split_counts = provider.files.iter().map(|file| provider.count_splits(file));
+    provider.first_splits = split_counts
+        .scan(0, |next: &mut usize, count| {
+            *next += count;
+            Some(*next - count)
+        })
+        .collect();
+    Ok(Arc::new(provider))
 }
 
 /// Returns the object metadata of a pinned file. Fails unless the file is in the store at `url`.
@@ -109,6 +120,8 @@ struct PinnedTableProvider {
     csv_options: CsvOptions,
     properties: ScanProperties,
     partitions: TablePartitions,
+    /// The number of the first [split](row_position) of each file.
+    first_splits: Vec<usize>,
 }
 
 #[async_trait]
@@ -170,7 +183,8 @@ impl PinnedTableProvider {
     /// Returns whether a predicate is deterministic and refers only to partition columns.
     fn is_partition_filter(&self, filter: &Expr) -> bool {
         let columns = filter.column_refs();
-        let is_partition_column = |name: &str| self.partitions.columns.iter().any(|column| column.name == name);
+        let is_partition_column =
+            |name: &str| self.partitions.columns.iter().any(|column| column.name == name && column.kind != types::ROW_POSITION);
         !filter.is_volatile() && !columns.is_empty() && columns.iter().all(|column| is_partition_column(&column.name))
     }
 
@@ -188,6 +202,7 @@ impl PinnedTableProvider {
         }
         let mut table = self.clone();
         table.files = selected.iter().map(|index| self.files[*index].clone()).collect();
+        table.first_splits = selected.iter().map(|index| self.first_splits[*index]).collect();
         table.partitions.values = selected.iter().map(|index| self.partitions.values[*index].clone()).collect();
         table.properties.statistics = table.properties.statistics.to_inexact();
         Ok(Cow::Owned(table))
@@ -195,7 +210,8 @@ impl PinnedTableProvider {
 
     /// Plans a scan of whole files with a [`RowFormat`] decoder.
     fn scan_rows(&self, state: &dyn Session, format: TableFormat, columns: Vec<usize>, limit: Option<usize>) -> ScanPlanResult {
-        let source = row_source::RowSource::try_new(format, self.scan_schema(Arc::clone))?;
+        let mut source = row_source::RowSource::try_new(format, self.scan_schema(Arc::clone))?;
+        source.is_splittable &= self.find_row_position(&columns).is_none();
         self.data_source(state, Arc::new(source), columns, limit)
     }
 
@@ -210,7 +226,10 @@ impl PinnedTableProvider {
         let filter_columns = filters.iter().flat_map(|filter| filter.column_refs()).map(|c| self.schema.index_of(&c.name));
         let filter_columns = filter_columns.collect::<Result<BTreeSet<_>, _>>()?;
         // Prune only if every column that the query reads has reliable statistics.
-        let prune = columns.iter().chain(&filter_columns).all(|i| self.properties.prunable[*i]);
+        let prune = columns
+            .iter()
+            .chain(&filter_columns)
+            .all(|i| self.properties.prunable[*i] || self.columns[*i].kind == types::ROW_POSITION);
         let cache = state.runtime_env().cache_manager.get_file_metadata_cache();
         let store = state.runtime_env().object_store(&self.url)?;
         let by_name = columns_by_name(&self.columns);
@@ -254,7 +273,8 @@ impl PinnedTableProvider {
             quote: options.quote.map_or(b'"', |quote| quote as u8),
             escape: options.escape.map(|escape| escape as u8),
             comment: options.comment.map(|comment| comment as u8),
-            newlines_in_values: Some(!self.properties.splittable),
+            // This keeps the optimizer from dividing the files or their splits.
+            newlines_in_values: Some(!self.properties.splittable || self.find_row_position(&columns).is_some()),
             ..EngineCsv::default()
         };
         let source = Arc::new(CsvSource::new(self.scan_schema(to_string_field)).with_csv_options(datafusion_options));
@@ -313,12 +333,17 @@ impl PinnedTableProvider {
     ) -> QueryResult<Arc<dyn ExecutionPlan>> {
         // Group the files in table order. DataFusion's own grouping would sort them by path, which begins with the
         // pinned version.
-        let files_per_group = self.files.len().div_ceil(state.config().target_partitions().max(1)).max(1);
         let file = |(i, meta): (usize, &ObjectMeta)| PartitionedFile {
             partition_values: self.partitions.values.get(i).cloned().unwrap_or_default(),
             ..PartitionedFile::new_from_meta(meta.clone())
         };
-        let files: Vec<PartitionedFile> = self.files.iter().enumerate().map(file).collect();
+        let files = self.files.iter().enumerate().map(file);
+        let position_column = self.find_row_position(&columns);
+        let files: Vec<PartitionedFile> = match position_column {
+            Some(_) => files.zip(&self.first_splits).flat_map(|(file, first)| self.split_file(&file, *first)).collect(),
+            None => files.collect(),
+        };
+        let files_per_group = files.len().div_ceil(state.config().target_partitions().max(1)).max(1);
         let groups = files.chunks(files_per_group).map(|files| FileGroup::new(files.to_vec())).collect();
         // The CSV decoder clears a buffer for a whole batch of fields, however few rows the file has.
         let csv_batch_rows = sheaf_formats::text::batch_rows(self.columns.len());
@@ -331,7 +356,33 @@ impl PinnedTableProvider {
             .with_projection_indices(Some(columns))?
             .with_limit(limit)
             .build();
-        Ok(DataSourceExec::from_data_source(config))
+        let scan: Arc<dyn ExecutionPlan> = DataSourceExec::from_data_source(config);
+        let Some(column) = position_column else { return Ok(scan) };
+        Ok(Arc::new(RowPositionExec::new(scan, column)))
+    }
+
+    /// Returns the index of the row position among the columns that a scan reads.
+    fn find_row_position(&self, columns: &[usize]) -> Option<usize> {
+        let position = row_position::find_column(&self.columns)?;
+        columns.iter().position(|column| *column == position)
+    }
+
+    fn count_splits(&self, file: &ObjectMeta) -> usize {
+        let is_splittable = matches!(self.format, TableFormat::Csv | TableFormat::Orc) && self.properties.splittable;
+        if is_splittable { file.size.div_ceil(row_position::SPLIT_BYTES).max(1) as usize } else { 1 }
+    }
+
+    /// Returns the splits of a file, each with the position of its first row as its last partition value.
+    fn split_file(&self, file: &PartitionedFile, first_split: usize) -> Vec<PartitionedFile> {
+        let count = self.count_splits(&file.object_meta);
+        let offset = |index: usize| (index as u64 * row_position::SPLIT_BYTES).min(file.object_meta.size) as i64;
+        let to_split = |index: usize| {
+            let mut split = if count == 1 { file.clone() } else { file.clone().with_range(offset(index), offset(index + 1)) };
+            split.partition_values.pop();
+            split.partition_values.push(ScalarValue::from(row_position::first_position(first_split + index)));
+            split
+        };
+        (0..count).map(to_split).collect()
     }
 
     /// Returns whether a predicate can be used to prune row groups.

@@ -37,6 +37,9 @@ pub struct TableSpec {
     /// The column that holds the time at which each row became known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
+    /// The name of an additional column that numbers the rows in the order of the files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub row_position: Option<String>,
     /// Declared column types (Arrow-like lower-case names: int64, float64, utf8, bool, date, timestamp) by column.
     #[serde(default)]
     pub schema: BTreeMap<String, String>,

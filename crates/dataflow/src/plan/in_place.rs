@@ -13,7 +13,7 @@ use sheaf_dataset::Dataset;
 use sheaf_dataset::content_ids::ContentIds;
 use sheaf_dataset::descriptor::{DEFAULT_SHARD_ROWS, DatasetSource, LookupTable, ScanExtras};
 use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
-use sheaf_formats::table::{OpenTable, planning_schema};
+use sheaf_formats::table::{OpenTable, planning_schema, row_position};
 use sheaf_formats::types::WIDE_COLUMNS;
 use sheaf_job::Job;
 use sheaf_job::features::StepAction;
@@ -101,6 +101,12 @@ pub(super) fn plan(
         QueryShape::General => RowwiseQuery::compile_with_lookups(session, &query.plan, &name, None, "prepare"),
     };
     let Some(mut compiled) = compiled.ok().filter(|compiled| compiled.schema == materialized.schema) else { return materialized };
+    // The load units of a CSV file are not the splits in which its rows are numbered.
+    let reads_positions =
+        row_position::find_column(&table.columns).is_some_and(|column| compiled.source_columns.contains(&column));
+    if reads_positions && table.source != DatasetSource::Parquet {
+        return materialized;
+    }
     let has_content_ids = job.columns.key.is_empty() && may_read_row_ids(job, &materialized.schema);
     let lookup_tables = list_lookup_tables(&mut compiled, &materialized.dataset);
     // Workers plan the query with these tables only, so the optimizer must not have removed a join.

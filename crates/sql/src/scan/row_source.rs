@@ -34,6 +34,8 @@ pub(super) struct RowSource {
     table: TableSchema,
     projection: SplitProjection,
     metrics: ExecutionPlanMetricsSet,
+    /// Whether the optimizer may divide the files into byte ranges.
+    pub(super) is_splittable: bool,
 }
 
 impl RowSource {
@@ -42,7 +44,14 @@ impl RowSource {
         let reader = formats::file_format(format).as_row_format();
         let reader = reader.ok_or_else(|| DataFusionError::Internal(format!("{} has no sequential decoder", format.title())))?;
         let projection = SplitProjection::unprojected(&table);
-        Ok(Self { format, reader, table, projection, metrics: ExecutionPlanMetricsSet::new() })
+        Ok(Self {
+            format,
+            reader,
+            table,
+            projection,
+            metrics: ExecutionPlanMetricsSet::new(),
+            is_splittable: reader.is_splittable(),
+        })
     }
 }
 
@@ -74,7 +83,7 @@ impl FileSource for RowSource {
     }
 
     fn supports_repartitioning(&self) -> bool {
-        self.reader.is_splittable()
+        self.is_splittable
     }
 
     fn try_pushdown_projection(&self, projection: &ProjectionExprs) -> Result<Option<Arc<dyn FileSource>>> {

@@ -9,7 +9,7 @@ use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, DataFusionError, Statistics};
 use datafusion::datasource::physical_plan::parquet::metadata::DFParquetMetadata;
 use sheaf_formats::parquet_file::{FooterSummary, ParquetFile};
-use sheaf_formats::table::TableFileStats;
+use sheaf_formats::table::{TableFileStats, row_position};
 use sheaf_formats::types;
 use sheaf_formats::types::ColumnSpec;
 use sheaf_storage::error::DataError;
@@ -32,6 +32,12 @@ pub(super) fn scan_properties(
     columns: &[ColumnSpec],
     partition_columns: usize,
 ) -> Result<ScanProperties, DataError> {
+    if let Some(index) = row_position::find_column(columns).filter(|_| partition_columns > 0) {
+        let mut properties = scan_properties(file_stats, &columns[..index], partition_columns - 1)?;
+        properties.statistics.column_statistics.push(ColumnStatistics::new_unknown());
+        properties.prunable.push(false);
+        return Ok(properties);
+    }
     let schema = types::schema(columns);
     match file_stats {
         TableFileStats::Parquet(footers) if partition_columns == 0 => parquet_scan_properties(footers, &schema),

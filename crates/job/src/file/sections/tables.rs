@@ -20,7 +20,7 @@ const NESTED_TYPE_PREFIXES: [&str; 3] = ["list(", "map(", "struct("];
 
 const TABLE: MapGrammar = MapGrammar {
     description: "a table",
-    keys: &["path", "sql", "python", "format", "csv", "excel", "schema", "time"],
+    keys: &["path", "sql", "python", "format", "csv", "excel", "schema", "time", "row_position"],
     hidden: &[],
     reserved: &["partitions"],
     migration_hints: &[
@@ -143,6 +143,9 @@ fn read_table_options(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path:
     if let Some(node) = fields.get("schema") {
         read_column_types(reader, node, &fields.path_of("schema"), table);
     }
+    if let Some(node) = fields.get("row_position") {
+        table.row_position = Some(reader.name(node, &fields.path_of("row_position"))?);
+    }
     match fields.get("path") {
         Some(node) => table.path = reader.name(node, &fields.path_of("path"))?,
         None => {
@@ -162,7 +165,7 @@ fn read_table_options(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path:
 
 /// Reads a view, which cannot have file options.
 fn read_view(reader: &mut JobFileReader<'_>, node: &YamlNode, fields: &MapFields<'_>, table: &mut TableSpec) -> Option<()> {
-    for key in ["path", "format", "csv", "excel", "schema"] {
+    for key in ["path", "format", "csv", "excel", "schema", "row_position"] {
         if let Some(entry) = fields.entry(key) {
             let message = format!("`{key}` cannot be used with `sql`, because a view has no files");
             reader
@@ -240,6 +243,7 @@ pub fn schema() -> Value {
                     "format": {"enum": TableFormat::all().map(TableFormat::name).collect::<Vec<_>>()},
                     "csv": csv::schema(),
                     "excel": excel::schema(),
+                    "row_position": {"type": "string", "description": "An additional column that numbers the rows in file order"},
                     "schema": {"type": "object", "additionalProperties": {"oneOf": [
                         {"enum": COLUMN_TYPES},
                         {"type": "string", "pattern": "^(list|map|struct)[(]"}
