@@ -9,6 +9,7 @@ pub mod conditional_calls;
 pub mod deadline;
 pub mod execution_context;
 pub mod functions;
+pub mod inlining_barrier;
 mod lambda_syntax;
 pub mod local;
 mod logical_rule;

@@ -249,6 +249,7 @@ impl RowwiseQuery {
     fn add_steps(&mut self, plan: &LogicalPlan, probe_table: Option<&str>, path: &str) -> Result<(), CompileError> {
         match plan {
             LogicalPlan::SubqueryAlias(alias) => self.add_steps(&alias.input, probe_table, path),
+            _ if crate::inlining_barrier::is_barrier(plan) => self.add_steps(plan.inputs()[0], probe_table, path),
             LogicalPlan::Filter(node) => {
                 self.add_steps(&node.input, probe_table, path)?;
                 if self.steps.is_empty() {

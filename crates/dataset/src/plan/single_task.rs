@@ -59,6 +59,7 @@ fn estimate_input_bytes(query: &LogicalPlan) -> Result<Option<usize>> {
             P::TableScan(scan) => estimate_scan_bytes(scan),
             P::Projection(_) | P::Filter(_) | P::SubqueryAlias(_) | P::Union(_) | P::Limit(_) | P::Sort(_) => Some(0),
             P::Window(_) | P::Aggregate(_) | P::Distinct(_) | P::Values(_) | P::EmptyRelation(_) => Some(0),
+            _ if sheaf_sql::inlining_barrier::is_barrier(node) => Some(0),
             // Expanding the bundled columns of a wide table does not add rows.
             _ if bundles::is_expansion(node) => Some(0),
             // A Python table can, but is limited to `MAX_PYTHON_INPUT_BYTES`.

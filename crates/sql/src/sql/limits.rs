@@ -2,19 +2,22 @@
 //!
 //! The optimizer inlines the expressions of one projection into the next, so `a + a AS a` in thirty nested SELECTs
 //! would grow to a billion terms. Every expression is therefore measured as if all the columns that it reads were
-//! inlined.
+//! inlined, and a table whose columns have grown large gets an [inlining barrier](crate::inlining_barrier).
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion, TreeNodeVisitor};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion, TreeNodeVisitor};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::optimizer::AnalyzerRule;
 use datafusion::sql::sqlparser::ast::{self, VisitorMut, WindowSpec, WindowType};
 use sheaf_errors::JobError;
 
 use super::message;
 use crate::bundle_schema;
+use crate::inlining_barrier::add_barrier;
 use crate::walk::walk;
 
 /// The maximum number of plan nodes, with views and CTEs inlined.
@@ -34,6 +37,40 @@ const MAX_DEPTH: u64 = 250;
 const MAX_TERMS: u64 = 20_000;
 /// The maximum number of operators, calls and columns in all expressions of a plan.
 const MAX_TOTAL_TERMS: u64 = 2_000_000;
+/// The size above which a column of a subquery, view or CTE is not inlined any further.
+const MAX_INLINED: InlinedSize = InlinedSize { depth: 48, terms: 500 };
+/// The height that a barrier counts for, because the projections below it may not be merged.
+const BARRIER_HEIGHT: usize = 8;
+
+/// Inserts the barriers that [`check`] assumes. It runs just before the optimizer, so no other analysis sees them.
+#[derive(Debug)]
+pub(crate) struct InliningLimitRule;
+
+impl AnalyzerRule for InliningLimitRule {
+    fn name(&self) -> &str {
+        "limit_inlining"
+    }
+
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        let is_alias = |node: &LogicalPlan| matches!(node, LogicalPlan::SubqueryAlias(_));
+        let mut visitor = InlinedSizeVisitor::default();
+        if plan.exists(|node| Ok(is_alias(node)))? {
+            plan.visit_with_subqueries(&mut visitor)?;
+        }
+        if visitor.barriers.iter().all(Option::is_none) {
+            return Ok(plan);
+        }
+        let mut barriers = visitor.barriers.into_iter();
+        let limited = plan.transform_up_with_subqueries(|node| {
+            let columns = if is_alias(&node) { barriers.next().flatten() } else { None };
+            Ok(match columns {
+                Some(columns) => Transformed::yes(add_barrier(node, columns)),
+                None => Transformed::no(node),
+            })
+        })?;
+        Ok(limited.data)
+    }
+}
 
 /// Returns an error if the plan exceeds a limit.
 pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
@@ -158,17 +195,42 @@ struct InlinedSizeVisitor {
     /// For each node being visited, the length of `completed_sizes` when it was entered.
     child_offsets: Vec<usize>,
     summary: SizeSummary,
+    /// For each table alias so far, its computed columns if it needs a barrier.
+    barriers: Vec<Option<Vec<String>>>,
+    /// The number of enclosing correlated subqueries. A barrier would keep them from being turned into joins.
+    correlation_depth: usize,
+}
+
+fn is_correlated_subquery(node: &LogicalPlan) -> bool {
+    matches!(node, LogicalPlan::Subquery(subquery) if !subquery.outer_ref_columns.is_empty())
+}
+
+impl InlinedSizeVisitor {
+    /// Decides whether a table with these column sizes needs a barrier, and resets the sizes if it does.
+    fn place_barrier(&mut self, schema: &DFSchema, sizes: &mut [InlinedSize]) -> Option<Vec<String>> {
+        let is_large = sizes.iter().any(|size| size.depth > MAX_INLINED.depth || size.terms > MAX_INLINED.terms);
+        if !is_large || self.correlation_depth > 0 {
+            return None;
+        }
+        let computed = schema.fields().iter().zip(sizes.iter()).filter(|(_, size)| size.depth > 0);
+        let names: Vec<String> = computed.map(|(field, _)| field.name().clone()).collect();
+        sizes.fill(InlinedSize { depth: 0, terms: 1 });
+        *self.heights.last_mut()? += BARRIER_HEIGHT;
+        Some(names)
+    }
 }
 
 impl<'n> TreeNodeVisitor<'n> for InlinedSizeVisitor {
     type Node = LogicalPlan;
 
-    fn f_down(&mut self, _node: &'n LogicalPlan) -> Result<TreeNodeRecursion> {
+    fn f_down(&mut self, node: &'n LogicalPlan) -> Result<TreeNodeRecursion> {
+        self.correlation_depth += usize::from(is_correlated_subquery(node));
         self.child_offsets.push(self.completed_sizes.len());
         Ok(TreeNodeRecursion::Continue)
     }
 
     fn f_up(&mut self, node: &'n LogicalPlan) -> Result<TreeNodeRecursion> {
+        self.correlation_depth -= usize::from(is_correlated_subquery(node));
         let first_child = self.child_offsets.pop().unwrap_or_default();
         let child_sizes = self.completed_sizes.split_off(first_child);
         // Each subquery becomes a join below this node.
@@ -187,10 +249,17 @@ impl<'n> TreeNodeVisitor<'n> for InlinedSizeVisitor {
             let size = inlined_size(expr, &schema, &input_sizes)?;
             self.summary.depth = self.summary.depth.max(size.depth);
             self.summary.terms = self.summary.terms.max(size.terms);
-            self.summary.total_terms = self.summary.total_terms.saturating_add(size.terms);
+            // A column that is only passed on is not copied.
+            let new_terms = if matches!(expr, Expr::Column(_)) { 1 } else { size.terms };
+            self.summary.total_terms = self.summary.total_terms.saturating_add(new_terms);
             sizes.push(size);
         }
-        self.completed_sizes.push(output_sizes(node, sizes, inputs, input_sizes));
+        let mut sizes = output_sizes(node, sizes, inputs, input_sizes);
+        if let LogicalPlan::SubqueryAlias(alias) = node {
+            let barrier = self.place_barrier(&alias.schema, &mut sizes);
+            self.barriers.push(barrier);
+        }
+        self.completed_sizes.push(sizes);
         Ok(TreeNodeRecursion::Continue)
     }
 }

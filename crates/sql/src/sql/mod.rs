@@ -12,7 +12,7 @@ pub(crate) mod dialect_aliases;
 mod division;
 mod error_messages;
 pub mod history;
-mod limits;
+pub(crate) mod limits;
 mod params;
 mod parse;
 pub(crate) mod partition_predicates;
@@ -49,7 +49,7 @@ use sheaf_table_spec::JobParam;
 use sheaf_table_spec::python::PythonTable;
 
 use crate::deadline;
-use crate::workarounds::distinct_from_precedence;
+use crate::workarounds::{distinct_from_precedence, opaque_subplans};
 use bundles::ColumnBundles;
 use catalog::{QueryScope, ViewRegistry};
 pub use error_messages::{message, normalize_error_message};
@@ -301,7 +301,8 @@ async fn plan_without_size_check(
         }
         syntax::rewrite(&mut statement, scope, path)?;
         let is_wide = wide_table::replace_wildcard(&mut statement, scope);
-        let plan = scope.state.statement_to_plan(Statement::Statement(Box::new(statement))).await;
+        let plan =
+            scope.state.statement_to_plan(Statement::Statement(Box::new(statement))).await.and_then(opaque_subplans::reveal);
         match if is_wide { plan.and_then(wide_table::remove_projection) } else { plan } {
             Ok(plan) => break (plan, references, used_params),
             Err(e) if !disambiguate && crate::workarounds::aggregate_name_collisions::is_name_collision(&message(&e)) => {

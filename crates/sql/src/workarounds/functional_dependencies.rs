@@ -65,7 +65,7 @@ impl RelationPlanner for TrueDependencyPlanner {
         if !plan.schema().functional_dependencies().is_empty() {
             plan = remove_false_dependencies(plan)?;
         }
-        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
+        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(super::opaque_subplans::hide_long_chain(plan)?, alias))))
     }
 }
 

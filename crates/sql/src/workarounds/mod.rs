@@ -19,6 +19,7 @@ pub(crate) mod keep_cast;
 pub(crate) mod lambda_variables;
 pub(crate) mod null_fields;
 pub(crate) mod null_struct_fields;
+pub(crate) mod opaque_subplans;
 pub(crate) mod percentile_cont;
 pub(crate) mod pushdown_guards;
 pub(crate) mod require_single_partition;

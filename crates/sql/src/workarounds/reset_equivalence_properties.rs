@@ -131,7 +131,8 @@ pub struct ResetEquivalencesExec {
 }
 
 impl ResetEquivalencesExec {
-    /// Wraps `input`, which is an outer join, an aggregate with grouping sets, a union or a window.
+    /// Wraps `input`, which is an outer join, an aggregate with grouping sets, a union, a window, or the input of an
+    /// inlining barrier.
     pub fn new(input: Arc<dyn ExecutionPlan>) -> Result<Self> {
         let equivalences = if is_union_or_grouping_sets(input.as_ref()) {
             EquivalenceProperties::new(input.schema())

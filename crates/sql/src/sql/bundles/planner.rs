@@ -17,6 +17,7 @@ use super::exec::{BatchLayout, BundleExec};
 use super::has_bundles;
 use crate::bundle_schema::expand_bundle;
 use crate::deadline;
+use crate::inlining_barrier::BarrierPlanner;
 use crate::python::PythonTablePlanner;
 use crate::recursion::{RecursionPlanner, isolate_steps};
 
@@ -112,8 +113,11 @@ impl QueryPlanner for BundlePlanner {
         let input = expansion.map_or(plan, |expansion| &expansion.input);
         let isolated = isolate_steps(input)?;
         let input = isolated.as_ref().unwrap_or(input);
-        let planner =
-            DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(PythonTablePlanner), Arc::new(RecursionPlanner)]);
+        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![
+            Arc::new(PythonTablePlanner),
+            Arc::new(RecursionPlanner),
+            Arc::new(BarrierPlanner),
+        ]);
         let physical_plan = deadline::with_deadline(planner.create_physical_plan(input, session)).await?;
         match expansion {
             Some(expansion) => Ok(Arc::new(BundleExec::try_new(physical_plan, layout(expansion.prepared))?)),
