@@ -8,10 +8,10 @@ use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features};
-use sheaf_errors::{ExecutionError, JobError};
+use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_formats::convert::default_parse_options;
 use sheaf_formats::types;
-use sheaf_job::Job;
+use sheaf_job::{ContributionOutput, Job, MAX_CONTRIBUTIONS};
 use sheaf_registry::models::{ModelRegistry, RegistryError};
 use sheaf_sql::model_source::{BatchScorer, ModelLoader, ModelSource};
 use sheaf_sql::models::parse_columns;
@@ -19,7 +19,7 @@ use sheaf_sql::session::create_session;
 use sheaf_storage::documents::DocumentStore;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
-use sheaf_table_spec::sql_models::{SqlModel, SqlModels};
+use sheaf_table_spec::sql_models::{ModelOutput, SqlModel, SqlModels};
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 
@@ -81,7 +81,7 @@ async fn describe_model(registry: &ModelRegistry, identity: [String; 3], path: &
     }
     let (inputs, blobs) = (pipeline_features(&artifact.pipeline), artifact.model.base_model().kind().blob_hashes());
     let (target, classes) = artifact.pipeline.target.as_ref().map(|target| (target.column.clone(), target.classes())).unzip();
-    let schema = compile(artifact, &inputs, &registry.json_store().stores)?.schema();
+    let schema = compile(artifact, &inputs, ModelOutput::Details, &registry.json_store().stores)?.schema();
     let outputs: Vec<(String, String)> =
         schema.fields().iter().map(|field| (field.name().clone(), types::name(field.data_type()))).collect();
     // An anomaly detector may have a target with classes, but it has no probabilities.
@@ -93,9 +93,15 @@ async fn describe_model(registry: &ModelRegistry, identity: [String; 3], path: &
 fn compile(
     artifact: ModelArtifact,
     inputs: &[(String, String)],
+    output: ModelOutput,
     stores: &StoreRegistry,
 ) -> Result<StreamingScorer, ExecutionError> {
-    let (spec, schema) = (ScorerSpec::new(artifact.pipeline, artifact.model), parse_columns(inputs)?);
+    let mut spec = ScorerSpec::new(artifact.pipeline, artifact.model);
+    spec.mean_contributions = artifact.mean_contributions;
+    spec.details.margins = output == ModelOutput::Margins;
+    spec.details.leaves = output == ModelOutput::Leaves;
+    spec.details.explain = (output == ModelOutput::Attributions).then_some(ContributionOutput::Largest(MAX_CONTRIBUTIONS as u32));
+    let schema = parse_columns(inputs)?;
     let session = create_session(stores, sheaf_storage::timestamp::now_ns());
     Ok(StreamingScorer::for_prepared_rows(&spec, &schema, &default_parse_options(), &session)?)
 }
@@ -134,7 +140,7 @@ impl StoredModelLoader {
         }
         let (stores, runtime) = (self.stores.clone(), self.runtime.clone());
         let shared =
-            Arc::new(LazyModel { stores, runtime, store: store.to_owned(), model: model.clone(), scorer: OnceCell::new() });
+            Arc::new(LazyModel { stores, runtime, store: store.to_owned(), model: model.clone(), scorers: Default::default() });
         *entry = Arc::downgrade(&shared);
         shared
     }
@@ -158,28 +164,49 @@ pub(crate) struct LazyModel {
     runtime: Handle,
     store: String,
     model: SqlModel,
-    scorer: OnceCell<StreamingScorer>,
+    /// The scorer of the predictions, and one for each optional output.
+    scorers: [OnceCell<StreamingScorer>; 4],
 }
 
 impl LazyModel {
     pub(crate) async fn load(&self) -> Result<&StreamingScorer, ExecutionError> {
-        self.scorer.get_or_try_init(|| self.read()).await
+        self.load_for(ModelOutput::Details).await
     }
 
-    async fn read(&self) -> Result<StreamingScorer, ExecutionError> {
+    async fn load_for(&self, output: ModelOutput) -> Result<&StreamingScorer, ExecutionError> {
+        self.find_cell(output).get_or_try_init(|| self.read(output)).await
+    }
+
+    fn find_cell(&self, output: ModelOutput) -> &OnceCell<StreamingScorer> {
+        let [predictions, margins, leaves, attributions] = &self.scorers;
+        match output {
+            ModelOutput::Prediction | ModelOutput::Probability | ModelOutput::Details | ModelOutput::MlPredict => predictions,
+            ModelOutput::Margins => margins,
+            ModelOutput::Leaves => leaves,
+            ModelOutput::Attributions => attributions,
+        }
+    }
+
+    async fn read(&self, output: ModelOutput) -> Result<StreamingScorer, ExecutionError> {
         let documents = DocumentStore::new(self.stores.clone(), &self.store);
         let artifact = ModelArtifact::load(&documents, &self.model.artifact, &self.model.sha256).await?;
-        compile(artifact, &self.model.inputs, &self.stores)
+        compile(artifact, &self.model.inputs, output, &self.stores)
     }
 }
 
 impl BatchScorer for LazyModel {
-    fn score(&self, rows: &RecordBatch) -> Result<RecordBatch, DataError> {
+    fn score(&self, rows: &RecordBatch, output: ModelOutput) -> Result<RecordBatch, DataError> {
         let subject = || format!("model {}", self.model.version);
-        let scorer = match self.scorer.get() {
+        let scorer = match self.find_cell(output).get() {
             Some(scorer) => scorer,
-            None => tokio::task::block_in_place(|| self.runtime.block_on(self.load()))
-                .map_err(|error| DataError::internal(subject(), error.message))?,
+            None => {
+                tokio::task::block_in_place(|| self.runtime.block_on(self.load_for(output))).map_err(|error| {
+                    match error.kind {
+                        ExecutionErrorKind::Data if !error.retry => DataError::input(subject(), error.message),
+                        _ => DataError::internal(subject(), error.message),
+                    }
+                })?
+            }
         };
         scorer.score(rows).map_err(|error| DataError::input(subject(), error.to_string()))
     }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use sheaf_storage::error::DataError;
-use sheaf_table_spec::sql_models::SqlModel;
+use sheaf_table_spec::sql_models::{ModelOutput, SqlModel};
 
 /// A model that scores batches.
 pub trait BatchScorer: Send + Sync {
-    /// Returns the prediction columns for rows that have the model's inputs. The first call blocks to load the model.
-    fn score(&self, rows: &RecordBatch) -> Result<RecordBatch, DataError>;
+    /// Returns the prediction columns for rows that have the model's inputs, followed by the optional columns that
+    /// `output` needs. The first call blocks to load the model.
+    fn score(&self, rows: &RecordBatch, output: ModelOutput) -> Result<RecordBatch, DataError>;
 }
 
 /// The loader of the models of one process.

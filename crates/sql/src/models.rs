@@ -2,6 +2,8 @@
 //!
 //! A plan carries a model's signature and hash. The process that runs the plan reads the model from the store.
 
+mod optional_outputs;
+
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, OnceLock};
@@ -82,6 +84,9 @@ impl ModelFunc {
             ModelOutput::Prediction => outputs[0].data_type().clone(),
             ModelOutput::Probability => DataType::Float64,
             ModelOutput::Details => DataType::Struct(outputs),
+            ModelOutput::Margins => DataType::new_list(DataType::Float64, true),
+            ModelOutput::Leaves => DataType::new_list(DataType::Int32, true),
+            ModelOutput::Attributions => DataType::Struct(optional_outputs::attribution_fields()),
             ModelOutput::MlPredict => {
                 let probabilities = DataType::new_list(DataType::Struct(class_fields(outputs[0].data_type())), true);
                 let data_types = outputs.iter().map(|field| field.data_type().clone()).chain([probabilities]);
@@ -183,7 +188,19 @@ impl ScalarUDFImpl for ModelFunc {
         let loader = self.loader.as_ref().ok_or_else(|| self.fail("this process cannot load models"))?;
         let scorer = self.scorer.get_or_init(|| loader.open(store, model));
         let rows = self.convert_arguments(args.args, args.number_rows)?;
-        let scored = run_blocking(|| scorer.score(&rows)).map_err(|error| DataFusionError::External(Box::new(error)))?;
+        let scored = run_blocking(|| scorer.score(&rows, *output)).map_err(|error| DataFusionError::External(Box::new(error)))?;
+        let optional = scored.columns().get(model.outputs.len()..).unwrap_or_default();
+        match (output, optional) {
+            (ModelOutput::Margins, [_, ..]) => return optional_outputs::zip_into_lists(optional).map(ColumnarValue::Array),
+            (ModelOutput::Leaves, [leaves]) => return Ok(ColumnarValue::Array(cast(leaves, &self.result_type)?)),
+            (ModelOutput::Attributions, [largest, rest, base]) => {
+                return optional_outputs::build_attributions(largest, rest, base).map(ColumnarValue::Array);
+            }
+            (ModelOutput::Margins | ModelOutput::Leaves | ModelOutput::Attributions, _) => {
+                return Err(self.fail("SQL cannot return this output for a model of its kind; use `sheaf predict`"));
+            }
+            _ => {}
+        }
         let columns: Option<Vec<ArrayRef>> = model.outputs.iter().map(|(name, _)| scored.column_by_name(name).cloned()).collect();
         let mut columns = columns.ok_or_else(|| self.fail("its prediction columns differ from its record"))?;
         let DataType::Struct(fields) = &self.result_type else {

@@ -41,7 +41,8 @@ pub(super) fn find_calls(
             }
             calls.push(parse_table_function(tokens, start, params, path)?);
         } else if matches!(tokens.kind(start + 2), Some(TokenKind::Text | TokenKind::Parameter))
-            && let Some(output) = ModelOutput::ALL[..3].iter().copied().find(|output| tokens.matches(start, output.name()))
+            && let Some(output) = ModelOutput::ALL.into_iter().find(|output| tokens.matches(start, output.name()))
+            && output != ModelOutput::MlPredict
             // A job's own function of the same name takes precedence.
             && !functions.contains_key(output.name())
             && tokens.matches(start + 1, "(")

@@ -49,16 +49,24 @@ pub enum ModelOutput {
     Probability,
     /// A struct of all prediction columns.
     Details,
+    /// The list of the raw scores, before the link function.
+    Margins,
+    /// The list of the leaf that the row reaches in each tree.
+    Leaves,
+    /// A struct of the feature contributions and their base value, under BigQuery ML's names.
+    Attributions,
     /// A struct of the columns that `ML.PREDICT` adds.
     MlPredict,
 }
 
 impl ModelOutput {
     /// All outputs.
-    pub const ALL: [Self; 4] = [Self::Prediction, Self::Probability, Self::Details, Self::MlPredict];
+    pub const ALL: [Self; 7] =
+        [Self::Prediction, Self::Probability, Self::Details, Self::Margins, Self::Leaves, Self::Attributions, Self::MlPredict];
 
     fn name(self) -> &'static str {
-        ["predict", "predict_proba", "predict_details", "ml_predict"][self as usize]
+        ["predict", "predict_proba", "predict_details", "predict_margins", "predict_leaves", "predict_attributions", "ml_predict"]
+            [self as usize]
     }
 }
 
