@@ -14,6 +14,10 @@ impl Parser<'_> {
             self.arguments(&mut call)?;
         }
         call.ignores_nulls = self.eat("ignore nulls");
+        // Spark has no ORDER BY here. It is the only way to define the order of these aggregates.
+        if super::is_listed("array_agg collect_list first first_value last last_value", &call.name) && self.eat("order by") {
+            call.within_group = self.list(Self::sort_key)?;
+        }
         self.expect(")")?;
         if self.eat("within group ( order by") {
             call.within_group = self.list(Self::sort_key)?;

@@ -7,13 +7,15 @@ use super::arguments::{check_plain, to_plain_literal, wrong_argument_count};
 use super::conditionals::{case, test_null};
 use super::predicates::connect;
 use super::scope::Scope;
-use super::value::{Value, check_comparable, join_sql};
+use super::value::{Form, Value, check_comparable, join_sql};
 use crate::error::{SqlResult, reject, unsupported};
 use crate::operators::arithmetic::Operation;
 use crate::syntax::ast::{Call, ExprKind, Literal, Select};
 use crate::syntax::is_listed;
 use crate::types::type_name;
 
+const COLLECTING: &str = "array_agg collect_list listagg string_agg";
+const FIRST_AND_LAST: &str = "first first_value last last_value";
 const UNIVARIATE: &str = "std stddev stddev_pop stddev_samp var_pop var_samp variance";
 const BIVARIATE: &str =
     "corr covar_pop covar_samp regr_avgx regr_avgy regr_count regr_intercept regr_r2 regr_slope regr_sxx regr_sxy regr_syy";
@@ -47,7 +49,9 @@ impl Clauses {
 impl Translator<'_> {
     pub(super) fn is_aggregate(&self, name: &str) -> bool {
         !self.catalog.is_user_function(name)
-            && (is_expanded(name) || self.catalog.session().aggregate_functions().contains_key(&format!("spark_{name}")))
+            && (is_expanded(name)
+                || is_listed(FIRST_AND_LAST, name)
+                || self.catalog.session().aggregate_functions().contains_key(&format!("spark_{name}")))
     }
 
     /// Returns whether a SELECT combines its input rows into groups.
@@ -61,8 +65,12 @@ impl Translator<'_> {
 
     /// Counts a call that collects rows into a list, or that makes the order of such a list irrelevant.
     pub(super) fn count_collected_lists(&mut self, call: &Call) {
-        let collects =
-            |call: &Call| is_listed("array_agg collect_list", &call.name) && call.window.is_none() && !call.is_distinct;
+        let collects = |call: &Call| {
+            is_listed("array_agg collect_list", &call.name)
+                && call.window.is_none()
+                && !call.is_distinct
+                && call.within_group.is_empty()
+        };
         let ignores_order =
             is_listed("array_contains array_max array_min array_size array_sort cardinality size sort_array", &call.name)
                 && matches!(call.args.first().map(|arg| &arg.kind), Some(ExprKind::Call(inner)) if collects(inner));
@@ -77,17 +85,13 @@ impl Translator<'_> {
         if name.starts_with("grouping") {
             return self.grouping(call, inner);
         }
-        if call.ignores_nulls && name != "any_value" {
+        if call.ignores_nulls && name != "any_value" && !is_listed(FIRST_AND_LAST, name) {
             return unsupported(&format!("{name} with IGNORE NULLS"), "remove it; the function skips nulls");
         }
-        if is_grouped
-            && scope.has_sorted_input
-            && call.within_group.is_empty()
-            && is_listed("array_agg collect_list listagg string_agg", name)
-        {
+        if is_grouped && scope.has_sorted_input && call.within_group.is_empty() && is_listed(COLLECTING, name) {
             return reject(
                 format!("{name} does not keep the order of a subquery or view"),
-                "remove its ORDER BY; for a list of x in the order of t, write sort_array(collect_list(struct(t, x))).x",
+                "remove its ORDER BY; for a list of x in the order of t, write collect_list(x ORDER BY t) or sort_array(collect_list(struct(t, x))).x",
             );
         }
         let counts_rows = name == "count"
@@ -97,13 +101,16 @@ impl Translator<'_> {
         filters.extend(call.filter.as_ref().map(|filter| self.condition(filter, inner, "FILTER")).transpose()?);
         let mut args =
             if counts_rows { vec![Value::number(1, &DataType::Int64)] } else { self.filtered_arguments(call, &filters, inner)? };
+        if is_listed(FIRST_AND_LAST, name) && take_ignore_nulls(call, &mut args)? {
+            filters.push(test_null(&args[0], /* is_negated */ true));
+        }
         let mut suffix =
             if filters.is_empty() { String::new() } else { format!(" FILTER (WHERE {})", connect("AND", &filters).sql) };
         if let Some(window) = &call.window {
             suffix += &self.over(window, scope)?;
         }
         let clauses = Clauses { is_distinct: call.is_distinct, order: self.within_group(call, &mut args, inner)?, suffix };
-        if is_expanded(name) {
+        if is_expanded(name) || is_listed(FIRST_AND_LAST, name) {
             return expand(name, args, &clauses);
         }
         if name.contains("percentile") || name.starts_with("approx_") {
@@ -140,7 +147,7 @@ impl Translator<'_> {
             ("percentile_cont" | "percentile_disc", [key], 1) => {
                 *args = vec![self.expr(&key.expr, scope)?, args[0].clone(), flag(key.is_descending)]
             }
-            ("listagg" | "string_agg", keys, _) if call.window.is_none() => {
+            (name, keys, _) if call.window.is_none() && (is_listed(COLLECTING, name) || is_listed(FIRST_AND_LAST, name)) => {
                 return Ok(format!(" ORDER BY {}", self.sort_keys(keys, scope)?));
             }
             (name, ..) => return unsupported(&format!("this use of WITHIN GROUP with {name}"), "pass the value as an argument"),
@@ -173,6 +180,19 @@ impl Translator<'_> {
     }
 }
 
+/// Removes the optional second argument of `first` or `last`, and returns whether the call skips nulls.
+fn take_ignore_nulls(call: &Call, args: &mut Vec<Value>) -> SqlResult<bool> {
+    let flag = match args.as_slice() {
+        [_] => false,
+        [_, Value { form: Form::Literal(Literal::Boolean(flag)), .. }] => *flag,
+        _ => {
+            return reject(format!("the arguments of {} are not valid", call.name), "pass a value, and optionally true or false");
+        }
+    };
+    args.truncate(1);
+    Ok(flag || call.ignores_nulls)
+}
+
 fn expand(name: &str, mut args: Vec<Value>, clauses: &Clauses) -> SqlResult<Value> {
     if name == "count" && args.len() > 1 {
         // A row counts if none of its values is null.
@@ -198,6 +218,8 @@ fn expand(name: &str, mut args: Vec<Value>, clauses: &Clauses) -> SqlResult<Valu
             clauses.apply(&format!("spark_{name}_by"), &[value.clone(), value], data_type)
         }
         "min" | "max" => clauses.apply(name, &[value.normalize_nan()], data_type),
+        "first" | "first_value" => clauses.apply("first_value", &args, data_type),
+        "last" | "last_value" => clauses.apply("last_value", &args, data_type),
         "every" | "bool_and" => clauses.apply("bool_and", &[value.into_boolean(name)?], DataType::Boolean),
         "any" | "some" | "bool_or" => clauses.apply("bool_or", &[value.into_boolean(name)?], DataType::Boolean),
         "bit_and" | "bit_or" | "bit_xor" if data_type.is_integer() => clauses.apply(name, &args, data_type),

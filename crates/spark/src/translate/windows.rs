@@ -34,6 +34,7 @@ fn find_definition<'a>(mut window: &'a Window, scope: Scope<'a>) -> SqlResult<&'
 pub(super) fn is_window_function(call: &Call, scope: Scope<'_>) -> SqlResult<bool> {
     Ok(match &call.window {
         Some(window) if call.name == "any_value" => !find_definition(window, scope)?.order_by.is_empty(),
+        None if !call.within_group.is_empty() => false,
         _ => is_listed(WINDOW_FUNCTIONS, &call.name),
     })
 }
@@ -92,7 +93,7 @@ impl Translator<'_> {
             None if picks_an_end => {
                 return reject(
                     format!("{name} without a window depends on the order in which rows arrive"),
-                    "write min_by(x, time) or max_by(x, time), or any_value(x) if any row will do",
+                    "write first(x ORDER BY time), min_by(x, time) or max_by(x, time), or any_value(x) if any row will do",
                 );
             }
             None => return reject(format!("{name} needs a window"), "add OVER (PARTITION BY … ORDER BY …)"),
