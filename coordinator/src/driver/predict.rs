@@ -61,8 +61,15 @@ async fn score(
     let drift_monitor = DriftMonitor::for_request(&driver.context.registry, request, &artifact).await?;
     let output_rows = sheaf_score::scored_output(artifact, request, drift_monitor.as_ref(), &dataset_plan.schema);
     let (to, mode, format) = (request.destination.as_str(), request.mode, request.format);
-    let destination =
-        OutputDestination { to, mode, format, writer: request.writer(), phase: "score", detail: &request.reference };
+    let destination = OutputDestination {
+        to,
+        mode,
+        format,
+        partition_by: &[],
+        writer: request.writer(),
+        phase: "score",
+        detail: &request.reference,
+    };
     let mut written = write_output::write(driver, &dataset, output_rows.clone(), &destination).await?;
     let Some(drift_monitor) = drift_monitor else { return Ok((written, None)) };
     let observation =

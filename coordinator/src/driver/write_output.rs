@@ -31,6 +31,8 @@ pub struct OutputDestination<'a> {
     pub mode: WriteMode,
     /// The format to use if the directory does not exist yet.
     pub format: Option<TableFormat>,
+    /// The columns by which the files are partitioned.
+    pub partition_by: &'a [String],
     /// The identity of the writer, which determines whether it may replace an existing output.
     pub writer: String,
     /// The name of the phase that writes the output.
@@ -68,6 +70,7 @@ pub async fn write(
         location: destination_spec.to.to_owned(),
         mode: destination_spec.mode,
         format: destination_spec.format,
+        partition_by: destination_spec.partition_by.to_vec(),
         writer: destination_spec.writer.clone(),
         token: driver.job.0.clone(),
         first_job: driver.first_job.clone(),
@@ -119,7 +122,8 @@ async fn write_and_commit(
     };
     let rows = match layout.clone() {
         Some(layout) => OutputRows::Delta { rows: Box::new(rows), layout: Box::new(layout) },
-        None => rows,
+        None if destination.partition_by.is_empty() => rows,
+        None => OutputRows::Partitioned(Box::new(rows), destination.partition_by.clone()),
     };
     // There is one task per output file. `chunks` holds the boundaries of the files, so it has one more entry.
     let chunks = file_boundaries(dataset.boundaries(), dataset.shard_count());

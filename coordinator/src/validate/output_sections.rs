@@ -36,6 +36,7 @@ pub async fn check_output_directories(stores: &StoreRegistry, job: &Job) -> Vec<
             location: location.clone(),
             mode,
             format,
+            partition_by: if section == "prepared" { job.write.partition_by.clone() } else { Vec::new() },
             writer: output_owner(job, section),
             ..OutputTarget::default()
         };

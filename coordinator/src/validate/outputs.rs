@@ -29,6 +29,7 @@ pub async fn check(
         location: to.clone(),
         mode: job.write.mode,
         format: job.write.format,
+        partition_by: if section == "prepared" { job.write.partition_by.clone() } else { Vec::new() },
         writer: output_owner(job, section),
         ..OutputTarget::default()
     };

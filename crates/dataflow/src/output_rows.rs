@@ -27,6 +27,8 @@ pub enum OutputRows {
     Scores(Box<ScorerSpec>),
     /// Another output, with its timestamps converted to [`microseconds`].
     InMicroseconds(Box<OutputRows>),
+    /// Another output, in Hive-style directories of these columns.
+    Partitioned(Box<OutputRows>, Vec<String>),
     /// Another output, converted for the data files of a Delta table.
     Delta {
         /// The rows before the conversion.
@@ -43,7 +45,7 @@ impl OutputRows {
             OutputRows::Prepared => None,
             OutputRows::Features(matrix) => Some(matrix.inputs()),
             OutputRows::Scores(scorer) => Some(scorer.inputs()),
-            OutputRows::InMicroseconds(rows) | OutputRows::Delta { rows, .. } => rows.inputs(),
+            OutputRows::InMicroseconds(rows) | OutputRows::Partitioned(rows, _) | OutputRows::Delta { rows, .. } => rows.inputs(),
         }
     }
 
@@ -52,7 +54,7 @@ impl OutputRows {
         match self {
             OutputRows::Prepared | OutputRows::Features(_) => None,
             OutputRows::Scores(scorer) => Some(&scorer.model),
-            OutputRows::InMicroseconds(rows) | OutputRows::Delta { rows, .. } => rows.model(),
+            OutputRows::InMicroseconds(rows) | OutputRows::Partitioned(rows, _) | OutputRows::Delta { rows, .. } => rows.model(),
         }
     }
 
@@ -63,6 +65,9 @@ impl OutputRows {
             OutputRows::Features(matrix) => CompiledRows::Features(Box::new(matrix.compile(prepared, session)?)),
             OutputRows::Scores(scorer) => CompiledRows::Scores(Box::new(scorer.compile(prepared, session)?)),
             OutputRows::InMicroseconds(rows) => CompiledRows::InMicroseconds(Box::new(rows.compile(prepared, session)?)),
+            OutputRows::Partitioned(rows, columns) => {
+                CompiledRows::Partitioned(Box::new(rows.compile(prepared, session)?), columns.clone())
+            }
             OutputRows::Delta { rows, layout } => rows.compile(prepared, session)?.into_delta(DeltaLayout::clone(layout))?,
         })
     }
@@ -78,6 +83,8 @@ pub enum CompiledRows {
     Scores(Box<CompiledScorer>),
     /// Another output, with its timestamps converted to [`microseconds`].
     InMicroseconds(Box<CompiledRows>),
+    /// Another output, in Hive-style directories of these columns.
+    Partitioned(Box<CompiledRows>, Vec<String>),
     /// Another output, converted for the data files of a Delta table.
     Delta {
         /// The rows before the conversion.
@@ -107,6 +114,7 @@ impl CompiledRows {
             CompiledRows::Prepared(schema) | CompiledRows::Delta { schema, .. } => SchemaRef::clone(schema),
             CompiledRows::Features(matrix) => matrix.schema(),
             CompiledRows::Scores(scorer) => scorer.schema(),
+            CompiledRows::Partitioned(rows, _) => rows.schema(),
             CompiledRows::InMicroseconds(rows) => microseconds::convert_schema(&rows.schema()),
         }
     }
@@ -116,7 +124,9 @@ impl CompiledRows {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => usize::MAX,
             CompiledRows::Scores(scorer) => scorer.batch_rows(),
-            CompiledRows::InMicroseconds(rows) | CompiledRows::Delta { rows, .. } => rows.batch_rows(),
+            CompiledRows::InMicroseconds(rows) | CompiledRows::Partitioned(rows, _) | CompiledRows::Delta { rows, .. } => {
+                rows.batch_rows()
+            }
         }
     }
 
@@ -125,7 +135,9 @@ impl CompiledRows {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => 0,
             CompiledRows::Scores(scorer) => scorer.batch_bytes(),
-            CompiledRows::InMicroseconds(rows) | CompiledRows::Delta { rows, .. } => rows.batch_bytes(),
+            CompiledRows::InMicroseconds(rows) | CompiledRows::Partitioned(rows, _) | CompiledRows::Delta { rows, .. } => {
+                rows.batch_bytes()
+            }
         }
     }
 
@@ -134,7 +146,9 @@ impl CompiledRows {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => None,
             CompiledRows::Scores(scorer) => scorer.empty_drift_counts(),
-            CompiledRows::InMicroseconds(rows) | CompiledRows::Delta { rows, .. } => rows.empty_drift_counts(),
+            CompiledRows::InMicroseconds(rows) | CompiledRows::Partitioned(rows, _) | CompiledRows::Delta { rows, .. } => {
+                rows.empty_drift_counts()
+            }
         }
     }
 
@@ -144,6 +158,9 @@ impl CompiledRows {
         shard: &PreparedShard,
         drift_counts: &mut Option<DriftCounts>,
     ) -> Result<RecordBatch, FitError> {
+        if let CompiledRows::Partitioned(rows, _) = self {
+            return rows.transform_and_count(shard, drift_counts);
+        }
         if let CompiledRows::InMicroseconds(rows) = self {
             return Ok(microseconds::convert_batch(&rows.transform_and_count(shard, drift_counts)?));
         }
@@ -163,6 +180,7 @@ impl CompiledRows {
             CompiledRows::Prepared(_) => Ok(shard.batch.clone()),
             CompiledRows::Features(matrix) => matrix.transform(shard),
             CompiledRows::Scores(scorer) => scorer.score(&shard.batch),
+            CompiledRows::Partitioned(rows, _) => rows.transform(shard),
             CompiledRows::InMicroseconds(rows) => Ok(microseconds::convert_batch(&rows.transform(shard)?)),
             CompiledRows::Delta { rows, layout, .. } => layout.convert(&rows.transform(shard)?).map_err(rejected_value),
         }

@@ -182,8 +182,10 @@ async fn plan_once(job: &Job, execution: &ExecutionContext, now_ns: i64, shuffle
     }
     let QueryInputs { query: JobQuery { path, text, views: view_definitions }, mut open_tables } = input;
     let sql_tables: Vec<_> = open_tables.iter().map(|(name, table)| to_sql_table(name, table)).collect();
-    let mut query =
-        sql::plan(&session, &sql_tables, &view_definitions, &text, &job.params, now_ns, &path).await?.without_ordering(&path);
+    let mut query = sql::plan(&session, &sql_tables, &view_definitions, &text, &job.params, now_ns, &path).await?;
+    if !job.write.ordered {
+        query = query.without_ordering(&path);
+    }
     query.warnings.extend(adaptation.warnings);
     if query.tables.is_empty() {
         return Err(JobError::at(path, "the query reads no table of the job").hint("SELECT … FROM one of `tables`").into());
@@ -200,7 +202,8 @@ async fn plan_once(job: &Job, execution: &ExecutionContext, now_ns: i64, shuffle
     sql_models.retain(|_, model| model.is_called_in(&text) || views.iter().any(|view| model.is_called_in(&view.sql)));
     // Ranking groups must be contiguous, which requires a shuffle. Python and models must run once, and not whenever a
     // shard is read.
-    let must_materialize = shuffled || job.columns.query.is_some() || !functions.is_empty() || !sql_models.is_empty();
+    let must_materialize =
+        shuffled || job.write.ordered || job.columns.query.is_some() || !functions.is_empty() || !sql_models.is_empty();
     let is_flat = |source_table: &String| open_tables.iter().any(|(name, table)| name == source_table && table.is_flat_parquet());
     // A row-wise query over one flat Parquet table identifies its rows by their positions. Any other query is planned for
     // the distributed query engine, and is then read in place if possible.
@@ -224,6 +227,7 @@ async fn plan_once(job: &Job, execution: &ExecutionContext, now_ns: i64, shuffle
                 now_ns,
                 single_task: None,
                 max_batch_rows: None,
+                is_ordered: job.write.ordered,
             },
             &query,
         )

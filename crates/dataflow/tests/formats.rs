@@ -435,9 +435,12 @@ async fn rows_are_added_to_the_partitions_of_a_delta_table() {
     }});
     commit(&folder, 0, &[json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 2}}), table]);
     let (rows, lake) = (batch(0, 30), folder.location("lake"));
-    let error = write::plan_layout(&folder.stores, &lake, rows.project(&[0]).unwrap().schema()).await.unwrap_err().to_string();
+    let error = write::plan_layout(&folder.stores, &lake, rows.project(&[0]).unwrap().schema(), Vec::new())
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("partitioned by `name`, and the new rows have no such column"), "{error}");
-    let layout = write::plan_layout(&folder.stores, &lake, rows.schema()).await.unwrap();
+    let layout = write::plan_layout(&folder.stores, &lake, rows.schema(), Vec::new()).await.unwrap();
     for (run, mode, count) in [
         ("a", WriteMode::Append, 30),
         ("a", WriteMode::Append, 30),
@@ -450,7 +453,7 @@ async fn rows_are_added_to_the_partitions_of_a_delta_table() {
         while let Some(file) = buffer.pop_file().unwrap() {
             let path = format!("run-{run}/part-{}.parquet", files.len());
             folder.stores.put_atomic(&format!("{lake}/{path}"), file.bytes).await.unwrap();
-            files.push(NewDataFile { path, rows: file.rows, description: file.description });
+            files.push(NewDataFile { path, rows: file.rows, description: file.description.unwrap() });
         }
         let addition = DeltaWriteOptions { run: run.into(), writer: "test".into(), mode };
         write::commit_files(&folder.stores, &lake, addition, layout.clone(), files).await.unwrap();

@@ -8,6 +8,8 @@
 //! For ranking, rows are ordered by the hash of the query ID column first. Each ranking group is then contiguous, and
 //! each Parquet row group is one shard. The order of the input's files, row groups and batches has no effect on the
 //! output.
+//!
+//! For ordered output, the row number of the query takes the place of the hash, so each bucket is a range of rows.
 
 mod encoder;
 mod sorted;
@@ -15,9 +17,9 @@ mod sorted;
 use std::fs::File;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{SchemaRef, UInt64Type};
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
@@ -29,6 +31,7 @@ use sheaf_formats::rowid::{self, RowValues};
 use sheaf_formats::source::{DatasetSource, LoadUnit};
 use sheaf_formats::table;
 use sheaf_formats::text::CsvTypedReader;
+use sheaf_sql::sql::result_order::ROW_NUMBER;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
@@ -49,6 +52,10 @@ const CHANNEL_CAPACITY: usize = 4;
 const OVERFLOW_BUCKETS: usize = 64;
 /// Maximum number of buckets. Each holds a file open while rows are spilled.
 const MAX_BUCKETS: u64 = 512;
+/// The number of bits that select a bucket of ordered rows.
+pub const ORDERED_BUCKET_BITS: u32 = 16;
+/// The base-2 logarithm of the number of rows in such a bucket.
+const ORDERED_ROW_BITS: u32 = 20;
 
 /// Writes the rows of `dataset` under `output_dir`, and returns the dataset that reads them.
 pub async fn materialize(dataset: &Dataset, stores: &StoreRegistry, output_dir: &str) -> Result<Dataset, DataError> {
@@ -364,7 +371,16 @@ pub fn sort_hashes(batch: &RecordBatch, key: &[String]) -> Result<Vec<u128>, Dat
         return content_hashes(batch);
     }
     let columns = key.iter().map(|k| batch.schema().index_of(k)).collect::<Result<Vec<_>, _>>().map_err(sink_error)?;
-    rowid::from_key(batch, &columns)
+    match batch.column(columns[0]).as_primitive_opt::<UInt64Type>().filter(|_| key[0] == ROW_NUMBER) {
+        Some(numbers) => Ok(numbers.values().iter().copied().map(row_number_to_hash).collect()),
+        None => rowid::from_key(batch, &columns),
+    }
+}
+
+/// Returns a value that ascends with a row number from 1, and has the row's bucket in its top bits.
+fn row_number_to_hash(number: u64) -> u128 {
+    let bucket = (number.saturating_sub(1) >> ORDERED_ROW_BITS).min((1 << ORDERED_BUCKET_BITS) - 1);
+    (u128::from(bucket) << (u128::BITS - ORDERED_BUCKET_BITS)) | u128::from(number)
 }
 
 /// Builds the descriptor of a materialized dataset as its files are written.
@@ -434,6 +450,11 @@ pub struct RowOrdering {
 }
 
 impl RowOrdering {
+    /// Returns the ordering by a last column of row numbers, which is not stored.
+    pub fn by_row_number() -> Self {
+        Self { key: vec![ROW_NUMBER.to_owned()], query_id_column: None }
+    }
+
     /// Returns the ordering of `dataset`.
     pub fn for_dataset(dataset: &Dataset) -> Self {
         Self { key: dataset.key.clone(), query_id_column: dataset.query_id_column.clone() }

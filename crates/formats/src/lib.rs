@@ -8,7 +8,7 @@ pub mod convert;
 pub mod delta;
 pub mod encoding;
 pub mod formats;
-mod hive_paths;
+pub mod hive_paths;
 mod inference_cache;
 mod legacy_calendar;
 pub mod nested;

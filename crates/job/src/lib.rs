@@ -319,6 +319,12 @@ pub struct WriteSpec {
     /// Format of newly created output directories. Defaults to Parquet files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub format: Option<TableFormat>,
+    /// Whether the prepared rows are written in the order of the ORDER BY of `prepare`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ordered: bool,
+    /// The columns by which the prepared rows are partitioned.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub partition_by: Vec<String>,
 }
 
 impl Job {

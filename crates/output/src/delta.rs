@@ -64,7 +64,7 @@ pub(super) async fn check_columns(
 ) -> Result<(), ExecutionError> {
     let location = target.canonical_location(stores)?;
     match is_complete {
-        true => Ok(write::plan_layout(stores, &location, columns).await.map(drop)?),
+        true => Ok(write::plan_layout(stores, &location, columns, target.partition_by.clone()).await.map(drop)?),
         false => Ok(write::check_columns(stores, &location, columns).await?),
     }
 }
@@ -120,7 +120,7 @@ impl DeltaCommitter {
 
     /// Returns the layout of the files, or rejects rows that do not fit the table.
     pub(super) async fn plan_layout(&mut self, schema: SchemaRef) -> Result<DeltaLayout, ExecutionError> {
-        let layout = write::plan_layout(&self.stores, &self.location, schema).await?;
+        let layout = write::plan_layout(&self.stores, &self.location, schema, self.target.partition_by.clone()).await?;
         self.layout = Some(Box::new(layout.clone()));
         Ok(layout)
     }

@@ -262,10 +262,16 @@ fn io_error(action: &str, path: &Path, error: &std::io::Error) -> ExecutionError
 /// one of them is missing.
 fn remove_stray_files(staging: &Path, files: &[String]) -> Result<(), ExecutionError> {
     let mut missing: BTreeSet<&str> = files.iter().map(String::as_str).collect();
-    for entry in std::fs::read_dir(staging).map_err(|e| io_error("clean up", staging, &e))? {
-        let entry = entry.map_err(|e| io_error("clean up", staging, &e))?;
-        if !missing.remove(entry.file_name().to_string_lossy().as_ref()) {
-            remove_if_exists(&entry.path())?;
+    let partitions: BTreeSet<&Path> = files.iter().flat_map(|file| Path::new(file).ancestors().skip(1)).collect();
+    let mut directories = vec![PathBuf::new()];
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(staging.join(&directory)).map_err(|e| io_error("clean up", staging, &e))? {
+            let path = directory.join(entry.map_err(|e| io_error("clean up", staging, &e))?.file_name());
+            if partitions.contains(path.as_path()) {
+                directories.push(path);
+            } else if !missing.remove(&*path.to_string_lossy()) {
+                remove_if_exists(&staging.join(path))?;
+            }
         }
     }
     let Some(name) = missing.first() else { return Ok(()) };

@@ -24,6 +24,7 @@ use arrow::datatypes::SchemaRef;
 use sheaf_errors::ExecutionError;
 use sheaf_formats::delta::DeltaLayout;
 use sheaf_formats::delta::write::is_table;
+use sheaf_formats::hive_paths::check_partition_columns;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 use sheaf_table_spec::{TableFormat, WriteMode};
 
@@ -79,7 +80,7 @@ impl OutputTarget {
         Ok(matches!(self.commit_protocol(stores).await?, CommitProtocol::Delta))
     }
 
-    /// Checks during planning that a Delta table can store these columns.
+    /// Checks during planning that these columns can be partitioned, and that a Delta table can store them.
     ///
     /// `is_complete` means that the rows have no other columns. A column of the null type is a placeholder for one
     /// whose type is not known yet.
@@ -89,6 +90,7 @@ impl OutputTarget {
         columns: SchemaRef,
         is_complete: bool,
     ) -> Result<(), ExecutionError> {
+        check_partition_columns(&columns, &self.partition_by)?;
         match self.commit_protocol(stores).await? {
             CommitProtocol::Delta => delta::check_columns(stores, self, columns, is_complete).await,
             CommitProtocol::Directory | CommitProtocol::Objects => Ok(()),

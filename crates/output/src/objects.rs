@@ -6,11 +6,13 @@
 //! A plan that another job finds under the lock belongs to a commit that was interrupted. Only its own job ever completes
 //! it. Another job rolls it back, or replaces all of its files if it is an overwrite that has already changed some.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::join_all;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_formats::hive_paths::parse_partition_segments;
 use sheaf_storage::durable;
 use sheaf_storage::error::DataError;
 use sheaf_storage::json_store::join;
@@ -54,8 +56,26 @@ pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Resu
     check_no_table_log(stores, &location, &contents.list_locations()).await?;
     if target.mode != WriteMode::Append {
         contents.find_replaceable(stores, &target.writer).await?;
+    } else if !target.partition_by.is_empty() {
+        check_same_partitioning(&contents, target)?;
     }
     Ok(contents)
+}
+
+/// Rejects an append to files with other partition columns, after which no reader would find all values.
+fn check_same_partitioning(contents: &OutputContents, target: &OutputTarget) -> Result<(), ExecutionError> {
+    for file in contents.files.keys().filter(|file| !file.split('/').any(|name| name.starts_with(['_', '.']))) {
+        let columns: Vec<&str> = parse_partition_segments(file).into_iter().map(|(name, _)| name).collect();
+        if columns != target.partition_by {
+            let message = format!(
+                "cannot append to {}: its file {file} is partitioned by [{}]; set `partition_by` to that",
+                target.location,
+                columns.join(", ")
+            );
+            return Err(ExecutionError::new(ExecutionErrorKind::Job, message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the location of the output if this run has committed it.
@@ -209,7 +229,10 @@ impl ObjectCommitter {
             join_all(requests).await.into_iter().collect::<Result<(), _>>()?;
         }
         if let Ok(directory) = stores.resolve_local_path(&self.location) {
-            durable::sync_directory(&directory)
+            let partitions: BTreeSet<&Path> = plan.written.files.iter().filter_map(|name| Path::new(name).parent()).collect();
+            partitions
+                .into_iter()
+                .try_for_each(|partition| durable::sync_directory(&directory.join(partition)))
                 .map_err(|e| ExecutionError::internal(format!("failed to sync {}: {e}", self.location)))?;
         }
         self.delete_files(&plan.replaced).await?;
@@ -285,7 +308,8 @@ impl ObjectCommitter {
             let staged = self.stores.resolve_local_path(&join(&self.staging_directory(), &file.name))?;
             let target = self.stores.resolve_local_path(&location)?;
             self.stores.check_write_fence(&location).await?;
-            return match std::fs::rename(&staged, &target) {
+            let created = target.parent().map_or(Ok(()), durable::create_directories);
+            return match created.and_then(|()| std::fs::rename(&staged, &target)) {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound && target.is_file() => Ok(()),
                 result => {
                     result.map_err(|e| ExecutionError::internal(format!("failed to move {} into place: {e}", staged.display())))

@@ -29,7 +29,7 @@ pub(crate) const CONCURRENT_REQUESTS: usize = 16;
 /// A file that a task has written and that is not visible yet.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct StagedFile {
-    /// The file's name in the staging directory.
+    /// The file's path in the staging directory.
     pub name: String,
     /// The number of rows.
     pub rows: u64,
@@ -71,9 +71,12 @@ fn record_name(file: &str, upload_id: &str) -> String {
     format!("{file}.{:08x}.upload", crc32fast::hash(upload_id.as_bytes()))
 }
 
-/// Returns the final name of a staged file, which has `prefix` in place of `part-`.
+/// Returns the final name of a staged file, which has `prefix` in place of `part-`. The directories of its partition
+/// follow those of `prefix`.
 pub(crate) fn replace_prefix(prefix: &str, name: &str) -> String {
-    format!("{prefix}{}", name.strip_prefix("part-").unwrap_or(name))
+    let (root, start) = prefix.split_at(prefix.rfind('/').map_or(0, |slash| slash + 1));
+    let (partition, file) = name.split_at(name.rfind('/').map_or(0, |slash| slash + 1));
+    format!("{root}{partition}{start}{}", file.strip_prefix("part-").unwrap_or(file))
 }
 
 /// Uploads a local file as the staged file `name`, without completing the upload. `staging` and `prefix` come from the
@@ -156,10 +159,19 @@ pub(crate) async fn remove_empty_directories(stores: &StoreRegistry, staging: &s
     if let Err(error) = stores.check_write_fence(staging).await {
         return tracing::debug!(%error, "an empty staging directory is left to the next leader");
     }
-    for directory in directory.ancestors().take(2) {
-        // Ignore errors, because another run may be using the directory or may have removed it.
-        let _ = std::fs::remove_dir(directory);
+    // Ignore errors, because another run may be using a directory or may have removed it.
+    remove_empty_tree(&directory);
+    let _ = directory.parent().map(std::fs::remove_dir);
+}
+
+/// Removes a directory if it holds nothing but the empty directories of partitions.
+fn remove_empty_tree(directory: &Path) {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            remove_empty_tree(&entry.path());
+        }
     }
+    let _ = std::fs::remove_dir(directory);
 }
 
 /// Reads a JSON file. Returns `None` if it does not exist.

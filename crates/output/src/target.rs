@@ -21,6 +21,8 @@ pub struct OutputTarget {
     pub mode: WriteMode,
     /// The format of an output that does not exist yet. The default is a directory of Parquet files.
     pub format: Option<TableFormat>,
+    /// The columns by which the files are partitioned.
+    pub partition_by: Vec<String>,
     /// The owner of the output, such as `predict of job NAME`.
     pub writer: String,
     /// The ID of the job that writes.

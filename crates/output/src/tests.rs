@@ -25,6 +25,7 @@ fn target(to: &Path, mode: WriteMode, writer: &str, token: &str) -> OutputTarget
         writer: writer.into(),
         token: token.into(),
         first_job: None,
+        partition_by: Vec::new(),
     }
 }
 

@@ -20,7 +20,7 @@ use sheaf_dataset::Dataset;
 use sheaf_dataset::descriptor::DatasetSource;
 use sheaf_dataset::plan::{DatasetPlan, DistributedQuery};
 use sheaf_dataset::query::{QueryProgress, to_data_error};
-use sheaf_dataset::sink::{MaterializedDatasetBuilder, RowOrdering};
+use sheaf_dataset::sink::{MaterializedDatasetBuilder, ORDERED_BUCKET_BITS, RowOrdering};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 
@@ -173,7 +173,7 @@ impl DistributedQueryRunner {
             }
             tuning.partitions = required_partitions;
         };
-        let plan = plan_shard_writer(physical, &dataset_plan.dataset, options, committed, tuning.partitions)
+        let plan = plan_shard_writer(physical, (&dataset_plan.dataset, distributed_query), options, committed, tuning.partitions)
             .map_err(|e| to_data_error(&e))?;
         let mut query = self.scheduler.submit("prepare", context, plan, &self.tracker).await?;
         query.wait(report).await?;
@@ -254,24 +254,26 @@ fn bucket_bits(bytes: u64, min_buckets: u64) -> u32 {
 /// Extends the plan `input` with bucketing, a shuffle by bucket, and the shard writer.
 fn plan_shard_writer(
     input: Arc<dyn ExecutionPlan>,
-    dataset: &Dataset,
+    (dataset, query): (&Dataset, &DistributedQuery),
     options: &PrepareQueryOptions,
     committed: &[CommitMarker],
     partitions: usize,
 ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
     let bits = options.result_bytes.map_or_else(|| dataset_bucket_bits(dataset), |bytes| bucket_bits(bytes, 1));
-    let buckets = BucketSpec {
-        ordering: RowOrdering::for_dataset(dataset),
-        bits,
-        committed: committed.iter().map(|marker| marker.bucket).collect(),
+    let (ordering, bits) = if query.is_ordered {
+        (RowOrdering::by_row_number(), ORDERED_BUCKET_BITS)
+    } else {
+        (RowOrdering::for_dataset(dataset), bits)
     };
+    let buckets =
+        BucketSpec { ordering: ordering.clone(), bits, committed: committed.iter().map(|marker| marker.bucket).collect() };
     let bucketed: Arc<dyn ExecutionPlan> = Arc::new(BucketExec::try_new(input, buckets)?);
     let bucket = Column::new_with_schema(BUCKET_COLUMN, &bucketed.schema())?;
     let partitioning = Partitioning::Hash(vec![Arc::new(bucket)], partitions.min(1 << bits));
     let shuffled = Arc::new(RepartitionExec::try_new(bucketed, partitioning)?);
     let writer_options = ShardWriterOptions {
         output_dir: options.output_dir.clone(),
-        ordering: RowOrdering::for_dataset(dataset),
+        ordering,
         shard_rows: dataset.shard_rows,
         single_task_bucket_bits: None,
     };

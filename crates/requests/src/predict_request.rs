@@ -76,6 +76,7 @@ impl PredictRequest {
             writer: self.writer(),
             token,
             first_job: None,
+            partition_by: Vec::new(),
         }
     }
 }

@@ -98,8 +98,8 @@ pub async fn monitor_chunk(
 
 /// Writes `shards` to `destination` as the files of the chunk `chunk_index`, each of which is committed atomically.
 ///
-/// A chunk is one file unless it exceeds [`MAX_FILE_BYTES`]. A Delta table gets separate files for its partitions, and no
-/// empty ones.
+/// A chunk is one file unless it exceeds [`MAX_FILE_BYTES`]. Each partition gets separate files, and a Delta table
+/// no empty ones.
 pub async fn write_chunk(
     reader: &ShardReader,
     transform: &CompiledRows,
@@ -108,7 +108,11 @@ pub async fn write_chunk(
     chunk_index: u32,
 ) -> Result<(Vec<StagedFile>, ChunkSummary), ExecutionError> {
     let layout = if let CompiledRows::Delta { layout, .. } = transform { Some(layout.as_ref()) } else { None };
-    if let Some(buffer) = layout.and_then(PartitionBuffer::new) {
+    let buffer = match transform {
+        CompiledRows::Partitioned(_, columns) => Some(PartitionBuffer::for_directories(columns.clone())),
+        _ => layout.and_then(PartitionBuffer::new),
+    };
+    if let Some(buffer) = buffer {
         return partitioned::write(reader, transform, shards, destination, chunk_index, buffer).await;
     }
     let mut writer = ChunkWriter::new(destination, chunk_index, transform.schema(), layout);

@@ -58,7 +58,8 @@ pub(super) async fn plan(
     let explain = explain(&tables, &optimized);
     let bytes = tables.iter().flat_map(|table| &table.files).fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
     let single_task = SingleTaskPlan::try_new(&optimized, physical_plan, bytes).map_err(to_job_error)?;
-    let single_task = single_task.filter(|task| !calls_python || task.bytes <= MAX_PYTHON_INPUT_BYTES);
+    let single_task =
+        single_task.filter(|task| !distributed.is_ordered && (!calls_python || task.bytes <= MAX_PYTHON_INPUT_BYTES));
     let params = distributed.params.iter().filter(|(name, _)| query.params.contains(*name));
     let dataset = Dataset {
         format: FORMAT,

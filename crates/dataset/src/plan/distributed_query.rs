@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, col};
 use datafusion::physical_plan::execute_stream;
 use datafusion::prelude::SessionContext;
@@ -15,7 +15,7 @@ use sheaf_formats::source::{DatasetSource, StoredView};
 use sheaf_formats::table::{self, OpenTable};
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::models::with_model_functions;
-use sheaf_sql::sql::{self, SqlTable, bundles};
+use sheaf_sql::sql::{self, SqlTable, bundles, result_order};
 use sheaf_sql::{open_table, physical, scan};
 use sheaf_storage::error::DataError;
 use sheaf_table_spec::JobParam;
@@ -44,6 +44,8 @@ pub struct DistributedQuery {
     pub single_task: Option<SingleTaskPlan>,
     /// The limit on the batch size, if the rows carry large binary values.
     pub max_batch_rows: Option<usize>,
+    /// Whether the rows are stored in the order of the query. Its plan then ends with [`result_order::ROW_NUMBER`].
+    pub is_ordered: bool,
 }
 
 impl DistributedQuery {
@@ -89,12 +91,17 @@ impl DistributedQuery {
         let session = sql::with_python_functions(session, &self.functions)?;
         let session = with_model_functions(&session, &self.sql_models, &execution.models)?;
         let query = sql::plan(&session, &sql_tables, &views, &self.text, &self.params, self.now_ns, &self.path).await?;
-        let plan = query.without_ordering(&self.path).plan;
+        let plan = if self.is_ordered {
+            result_order::number_rows(&query.plan, &self.path)?
+        } else {
+            query.without_ordering(&self.path).plan
+        };
         let schema = batches::prepared_schema(&bundles::flat_schema(plan.schema().as_arrow()), &self.path)?;
         if schema.fields().is_empty() {
             return Err(JobError::at(&self.path, "the query returns no columns").into());
         }
-        Ok((self.cast_to_prepared(plan, &schema)?, schema))
+        let stored_fields = schema.fields()[..schema.fields().len() - usize::from(self.is_ordered)].to_vec();
+        Ok((self.cast_to_prepared(plan, &schema)?, Arc::new(Schema::new(stored_fields))))
     }
 
     /// Adds a projection that casts each column to its prepared type and drops its table qualifier.
@@ -139,6 +146,13 @@ impl DatasetPlan {
         let plan = session.state().create_physical_plan(&logical).await.map_err(to_data_error)?;
         let rows = execute_stream(physical::substitute_operators(plan).map_err(to_data_error)?, session.task_ctx())
             .map_err(to_data_error)?;
+        // Only a cluster writes ordered output, so the row numbers are not needed here.
+        let rows = rows.map_ok(|mut batch| {
+            if distributed.is_ordered {
+                batch.remove_column(batch.num_columns() - 1);
+            }
+            batch
+        });
         sink::materialize_rows(&self.dataset, &execution.stores, output_dir, rows.map_err(|e| crate::query::to_data_error(&e)))
             .await
     }

@@ -49,6 +49,7 @@ impl DatasetPlan {
             functions: counted_dataset.functions.clone(),
             sql_models: Default::default(),
             single_task: None,
+            is_ordered: false,
             max_batch_rows: sheaf_formats::types::has_binary(&self.schema).then_some(counted_dataset.shard_rows as usize),
         };
         // Models record the fingerprint of their data, which must not depend on how the rows were written.

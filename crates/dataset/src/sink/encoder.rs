@@ -172,8 +172,12 @@ impl BucketEncoder {
             rowid::to_array(&rows.sort_hashes)
         };
         let mut fields: Vec<Field> = rows.batch.schema().fields().iter().map(|field| field.as_ref().clone()).collect();
-        fields.push(Field::new(rowid::ROW_ID, DataType::FixedSizeBinary(16), false));
         let mut columns = rows.batch.columns().to_vec();
+        if self.layout.ordering == RowOrdering::by_row_number() {
+            fields.pop();
+            columns.pop();
+        }
+        fields.push(Field::new(rowid::ROW_ID, DataType::FixedSizeBinary(16), false));
         columns.push(ids.map_err(sink_error)?);
         RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).map_err(sink_error)
     }

@@ -55,7 +55,7 @@ impl PendingCommit {
             "id": table_id(&format!("{location} {} {now}", self.options.run)),
             "format": {"provider": "parquet", "options": {}},
             "schemaString": serde_json::to_string(&self.layout.schema)?,
-            "partitionColumns": [],
+            "partitionColumns": self.layout.partition_columns,
             "configuration": {},
             "createdTime": now,
         });

@@ -32,7 +32,7 @@ pub struct DeltaLayout {
     pub(super) schema: StructType,
     mapping: ColumnMappingMode,
     /// Logical names of the partition columns.
-    partition_columns: Vec<String>,
+    pub(super) partition_columns: Vec<String>,
     /// Whether the table has the feature `allowColumnDefaults`.
     has_defaults: bool,
     /// Physical names of the columns that get statistics. Only [`super::write::plan_layout`] sets them.
@@ -77,9 +77,9 @@ impl DeltaLayout {
         })
     }
 
-    /// Returns whether a table with this layout needs neither partitions nor a table feature.
+    /// Returns whether a table with this layout needs no table feature.
     pub(super) fn is_plain(&self) -> bool {
-        self.mapping == ColumnMappingMode::None && self.partition_columns.is_empty() && !self.has_defaults
+        self.mapping == ColumnMappingMode::None && !self.has_defaults
     }
 
     /// Returns the physical names of the partition columns.

@@ -1,7 +1,7 @@
-//! Partitioned writes: splits rows into the data files of a partitioned Delta table.
+//! Partitioned writes: splits rows into the data files of a partitioned Delta table or of Hive-style directories.
 //!
-//! The log records one value of each partition column per file. The partition columns also stay in the files, which
-//! readers allow and some tables require.
+//! A Delta log records one value of each partition column per file. The partition columns also stay in the files, which
+//! readers allow and some tables require. Files in Hive-style directories do not have them.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,7 @@ use super::layout::DeltaLayout;
 use super::statistics::{FileDescription, NanColumns};
 use crate::batches::BATCH_ROWS;
 use crate::encoding;
+use crate::hive_paths::format_partition_segment;
 
 /// The position of a row in a [`PartitionBuffer`], as (batch index, row index within the batch).
 type RowPosition = (usize, usize);
@@ -31,15 +32,17 @@ pub struct PartitionFile {
     pub rows: u64,
     /// The encoded Parquet file.
     pub bytes: Bytes,
-    /// The file's metadata for the Delta log.
-    pub description: FileDescription,
+    /// The file's metadata for the log of a Delta table.
+    pub description: Option<FileDescription>,
+    /// The Hive-style directories of the file, each with a final slash. A Delta table has none.
+    pub directories: String,
 }
 
 /// Collects rows and encodes them one partition at a time, so that memory does not depend on the number of partitions. The same
 /// batches always give the same files.
 #[derive(Debug)]
 pub struct PartitionBuffer<'l> {
-    layout: &'l DeltaLayout,
+    layout: Option<&'l DeltaLayout>,
     /// The physical names of the partition columns.
     columns: Vec<String>,
     batches: Vec<RecordBatch>,
@@ -53,13 +56,12 @@ impl<'l> PartitionBuffer<'l> {
     /// Returns an empty buffer, or `None` if the table has no partitions.
     pub fn new(layout: &'l DeltaLayout) -> Option<Self> {
         let columns = layout.physical_partition_columns();
-        (!columns.is_empty()).then(|| Self {
-            layout,
-            columns,
-            batches: Vec::new(),
-            partitions: BTreeMap::new(),
-            buffered_bytes: 0,
-        })
+        (!columns.is_empty()).then(|| Self { layout: Some(layout), ..Self::for_directories(columns) })
+    }
+
+    /// Returns an empty buffer for Hive-style directories of these columns.
+    pub fn for_directories(columns: Vec<String>) -> Self {
+        Self { layout: None, columns, batches: Vec::new(), partitions: BTreeMap::new(), buffered_bytes: 0 }
     }
 
     /// Adds rows that have the layout's file schema.
@@ -86,7 +88,9 @@ impl<'l> PartitionBuffer<'l> {
             self.buffered_bytes += column.to_data().get_slice_memory_size()?;
         }
         self.buffered_bytes += batch.num_rows() * size_of::<RowPosition>();
-        self.batches.push(batch.clone());
+        let is_stored = |index: &usize| self.layout.is_some() || !self.columns.contains(batch.schema_ref().field(*index).name());
+        let stored: Vec<usize> = (0..batch.num_columns()).filter(is_stored).collect();
+        self.batches.push(batch.project(&stored)?);
         Ok(())
     }
 
@@ -115,9 +119,18 @@ impl<'l> PartitionBuffer<'l> {
             nan_columns.observe(&batch);
         }
         let footer = writer.close()?;
-        let mut description = self.layout.describe_file(first.schema_ref(), &footer, &nan_columns, bytes.len() as u64)?;
+        let Some(layout) = self.layout else {
+            let directories = self.columns.iter().zip(&key).map(|(name, value)| format_partition_segment(name, value)).collect();
+            return Ok(Some(PartitionFile { rows: rows.len() as u64, bytes: bytes.into(), description: None, directories }));
+        };
+        let mut description = layout.describe_file(first.schema_ref(), &footer, &nan_columns, bytes.len() as u64)?;
         let values = key.into_iter().map(|text| (!text.is_empty()).then_some(text));
         description.partition_values = self.columns.iter().cloned().zip(values).collect();
-        Ok(Some(PartitionFile { rows: rows.len() as u64, bytes: bytes.into(), description }))
+        Ok(Some(PartitionFile {
+            rows: rows.len() as u64,
+            bytes: bytes.into(),
+            description: Some(description),
+            directories: String::new(),
+        }))
     }
 }

@@ -57,12 +57,23 @@ pub async fn check_write(stores: &StoreRegistry, table_dir: &str, options: Delta
 }
 
 /// Returns the layout that rows must be written with, or rejects their schema. If the table does not exist, returns the
-/// layout of a new table.
-pub async fn plan_layout(stores: &StoreRegistry, table_dir: &str, rows: SchemaRef) -> Result<DeltaLayout, DataError> {
+/// layout of a new table with the partition columns `partition_by`.
+pub async fn plan_layout(
+    stores: &StoreRegistry,
+    table_dir: &str,
+    rows: SchemaRef,
+    partition_by: Vec<String>,
+) -> Result<DeltaLayout, DataError> {
     with_table(stores, table_dir, move |table, engine| {
         let table = table.as_deref();
         let mut layout =
             table.map_or_else(|| DeltaLayout::for_new_table(&rows), |snapshot| Ok(DeltaLayout::from_snapshot(snapshot)))?;
+        if table.is_none() {
+            layout.partition_columns = partition_by;
+        } else if !partition_by.is_empty() && partition_by != layout.partition_columns {
+            let message = format!("this Delta table is partitioned by [{}]", layout.partition_columns.join(", "));
+            return Err(JobError::at("", message).hint("remove `partition_by`, or write to a new table").into());
+        }
         layout.file_schema(rows)?;
         layout.indexed_columns = statistics::indexed_columns(&layout, table.map(|snapshot| (snapshot, engine)))?;
         Ok(layout)

@@ -1,27 +1,27 @@
-//! Writes one task's output into a partitioned Delta table.
+//! Writes one task's output into a partitioned Delta table, or into Hive-style directories.
 //!
 //! The task covers a *chunk*, which is a range of consecutive shards (fixed ranges of input rows). Its output rows are
 //! buffered by partition. Whenever the buffer is full, and at the end, one file is written per partition.
 
 use std::ops::Range;
 
-use futures::stream::FuturesUnordered;
+use futures::stream::FuturesOrdered;
 use futures::{StreamExt as _, TryStreamExt as _};
 use parquet::errors::ParquetError;
 use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_errors::ExecutionError;
 use sheaf_formats::delta::{PartitionBuffer, PartitionFile};
-use sheaf_output::StagedFile;
+use sheaf_output::{StagedFile, stage_upload};
 use sheaf_storage::documents::join;
-use sheaf_storage::retry;
+use sheaf_storage::{durable, retry};
 
 use super::{ChunkDestination, ChunkSummary, TemporaryFile, disk_error, split_shard};
 
 /// The number of files that one task uploads at once.
 const CONCURRENT_UPLOADS: usize = 8;
 
-/// Writes the files of a chunk and returns them in the order of their names.
+/// Writes the files of a chunk and returns them in the order of their numbers.
 pub(super) async fn write(
     reader: &ShardReader,
     transform: &CompiledRows,
@@ -53,33 +53,44 @@ async fn flush(
     chunk_index: u32,
     files: &mut Vec<StagedFile>,
 ) -> Result<(), ExecutionError> {
-    let mut uploads = FuturesUnordered::new();
+    let mut uploads = FuturesOrdered::new();
     while let Some(file) = buffer.pop_file().map_err(encoding_error)? {
-        let name = format!("part-{chunk_index:05}-{:05}.parquet", files.len());
-        files.push(StagedFile { name: name.clone(), rows: file.rows, delta: Some(file.description.clone()), upload: None });
-        uploads.push(store_file(destination, name, file));
+        let name = format!("part-{chunk_index:05}-{:05}.parquet", files.len() + uploads.len());
+        uploads.push_back(stage_file(destination, name, file));
         if uploads.len() >= CONCURRENT_UPLOADS {
-            uploads.try_next().await?;
+            files.extend(uploads.try_next().await?);
         }
     }
-    while uploads.try_next().await?.is_some() {}
+    while let Some(file) = uploads.try_next().await? {
+        files.push(file);
+    }
     Ok(())
 }
 
-async fn store_file(destination: &ChunkDestination, name: String, file: PartitionFile) -> Result<(), ExecutionError> {
+async fn stage_file(destination: &ChunkDestination, name: String, file: PartitionFile) -> Result<StagedFile, ExecutionError> {
+    let path = format!("{}{name}", file.directories);
+    let temporary = TemporaryFile::new(destination, &name);
+    let write_locally = || std::fs::write(&temporary.0, &file.bytes).map_err(|e| disk_error(&temporary.0, e));
+    let mut upload = None;
     match destination {
         ChunkDestination::Directory(directory) => {
-            let temporary = TemporaryFile::new(destination, &name);
-            std::fs::write(&temporary.0, &file.bytes).map_err(|e| disk_error(&temporary.0, e))?;
-            temporary.rename(&directory.join(&name))
+            write_locally()?;
+            let partition = directory.join(&file.directories);
+            durable::create_directories(&partition).map_err(|e| disk_error(&partition, e))?;
+            temporary.rename(&partition.join(&name))?;
         }
-        ChunkDestination::Store { stores, location, .. } => {
-            let object = join(location, &name);
-            Ok(retry::with_store_retries(|| stores.put_atomic(&object, file.bytes.clone())).await?)
+        ChunkDestination::Store { stores, location, upload_prefix: Some(prefix), .. } => {
+            write_locally()?;
+            upload = Some(stage_upload(stores, (location, prefix), &path, &temporary.0).await?);
+        }
+        ChunkDestination::Store { stores, location, upload_prefix: None, .. } => {
+            let object = join(location, &path);
+            retry::with_store_retries(|| stores.put_atomic(&object, file.bytes.clone())).await?;
         }
     }
+    Ok(StagedFile { name: path, rows: file.rows, delta: file.description, upload })
 }
 
 fn encoding_error(error: ParquetError) -> ExecutionError {
-    ExecutionError::internal(format!("encode the files of a Delta table's partitions: {error}"))
+    ExecutionError::internal(format!("encode the files of the partitions: {error}"))
 }

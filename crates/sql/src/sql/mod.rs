@@ -21,6 +21,7 @@ mod planning_errors;
 pub mod prepare_diff;
 mod python_functions;
 mod recursive_ctes;
+pub mod result_order;
 pub(crate) mod rules;
 pub mod scoring;
 mod shape;

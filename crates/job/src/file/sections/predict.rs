@@ -61,7 +61,7 @@ const PREDICT: MapGrammar = MapGrammar {
 
 const WRITE: MapGrammar = MapGrammar {
     description: "`write`",
-    keys: &["prepared", "features", "mode", "format"],
+    keys: &["prepared", "features", "mode", "format", "ordered", "partition_by"],
     hidden: &[],
     reserved: &[],
     migration_hints: &[
@@ -71,6 +71,8 @@ const WRITE: MapGrammar = MapGrammar {
         ("output", "write `prepared: DIR`, `features: DIR` or both"),
         ("predictions", "write `predict: {to: DIR}`"),
         ("matrix", "write `features`"),
+        ("partitionBy", "write `partition_by`"),
+        ("order_by", "end `prepare` with ORDER BY, and write `ordered: true`"),
     ],
 };
 
@@ -164,7 +166,21 @@ pub fn read_write(reader: &mut JobFileReader<'_>, node: &YamlNode) -> WriteSpec 
     let Some(fields) = reader.fields(node, "write", &WRITE) else { return WriteSpec::default() };
     let mut read_directory = |key: &str| fields.get(key).and_then(|n| read_output_directory(reader, n, &fields.path_of(key)));
     let (prepared, features) = (read_directory("prepared"), read_directory("features"));
-    let write = WriteSpec { prepared, features, mode: read_mode(reader, &fields), format: read_format(reader, &fields) };
+    let ordered = fields.get("ordered").and_then(|node| reader.boolean(node, "write.ordered")).unwrap_or(false);
+    let partition_by = fields.get("partition_by").and_then(|node| reader.names(node, "write.partition_by")).unwrap_or_default();
+    if features.is_some() && (ordered || !partition_by.is_empty()) {
+        reader
+            .error(fields.span, "write", "`ordered` and `partition_by` apply only to `prepared`")
+            .set_hint("write the features in another job");
+    }
+    let write = WriteSpec {
+        prepared,
+        features,
+        mode: read_mode(reader, &fields),
+        format: read_format(reader, &fields),
+        ordered,
+        partition_by,
+    };
     if fields.get("prepared").is_none() && fields.get("features").is_none() && !fields.has_rejected_key {
         reader
             .error(fields.span, "write", "`write` does not specify anything to write")
@@ -248,6 +264,14 @@ pub fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job:
     // With `model`, the names may refer to that model's tables, which are not known yet.
     if let (Some(predict), None) = (&job.predict, &job.model) {
         validate_table_references(reader, job, predict);
+    }
+    // Ordered rows are identified by their position, so a split or a model would depend on how they are written.
+    for key in ["columns", "split", "features", "train", "tune", "model"] {
+        if job.write.ordered && fields.entry(key).is_some() {
+            reader
+                .error(key_span(key), key, format!("`{key}` cannot be used with `write.ordered`"))
+                .set_hint("write the ordered rows in a job of their own");
+        }
     }
     validate_output_directories(reader, job);
 }
@@ -346,7 +370,14 @@ pub fn write_schema() -> Value {
         "type": "object",
         "minProperties": 1,
         "additionalProperties": false,
-        "properties": {"prepared": directory, "features": directory, "mode": mode_schema(), "format": {"enum": OUTPUT_FORMATS.map(TableFormat::name)}}
+        "properties": {
+            "prepared": directory,
+            "features": directory,
+            "mode": mode_schema(),
+            "format": {"enum": OUTPUT_FORMATS.map(TableFormat::name)},
+            "ordered": {"type": "boolean", "description": "Whether the rows keep the ORDER BY of prepare"},
+            "partition_by": super::columns_schema()
+        }
     })
 }
 
