@@ -249,6 +249,12 @@ impl JobQueue {
         self.queued.iter().filter(|id| self.is_in_namespace(id, namespace)).count()
     }
 
+    /// Returns the number of queued jobs per running job in the namespace of a job.
+    pub fn measure_backlog(&self, id: &JobId) -> f64 {
+        let Some(job) = self.jobs.get(id) else { return 0.0 };
+        self.count_queued_jobs(&job.info.namespace) as f64 / self.slots_used_by(&job.info.namespace).max(1) as f64
+    }
+
     /// Returns whether the job is running and may open stages.
     pub fn is_running(&self, id: &JobId) -> bool {
         self.jobs.get(id).is_some_and(|job| job.state == QueueState::Running)

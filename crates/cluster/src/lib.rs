@@ -4,7 +4,8 @@
 //! A job runs as a sequence of *stages*, and a stage as a sequence of *steps*. In each step, the scheduler *leases* the
 //! *shards* (fixed ranges of rows) to workers, which return *partials* (partial results) to be merged.
 //!
-//! This crate does not use tokio, files, clocks or entropy. It has two parts, which share no state:
+//! This crate does not use tokio, files, clocks or entropy. Besides [`autoscale`] and [`usage`], it has two parts, which
+//! share no state:
 //!
 //! * [`ReplicatedState`] holds everything that was acknowledged to clients. It changes only when a Raft log entry is
 //!   applied.
@@ -16,6 +17,7 @@
 //! ClusterLogEntry ──▶ ReplicatedState::apply        ──▶ LogEntryReply, returned to the proposer
 //! ```
 
+pub mod autoscale;
 pub mod capabilities;
 pub mod command;
 pub mod coverage;
@@ -35,6 +37,7 @@ pub mod stage;
 mod stage_run;
 pub mod step_loop;
 mod throughput;
+pub mod usage;
 
 pub use crate::options::SchedulingOptions;
 pub use capabilities::{WorkerCapabilities, WorkerRequirement};

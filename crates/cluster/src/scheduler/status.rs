@@ -101,6 +101,11 @@ impl SchedulerStateMachine {
         self.jobs.count_queued_jobs(namespace)
     }
 
+    /// Returns the number of queued jobs per running job in the namespace of a job.
+    pub fn measure_backlog(&self, job: &JobId) -> f64 {
+        self.jobs.measure_backlog(job)
+    }
+
     /// Returns the jobs that count toward the limit of concurrent jobs, because they are running or being stopped.
     pub fn running_jobs(&self) -> Vec<JobId> {
         self.jobs.running_jobs()

@@ -1,0 +1,244 @@
+//! Autoscaler: a state machine that turns demand, workers and time into launches, drains and terminations.
+//!
+//! The leader calls [`AutoscalerStateMachine::decide`] periodically, writes the changed launch records to the Raft log,
+//! and only then executes the commands. Every machine therefore has a record before it exists. A record ends only when
+//! the provider no longer lists its machine, so neither a failover nor a lost reply leaks one or exceeds the maximum.
+
+mod demand;
+mod launch;
+mod reconcile;
+
+use std::collections::{BTreeMap, VecDeque};
+
+pub use self::demand::{CPU_SECONDS_PER_ROW, ParallelismLimit, WorkerSize, WorkloadDemand};
+pub use self::launch::{LaunchOutcome, LaunchRecord, LaunchState};
+use self::reconcile::{LaunchBackoff, TrackedLaunch};
+use crate::id::{Millis, WorkerId};
+
+/// The time without a leader after which a launched worker exits.
+pub const ORPHAN_TIMEOUT: Millis = Millis(15 * 60_000);
+
+/// The maximum number of launches that the provider has not answered yet.
+const MAX_CONCURRENT_LAUNCHES: usize = 8;
+
+/// The number of ended launches that are retained.
+const MAX_ENDED_LAUNCHES: usize = 200;
+
+/// The time between two listings while there are no machines.
+const IDLE_LIST_INTERVAL: Millis = Millis(60_000);
+
+/// The settings of the autoscaler.
+#[derive(Debug, Clone, Copy)]
+pub struct AutoscalePolicy {
+    /// The minimum number of launched workers.
+    pub min: usize,
+    /// The maximum number of machines.
+    pub max: usize,
+    /// The time for which a worker is kept after it was last needed.
+    pub idle: Millis,
+    /// The expected time from a launch until its worker joins.
+    pub boot_time: Millis,
+    /// The time after which a machine whose worker has not joined is terminated.
+    pub join_timeout: Millis,
+    /// The size of a worker, if it is configured. Otherwise it is that of the last one that joined.
+    pub size: Option<WorkerSize>,
+}
+
+/// A connected worker.
+#[derive(Debug, Clone)]
+pub struct ObservedWorker {
+    /// Its ID.
+    pub id: WorkerId,
+    /// Its name, which is the launch ID if it was launched.
+    pub name: String,
+    /// Its resources.
+    pub size: WorkerSize,
+    /// The size of its cached rows.
+    pub cache_bytes: u64,
+    /// Whether it has work.
+    pub is_busy: bool,
+    /// Whether it has work or data that a drain could lose.
+    pub is_pinned: bool,
+    /// Whether it is draining.
+    pub is_draining: bool,
+}
+
+/// An action for the leader to execute.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AutoscaleCommand {
+    /// Starts a machine with this launch ID, and reports to [`AutoscalerStateMachine::record_launch`].
+    Launch(String),
+    /// Drains a worker.
+    Drain(WorkerId),
+    /// Removes the machine of a launch. It is repeated while the machine is listed.
+    Terminate(String),
+    /// Lists the machines, and reports to [`AutoscalerStateMachine::record_listing`].
+    List,
+}
+
+/// The result of one decision.
+#[derive(Debug, Default)]
+pub struct AutoscaleDecision {
+    /// The records to write, or to delete for `None`, before any command is executed.
+    pub changes: Vec<(String, Option<LaunchRecord>)>,
+    /// The commands.
+    pub commands: Vec<AutoscaleCommand>,
+    /// The number of launched workers that the current work needs.
+    pub desired: usize,
+}
+
+/// The autoscaler of one leader.
+#[derive(Debug)]
+pub struct AutoscalerStateMachine {
+    policy: AutoscalePolicy,
+    id_prefix: String,
+    last_number: u64,
+    launches: BTreeMap<String, TrackedLaunch>,
+    /// The sliding maximum of the desired size over the idle time: decreasing sizes, each with its latest time.
+    recent_sizes: VecDeque<(Millis, usize)>,
+    backoff: LaunchBackoff,
+    list_requested: Option<Millis>,
+    is_listing: bool,
+    /// The outcome of the last listing. Nothing is launched unless it succeeded.
+    last_listing: Option<Result<(), String>>,
+}
+
+impl AutoscalerStateMachine {
+    /// Takes over the launches of earlier leaders. No other leader may use the same `id_prefix`.
+    pub fn new(policy: AutoscalePolicy, id_prefix: String, records: BTreeMap<String, LaunchRecord>, now: Millis) -> Self {
+        // Resumed jobs need a moment to show their demand, so the inherited workers count as needed now.
+        let inherited = records.values().filter(|record| record.state <= LaunchState::Running).count();
+        Self {
+            policy,
+            id_prefix,
+            last_number: 0,
+            launches: records.into_iter().map(|(id, record)| (id, TrackedLaunch::inherit(record, &policy, now))).collect(),
+            recent_sizes: VecDeque::from([(now, inherited.min(policy.max))]),
+            backoff: LaunchBackoff::default(),
+            list_requested: None,
+            is_listing: false,
+            last_listing: None,
+        }
+    }
+
+    /// Returns the live and the recently ended launches.
+    pub fn launches(&self) -> impl Iterator<Item = (&String, &LaunchRecord)> {
+        self.launches.iter().map(|(id, launch)| (id, &launch.record))
+    }
+
+    /// Returns the number of launches that have not gone beyond `state`.
+    pub fn count_up_to(&self, state: LaunchState) -> usize {
+        self.launches().filter(|(_, record)| record.state <= state).count()
+    }
+
+    /// Returns the reason why launches are failing or suspended.
+    pub fn problem(&self) -> Option<&str> {
+        match &self.last_listing {
+            Some(Err(error)) => Some(error.as_str()),
+            _ => self.backoff.problem.as_deref(),
+        }
+    }
+
+    /// Advances the launches, and moves their number toward the demand.
+    pub fn decide(&mut self, workers: &[ObservedWorker], workloads: &[WorkloadDemand], now: Millis) -> AutoscaleDecision {
+        let by_name: BTreeMap<&str, &ObservedWorker> = workers.iter().map(|worker| (worker.name.as_str(), worker)).collect();
+        for (id, launch) in &mut self.launches {
+            launch.advance(by_name.get(id.as_str()).copied(), &self.policy, &mut self.backoff, now);
+        }
+        let (desired, reason) = self.choose_size(workers, workloads);
+        let retained = self.update_recent_maximum(desired, now);
+        self.scale_down(retained, &by_name);
+        let mut commands = self.scale_up(desired, reason, now);
+        for (id, launch) in &mut self.launches {
+            commands.extend(launch.request_stop(id, by_name.get(id.as_str()).copied(), now));
+        }
+        commands.extend(self.request_listing(desired, now));
+        AutoscaleDecision { changes: self.take_changes(), commands, desired }
+    }
+
+    fn choose_size(&self, workers: &[ObservedWorker], workloads: &[WorkloadDemand]) -> (usize, &'static str) {
+        let is_fixed = |worker: &&ObservedWorker| !worker.is_draining && !self.launches.contains_key(&worker.name);
+        let fixed: Vec<WorkerSize> = workers.iter().filter(is_fixed).map(|worker| worker.size).collect();
+        let last_size = self.launches().max_by_key(|(_, record)| record.joined).and_then(|(_, record)| record.size);
+        match demand::count_needed_workers(workloads, self.policy.size.or(last_size), &fixed, self.policy.boot_time) {
+            (count, reason) if count > self.policy.min => (count.min(self.policy.max), reason),
+            _ => (self.policy.min, "the cluster is below its minimum size"),
+        }
+    }
+
+    /// Returns the largest size that was desired within the idle time.
+    fn update_recent_maximum(&mut self, desired: usize, now: Millis) -> usize {
+        let idle = self.policy.idle;
+        self.recent_sizes.retain(|(time, size)| *size > desired && now.since(*time) < idle);
+        self.recent_sizes.push_back((now, desired));
+        self.recent_sizes[0].1
+    }
+
+    /// Stops the launches beyond `retained`: those that have not joined, then idle workers, with the least cache first.
+    fn scale_down(&mut self, retained: usize, workers: &BTreeMap<&str, &ObservedWorker>) {
+        let surplus = self.count_up_to(LaunchState::Running).saturating_sub(retained);
+        let mut candidates = Vec::new();
+        for (id, launch) in &mut self.launches {
+            let worker = workers.get(id.as_str());
+            if launch.record.state <= LaunchState::Running && !worker.is_some_and(|worker| worker.is_pinned) {
+                candidates.push((worker.map(|worker| (worker.is_busy, worker.cache_bytes)), &mut launch.record));
+            }
+        }
+        candidates.sort_by_key(|(load, record)| (record.state, *load));
+        for (_, record) in candidates.into_iter().take(surplus) {
+            let state = if record.state == LaunchState::Starting { LaunchState::Terminating } else { LaunchState::Draining };
+            record.stop(state, "it was no longer needed");
+        }
+    }
+
+    fn scale_up(&mut self, desired: usize, reason: &str, now: Millis) -> Vec<AutoscaleCommand> {
+        if self.last_listing != Some(Ok(())) {
+            return Vec::new();
+        }
+        let unanswered = self.launches.values().filter(|launch| launch.is_unanswered()).count();
+        let count = desired
+            .saturating_sub(self.count_up_to(LaunchState::Running))
+            .min(self.policy.max.saturating_sub(self.count_up_to(LaunchState::Terminating)))
+            .min(MAX_CONCURRENT_LAUNCHES.saturating_sub(unanswered))
+            .min(self.backoff.count_allowed(self.count_up_to(LaunchState::Starting), now));
+        let mut commands = Vec::new();
+        for _ in 0..count {
+            self.last_number += 1;
+            let id = format!("{}-{}", self.id_prefix, self.last_number);
+            self.launches.insert(id.clone(), TrackedLaunch::request(reason, now));
+            commands.push(AutoscaleCommand::Launch(id));
+        }
+        commands
+    }
+
+    fn request_listing(&mut self, desired: usize, now: Millis) -> Option<AutoscaleCommand> {
+        let interval = match desired + self.count_up_to(LaunchState::Terminating) {
+            0 => IDLE_LIST_INTERVAL,
+            _ => Millis((self.policy.boot_time.0 / 6).min(10_000)),
+        };
+        if self.is_listing || self.list_requested.is_some_and(|time| now.since(time) < interval) {
+            return None;
+        }
+        self.is_listing = true;
+        self.list_requested = Some(now);
+        Some(AutoscaleCommand::List)
+    }
+
+    /// Evicts the oldest ended launches, and returns the records that differ from the log.
+    fn take_changes(&mut self) -> Vec<(String, Option<LaunchRecord>)> {
+        let mut changes = Vec::new();
+        while self.launches.len() - self.count_up_to(LaunchState::Terminating) > MAX_ENDED_LAUNCHES {
+            let oldest = self.launches().filter_map(|(id, record)| Some((record.ended?, id.clone()))).min();
+            let Some((_, id)) = oldest else { break };
+            self.launches.remove(&id);
+            changes.push((id, None));
+        }
+        for (id, launch) in &mut self.launches {
+            if launch.logged.as_ref() != Some(&launch.record) {
+                launch.logged = Some(launch.record.clone());
+                changes.push((id.clone(), launch.logged.clone()));
+            }
+        }
+        changes
+    }
+}

@@ -1,0 +1,213 @@
+//! Reconciliation of launch records with the provider's answers and the connected workers.
+//!
+//! Listings are eventually consistent, and a failed call may still create a machine. The absence of a machine therefore
+//! counts only once it has been listed, or a while after its launch was answered.
+
+use std::collections::BTreeSet;
+
+use super::launch::{LaunchOutcome, LaunchRecord, LaunchState};
+use super::{AutoscaleCommand, AutoscalePolicy, AutoscalerStateMachine, ObservedWorker};
+use crate::id::Millis;
+
+/// The time that a disconnected worker has to rejoin or, after a drain, to finish its query tasks and exit.
+const DISCONNECT_GRACE: Millis = Millis(60_000);
+
+/// The least time that a new machine gets to appear in listings. It gets the boot time if that is longer.
+const MIN_LISTING_DELAY: Millis = Millis(10_000);
+
+/// The time between two requests to terminate the same machine.
+const TERMINATE_INTERVAL: Millis = Millis(10_000);
+
+/// The bounds of the pause after a failed launch, in milliseconds.
+const MIN_BACKOFF_MS: u64 = 1_000;
+const MAX_BACKOFF_MS: u64 = 300_000;
+
+/// Exponential backoff after failed launches.
+#[derive(Debug, Default)]
+pub(super) struct LaunchBackoff {
+    pub problem: Option<String>,
+    pause: Millis,
+    until: Millis,
+    /// Whether a machine has failed to join since the last one joined. Such failures cost money, so only one machine
+    /// starts at a time.
+    is_probing: bool,
+}
+
+impl LaunchBackoff {
+    fn record_failure(&mut self, problem: &str, now: Millis) {
+        self.problem = Some(problem.to_owned());
+        // Launches that fail together count once.
+        if now >= self.until {
+            self.pause = Millis((self.pause.0 * 2).clamp(MIN_BACKOFF_MS, MAX_BACKOFF_MS));
+            self.until = now.plus(self.pause);
+        }
+    }
+
+    pub fn count_allowed(&self, starting: usize, now: Millis) -> usize {
+        match (now < self.until, self.is_probing) {
+            (true, _) => 0,
+            (false, true) => usize::from(starting == 0),
+            (false, false) => usize::MAX,
+        }
+    }
+}
+
+/// A launch record, with what only the current leader knows about it.
+#[derive(Debug, Default)]
+pub(super) struct TrackedLaunch {
+    pub record: LaunchRecord,
+    /// The record in the log.
+    pub logged: Option<LaunchRecord>,
+    /// The time from which a listing must show the machine if it exists. It is `None` until the launch is answered.
+    visible_from: Option<Millis>,
+    /// Whether the last listing proves that the machine does not exist.
+    is_absent: bool,
+    /// The error of a launch call with an unknown outcome.
+    call_error: Option<String>,
+    last_connected: Millis,
+    last_terminated: Option<Millis>,
+}
+
+fn listing_deadline(policy: &AutoscalePolicy, now: Millis) -> Option<Millis> {
+    Some(now.plus(policy.boot_time.max(MIN_LISTING_DELAY)))
+}
+
+impl TrackedLaunch {
+    pub fn request(reason: &str, now: Millis) -> Self {
+        Self { record: LaunchRecord { reason: reason.to_owned(), requested: now, ..LaunchRecord::default() }, ..Self::default() }
+    }
+
+    pub fn inherit(record: LaunchRecord, policy: &AutoscalePolicy, now: Millis) -> Self {
+        // The previous leader's call may still be under way, unless the machine is known to have been created.
+        let visible_from = listing_deadline(policy, record.created.unwrap_or(now));
+        Self { logged: Some(record.clone()), record, visible_from, last_connected: now, ..Self::default() }
+    }
+
+    /// Tracks a machine without a record, as after a restore from a backup. It is kept if its worker connects.
+    fn adopt(now: Millis) -> Self {
+        let mut launch = Self::request("the provider listed a machine that has no record", now);
+        launch.record.state = LaunchState::Running;
+        Self { visible_from: Some(now), last_connected: now, ..launch }
+    }
+
+    pub fn is_unanswered(&self) -> bool {
+        self.visible_from.is_none()
+    }
+
+    /// Updates the state from the launch's worker, the last listing and the timeouts.
+    pub fn advance(
+        &mut self,
+        worker: Option<&ObservedWorker>,
+        policy: &AutoscalePolicy,
+        backoff: &mut LaunchBackoff,
+        now: Millis,
+    ) {
+        match (self.record.state, worker) {
+            (LaunchState::Terminating, _) if self.is_absent && self.last_terminated.is_some() => {
+                self.record.state = LaunchState::Ended;
+                self.record.ended = Some(now);
+            }
+            (LaunchState::Terminating | LaunchState::Ended, _) => {}
+            (_, Some(worker)) => self.record_connection(worker, backoff, now),
+            (LaunchState::Starting, None) => self.check_startup(policy, backoff, now),
+            (_, None) if self.is_absent => self.record.stop(LaunchState::Terminating, "the machine stopped or was reclaimed"),
+            (_, None) if now.since(self.last_connected) >= DISCONNECT_GRACE => {
+                self.record.stop(LaunchState::Terminating, "the worker was lost and did not reconnect");
+            }
+            (_, None) => {}
+        }
+    }
+
+    fn record_connection(&mut self, worker: &ObservedWorker, backoff: &mut LaunchBackoff, now: Millis) {
+        self.last_connected = now;
+        self.record.created.get_or_insert(now);
+        self.record.joined.get_or_insert(now);
+        self.record.size = Some(worker.size);
+        if self.record.state == LaunchState::Starting {
+            self.record.state = LaunchState::Running;
+            *backoff = LaunchBackoff::default();
+        }
+        if worker.is_draining {
+            self.record.stop(LaunchState::Draining, "an operator or a shutdown notice drained the worker");
+        }
+    }
+
+    fn check_startup(&mut self, policy: &AutoscalePolicy, backoff: &mut LaunchBackoff, now: Millis) {
+        if self.is_absent && self.record.created.is_none() {
+            let reason = self.call_error.as_deref().unwrap_or("the leader changed before the machine was created");
+            return self.record.stop(LaunchState::Terminating, reason);
+        }
+        let problem = if self.is_absent {
+            "the machine stopped before its worker joined; check the worker's log"
+        } else if now.since(self.record.requested) >= policy.join_timeout {
+            "the worker did not join within `join_timeout`; check its log, and that it can reach the coordinators"
+        } else {
+            return;
+        };
+        self.record.stop(LaunchState::Terminating, problem);
+        backoff.record_failure(problem, now);
+        backoff.is_probing = true;
+    }
+
+    /// Returns the command that a launch which is being stopped needs now. Even an absent machine is terminated once, so
+    /// that the provider can remove what is left of it.
+    pub fn request_stop(&mut self, id: &str, worker: Option<&ObservedWorker>, now: Millis) -> Option<AutoscaleCommand> {
+        let is_due = !self.is_unanswered() && self.last_terminated.is_none_or(|time| now.since(time) >= TERMINATE_INTERVAL);
+        match self.record.state {
+            LaunchState::Draining => worker.filter(|worker| !worker.is_draining).map(|worker| AutoscaleCommand::Drain(worker.id)),
+            LaunchState::Terminating if is_due => {
+                self.last_terminated = Some(now);
+                Some(AutoscaleCommand::Terminate(id.to_owned()))
+            }
+            _ => None,
+        }
+    }
+
+    fn record_presence(&mut self, now: Millis) {
+        self.visible_from = self.visible_from.map(|time| time.min(now));
+        self.record.created.get_or_insert(now);
+        if self.record.ended.take().is_some() {
+            self.record.state = LaunchState::Terminating;
+        }
+    }
+}
+
+impl AutoscalerStateMachine {
+    /// Records the answer to [`AutoscaleCommand::Launch`].
+    pub fn record_launch(&mut self, id: &str, outcome: LaunchOutcome, now: Millis) {
+        let Some(launch) = self.launches.get_mut(id) else { return };
+        launch.visible_from = listing_deadline(&self.policy, now);
+        match outcome {
+            LaunchOutcome::Created { machine, price_per_hour } => {
+                launch.record.machine = machine;
+                launch.record.price_per_hour = price_per_hour;
+                launch.record.created.get_or_insert(now);
+                if !self.backoff.is_probing && now >= self.backoff.until {
+                    self.backoff = LaunchBackoff::default();
+                }
+            }
+            LaunchOutcome::Refused(error) => {
+                launch.visible_from = Some(now);
+                launch.record.stop(LaunchState::Terminating, &error);
+                self.backoff.record_failure(&error, now);
+            }
+            LaunchOutcome::Unknown(error) => {
+                self.backoff.record_failure(&error, now);
+                launch.call_error = Some(error);
+            }
+        }
+    }
+
+    /// Records the answer to [`AutoscaleCommand::List`]: the launch IDs of the live machines, or an error.
+    pub fn record_listing(&mut self, listing: Result<BTreeSet<String>, String>, now: Millis) {
+        self.is_listing = false;
+        self.last_listing = Some(listing.as_ref().map(|_| ()).map_err(String::clone));
+        let (Ok(listed), Some(requested)) = (listing, self.list_requested) else { return };
+        for id in &listed {
+            self.launches.entry(id.clone()).or_insert_with(|| TrackedLaunch::adopt(now)).record_presence(now);
+        }
+        for (id, launch) in &mut self.launches {
+            launch.is_absent = !listed.contains(id) && launch.visible_from.is_some_and(|time| time <= requested);
+        }
+    }
+}

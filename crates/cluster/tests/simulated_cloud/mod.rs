@@ -1,0 +1,193 @@
+//! Simulated cloud for the autoscaler: machines that boot, stale listings, failing calls, and a log that outlives leaders.
+//!
+//! Every tick asserts that the maximum holds, that each machine has a live record, and that no worker that has work is
+//! terminated without a drain.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sheaf_cluster::autoscale::{
+    AutoscaleCommand, AutoscalePolicy, AutoscalerStateMachine, LaunchOutcome, LaunchRecord, LaunchState, ObservedWorker,
+    WorkerSize, WorkloadDemand,
+};
+use sheaf_cluster::{Millis, WorkerId};
+
+pub const TICK_SECONDS: u64 = 5;
+pub const SIZE: WorkerSize = WorkerSize { threads: 8, memory_bytes: 22 << 30 };
+pub const POLICY: AutoscalePolicy = AutoscalePolicy {
+    min: 0,
+    max: 20,
+    idle: Millis(300_000),
+    boot_time: Millis(60_000),
+    join_timeout: Millis(600_000),
+    size: None,
+};
+
+/// The age from which listings show a machine.
+const LISTING_DELAY: Millis = Millis(20_000);
+
+/// The SplitMix64 generator.
+pub struct SeededRandom(pub u64);
+
+impl SeededRandom {
+    pub fn uniform(&mut self) -> f64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let bits = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (bits ^ (bits >> 31)) as f64 / u64::MAX as f64
+    }
+
+    pub fn chance(&mut self, probability: f64) -> bool {
+        self.uniform() < probability
+    }
+
+    pub fn log_uniform(&mut self, low: f64, high: f64) -> f64 {
+        low * (high / low).powf(self.uniform())
+    }
+}
+
+/// The probability of each fault.
+#[derive(Default)]
+pub struct CloudFaults {
+    pub throttling: f64,
+    pub lost_reply: f64,
+    pub no_capacity: f64,
+    pub broken_machine: f64,
+    /// At each point before and after writing the log, and between two commands.
+    pub leader_crash: f64,
+}
+
+pub struct SimulatedMachine {
+    created: Millis,
+    is_broken: bool,
+    pub worker: ObservedWorker,
+}
+
+pub struct SimulatedCloud {
+    pub now: Millis,
+    pub faults: CloudFaults,
+    pub random: SeededRandom,
+    pub machines: BTreeMap<String, SimulatedMachine>,
+    pub log: BTreeMap<String, LaunchRecord>,
+    pub leader: AutoscalerStateMachine,
+    pub launch_calls: u64,
+    policy: AutoscalePolicy,
+    term: u64,
+    /// The commands that take effect in the next tick, each with the term that gets the answer.
+    in_flight: Vec<(u64, AutoscaleCommand)>,
+}
+
+impl SimulatedCloud {
+    pub fn new(policy: AutoscalePolicy, seed: u64) -> Self {
+        Self {
+            now: Millis(0),
+            faults: CloudFaults::default(),
+            random: SeededRandom(seed),
+            machines: BTreeMap::new(),
+            log: BTreeMap::new(),
+            leader: AutoscalerStateMachine::new(policy, "t0".to_owned(), BTreeMap::new(), Millis(0)),
+            launch_calls: 0,
+            policy,
+            term: 0,
+            in_flight: Vec::new(),
+        }
+    }
+
+    pub fn workers(&self) -> Vec<ObservedWorker> {
+        let has_booted =
+            |machine: &&SimulatedMachine| !machine.is_broken && self.now.since(machine.created) >= self.policy.boot_time;
+        self.machines.values().filter(has_booted).map(|machine| machine.worker.clone()).collect()
+    }
+
+    pub fn fail_over(&mut self) {
+        self.term += 1;
+        self.leader = AutoscalerStateMachine::new(self.policy, format!("t{}", self.term), self.log.clone(), self.now);
+    }
+
+    pub fn run(&mut self, seconds: u64, workloads: &[WorkloadDemand]) {
+        for _ in 0..seconds / TICK_SECONDS {
+            self.now = self.now.plus(Millis(TICK_SECONDS * 1_000));
+            // A drained worker exits, which powers its machine off.
+            self.machines.retain(|_, machine| !machine.worker.is_draining);
+            for (term, command) in std::mem::take(&mut self.in_flight) {
+                self.execute(command, term == self.term);
+            }
+            assert!(self.machines.len() <= self.policy.max, "{} machines at {}", self.machines.len(), self.now);
+            for id in self.machines.keys() {
+                assert!(self.log.get(id).is_none_or(|record| record.state != LaunchState::Ended), "{id} has leaked");
+            }
+            self.decide(workloads);
+        }
+    }
+
+    fn decide(&mut self, workloads: &[WorkloadDemand]) {
+        let workers = self.workers();
+        let decision = self.leader.decide(&workers, workloads, self.now);
+        if self.random.chance(self.faults.leader_crash) {
+            return self.fail_over();
+        }
+        for (id, record) in decision.changes {
+            match record {
+                Some(record) => self.log.insert(id, record),
+                None => self.log.remove(&id),
+            };
+        }
+        for command in decision.commands {
+            if self.random.chance(self.faults.leader_crash) {
+                return self.fail_over();
+            }
+            if let AutoscaleCommand::Terminate(id) = &command {
+                let is_connected = workers.iter().any(|worker| worker.name == *id);
+                assert!(!is_connected || self.log[id].joined.is_none(), "{id} is terminated without a drain");
+            }
+            self.in_flight.push((self.term, command));
+        }
+    }
+
+    fn execute(&mut self, command: AutoscaleCommand, is_awaited: bool) {
+        let is_throttled = self.random.chance(self.faults.throttling);
+        match command {
+            AutoscaleCommand::Launch(id) => {
+                let outcome = self.launch(&id, is_throttled);
+                if is_awaited {
+                    self.leader.record_launch(&id, outcome, self.now);
+                }
+            }
+            AutoscaleCommand::Drain(worker) if is_awaited => {
+                self.machines.values_mut().for_each(|machine| machine.worker.is_draining |= machine.worker.id == worker);
+            }
+            AutoscaleCommand::Terminate(id) if !is_throttled => drop(self.machines.remove(&id)),
+            AutoscaleCommand::List if is_awaited => {
+                let visible = self.machines.iter().filter(|(_, machine)| self.now.since(machine.created) >= LISTING_DELAY);
+                let ids: BTreeSet<String> = visible.map(|(id, _)| id.clone()).collect();
+                self.leader.record_listing(if is_throttled { Err("throttled".to_owned()) } else { Ok(ids) }, self.now);
+            }
+            _ => {}
+        }
+    }
+
+    fn launch(&mut self, id: &str, is_throttled: bool) -> LaunchOutcome {
+        assert!(self.log.contains_key(id) && !self.machines.contains_key(id), "{id} is not logged, or is launched twice");
+        self.launch_calls += 1;
+        if is_throttled {
+            return LaunchOutcome::Unknown("throttled".to_owned());
+        }
+        if self.random.chance(self.faults.no_capacity) {
+            return LaunchOutcome::Refused("no capacity".to_owned());
+        }
+        let worker = ObservedWorker {
+            id: WorkerId(self.launch_calls),
+            name: id.to_owned(),
+            size: SIZE,
+            cache_bytes: 0,
+            is_busy: false,
+            is_pinned: false,
+            is_draining: false,
+        };
+        let is_broken = self.random.chance(self.faults.broken_machine);
+        self.machines.insert(id.to_owned(), SimulatedMachine { created: self.now, is_broken, worker });
+        match self.random.chance(self.faults.lost_reply) {
+            true => LaunchOutcome::Unknown("timed out".to_owned()),
+            false => LaunchOutcome::Created { machine: id.to_owned(), price_per_hour: None },
+        }
+    }
+}
