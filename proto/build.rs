@@ -25,8 +25,9 @@ const ZERO_COPY_FIELDS: &[&str] = &[
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["common", "workers", "jobs", "nodes", "queries", "triggers", "members", "raft", "access", "models", "data"]
-        .map(|name| format!("sheaf/v1/{name}.proto"));
+    let files =
+        ["common", "workers", "jobs", "nodes", "queries", "triggers", "members", "raft", "access", "models", "data", "fleet"]
+            .map(|name| format!("sheaf/v1/{name}.proto"));
     for file in &files {
         println!("cargo:rerun-if-changed={file}");
     }

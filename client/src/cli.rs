@@ -28,7 +28,7 @@ use sheaf_runtime::memory::parse_size;
 use sheaf_runtime::telemetry::LogFormat;
 use sheaf_table_spec::duration::parse_duration as duration;
 
-pub use access::{AuditArgs, NamespaceArgs, NamespacesCommand, RolesCommand, TokensCommand};
+pub use access::{AuditArgs, NamespaceArgs, NamespacesCommand, RolesCommand, TokensCommand, UsageArgs};
 pub use cluster::{
     ClusterCommand, ClusterRequestArgs, ConnectArgs, ContextAddArgs, ContextCommand, CoordinatorArgs, CredentialArgs, DrainArgs,
     StartArgs, StatusArgs, TlsArgs, WorkerArgs,
@@ -256,6 +256,9 @@ pub enum CliCommand {
     /// Shows the audit log: who submitted or cancelled jobs, promoted models, or changed triggers, permissions or members
     #[command(after_help = "Examples:\n  sheaf audit\n  sheaf audit --namespace team-a --limit 1000 -o json")]
     Audit(AuditArgs),
+    /// Shows the worker time and cost of a month, per namespace and job
+    #[command(after_help = "Examples:\n  sheaf usage\n  sheaf usage --month 2026-03 --namespace team-a -o json")]
+    Usage(UsageArgs),
     /// Lists the training algorithms and their hyperparameters
     #[command(
         after_help = "Examples:\n  sheaf algorithms\n  sheaf algorithms gradient_boosting\n  sheaf algorithms RandomForestClassifier"

@@ -114,6 +114,7 @@ impl EmbeddedCluster {
             ui_url: None,
             checkpoint_interval: DEFAULT_CHECKPOINT_INTERVAL,
             background: Default::default(),
+            fleet: Default::default(),
         };
         let coordinator = Coordinator::start(coordinator).await?;
         coordinator.expect_workers(options.workers as usize);

@@ -5,6 +5,7 @@ mod scopes;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sheaf_cluster::autoscale::{CPU_SECONDS_PER_ROW, ParallelismLimit, WorkloadDemand};
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_consensus::{ConsensusError, ConsensusLog, Leadership};
@@ -25,6 +26,7 @@ use tonic::Status;
 pub use self::scopes::NamespaceScopes;
 pub(crate) use self::scopes::NamespaceStore;
 use crate::event_loop::LoopHandle;
+use crate::fleet_status::FleetHandle;
 use crate::job_events::JobFeeds;
 use crate::merge_pool::MergePool;
 use crate::metrics::CoordinatorMetrics;
@@ -70,6 +72,8 @@ pub struct CoordinatorContext {
     pub metrics: CoordinatorMetrics,
     /// The outages of the stores.
     pub(crate) store_health: StoreHealth,
+    /// The usage accounts and the status of the autoscaler.
+    pub(crate) fleet: FleetHandle,
     /// Time between checkpoints.
     pub checkpoint_interval: Duration,
     /// Whether the Raft log outlives the process. It does not in an embedded cluster.
@@ -167,6 +171,18 @@ pub struct JobSizeEstimate {
     pub workers: u32,
     /// The total memory of those workers, in bytes.
     pub memory_bytes: u64,
+}
+
+impl JobSizeEstimate {
+    /// Returns the job's demand for workers before anything about it has been measured.
+    pub(crate) fn to_demand(&self) -> WorkloadDemand {
+        WorkloadDemand {
+            estimated_cpu_seconds: self.rows as f64 * CPU_SECONDS_PER_ROW,
+            parallelism: ParallelismLimit::independent(self.shards as u32),
+            memory_bytes: self.encoded_bytes,
+            ..WorkloadDemand::default()
+        }
+    }
 }
 
 impl From<&JobSizeEstimate> for v1::JobEstimate {

@@ -10,6 +10,7 @@
 
 mod diagnostics;
 mod inputs;
+mod load;
 mod reduce_scatter;
 mod statistics;
 mod step_loop;
@@ -43,6 +44,7 @@ pub use inputs::{
     DriverCommand, DriverStopReason, FinishedStage, LoopHandle, LoopInput, LoopLease, LoopProgress, PushedPartials, PushedValue,
     ReadyStep, StageLaunch, ValueLabel, channel,
 };
+pub use load::{JobLoad, LoadSnapshot};
 pub use reduce_scatter::{KeyedPayload, ReduceScatterMode};
 
 /// Step inputs up to this size are sent inline on the control stream. Workers fetch larger ones.
@@ -113,6 +115,8 @@ pub struct EventLoop {
     finished_timings: BTreeMap<JobId, Vec<(String, StageTimings)>>,
     /// The ended jobs that are still in `finished_timings`, oldest first.
     ended_jobs: VecDeque<JobId>,
+    /// The work and the departures since the fleet task last asked for them.
+    load: LoadSnapshot,
 }
 
 fn to_proto_ranges(ranges: Vec<Range<u32>>) -> Vec<v1::ShardRange> {
@@ -158,6 +162,7 @@ impl EventLoop {
             metrics,
             finished_timings: BTreeMap::new(),
             ended_jobs: VecDeque::new(),
+            load: LoadSnapshot::default(),
         }
     }
 
@@ -217,6 +222,9 @@ impl EventLoop {
             LoopInput::ListWorkers(reply) => {
                 let _ = reply.send(self.worker_summaries());
             }
+            LoopInput::TakeLoad(reply) => {
+                let _ = reply.send(self.take_load());
+            }
             LoopInput::Heartbeat(worker, heartbeat) => self.record_heartbeat(worker, &heartbeat),
             LoopInput::JobOutput(worker, output) => self.log_job_output(worker, output),
             LoopInput::PythonQueryEnded(query) => self.send_end_to_python_workers(&query),
@@ -231,7 +239,7 @@ impl EventLoop {
                 let _ = reply.send(self.scheduler.count_queued_jobs(&namespace));
             }
             LoopInput::GetWaitReason(job, reply) => {
-                let _ = reply.send(self.scheduler.wait_reason(&job).map(|w| w.to_string()));
+                let _ = reply.send(self.scheduler.wait_reason(&job));
             }
         }
     }
@@ -239,10 +247,11 @@ impl EventLoop {
     /// Updates the loop's own records for a scheduler event that came from outside, and then dispatches the event.
     fn handle_external_event(&mut self, event: SchedulerEvent) {
         if let SchedulerEvent::WorkerLost { worker, reason } = &event
-            && self.workers.remove(worker).is_some()
+            && self.workers.contains_key(worker)
         {
             warn!(worker = worker.0, reason, "worker lost");
-            self.record_worker_left(*worker, "stream");
+            self.record_worker_left(*worker, "stream", reason);
+            self.workers.remove(worker);
         }
         if let SchedulerEvent::StageClosed { stage } = &event {
             self.record_stage_timings(stage);
@@ -533,12 +542,12 @@ impl EventLoop {
             }
             SchedulerCommand::Disconnect { worker, reason } => {
                 // The metric label `silent` means that the worker stopped responding.
-                self.record_worker_left(worker, "silent");
+                self.record_worker_left(worker, "silent", &reason);
                 // A failed worker is told to rejoin.
                 self.disconnect_worker(worker, reason, /* is_failure */ true);
             }
             SchedulerCommand::DrainDone { worker } => {
-                self.record_worker_left(worker, "drained");
+                self.record_worker_left(worker, "drained", "it was drained");
                 self.disconnect_worker(worker, "drained".to_owned(), /* is_failure */ false);
             }
         }
@@ -556,6 +565,7 @@ impl EventLoop {
     ) {
         self.send_peers(worker);
         let Some(entry) = self.stages.get_mut(stage) else { return };
+        self.load.record_work(&stage.job, worker);
         entry.clock.iter_mut().for_each(|clock| clock.record_assignment(worker.0, Instant::now()));
         // The members of a loop that continues the previous one already have the state.
         let no_input = KeyedPayload::default();

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use sheaf_cluster::WaitReason;
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::{JobOutcome, JobRecord, JobState, PhaseRecord};
 use sheaf_errors::ExecutionError;
@@ -76,14 +77,25 @@ pub fn build_overview(job: &JobId, record: &JobRecord, labels: JobLabels) -> Job
     }
 }
 
-/// Asks the scheduler why an unfinished job is not making progress.
+/// Returns why a job is not making progress. Fails if the event loop has stopped.
+pub async fn describe_wait(context: &CoordinatorContext, job: &JobId) -> Result<Option<String>, oneshot::error::RecvError> {
+    if let Some(reason) = context.store_health.describe_wait(job) {
+        return Ok(Some(reason));
+    }
+    let (reply, reason) = oneshot::channel();
+    context.events.send(LoopInput::GetWaitReason(job.clone(), reply));
+    let lack_of_workers = match reason.await? {
+        Some(reason @ (WaitReason::NoWorkers { .. } | WaitReason::NoCapableWorker(_))) => reason.to_string(),
+        None if context.query_registry.is_waiting_for_worker(job) => "waiting for a worker".to_owned(),
+        other => return Ok(other.map(|reason| reason.to_string())),
+    };
+    Ok(Some(context.fleet.describe_wait().unwrap_or(lack_of_workers)))
+}
+
+/// Adds the reason why an unfinished job is not making progress.
 pub async fn add_wait_reason(context: &CoordinatorContext, overview: &mut JobOverview) -> Result<(), ExecutionError> {
     if !overview.has_ended() {
-        let (job, (reply, reason)) = (JobId(overview.id.clone()), oneshot::channel());
-        let query_waits = context.query_registry.is_waiting_for_worker(&job);
-        context.events.send(LoopInput::GetWaitReason(job, reply));
-        let reason = reason.await.map_err(ExecutionError::internal)?;
-        overview.waiting = reason.or_else(|| query_waits.then(|| "waiting for a worker".to_owned()));
+        overview.waiting = describe_wait(context, &JobId(overview.id.clone())).await.map_err(ExecutionError::internal)?;
     }
     Ok(())
 }

@@ -15,6 +15,8 @@ pub mod driver;
 mod evaluation_view;
 pub mod event_loop;
 mod fencing;
+pub mod fleet;
+mod fleet_status;
 pub mod gc;
 pub mod health;
 pub mod hold;

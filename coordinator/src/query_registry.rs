@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sheaf_cluster::id::JobId;
 use sheaf_proto::v1;
-use sheaf_query::QueryProgressTracker;
+use sheaf_query::{QueryProgressSnapshot, QueryProgressTracker};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -85,6 +85,15 @@ pub enum QueryOwner {
     Job(JobId),
 }
 
+/// The progress of a query, and who is charged for it.
+pub(crate) struct QueryActivity {
+    /// The job, or `None` for an ad-hoc query.
+    pub job: Option<JobId>,
+    /// The namespace that the request of an ad-hoc query names.
+    pub namespace: String,
+    pub progress: QueryProgressSnapshot,
+}
+
 /// Returns whether an id or id prefix refers to an ad-hoc query. Job ids start with a digit.
 pub fn is_query_id(id: &str) -> bool {
     id.starts_with(['Q', 'q'])
@@ -148,6 +157,19 @@ impl QueryRegistry {
     pub fn is_waiting_for_worker(&self, job: &JobId) -> bool {
         let is_owned = |entry: &&QueryEntry| matches!(&entry.owner, QueryOwner::Job(owner) if owner == job);
         self.lock_entries().iter().filter(is_owned).any(|entry| entry.end.is_none() && entry.progress.snapshot().waits_for_worker)
+    }
+
+    /// Returns the queries that are running or have ended since the given time.
+    pub(crate) fn list_activity(&self, since_ms: u64) -> Vec<QueryActivity> {
+        let describe = |entry: &QueryEntry| {
+            let (job, namespace) = match &entry.owner {
+                QueryOwner::AdHoc(info) => (None, info.requested_namespace.clone()),
+                QueryOwner::Job(job) => (Some(job.clone()), String::new()),
+            };
+            QueryActivity { job, namespace, progress: entry.progress.snapshot() }
+        };
+        let is_recent = |entry: &&QueryEntry| entry.end.as_ref().is_none_or(|(ended_ms, _)| *ended_ms >= since_ms);
+        self.lock_entries().iter().filter(is_recent).map(describe).collect()
     }
 
     /// Returns the number of running query tasks, by worker id.

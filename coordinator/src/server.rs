@@ -42,6 +42,7 @@ use self::roles::RoleSupervisor;
 use crate::admin::{CoordinatorPages, TermHandles};
 use crate::background_tasks::BackgroundTaskOptions;
 use crate::event_loop::ReduceScatterMode;
+use crate::fleet::FleetOptions;
 use crate::health::CoordinatorHealth;
 use crate::metrics::CoordinatorMetrics;
 use crate::replicated_state::ReplicatedJobs;
@@ -95,6 +96,8 @@ pub struct CoordinatorOptions {
     pub checkpoint_interval: Duration,
     /// The options for triggers, alerts and garbage collection.
     pub background: BackgroundTaskOptions,
+    /// The options for accounting and autoscaling.
+    pub fleet: FleetOptions,
 }
 
 /// A running coordinator. Dropping it starts a shutdown without waiting for it.
@@ -154,6 +157,8 @@ impl Coordinator {
             }),
         };
         let endpoint = GrpcEndpoint { listener, tls, authentication, node: node.clone(), health, last_worker_call };
+        // Launched workers need the port that was chosen for port 0.
+        let options = CoordinatorOptions { listen: address, ..options };
         let supervisor = RoleSupervisor::new(endpoint, options, stores, metrics.clone(), term_sender);
         let (stop, (failure_sender, failure)) = (CancellationToken::new(), watch::channel(None));
         let coordinator = Self {

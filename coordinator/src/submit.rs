@@ -19,7 +19,7 @@ use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
 use crate::validate::{PinnedModels, ValidatedRequest, user_code, validate};
-use crate::wire::{internal_status, job_error_to_proto, unavailable_status};
+use crate::wire::{internal_status, job_error_to_proto, quota_status, unavailable_status};
 use crate::{crash, tenancy};
 
 /// The number of lock stripes, which bounds how many requests are validated concurrently.
@@ -105,6 +105,7 @@ pub async fn submit(
         return Ok(duplicate);
     }
     let context = &tenancy::enter_namespace(context, &options.namespace).await.map_err(internal_status)?;
+    tenancy::check_budget(context).await.map_err(quota_status)?;
     let accepted_at = now();
     let spec = match validate_request(context, spec, accepted_at).await {
         Ok(spec) => spec,

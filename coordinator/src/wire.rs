@@ -36,6 +36,11 @@ pub(crate) fn request_status(error: ExecutionError) -> Status {
     if error.kind == ExecutionErrorKind::Internal { internal_status(error) } else { Status::invalid_argument(error.message) }
 }
 
+/// Converts the failure of a check against a quota.
+pub(crate) fn quota_status(error: ExecutionError) -> Status {
+    if error.kind == ExecutionErrorKind::Internal { internal_status(error) } else { Status::resource_exhausted(error.message) }
+}
+
 pub(crate) fn unavailable_status(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }

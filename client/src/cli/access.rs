@@ -1,4 +1,4 @@
-//! Arguments of the access control commands: `sheaf tokens`, `namespaces`, `roles` and `audit`.
+//! Arguments of the access control commands: `sheaf tokens`, `namespaces`, `roles`, `audit` and `usage`.
 
 use std::time::Duration;
 
@@ -76,6 +76,10 @@ pub struct NamespaceArgs {
     /// Maximum total size of the tables that clients have uploaded [default of a new namespace: 100GiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub max_upload_size: Option<u64>,
+    /// Cost per calendar month from which no more jobs or queries start, or `unlimited`, which is the default of a new
+    /// namespace
+    #[arg(long, value_name = "AMOUNT", value_parser = parse_budget)]
+    pub monthly_budget: Option<f64>,
     /// Lets the namespace's editors run Python code on workers that allow it too, with all rights of those workers;
     /// `--allow-python=false` withdraws this
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
@@ -134,6 +138,28 @@ pub struct AuditArgs {
     /// Output format and cluster connection.
     #[command(flatten)]
     pub request: ClusterRequestArgs,
+}
+
+/// Arguments of `sheaf usage`.
+#[derive(Debug, Args)]
+pub struct UsageArgs {
+    /// Calendar month in UTC [default: the current one]
+    #[arg(long, value_name = "YYYY-MM")]
+    pub month: Option<String>,
+    /// Shows only this namespace [default: all in which you have a role]
+    #[arg(long, value_name = "NAMESPACE")]
+    pub namespace: Option<String>,
+    /// Number of jobs to show, with the highest usage first
+    #[arg(long, default_value_t = 10, value_name = "N")]
+    pub jobs: u32,
+    /// Output format and cluster connection.
+    #[command(flatten)]
+    pub request: ClusterRequestArgs,
+}
+
+/// Parses a budget. `unlimited` gives 0, which stands for no limit in the protocol.
+fn parse_budget(text: &str) -> Result<f64, String> {
+    if text == "unlimited" { Ok(0.0) } else { super::cluster::parse_amount(text) }
 }
 
 /// Parses a quota. `unlimited` gives 0, which stands for no limit in the protocol.

@@ -104,6 +104,13 @@ pub struct CoordinatorArgs {
     /// Directory or object store prefix (s3://, gs://, az://, https://) that jobs may read and write; can be repeated
     #[arg(long, value_name = "LOCATION")]
     pub allow: Vec<String>,
+    /// Starts and stops workers as the work requires, with the provider and the limits in this YAML file
+    #[arg(long, value_name = "FILE")]
+    pub autoscale: Option<PathBuf>,
+    /// Price of one worker per hour in any currency, for `sheaf usage` and budgets; the price in the --autoscale file
+    /// takes precedence for launched workers
+    #[arg(long, value_name = "AMOUNT", value_parser = parse_amount)]
+    pub worker_price: Option<f64>,
     /// Maximum number of concurrently running jobs
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1000), value_name = "N")]
     pub running_jobs: u32,
@@ -184,6 +191,10 @@ pub struct WorkerArgs {
     /// Display name of the worker [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
+    /// ID under which the autoscaler launched this worker. It is also the worker's name, and makes --reconnect-timeout
+    /// default to 15m
+    #[arg(long, value_name = "ID", conflicts_with = "name")]
+    pub launch: Option<String>,
     /// Directory or object store prefix that the worker may read and write; can be repeated [default on the
     /// coordinator's machine, without TLS: the locations that the coordinator allows]
     #[arg(long, value_name = "LOCATION")]
@@ -206,7 +217,7 @@ pub struct WorkerArgs {
     #[arg(long, value_name = "HOST")]
     pub advertise: Option<String>,
     /// File with a join token, see `sheaf pki token`; the worker exchanges it for a certificate, which it renews
-    /// automatically
+    /// automatically [env: the token itself in SHEAF_JOIN_TOKEN, for a certificate that lasts until the worker exits]
     #[arg(long, value_name = "FILE", requires = "state", conflicts_with_all = ["secret_file", "tls_ca", "tls_cert", "tls_key"])]
     pub token_file: Option<PathBuf>,
     /// Directory for the key and certificate obtained with the join token; created if it does not exist
@@ -368,6 +379,14 @@ pub struct ContextAddArgs {
     /// Credentials.
     #[command(flatten)]
     pub credentials: CredentialArgs,
+}
+
+/// Parses an amount of money.
+pub(super) fn parse_amount(text: &str) -> Result<f64, String> {
+    match text.parse::<f64>() {
+        Ok(amount) if amount > 0.0 && amount <= 1e15 => Ok(amount),
+        _ => Err(format!("invalid amount `{text}`: expected a positive number without a currency, such as 0.16")),
+    }
 }
 
 /// Parses a `NAMESPACE=N` value of `--namespace-limit`.

@@ -22,6 +22,7 @@ const NAMESPACE_COLUMNS: &[&str] = &[
     "max_queued_jobs",
     "max_running_queries",
     "max_upload_bytes",
+    "monthly_budget",
     "allow_python",
 ];
 const ROLE_COLUMNS: &[&str] = &["user", "namespace", "role"];
@@ -97,6 +98,7 @@ pub async fn namespaces(command: NamespacesCommand) -> Result<ExitReason, Comman
                 allow_python: args.allow_python.unwrap_or(false),
                 max_running_queries: args.max_running_queries.unwrap_or(0),
                 max_upload_bytes: args.max_upload_size.map_or(0, |bytes| bytes.max(1)),
+                monthly_budget: args.monthly_budget.unwrap_or(0.0),
             });
             let request = args.request;
             let response = connect(&request).await?.create_namespace(v1::CreateNamespaceRequest { namespace }).await?;
@@ -111,6 +113,7 @@ pub async fn namespaces(command: NamespacesCommand) -> Result<ExitReason, Comman
                 allow_python: args.allow_python,
                 max_running_queries: args.max_running_queries,
                 max_upload_bytes: args.max_upload_size.map(|bytes| bytes.max(1)),
+                monthly_budget: args.monthly_budget,
             };
             let request = args.request;
             let response = connect(&request).await?.update_namespace(update).await?;
@@ -213,6 +216,7 @@ fn namespace_json(namespace: &v1::NamespaceSummary) -> Value {
         "max_queued_jobs": limit(namespace.max_queued_jobs),
         "max_running_queries": namespace.max_running_queries,
         "max_upload_bytes": namespace.max_upload_bytes,
+        "monthly_budget": (namespace.monthly_budget > 0.0).then_some(namespace.monthly_budget),
         "allow_python": namespace.allow_python,
     })
 }

@@ -13,6 +13,7 @@ use crate::cli::{DrainArgs, OutputFormat, StatusArgs};
 use crate::connect::{connect, resolve_connection};
 use crate::embedded::JobClient;
 use crate::error::CommandError;
+use crate::render::escape::escape_message;
 use crate::render::{OutputStyle, key_value_list, table};
 
 /// Polling interval while waiting for a worker to drain.
@@ -107,8 +108,14 @@ fn render_status(address: &str, cluster: &v1::GetClusterResponse, style: &Output
         ],
         style,
     );
+    match &cluster.autoscaler {
+        Some(autoscaler) => output.push_str(&describe_autoscaler(autoscaler)),
+        None if cluster.workers.is_empty() => {
+            output.push_str(&format!("\nno workers: start some with `sheaf worker --join {address}`\n"))
+        }
+        None => {}
+    }
     if cluster.workers.is_empty() {
-        output.push_str(&format!("\nno workers: start some with `sheaf worker --join {address}`\n"));
         return output;
     }
     let headers = [
@@ -148,6 +155,26 @@ fn render_status(address: &str, cluster: &v1::GetClusterResponse, style: &Output
     output
 }
 
+fn describe_autoscaler(status: &v1::AutoscalerStatus) -> String {
+    let v1::AutoscalerStatus { provider, min_workers, max_workers, desired_workers, starting_workers, problem } = status;
+    let problem = if problem.is_empty() { String::new() } else { format!("last failure: {}\n", escape_message(problem)) };
+    format!(
+        "\nautoscaling from {min_workers} to {max_workers} {provider} workers: {desired_workers} needed, {starting_workers} \
+         starting\n{problem}"
+    )
+}
+
+fn autoscaler_json(status: &v1::AutoscalerStatus) -> Value {
+    json!({
+        "provider": status.provider,
+        "min_workers": status.min_workers,
+        "max_workers": status.max_workers,
+        "desired_workers": status.desired_workers,
+        "starting_workers": status.starting_workers,
+        "problem": (!status.problem.is_empty()).then_some(&status.problem),
+    })
+}
+
 /// Returns the cluster status as JSON.
 pub fn cluster_json(address: &str, cluster: &v1::GetClusterResponse) -> Value {
     json!({
@@ -156,6 +183,7 @@ pub fn cluster_json(address: &str, cluster: &v1::GetClusterResponse) -> Value {
         "term": cluster.term,
         "started_ms": cluster.started_ms,
         "store": cluster.store,
+        "autoscaler": cluster.autoscaler.as_ref().map(autoscaler_json),
         "jobs": {"running": cluster.running_jobs, "queued": cluster.queued_jobs},
         "workers": cluster.workers.iter().map(worker_json).collect::<Vec<_>>(),
     })

@@ -4,8 +4,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use sheaf_coordinator::background_tasks::BackgroundTaskOptions;
+use sheaf_coordinator::fleet::{AutoscaleOptions, FleetOptions};
 use sheaf_coordinator::{Coordinator, CoordinatorOptions};
 use sheaf_errors::ExitReason;
+use sheaf_providers::{ClusterFile, ProviderKind, open_provider};
 use sheaf_runtime::connect::ClusterCredentials;
 use sheaf_runtime::pki::EnrollmentOptions;
 use sheaf_runtime::secret::ClusterSecret;
@@ -18,6 +20,7 @@ use crate::cli::{CoordinatorArgs, StoreArgs};
 use crate::connect::{env_var, tls_from_env, tls_from_flags};
 use crate::context::{self, ClusterContext, ContextFile, LOCAL_CONTEXT, read_secret, write_private};
 use crate::error::CommandError;
+use crate::machine_memory::default_worker_memory;
 
 /// Hint for a job on a standalone cluster that accesses a location that is not allowed.
 pub(super) const ALLOW_HINT: &str = "start the coordinator and its workers with `--allow` for this location";
@@ -38,6 +41,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
         Some(tls) => ClusterCredentials::Tls(tls),
         None => ClusterCredentials::Secret(load_or_create_secret(&args.state, is_replicated)?),
     };
+    let autoscale = open_autoscaler(&args, &credentials, &locations)?;
     let ui_endpoint = ui::bind_for_coordinator(&args).await?;
     let options = CoordinatorOptions {
         listen: args.listen,
@@ -62,6 +66,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
             alerts: args.alerts.webhook()?,
             retention: args.retention.to_policy(),
         },
+        fleet: FleetOptions { worker_price: args.worker_price, autoscale },
     };
     // From here on, a signal causes a graceful shutdown.
     let mut shutdown = ShutdownSignal::listen()
@@ -99,6 +104,37 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
         result = server.stop() => result.map(|()| ExitReason::Success).map_err(CommandError::from),
         _ = shutdown.wait_for(ShutdownRequest::Immediate) => Ok(ExitReason::Interrupted),
     }
+}
+
+/// Reads the `--autoscale` file, if there is one, and checks that its workers will be able to join.
+fn open_autoscaler(
+    args: &CoordinatorArgs,
+    credentials: &ClusterCredentials,
+    locations: &[String],
+) -> Result<Option<AutoscaleOptions>, CommandError> {
+    let Some(path) = &args.autoscale else { return Ok(None) };
+    let mut file = ClusterFile::read(path)?;
+    let reject = |problem: &str| Err(CommandError::usage(format!("--autoscale {}: {problem}", path.display())));
+    if matches!(credentials, ClusterCredentials::Tls(_)) && args.pki.is_none() {
+        return reject("each launched worker needs a join token; also pass --pki DIR, the directory of `sheaf pki init`");
+    }
+    let group = args.group.to_options();
+    if matches!(file.provider, ProviderKind::Local) {
+        if (group.join_existing || group.peers.len() > 1) && file.local.directory.is_none() {
+            return reject("replicated coordinators must share their local workers; set the same `local.directory` for all");
+        }
+        file.workers.memory = file.workers.memory.or(Some(default_worker_memory(file.workers.max)));
+    }
+    if file.join.is_none() && !group.peers.is_empty() {
+        file.join = Some(Vec::from_iter(group.peers.into_values()).join(","));
+    }
+    if file.join.is_none() && (group.join_existing || args.listen.ip().is_unspecified()) {
+        return reject("the address at which workers reach the coordinators is unknown; set `join: HOST:PORT`");
+    }
+    file.workers.price_per_hour = file.workers.price_per_hour.or(args.worker_price);
+    let provider = open_provider(&file, &args.state)?;
+    let allowed_locations = locations.iter().map(|location| setup::absolute_location(location)).collect::<Result<_, _>>()?;
+    Ok(Some(AutoscaleOptions { file, provider, allowed_locations }))
 }
 
 /// Writes `address` to `file`, if both are given.

@@ -293,6 +293,7 @@ pub fn job_json(job: &v1::JobSummary) -> Value {
         "deadline_ms": time_or_null(job.deadline_ms),
         "cancel_requested": job.cancel_requested,
         "restarts": job.restarts,
+        "usage": job.usage.map(super::usage::usage_json),
         "retry_of": text_or_null(&job.retry_of),
         "error": text_or_null(&job.error),
         "error_kind": text_or_null(kind_name(job.error_kind())),

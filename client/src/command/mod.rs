@@ -57,6 +57,7 @@ mod triggers;
 mod ui;
 mod ui_links;
 mod upload;
+mod usage;
 mod worker;
 
 use std::time::Duration;
@@ -129,6 +130,7 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Namespaces(command) => block_on(access::namespaces(command)),
         CliCommand::Roles(command) => block_on(access::roles(command)),
         CliCommand::Audit(args) => block_on(access::audit(args)),
+        CliCommand::Usage(args) => block_on(usage::usage(args)),
         CliCommand::Health(args) => block_on(health::health(args)),
         CliCommand::Top(args) => top::top(args),
         CliCommand::Ui(args) => block_on(ui::ui(*args)),

@@ -4,10 +4,14 @@
 //! get them from flags and contexts.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
+use sheaf_cluster::autoscale::ORPHAN_TIMEOUT;
 use sheaf_errors::ExitReason;
 use sheaf_runtime::connect::{ConnectionTarget, join_with_retry};
+use sheaf_runtime::pki::{JOIN_TOKEN_VARIABLE, write_new};
 use sheaf_runtime::secret::SECRET_VARIABLE;
+use sheaf_storage::scratch::ScratchDir;
 use sheaf_storage::stores::StoreOptions;
 use sheaf_worker::{WorkerExit, WorkerOptions};
 
@@ -23,10 +27,15 @@ use crate::machine_memory::default_worker_memory;
 const ALLOW_HINT: &str = "start this worker with `--allow` for this location, like its coordinator";
 
 /// Runs a worker until it is drained or stopped.
-pub fn worker(args: WorkerArgs) -> Result<ExitReason, CommandError> {
+pub fn worker(mut args: WorkerArgs) -> Result<ExitReason, CommandError> {
     let memory_bytes = args.memory.unwrap_or_else(|| default_worker_memory(1));
     allocator::configure_for_memory_limit(memory_bytes);
-    let name = args.name.clone().unwrap_or_else(host_name);
+    let name = args.launch.clone().or_else(|| args.name.clone()).unwrap_or_else(host_name);
+    if args.launch.is_some() {
+        // Nobody would stop a launched machine whose cluster is gone.
+        args.reconnect_timeout.get_or_insert(Duration::from_millis(ORPHAN_TIMEOUT.0));
+    }
+    let _temporary_state = store_token_from_environment(&mut args)?;
     let (target, stores) = match (std::env::var(STORES_VARIABLE), &args.token_file) {
         (Ok(stores), _) => embedded_settings(&args, &stores)?,
         (Err(_), Some(_)) => enrolled_settings(&args, &name)?,
@@ -60,6 +69,18 @@ pub fn worker(args: WorkerArgs) -> Result<ExitReason, CommandError> {
         WorkerExit::Drained => Ok(ExitReason::Success),
         WorkerExit::Stopped => Ok(ExitReason::Interrupted),
     }
+}
+
+/// Turns a join token in the environment into a token file and a state directory, which last as long as the result.
+fn store_token_from_environment(args: &mut WorkerArgs) -> Result<Option<ScratchDir>, CommandError> {
+    let Some(token) = env_var(JOIN_TOKEN_VARIABLE).filter(|_| args.token_file.is_none()) else { return Ok(None) };
+    let failed = |error: String| CommandError::new(ExitReason::Failed, format!("failed to store the join token: {error}"));
+    let directory = ScratchDir::new(None, "sheaf-identity-").map_err(|error| failed(error.to_string()))?;
+    let file = directory.path().join("token");
+    write_new(&file, 0o600, &token).map_err(|error| failed(error.to_string()))?;
+    args.token_file = Some(file);
+    args.state = Some(directory.path().to_owned());
+    Ok(Some(directory))
 }
 
 /// Returns the connection and store settings for a worker of an embedded cluster. They come from the parent process,

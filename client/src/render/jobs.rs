@@ -144,6 +144,10 @@ fn job_properties(job: &v1::JobSummary, now_ms: u64) -> Vec<(String, String)> {
     if let Some(rate) = job.progress.as_ref().map(|p| p.rows_per_second).filter(|rate| *rate >= 1.0) {
         add("speed", format!("{} rows/s", format::count(rate as u64)));
     }
+    if let Some(usage) = job.usage {
+        let cost = usage.cost.map_or_else(String::new, |cost| format!(", cost {cost:.4}"));
+        add("usage", format!("{} of worker time{cost}", format::seconds(usage.worker_seconds)));
+    }
     if job.restarts > 0 {
         add("restarts", format!("resumed {} times after a coordinator restart or a failover", job.restarts));
     }

@@ -24,7 +24,7 @@ const DEFAULT_RUNNING_QUERIES: usize = 16;
 const DEFAULT_UPLOAD_BYTES: u64 = 100 << 30;
 
 /// The settings of a namespace that has been created.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct NamespaceSettings {
     /// The directories and object store prefixes that its jobs, queries and triggers may read and write.
     pub allowed_locations: Vec<String>,
@@ -41,6 +41,9 @@ pub struct NamespaceSettings {
     /// The maximum total size of its uploaded tables in bytes, if that is not the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_upload_bytes: Option<u64>,
+    /// The cost per calendar month from which it can start no more jobs or queries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub monthly_budget: Option<f64>,
 }
 
 impl NamespaceSettings {

@@ -5,7 +5,7 @@
 
 mod alerts;
 mod conditions;
-mod key_value;
+pub(crate) mod key_value;
 mod schedule;
 mod triggers;
 

@@ -28,6 +28,7 @@ use crate::{crash, job_activity, tenancy};
 /// the job.
 pub(super) async fn complete_job(context: &CoordinatorContext, job: &JobId, end: JobEnd) {
     let JobEnd { outcome, event: end_event } = end;
+    context.fleet.end_job(job).await;
     // A job must be able to end during an outage, for example if it is cancelled.
     if context.store_health.find_outage().is_none() {
         job_log::store_log(context, job).await;

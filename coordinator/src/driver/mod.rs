@@ -182,6 +182,10 @@ impl JobDriver {
         if spec.python_device.is_some() && record.started.is_none() {
             tenancy::check_python_permission(&context, "python").await?;
         }
+        if record.started.is_none() {
+            tenancy::check_budget(&context).await?;
+        }
+        context.fleet.start_job(job.clone(), record.namespace.clone(), spec.estimate.to_demand());
         context
             .registry
             .json_store()

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::coverage::ShardBlock;
 use sheaf_cluster::id::{FencingToken, JobId, StageId, Step, WorkerId};
 use sheaf_cluster::stage::StagePlan;
+use sheaf_cluster::{SchedulerEvent, WaitReason};
 use sheaf_dataflow::stage_spec::StageSpecification;
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::algorithm::ProgressMetric;
@@ -19,7 +19,7 @@ use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, ExchangeResources}
 use sheaf_proto::v1;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::KeyedPayload;
+use super::{KeyedPayload, LoadSnapshot};
 use crate::aggregator_handle::{StageAggregator, StageOutput};
 use crate::stage_progress::StagePosition;
 use crate::stage_timings::StageTimings;
@@ -112,6 +112,8 @@ pub enum LoopInput {
     SetDriverChannel(mpsc::UnboundedSender<DriverCommand>),
     /// Requests the list of connected workers.
     ListWorkers(oneshot::Sender<Vec<v1::WorkerSummary>>),
+    /// Requests the load since the previous request.
+    TakeLoad(oneshot::Sender<LoadSnapshot>),
     /// A worker's heartbeat, with its cache usage.
     Heartbeat(WorkerId, v1::Heartbeat),
     /// A line that a job's Python code has printed on a worker.
@@ -123,7 +125,7 @@ pub enum LoopInput {
     /// Requests the stage timings of a job.
     GetTimings(JobId, oneshot::Sender<Vec<(String, StageTimings)>>),
     /// Requests the reason why a job is waiting.
-    GetWaitReason(JobId, oneshot::Sender<Option<String>>),
+    GetWaitReason(JobId, oneshot::Sender<Option<WaitReason>>),
     /// Requests the number of jobs of a namespace that are waiting to start.
     CountQueuedJobs(String, oneshot::Sender<usize>),
 }

@@ -91,6 +91,7 @@ impl EventLoop {
             clock.record_worker_times(worker.0, times);
         }
         self.metrics.record_worker_times(times);
+        self.load.record_work(&stage.job, worker);
         self.feeds.timelines.record_work(&stage.job, worker.0, times);
         if let Some(worker) = self.workers.get_mut(&worker) {
             worker.activity.record_times(times, Instant::now());
@@ -112,10 +113,14 @@ impl EventLoop {
         }
     }
 
-    /// Records that a worker has left, so that it is no longer counted as idle.
-    pub(super) fn record_worker_left(&mut self, worker: WorkerId, reason: &str) {
-        self.metrics.worker_left(reason);
-        self.feeds.timelines.record_departure(worker.0, reason == "drained");
+    /// Records that a worker has left, so that it is no longer counted as idle. `label` is the kind of departure.
+    pub(super) fn record_worker_left(&mut self, worker: WorkerId, label: &str, reason: &str) {
+        let is_lost = label != "drained";
+        self.metrics.worker_left(label);
+        self.feeds.timelines.record_departure(worker.0, !is_lost);
+        let name = self.workers.get(&worker).map(|entry| entry.summary.name.clone()).unwrap_or_default();
+        let time_ms = crate::clock::now().0;
+        self.load.departures.push(v1::WorkerDeparture { time_ms, worker: worker.0, name, is_lost, reason: reason.to_owned() });
         for clock in self.stages.values_mut().filter_map(|entry| entry.clock.as_mut()) {
             clock.record_worker_loss(worker.0);
         }

@@ -22,6 +22,8 @@ pub struct AdHocQueryInfo {
     peer_name: String,
     /// The created namespace in which the query runs. It is empty for any other.
     pub(super) namespace: String,
+    /// The namespace that the request names, whether or not it has been created.
+    pub(super) requested_namespace: String,
     /// The user name that the client reported.
     user: String,
     address: String,
@@ -34,6 +36,7 @@ impl AdHocQueryInfo {
         Self {
             peer_name: caller_name.to_owned(),
             namespace: created_namespace.unwrap_or_default().to_owned(),
+            requested_namespace: sanitize_for_display(&request.get_ref().namespace, MAX_USER_NAME_CHARS),
             user: sanitize_for_display(&request.get_ref().user, MAX_USER_NAME_CHARS).replace('\n', " "),
             address: request.extensions().get::<ConnectionOrigin>().map(|origin| origin.address.clone()).unwrap_or_default(),
             sql: sanitize_for_display(&request.get_ref().sql, MAX_TEXT_CHARS),
@@ -44,7 +47,7 @@ impl AdHocQueryInfo {
 /// Returns the summary of an ad-hoc query, or `None` for the query of a job.
 pub(super) fn summarize_query(entry: &QueryEntry) -> Option<v1::QuestionSummary> {
     let QueryOwner::AdHoc(info) = &entry.owner else { return None };
-    let (AdHocQueryInfo { peer_name, namespace, user, address, sql }, progress) = (info.clone(), entry.progress.snapshot());
+    let (AdHocQueryInfo { peer_name, namespace, user, address, sql, .. }, progress) = (info.clone(), entry.progress.snapshot());
     let (rows, error) = match &entry.end {
         Some((_, QueryEndState::Succeeded(rows))) => (Some(*rows), String::new()),
         Some((_, QueryEndState::Failed(error))) => (None, sanitize_for_display(error, MAX_TEXT_CHARS)),

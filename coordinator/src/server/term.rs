@@ -42,6 +42,8 @@ use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::event_loop::{EventLoop, LoopInput, channel};
 use crate::fencing::fence_stores;
+use crate::fleet::{FleetManager, LaunchTemplate};
+use crate::fleet_status::FleetHandle;
 use crate::job_events::JobFeeds;
 use crate::merge_pool::MergePool;
 use crate::metrics::CoordinatorMetrics;
@@ -251,7 +253,9 @@ async fn start_leading(
     // Use the log directly rather than through the context, which would hang on a stopped log instead of reporting it.
     log.propose(ClusterLogEntry::LeaderStarted { now: now() }).await.context("write to the Raft log")?;
     let epoch = log.read(|jobs| jobs.0.term.0).await?;
-    let schema_pool = Arc::new(SchemaPool::new(metrics.schemas()));
+    let pool = options.fleet.autoscale.as_ref().map(|autoscale| &autoscale.file.workers);
+    let (fleet, fleet_inbox) = FleetHandle::new(pool.map(|pool| pool.join_timeout), options.fleet.has_price());
+    let schema_pool = Arc::new(SchemaPool::new(metrics.schemas(), fleet.clone()));
     let stores = fence_stores(stores, log.leadership());
     let execution = ExecutionContext {
         schema_workers: Some(schema_pool.clone()),
@@ -267,6 +271,7 @@ async fn start_leading(
     let queries = DistributedQueryRunner::start(execution.clone(), connect_to_peer).await?;
     // Tests set this variable to check sort-merge joins on small tables.
     let queries = if std::env::var_os("SHEAF_TEST_NO_HASH_JOINS").is_some() { queries.without_hash_joins() } else { queries };
+    let queries = queries.with_planned_workers(pool.map_or(0, |pool| pool.max as usize));
     if !options.speculation {
         queries.disable_speculation();
     }
@@ -287,6 +292,7 @@ async fn start_leading(
         feeds: JobFeeds::default(),
         metrics,
         store_health,
+        fleet,
         checkpoint_interval: options.checkpoint_interval,
         is_durable: !options.state_is_scratch,
         ui_url: options.ui_url.clone(),
@@ -295,7 +301,11 @@ async fn start_leading(
     };
     let nodes = NodeServiceImpl::new(context.clone(), options.enrollment.as_ref())?;
     let triggers = Arc::new(TriggerManager::new(context.clone(), options.background.clone()));
-    let tasks = resume_jobs(&context, options, Arc::clone(&triggers), inbox).await?;
+    let open_template =
+        |autoscale| LaunchTemplate::new(autoscale, options.listen, &options.credentials, options.enrollment.as_ref());
+    let template = options.fleet.autoscale.clone().map(open_template).transpose()?;
+    let fleet = FleetManager::load(context.clone(), fleet_inbox, options.fleet.worker_price, template).await?;
+    let tasks = resume_jobs(&context, options, Arc::clone(&triggers), fleet, inbox).await?;
     Ok((LeaderServices { context, nodes, triggers, schema_pool }, tasks))
 }
 
@@ -304,6 +314,7 @@ async fn resume_jobs(
     context: &CoordinatorContext,
     options: &CoordinatorOptions,
     triggers: Arc<TriggerManager>,
+    fleet: FleetManager,
     inbox: mpsc::UnboundedReceiver<LoopInput>,
 ) -> anyhow::Result<[JoinHandle<()>; 2]> {
     let jobs = context.log.read(|jobs| jobs.0.jobs.clone()).await?;
@@ -352,6 +363,7 @@ async fn resume_jobs(
         tokio::select! {
             () = supervisor => {}
             never = Box::pin(background_tasks::run(&context, &background, &triggers)) => match never {},
+            never = Box::pin(fleet.run()) => match never {},
             never = audit_log::archive_periodically(&context) => match never {},
             () = job_log::store_periodically(context.clone()) => {}
             () = job_activity::store_periodically(&context) => {}

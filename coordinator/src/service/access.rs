@@ -100,6 +100,7 @@ impl AccessService for AccessServiceImpl {
             allow_python,
             max_running_queries,
             max_upload_bytes,
+            monthly_budget,
         } = request.into_inner().namespace.unwrap_or_default();
         let create = async move {
             check_locations(&context, &mut allowed_locations)?;
@@ -113,6 +114,7 @@ impl AccessService for AccessServiceImpl {
                 allow_python,
                 max_running_queries,
                 max_upload_bytes,
+                monthly_budget: decode_budget(&context, monthly_budget)?,
             };
             namespaces::create_namespace(&context, caller.name(), &name, &settings).await?;
             Ok(encode_namespace(name, settings))
@@ -134,7 +136,9 @@ impl AccessService for AccessServiceImpl {
             allow_python,
             max_running_queries,
             max_upload_bytes,
+            monthly_budget,
         } = request.into_inner();
+        let monthly_budget = monthly_budget.map(|budget| decode_budget(&context, budget)).transpose()?;
         let update = async move {
             if !allowed_locations.is_empty() {
                 check_locations(&context, &mut allowed_locations)?;
@@ -147,6 +151,7 @@ impl AccessService for AccessServiceImpl {
                 settings.max_queued_jobs = max_queued_jobs.map_or(settings.max_queued_jobs, decode_limit);
                 settings.max_running_queries = max_running_queries.map_or(settings.max_running_queries, decode_limit);
                 settings.max_upload_bytes = max_upload_bytes.or(settings.max_upload_bytes).filter(|bytes| *bytes > 0);
+                settings.monthly_budget = monthly_budget.unwrap_or(settings.monthly_budget);
                 settings.allow_python = allow_python.unwrap_or(settings.allow_python);
             };
             let settings = namespaces::update_namespace(&context, caller.name(), &name, change).await?;
@@ -231,11 +236,25 @@ fn decode_limit(limit: u32) -> Option<usize> {
     (limit > 0).then_some(limit as usize)
 }
 
+/// Checks a budget, for which 0 means no limit.
+fn decode_budget(context: &CoordinatorContext, budget: f64) -> Result<Option<f64>, Status> {
+    if !budget.is_finite() || budget < 0.0 {
+        return Err(Status::invalid_argument(format!("invalid budget {budget}; use a positive amount")));
+    }
+    if budget > 0.0 && !context.fleet.has_price {
+        return Err(Status::failed_precondition(
+            "a budget needs the price of a worker; start the coordinator with --worker-price, or set `workers.price_per_hour` \
+             in its --autoscale file",
+        ));
+    }
+    Ok((budget > 0.0).then_some(budget))
+}
+
 fn encode_namespace(name: String, settings: NamespaceSettings) -> v1::NamespaceSummary {
     let encode_limit = |limit: Option<usize>| limit.map_or(0, |limit| u32::try_from(limit).unwrap_or(u32::MAX));
     let (max_running_jobs, max_queued_jobs) = (encode_limit(settings.max_running_jobs), encode_limit(settings.max_queued_jobs));
     let (max_running_queries, max_upload_bytes) = (encode_limit(Some(settings.query_limit())), settings.upload_limit());
-    let NamespaceSettings { allowed_locations, allow_python, .. } = settings;
+    let NamespaceSettings { allowed_locations, allow_python, monthly_budget, .. } = settings;
     v1::NamespaceSummary {
         name,
         allowed_locations,
@@ -244,6 +263,7 @@ fn encode_namespace(name: String, settings: NamespaceSettings) -> v1::NamespaceS
         allow_python,
         max_running_queries,
         max_upload_bytes,
+        monthly_budget: monthly_budget.unwrap_or(0.0),
     }
 }
 

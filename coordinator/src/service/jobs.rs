@@ -10,6 +10,7 @@ mod history;
 mod lookup;
 mod summary;
 mod timings;
+mod usage;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::id::{JobId, WorkerId};
 use sheaf_cluster::replicated_state::{ClusterLogEntry, JobOutcome, JobRecord, JobState, LogEntryReply};
 use sheaf_proto::v1::{self, job_service_server::JobService, watch_job_response::Event as WatchEvent};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -27,7 +28,7 @@ use crate::access::{ALL_NAMESPACES, AuditAction, Caller, NamespaceRole};
 use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
-use crate::job_activity::state_name;
+use crate::job_activity::{describe_wait, state_name};
 use crate::job_events::{JobFeed, TRACE, describe_end, is_end_line};
 use crate::job_log;
 use crate::query_registry::is_query_id;
@@ -97,6 +98,17 @@ impl JobService for JobServiceImpl {
 
     async fn get_cluster(&self, request: Request<v1::GetClusterRequest>) -> Result<Response<v1::GetClusterResponse>, Status> {
         self.context.serve_as_leader(self.handle_get_cluster(request)).await
+    }
+
+    async fn get_cluster_history(
+        &self,
+        request: Request<v1::GetClusterHistoryRequest>,
+    ) -> Result<Response<v1::GetClusterHistoryResponse>, Status> {
+        self.context.serve_as_leader(usage::get_history(&self.context, request)).await
+    }
+
+    async fn get_usage(&self, request: Request<v1::GetUsageRequest>) -> Result<Response<v1::GetUsageResponse>, Status> {
+        self.context.serve_as_leader(usage::get_usage(&self.context, &self.summaries, request)).await
     }
 
     async fn drain_worker(&self, request: Request<v1::DrainWorkerRequest>) -> Result<Response<v1::DrainWorkerResponse>, Status> {
@@ -306,6 +318,7 @@ impl JobServiceImpl {
             queued_jobs,
             running_jobs,
             store: self.context.store_root.clone(),
+            autoscaler: self.context.fleet.lock().autoscaler.clone(),
         }))
     }
 
@@ -396,10 +409,5 @@ async fn forward_lines(
 
 /// Returns the reason why a job is waiting, or an empty string if it is not.
 async fn waiting_reason(context: &CoordinatorContext, job: &JobId) -> Result<String, Status> {
-    if let Some(reason) = context.store_health.describe_wait(job) {
-        return Ok(reason);
-    }
-    let (reply, waiting) = oneshot::channel();
-    context.events.send(LoopInput::GetWaitReason(job.clone(), reply));
-    Ok(waiting.await.map_err(|_| stopping_status())?.unwrap_or_default())
+    Ok(describe_wait(context, job).await.map_err(|_| stopping_status())?.unwrap_or_default())
 }

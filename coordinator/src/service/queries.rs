@@ -28,7 +28,7 @@ use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::query_registry::{AdHocQueryInfo, QueryEndState, QueryOwner, QueryRegistration, QueryWait};
 use crate::tenancy;
-use crate::wire::{internal_status, job_error_to_proto};
+use crate::wire::{internal_status, job_error_to_proto, quota_status};
 
 /// The maximum number of partitions that a client may request.
 const MAX_PARTITIONS: usize = 1024;
@@ -101,6 +101,7 @@ impl QueryService for QueryServiceImpl {
         let info = AdHocQueryInfo::from_request(&request, caller.name(), context.namespace());
         let query = DecodedQuery::decode(request.into_inner())?;
         let limit = self.context.serve_as_leader(tenancy::find_settings(&context)).await?.query_limit();
+        self.context.serve_as_leader(async { tenancy::check_budget(&context).await.map_err(quota_status) }).await?;
         let ticket = self.slots.admit(context.namespace().unwrap_or_default(), limit)?;
         let (responses, stream) = mpsc::channel(RESPONSE_BUFFER);
         let registration = self.context.query_registry.register(QueryOwner::AdHoc(info));

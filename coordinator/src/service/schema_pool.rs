@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use tonic::{Status, Streaming};
 use tracing::warn;
 
+use crate::fleet_status::FleetHandle;
 use crate::metrics::schema_inference::SchemaMetrics;
 
 /// The longest wait for workers that have been started and have not connected yet.
@@ -44,6 +45,7 @@ pub struct SchemaPool {
     /// Notified whenever a worker connects.
     connected: Notify,
     metrics: SchemaMetrics,
+    fleet: FleetHandle,
 }
 
 #[derive(Default)]
@@ -116,8 +118,8 @@ impl fmt::Debug for SchemaPool {
 }
 
 impl SchemaPool {
-    pub(crate) fn new(metrics: SchemaMetrics) -> Self {
-        Self { state: Mutex::default(), connected: Notify::new(), metrics }
+    pub(crate) fn new(metrics: SchemaMetrics, fleet: FleetHandle) -> Self {
+        Self { state: Mutex::default(), connected: Notify::new(), metrics, fleet }
     }
 
     /// Makes large inputs wait briefly for workers that are starting, instead of being read by the coordinator.
@@ -175,7 +177,9 @@ impl SchemaPool {
     ///
     /// The coordinator does not parse the task, so it prefers the workers that could run the code of `python_namespace`.
     pub(crate) async fn run_inspection(&self, task: Bytes, python_namespace: Option<&str>) -> Result<Bytes, Status> {
+        let _reservation = self.fleet.reserve_worker();
         for _ in 0..MAX_LOSSES {
+            self.wait_for_launch().await.map_err(|reason| Status::aborted(format!("this command {reason}")))?;
             // The workers may still be connecting after a failover.
             let assign = async {
                 loop {
@@ -199,6 +203,23 @@ impl SchemaPool {
             }
         }
         Err(Status::aborted(format!("{MAX_LOSSES} workers were lost while they ran this command; check their logs")))
+    }
+
+    /// Has an empty elastic cluster launch a worker, and waits for it. Returns the reason if none has joined in time.
+    async fn wait_for_launch(&self) -> Result<(), String> {
+        let Some(timeout) = self.fleet.join_timeout else { return Ok(()) };
+        let _reservation = self.fleet.reserve_worker();
+        let start = Instant::now();
+        loop {
+            let connected = self.connected.notified();
+            let has_worker = !self.lock().workers.is_empty();
+            if has_worker || tokio::time::timeout(STARTUP_TIMEOUT, connected).await.is_ok() {
+                return Ok(());
+            }
+            if start.elapsed() >= timeout || self.fleet.is_blocked() {
+                return self.fleet.describe_wait().map_or(Ok(()), Err);
+            }
+        }
     }
 
     /// Returns the workers that do not run the Python code of a namespace, unless no other worker does either.
@@ -279,6 +300,12 @@ impl SchemaPool {
 
 #[tonic::async_trait]
 impl SchemaWorkers for SchemaPool {
+    async fn start_worker(&self) {
+        if let Err(reason) = self.wait_for_launch().await {
+            warn!(reason, "no worker has started, so the coordinator reads a large table to infer its schema");
+        }
+    }
+
     async fn count_slots(&self) -> usize {
         loop {
             let connected = self.connected.notified();
@@ -291,6 +318,7 @@ impl SchemaWorkers for SchemaPool {
     }
 
     async fn run(&self, kind: &'static str, task: Bytes, position: Option<f64>) -> Result<Option<Bytes>, String> {
+        let _reservation = self.fleet.reserve_worker();
         let (mut tried_workers, mut losses, mut failures) = (Vec::new(), 0, 0);
         while failures < MAX_FAILURES {
             let Some(mut attempt) = self.assign(kind, &task, &tried_workers, position) else { break };

@@ -1,17 +1,19 @@
 //! Resource quotas of created namespaces. The scheduler limits their running jobs, submission their queued jobs, and the
-//! services their queries and uploads.
+//! services their queries and uploads. A budget stops all new jobs and queries.
 
 use std::sync::Arc;
 
 use sheaf_cluster::SchedulerEvent;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_requests::transfer::UPLOADS_DIR;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tonic::Status;
 
 use crate::access::{self, NamespaceSettings};
+use crate::clock::now;
 use crate::context::{CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
+use crate::fleet_status::{format_month, namespace_account};
 use crate::wire::internal_status;
 
 /// Sends the current quotas to the scheduler. It is called at the start of a term and after every change of a namespace.
@@ -41,6 +43,24 @@ pub async fn reserve_queue_slot(context: &CoordinatorContext) -> Result<Option<O
         )));
     }
     Ok(Some(guard))
+}
+
+/// Fails if the namespace of a scoped context has spent its budget for this month.
+pub async fn check_budget(context: &CoordinatorContext) -> Result<(), ExecutionError> {
+    let Some(namespace) = context.namespace() else { return Ok(()) };
+    let settings = access::find_namespace(context.unscoped(), namespace).await?;
+    let Some(budget) = settings.and_then(|settings| settings.monthly_budget) else { return Ok(()) };
+    let month = format_month(now());
+    let spent = context.fleet.find_usage(&namespace_account(&month, namespace)).and_then(|usage| usage.cost).unwrap_or(0.0);
+    let problem = match (context.fleet.has_price, spent < budget) {
+        (true, true) => return Ok(()),
+        (true, false) => format!("has spent {spent:.4} of its budget of {budget} for {month}"),
+        (false, _) => "has a budget, but the coordinator was started without a price for its workers".to_owned(),
+    };
+    let message = format!(
+        "namespace {namespace} {problem}; ask a cluster administrator to change --monthly-budget with `sheaf namespaces update`"
+    );
+    Err(ExecutionError::new(ExecutionErrorKind::Job, message))
 }
 
 /// Returns the settings of the namespace of a scoped context, and the defaults for the cluster-wide one.

@@ -34,6 +34,8 @@ pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/6");
 
 /// Tables up to this size are read by the planning process, which is faster than a round trip to a worker.
 const MAX_LOCAL_BYTES: u64 = 2 << 20;
+/// The size from which a table is worth waiting for an empty cluster to launch a worker.
+const MIN_LAUNCH_BYTES: u64 = 256 << 20;
 /// The maximum number of files that the planning process opens itself.
 const MAX_LOCAL_FILES: usize = 64;
 /// The longest wait for a busy or starting worker, if the planning process can read the table itself.
@@ -145,6 +147,9 @@ impl TaskRunner {
     /// Returns a runner for tasks that read the contents of these files.
     pub(crate) async fn for_contents(context: InferenceContext<'_>, files: &[PinnedFile]) -> Self {
         let bytes = files.iter().fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
+        if let Some(workers) = context.workers.filter(|_| bytes >= MIN_LAUNCH_BYTES) {
+            workers.start_worker().await;
+        }
         Self::new(context, bytes > MAX_LOCAL_BYTES || files.len() > MAX_LOCAL_FILES).await
     }
 

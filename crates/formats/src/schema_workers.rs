@@ -13,6 +13,9 @@ use sheaf_storage::stores::StoreRegistry;
 /// Runs schema inference tasks on the workers of a cluster.
 #[async_trait]
 pub trait SchemaWorkers: Debug + Send + Sync {
+    /// Starts a worker and waits for it, if there is none and the cluster can launch one.
+    async fn start_worker(&self) {}
+
     /// Returns the number of tasks that the workers can run at the same time.
     async fn count_slots(&self) -> usize;
 

@@ -100,6 +100,8 @@ pub struct DistributedQueryRunner {
     requirement: Option<Arc<WorkerRequirement>>,
     /// The mode of the first attempt at each query.
     initial_mode: MemoryMode,
+    /// The number of workers to which the cluster may grow during a query, or 0.
+    planned_workers: usize,
     /// The local directory for downloaded replicas of shuffle data. It is removed when the last clone is dropped.
     _replica_dir: Arc<ScratchDir>,
 }
@@ -118,6 +120,7 @@ impl DistributedQueryRunner {
             tracker: QueryProgressTracker::default(),
             requirement: None,
             initial_mode: MemoryMode::HashJoins,
+            planned_workers: 0,
             _replica_dir: Arc::new(replica_dir),
         })
     }
@@ -125,6 +128,11 @@ impl DistributedQueryRunner {
     /// Runs every query like the last retry of one that ran out of memory, with sort-merge joins even for small tables.
     pub fn without_hash_joins(self) -> Self {
         Self { initial_mode: MemoryMode::Exclusive, ..self }
+    }
+
+    /// Plans large queries with enough tasks for this many workers, even while fewer are connected.
+    pub fn with_planned_workers(self, planned_workers: usize) -> Self {
+        Self { planned_workers, ..self }
     }
 
     /// Disables speculative execution for all queries.

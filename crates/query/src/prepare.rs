@@ -180,14 +180,14 @@ impl DistributedQueryRunner {
         query.final_stage_input_rows().await
     }
 
-    /// Waits until at least one worker is available, and returns the available workers.
+    /// Waits until at least one worker is available, and returns the workers to plan for.
     pub(super) async fn wait_for_workers(&self, report: &mut (impl FnMut(QueryProgress) + Send)) -> Vec<QueryWorker> {
         let mut changes = self.scheduler.subscribe_membership();
         loop {
             let workers = self.scheduler.active_workers().await;
             self.tracker.lock().waits_for_worker = workers.is_empty();
             if !workers.is_empty() {
-                return workers;
+                return workers.iter().copied().cycle().take(workers.len().max(self.planned_workers)).collect();
             }
             report(QueryProgress::default());
             // The channel cannot close while `self` holds the scheduler. The timeout makes the loop report progress

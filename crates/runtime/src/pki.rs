@@ -23,7 +23,7 @@ use crate::tls::TlsError;
 pub use authority::{CA_CERTIFICATE, CA_KEY, CertificateAuthority, CertificateSpec, IssuedCertificate, NodeSigningRequest};
 pub use renewal::CertificateRenewer;
 pub use store::{write_atomically, write_new};
-pub use token::{JoinToken, MAX_TTL, TokenError};
+pub use token::{JOIN_TOKEN_VARIABLE, JoinToken, MAX_TTL, TokenError};
 
 /// An error from an operation on the certificate authority or its files.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

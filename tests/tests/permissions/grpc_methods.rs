@@ -65,6 +65,8 @@ const CASES: &[(&str, Requirement)] = &[
     ("/sheaf.v1.JobService/RetryJob", RoleForObject(Editor)),
     ("/sheaf.v1.JobService/GetJobLog", RoleForObject(Viewer)),
     ("/sheaf.v1.JobService/GetCluster", AnyRole),
+    ("/sheaf.v1.JobService/GetClusterHistory", AnyRole),
+    ("/sheaf.v1.JobService/GetUsage", AnyRole),
     ("/sheaf.v1.JobService/DrainWorker", ClusterAdmin),
     ("/sheaf.v1.QueryService/RunQuery", RoleInNamespace(Editor)),
     ("/sheaf.v1.TriggerService/PutTrigger", RoleInNamespace(Editor)),
@@ -249,6 +251,8 @@ impl RequestFixture {
             "RetryJob" => client.retry_job(v1::RetryJobRequest { job, idempotency_key: "retry".to_owned() }).await.map(drop),
             "GetJobLog" => client.get_job_log(v1::GetJobLogRequest { job, ..Default::default() }).await.map(drop),
             "GetCluster" => client.get_cluster(v1::GetClusterRequest {}).await.map(drop),
+            "GetClusterHistory" => client.get_cluster_history(v1::GetClusterHistoryRequest {}).await.map(drop),
+            "GetUsage" => client.get_usage(v1::GetUsageRequest::default()).await.map(drop),
             // The cluster has no worker, which only a caller with the permission can find out.
             "DrainWorker" => match client.drain_worker(v1::DrainWorkerRequest { worker: 7 }).await {
                 Err(status) if status.code() != Code::NotFound => Err(status),

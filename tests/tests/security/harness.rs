@@ -52,6 +52,7 @@ pub fn options(dir: &Path, trust: ClusterCredentials) -> CoordinatorOptions {
         admin: None,
         ui_url: None,
         background: Default::default(),
+        fleet: Default::default(),
         checkpoint_interval: Duration::from_secs(5),
     }
 }

@@ -11,6 +11,7 @@ use tonic::Status;
 
 use super::{fail_kind_to_proto, internal_status, waiting_reason};
 use crate::context::CoordinatorContext;
+use crate::fleet_status::job_account;
 use crate::job_activity::state_name;
 use crate::tenancy;
 use crate::wire::serialize_result;
@@ -114,6 +115,7 @@ impl JobSummarizer {
                 Vec::new()
             },
             estimate: Some(request_info.estimate),
+            usage: context.fleet.find_usage(&job_account(job)),
             ..Default::default()
         })
     }

@@ -17,6 +17,8 @@ use crate::role::PeerRole;
 use crate::secret::{hex, random_bytes};
 use crate::tls::crypto_provider;
 
+/// The environment variable in which a launched worker receives its token.
+pub const JOIN_TOKEN_VARIABLE: &str = "SHEAF_JOIN_TOKEN";
 /// The prefix of every token.
 const PREFIX: &str = "sheaf1";
 /// The domain separator of signed token payloads. No certificate starts with it, so a signature cannot be reused

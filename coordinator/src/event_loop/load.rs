@@ -1,0 +1,74 @@
+//! Load snapshots for accounting and autoscaling: the workers that each job has used, and how many it could use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sheaf_cluster::autoscale::ParallelismLimit;
+use sheaf_cluster::id::{JobId, WorkerId};
+use sheaf_cluster::{StageProgress, WaitReason};
+use sheaf_proto::v1;
+
+use super::{EventLoop, StageEntry};
+
+/// The number of steps from which a stage's overhead is known well enough to limit its workers.
+const MIN_MEASURED_STEPS: u64 = 3;
+
+/// The load since the previous snapshot.
+#[derive(Debug, Default)]
+pub struct LoadSnapshot {
+    /// The connected workers.
+    pub workers: Vec<v1::WorkerSummary>,
+    /// The workers that have left.
+    pub departures: Vec<v1::WorkerDeparture>,
+    /// The jobs that are running or had work.
+    pub jobs: BTreeMap<JobId, JobLoad>,
+}
+
+/// The load of one job.
+#[derive(Debug, Default)]
+pub struct JobLoad {
+    /// The workers on which it had work.
+    pub workers: BTreeSet<WorkerId>,
+    /// The limits of its widest open stage.
+    pub parallelism: Option<ParallelismLimit>,
+    /// The number of queued jobs per running job of its namespace.
+    pub successors: f64,
+    /// Whether no worker has the features that it requires.
+    pub lacks_capable_worker: bool,
+}
+
+impl LoadSnapshot {
+    pub(super) fn record_work(&mut self, job: &JobId, worker: WorkerId) {
+        self.jobs.entry(job.clone()).or_default().workers.insert(worker);
+    }
+}
+
+impl EventLoop {
+    /// Completes the current snapshot, and begins the next one.
+    pub(super) fn take_load(&mut self) -> LoadSnapshot {
+        let mut snapshot = std::mem::take(&mut self.load);
+        snapshot.workers = self.worker_summaries();
+        for job in self.scheduler.running_jobs() {
+            let load = snapshot.jobs.entry(job.clone()).or_default();
+            load.successors = self.scheduler.measure_backlog(&job);
+            load.lacks_capable_worker = matches!(self.scheduler.wait_reason(&job), Some(WaitReason::NoCapableWorker(_)));
+        }
+        for progress in self.scheduler.stages() {
+            let load = snapshot.jobs.entry(progress.stage.job.clone()).or_default();
+            load.workers.extend(self.scheduler.leases(&progress.stage).iter().map(|lease| lease.worker));
+            let limit = self.stages.get(&progress.stage).map(|entry| limit_parallelism(entry, &progress));
+            load.parallelism = load.parallelism.into_iter().chain(limit).max_by_key(|limit| limit.workers);
+        }
+        snapshot
+    }
+}
+
+fn limit_parallelism(entry: &StageEntry, progress: &StageProgress) -> ParallelismLimit {
+    let mut workers = progress.load_units as u64;
+    let steps = entry.timings.steps;
+    if steps.count >= MIN_MEASURED_STEPS {
+        // On n workers, the steps take busy / n + overhead. Beyond n = busy / overhead, the overhead dominates.
+        let busy_ns: u64 = entry.timings.workers.values().map(|worker| worker.busy_ns()).sum();
+        workers = workers.min(busy_ns.div_ceil(steps.wall_ns.saturating_sub(steps.compute_ns).max(1)));
+    }
+    ParallelismLimit { tasks: progress.shards, workers: workers as u32 }
+}

@@ -1,0 +1,133 @@
+//! The fleet task of the leader: samples the load of the workers, accounts for their time, and scales their number.
+//!
+//! | File | Purpose |
+//! |---|---|
+//! | `fleet/workloads.rs` | the running jobs and queries, with their workers and their demand |
+//! | `fleet/meter.rs` | usage accounts in the Raft log |
+//! | `fleet/history.rs` | the recent load and departures, for the web UI |
+//! | `fleet/autoscaler.rs` | executes the decisions of the autoscaler state machine |
+//! | `fleet/options.rs` | the settings, and the command line and credentials of a launched worker |
+
+mod autoscaler;
+mod history;
+mod meter;
+mod options;
+mod workloads;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use sheaf_cluster::id::JobId;
+use sheaf_errors::ExecutionError;
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
+use tokio::sync::{mpsc, oneshot};
+use tracing::warn;
+
+use self::autoscaler::FleetAutoscaler;
+use self::history::HistoryRecorder;
+use self::meter::UsageMeter;
+pub(crate) use self::options::LaunchTemplate;
+pub use self::options::{AutoscaleOptions, FleetOptions};
+use self::workloads::WorkloadTracker;
+use crate::background_tasks::key_value::{self, KeyValueChange};
+use crate::clock::now;
+use crate::context::CoordinatorContext;
+use crate::event_loop::LoopInput;
+use crate::fleet_status::{FleetMessage, job_account};
+
+/// The time between two samples, which is the resolution of the accounts.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The number of changes in one log entry, which keeps it below the size limit.
+const MAX_CHANGES_PER_ENTRY: usize = 50;
+
+/// The fleet task of one term.
+pub(crate) struct FleetManager {
+    context: CoordinatorContext,
+    inbox: mpsc::UnboundedReceiver<FleetMessage>,
+    workloads: WorkloadTracker,
+    meter: UsageMeter,
+    history: HistoryRecorder,
+    autoscaler: Option<FleetAutoscaler>,
+}
+
+impl FleetManager {
+    /// Loads the accounts and the launches from the log.
+    pub(crate) async fn load(
+        context: CoordinatorContext,
+        inbox: mpsc::UnboundedReceiver<FleetMessage>,
+        worker_price: Option<f64>,
+        template: Option<LaunchTemplate>,
+    ) -> Result<Self, ExecutionError> {
+        let meter = UsageMeter::load(&context, worker_price).await?;
+        let autoscaler = FleetAutoscaler::load(&context, template).await?;
+        Ok(Self { context, inbox, workloads: WorkloadTracker::default(), meter, history: HistoryRecorder::default(), autoscaler })
+    }
+
+    /// Runs until the future is dropped.
+    pub(crate) async fn run(mut self) -> Infallible {
+        loop {
+            match tokio::time::timeout(SAMPLE_INTERVAL, self.inbox.recv()).await {
+                Ok(Some(FleetMessage::JobStarted { job, namespace, demand })) => {
+                    self.workloads.start_job(job, namespace, demand);
+                    self.sample().await;
+                }
+                Ok(Some(FleetMessage::JobEnding { job, reply })) => {
+                    self.end_job(&job).await;
+                    // The driver is gone if the term has ended.
+                    let _ = reply.send(());
+                }
+                Ok(None) | Err(_) => self.sample().await,
+            }
+        }
+    }
+
+    async fn sample(&mut self) {
+        let (reply, load) = oneshot::channel();
+        self.context.events.send(LoopInput::TakeLoad(reply));
+        // The event loop ends with the term.
+        let Ok(load) = load.await else { return };
+        let now = now();
+        let mut workloads = self.workloads.collect(&self.context, &load, now);
+        let launched = self.autoscaler.as_ref().map(FleetAutoscaler::list_machines).unwrap_or_default();
+        self.meter.charge(&self.context, launched, &load.workers, &mut workloads, now);
+        self.history.record(&self.context.fleet, &load, &workloads, now);
+        let is_reserved = self.context.fleet.poll_reservations();
+        if let Some(autoscaler) = &mut self.autoscaler {
+            autoscaler.scale(&self.context, &load.workers, &workloads, is_reserved).await;
+        }
+        self.meter.save_periodically(&self.context).await;
+    }
+
+    async fn end_job(&mut self, job: &JobId) {
+        self.sample().await;
+        self.workloads.end_job(job);
+        self.meter.save(&self.context).await;
+        if let Some(v1::WorkerUsage { worker_seconds, cost: Some(cost) }) = self.context.fleet.find_usage(&job_account(job)) {
+            send_note(&self.context, job, format!("used {:.4} worker-hours, which cost {cost:.4}", worker_seconds / 3600.0));
+        }
+    }
+}
+
+/// Sends a message to a job's log and its watchers.
+fn send_note(context: &CoordinatorContext, job: &JobId, text: String) {
+    context.feeds.for_job(job).send(WatchEvent::Note(v1::Note { text }));
+}
+
+/// Writes changes to the log, and retries until that succeeds. It does not return once the term has ended.
+async fn commit(context: &CoordinatorContext, changes: Vec<KeyValueChange>) {
+    for chunk in changes.chunks(MAX_CHANGES_PER_ENTRY) {
+        while let Err(error) = key_value::commit(context, chunk.to_vec()).await {
+            if !context.has_term_ended().await {
+                warn!(%error, "could not write usage or launches to the log; retrying");
+            }
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns the change that sets a key, or deletes it for `None`.
+fn encode_change(key: String, value: Option<impl serde::Serialize>) -> KeyValueChange {
+    (key, value.map(|value| serde_json::to_string(&value).expect("plain data always serializes")))
+}

@@ -1,0 +1,96 @@
+//! Workloads: the running jobs and ad-hoc queries, each with the workers that it has used and its demand for more.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sheaf_cluster::autoscale::{ParallelismLimit, WorkloadDemand};
+use sheaf_cluster::id::{JobId, Millis, WorkerId};
+use sheaf_query::{QueryWorker, StageState};
+
+use crate::context::CoordinatorContext;
+use crate::event_loop::LoadSnapshot;
+use crate::query_registry::QueryActivity;
+use crate::tenancy::resolve_namespace;
+
+/// A job or an ad-hoc query during one sample interval.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ActiveWorkload {
+    /// The job, or `None` for an ad-hoc query.
+    pub job: Option<JobId>,
+    pub namespace: String,
+    /// The workers on which it had work.
+    pub workers: BTreeSet<WorkerId>,
+    /// The workers that run its query tasks, or have the only copy of its shuffle data.
+    pub pinned: BTreeSet<WorkerId>,
+    pub demand: WorkloadDemand,
+}
+
+impl ActiveWorkload {
+    /// Adds the tasks that a query has run after `since`, and those that it has yet to run.
+    fn add_query(&mut self, query: &QueryActivity, since: Millis) {
+        let parse_worker = |executor: &String| QueryWorker::parse_worker_id(executor).map(WorkerId);
+        let mut used_ms = 0;
+        let mut remaining_ms = 0;
+        for stage in &query.progress.stages {
+            for (executor, span) in &stage.executors {
+                let is_running = stage.running_executors.contains(executor);
+                self.workers.extend(parse_worker(executor).filter(|_| is_running || span.end_ms >= since.0));
+                self.pinned.extend(parse_worker(executor).filter(|_| is_running || self.job.is_none()));
+                used_ms += span.busy_ms;
+            }
+            if stage.state == StageState::Running {
+                remaining_ms += u64::from(stage.tasks.saturating_sub(stage.tasks_done)) * stage.task_ms.map_or(0, |ms| ms.median);
+            }
+        }
+        let tasks = query.progress.unfinished_tasks() as u32;
+        if tasks > 0 {
+            self.demand.parallelism = ParallelismLimit::independent(tasks);
+            self.demand.estimated_cpu_seconds += used_ms.max(remaining_ms) as f64 / 1e3;
+        }
+    }
+}
+
+/// Remembers what is known about the running jobs between samples.
+#[derive(Debug, Default)]
+pub(super) struct WorkloadTracker {
+    jobs: BTreeMap<JobId, ActiveWorkload>,
+    last_sample: Millis,
+}
+
+impl WorkloadTracker {
+    pub fn start_job(&mut self, job: JobId, namespace: String, demand: WorkloadDemand) {
+        self.jobs.insert(job.clone(), ActiveWorkload { job: Some(job), namespace, demand, ..ActiveWorkload::default() });
+    }
+
+    pub fn end_job(&mut self, job: &JobId) {
+        self.jobs.remove(job);
+    }
+
+    /// Returns the workloads since the previous call.
+    pub fn collect(&mut self, context: &CoordinatorContext, load: &LoadSnapshot, now: Millis) -> Vec<ActiveWorkload> {
+        let since = std::mem::replace(&mut self.last_sample, now);
+        let mut jobs = BTreeMap::new();
+        for (job, job_load) in &load.jobs {
+            let Some(known) = self.jobs.get_mut(job) else { continue };
+            // A stage's limit holds until the next one opens. While it has no worker, the job's size is a better guide.
+            if let Some(limit) = job_load.parallelism.filter(|_| !job_load.workers.is_empty()) {
+                known.demand.parallelism = limit;
+            }
+            known.demand.successors = job_load.successors;
+            known.demand.lacks_capable_worker = job_load.lacks_capable_worker;
+            jobs.insert(job.clone(), ActiveWorkload { workers: job_load.workers.clone(), ..known.clone() });
+        }
+        let mut workloads = Vec::new();
+        for query in context.query_registry.list_activity(since.0) {
+            if let Some(job) = &query.job {
+                jobs.entry(job.clone()).and_modify(|workload| workload.add_query(&query, since));
+            } else {
+                let namespace = resolve_namespace(&query.namespace).to_owned();
+                let mut workload = ActiveWorkload { namespace, ..ActiveWorkload::default() };
+                workload.add_query(&query, since);
+                workloads.push(workload);
+            }
+        }
+        workloads.extend(jobs.into_values());
+        workloads
+    }
+}
