@@ -12,6 +12,7 @@ mod existing_model;
 pub mod monitor;
 pub mod output_sections;
 mod outputs;
+mod prediction_intervals;
 pub mod search;
 pub(crate) mod user_code;
 mod warm_start;
@@ -329,6 +330,7 @@ fn describe_plan(
     phases.extend(job.train.as_ref().map(|_| "train"));
     // The `decide` phase fits the calibration and selects the decision threshold.
     phases.extend((job.evaluate.calibrate.is_some() || job.evaluate.threshold.is_some()).then_some("decide"));
+    phases.extend(job.evaluate.prediction_intervals.map(|_| "fit intervals"));
     let is_evaluated = |train: &&TrainSpec| {
         (job.columns.target.is_some() && task_of(train).has_metrics()) || task_of(train).is_evaluated_without_target()
     };

@@ -33,8 +33,8 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> 
     let record = target.resolve(&args.model).await?;
     let mut job = training_job(&record, &args.model)?;
     // Keep only the evaluation settings that affect the model itself.
-    let EvaluateSpec { custom_metrics, calibrate, threshold, .. } = job.evaluate;
-    job.evaluate = EvaluateSpec { custom_metrics, calibrate, threshold, ..EvaluateSpec::default() };
+    let EvaluateSpec { custom_metrics, calibrate, threshold, prediction_intervals, .. } = job.evaluate;
+    job.evaluate = EvaluateSpec { custom_metrics, calibrate, threshold, prediction_intervals, ..EvaluateSpec::default() };
     (job.publish, job.checks) = (None, Vec::new());
     // A search that was cut short by its time budget is not reproducible, so retrain only its winner.
     if let Some(tune) = record.result.tune.as_ref().filter(|tune| !tune.reproducible) {

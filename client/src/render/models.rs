@@ -96,6 +96,7 @@ fn model_properties(manifest: &Value, result: &JobResult, style: &OutputStyle) -
     properties.push(("params".to_owned(), params.unwrap_or_else(|| "all defaults".to_owned())));
     properties.extend(classes::class_names(result).map(|names| ("classes".to_owned(), names)));
     properties.extend(sheaf_report::content::analysis::decision_properties(result));
+    properties.extend(sheaf_report::content::analysis::prediction_interval_properties(result));
     let aliases: Vec<String> = list(manifest, "aliases").iter().map(display_value).collect();
     if !aliases.is_empty() {
         properties.push(("aliases".to_owned(), aliases.join(", ")));

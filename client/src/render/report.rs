@@ -320,15 +320,17 @@ pub fn shell_quote(word: &str) -> String {
     if word.chars().all(is_safe) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-/// Renders the decision threshold, confidence intervals, slices, fairness and feature importance for a terminal.
+/// Renders the decision threshold, prediction and confidence intervals, slices, fairness and feature importance for a terminal.
 pub(super) fn analysis_sections(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let decision = section(style, "decision rule", tables::key_value_list(&decision_properties(result), style));
+    let intervals = tables::key_value_list(&analysis::prediction_interval_properties(result), style);
     let titled_tables = confidence_interval_tables(result)
         .into_iter()
         .chain(slice_and_fairness_tables(result))
         .chain(permutation_importance_table(result));
     decision
         .into_iter()
+        .chain(section(style, "prediction intervals", intervals))
         .chain(titled_tables.map(|table| titled_table::render(&table, style)))
         .reduce(|above, below| format!("{above}\n{below}"))
 }

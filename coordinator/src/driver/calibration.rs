@@ -6,19 +6,17 @@
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::encoding::EncodingSpec;
-use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_errors::ExecutionError;
 use sheaf_job::Job;
 use sheaf_learn::decision::calibration::ProbabilityCalibration;
 use sheaf_learn::decision::threshold::{ChosenThreshold, ThresholdCriterion};
 use sheaf_learn::decision::{DEFAULT_THRESHOLD, with_calibration_and_threshold};
-use sheaf_learn::model::Model;
 use sheaf_learn_core::shard::DataSplit;
 use sheaf_registry::job_result::DecisionRule;
 
 use super::JobDriver;
 use super::evaluation_requests::EvaluationData;
-use super::folds::FoldResults;
+use super::folds::{FoldResults, load_holdout_models};
 use super::holdout::HoldoutEvaluator;
 use super::stage_runner::StageRunner;
 use crate::driver::threshold_search::{choose_threshold, pair_models_with_encodings, pool_scores};
@@ -79,15 +77,7 @@ async fn fit_decision_rule(
     folds: Option<&FoldResults>,
     artifact: &ModelArtifact,
 ) -> Result<FittedDecision, ExecutionError> {
-    let mut models: Vec<(FeaturePipeline, Model)> = Vec::new();
-    match folds {
-        None => models.push((artifact.pipeline.clone(), artifact.model.clone())),
-        Some(folds) => {
-            for document in &folds.models {
-                models.push(runner.driver.context.documents.get(document).await?);
-            }
-        }
-    }
+    let mut models = load_holdout_models(runner.driver, folds, artifact).await?;
     let encodings: Vec<EncodingSpec> =
         (0..).zip(&models).map(|(fold, (pipeline, _))| HoldoutEvaluator::new(job, fold).encoding(pipeline)).collect();
     let mut decision = FittedDecision::default();

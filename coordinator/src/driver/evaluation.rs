@@ -41,7 +41,7 @@ async fn compute_metrics(
     evaluated_model: EvaluatedModel<'_>,
 ) -> Result<MetricsOutput, ExecutionError> {
     let task = evaluated_model.model.task();
-    let metric_names_to_compute = job.evaluate.metric_names(task);
+    let metric_names_to_compute = job.evaluate.list_model_metrics(evaluated_model.model);
     if let Some(output) = driver.enter_phase("evaluate", &metric_names_to_compute.join(", ")).await? {
         return Ok(output);
     }

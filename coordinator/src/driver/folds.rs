@@ -7,10 +7,12 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_errors::ExecutionError;
 use sheaf_job::{FOLDS, Job, SplitSpec, TrainSpec, format_time};
 use sheaf_learn::metrics::intervals::mean_and_std_dev;
+use sheaf_learn::model::Model;
 use sheaf_learn_core::shard::DataSplit;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
@@ -38,7 +40,7 @@ pub struct FoldResults {
     metrics: BTreeMap<String, Vec<Option<f64>>>,
     /// The reason why a metric is undefined, by metric name.
     undefined: BTreeMap<String, String>,
-    /// The hashes of the stored fold models. They are stored only if a calibration or threshold is fitted from them.
+    /// The hashes of the stored fold models. They are stored only if a later phase needs their predictions.
     #[serde(default)]
     pub models: Vec<String>,
 }
@@ -155,6 +157,20 @@ pub async fn cross_validate(
     let folds = FoldResults::from_results(job, results.into_iter().map(|(result, _)| result).collect());
     driver.finish_phase(&folds).await?;
     Ok(Some(folds))
+}
+
+/// Returns the models that have held-out rows, with their pipelines: those of the folds, or else the final model.
+pub async fn load_holdout_models(
+    driver: &JobDriver,
+    folds: Option<&FoldResults>,
+    artifact: &ModelArtifact,
+) -> Result<Vec<(FeaturePipeline, Model)>, ExecutionError> {
+    let Some(folds) = folds else { return Ok(vec![(artifact.pipeline.clone(), artifact.model.clone())]) };
+    let mut models: Vec<(FeaturePipeline, Model)> = Vec::new();
+    for document in &folds.models {
+        models.push(driver.context.documents.get(document).await?);
+    }
+    Ok(models)
 }
 
 /// Returns the start time of a fold in a time-based split.

@@ -9,7 +9,7 @@ use sheaf_learn::algorithms::glm::summary_table::RegressionSummary;
 use sheaf_learn::metrics::MetricsOutput;
 use sheaf_registry::job_result::{
     DecisionRule, FeatureRanking, JobResult, LimitResult, ModelExplanation, ModelIdentity, NullableField, PREPARED_ROWS,
-    PromotionResult, ResultState, TrainingRecipe, TrainingSummary, TuningSummary,
+    PredictionIntervalSummary, PromotionResult, ResultState, TrainingRecipe, TrainingSummary, TuningSummary,
 };
 use sheaf_statistics::moments::ColumnMoments;
 use sheaf_statistics::profile::{ColumnProfile, ProfileOutput};
@@ -39,6 +39,7 @@ pub struct JobReportBuilder {
     pub(super) tune: Option<TuningSummary>,
     pub(super) recipe: Option<TrainingRecipe>,
     pub(super) decision: Option<DecisionRule>,
+    pub(super) prediction_intervals: Option<PredictionIntervalSummary>,
     pub(super) explanation: Option<ModelExplanation>,
     pub(super) features: Option<FeatureRanking>,
     pub(super) promotion: Option<PromotionResult>,
@@ -91,6 +92,7 @@ impl JobReportBuilder {
             summary: self.regression_summary.clone(),
             tune: self.tune.clone(),
             decision: self.decision.clone(),
+            prediction_intervals: self.prediction_intervals.clone(),
             metrics: Some(metrics.map(|metrics| metrics.splits.clone()).unwrap_or_default()),
             undefined: metrics.map(|metrics| metrics.undefined.clone()).into(),
             classes: metrics.map(|metrics| metrics.classes.clone()).unwrap_or_default(),

@@ -25,6 +25,7 @@ mod monitor;
 mod outage;
 mod phases;
 mod predict;
+mod prediction_intervals;
 mod profile;
 mod promote;
 mod run;

@@ -208,7 +208,7 @@ impl ModelAnalyzer<'_> {
         splits: &[DataSplit],
     ) -> Result<(BTreeMap<String, SplitAnalysis>, AssessmentResult), ExecutionError> {
         let Job { evaluate, columns, seed, .. } = self.job;
-        let names = evaluate.metric_names(evaluated_model.model.task());
+        let names = evaluate.list_model_metrics(evaluated_model.model);
         let names = evaluate.built_in_metrics(
             names.iter().map(String::as_str).chain(evaluate.fairness.iter().flat_map(|_| REQUIRED_GROUP_METRICS)),
         );

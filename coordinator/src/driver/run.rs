@@ -40,8 +40,8 @@ use super::stage_runner::StageRunner;
 use super::tune;
 use super::tune::stacking::{self, StackedTrial};
 use super::{
-    DriverOutput, JobDriver, calibration, checks, explain, leakage, model_analysis, phases, predict, profile, promote, split,
-    thresholds, user_code, write_section,
+    DriverOutput, JobDriver, calibration, checks, explain, leakage, model_analysis, phases, predict, prediction_intervals,
+    profile, promote, split, thresholds, user_code, write_section,
 };
 use crate::crash;
 use crate::driver::evaluation::evaluate;
@@ -136,6 +136,8 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     artifact.python = python.or_else(|| warm_start_model.as_ref()?.python.clone());
     report.decision =
         Box::pin(calibration::run(driver, search_job, evaluation_data, report.folds.as_ref(), &mut artifact)).await?;
+    report.prediction_intervals =
+        Box::pin(prediction_intervals::run(driver, search_job, evaluation_data, report.folds.as_ref(), &mut artifact)).await?;
     report.sha256 = artifact.sha256()?;
     // An anomaly detector is evaluated only if the job has a target column.
     if artifact.pipeline.target.is_some() || artifact.model.task().is_evaluated_without_target() {
@@ -144,7 +146,7 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     if let Some(warning) = leakage::check_target_leakage(job, &artifact, report.metrics.as_ref(), report.folds.as_ref()) {
         driver.warn(warning);
     }
-    for warning in super::fit_quality::check_fit(train, &artifact.model, &mut report) {
+    for warning in super::fit_quality::check_fit(train, artifact.model.without_intervals(), &mut report) {
         driver.warn(warning);
     }
     let violation = thresholds::check_thresholds(job, &mut report);

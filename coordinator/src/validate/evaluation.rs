@@ -10,7 +10,7 @@ use sheaf_job::Job;
 use sheaf_learn::metrics::MetricDefinition;
 use sheaf_model_spec::task::{PredictionTask, TaskOption};
 
-use super::{ValidationSources, baseline, threshold_path, unknown_metric};
+use super::{ValidationSources, baseline, prediction_intervals, threshold_path, unknown_metric};
 
 /// Checks everything in `evaluate` except the names of its metrics.
 pub async fn check(
@@ -33,6 +33,7 @@ pub async fn check(
         );
         errors.push(error.hint(if key == "fairness" { "use `slices` to evaluate any model by group" } else { "remove it" }));
     }
+    errors.extend(prediction_intervals::check(job, task));
     if job.columns.user.is_some() && evaluate.explain.is_some() {
         errors.push(JobError::at("evaluate.explain", "a recommender has no features to explain").hint("remove `explain`"));
     }

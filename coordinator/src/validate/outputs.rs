@@ -10,6 +10,7 @@ use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::encoding::list_prediction_fields;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::{Job, PredictSection, PredictionDetails};
+use sheaf_learn::model::conformal::BOUND_COLUMNS;
 use sheaf_output::OutputTarget;
 use sheaf_requests::job_request::{output_owner, predict_request_for_section};
 use sheaf_score::existing_model_job::ExistingModelJob;
@@ -89,6 +90,9 @@ fn columns_before_training(job: &Job, section: &PredictSection, input_schema: &S
     let mut fields = select_fields(input_schema, job.columns.key.iter().chain(&section.keep));
     // The classes and their type are not known until the target is fitted, so `Null` is a placeholder.
     fields.extend(task.into_iter().flat_map(|task| list_prediction_fields(task, &DataType::Null, &[])));
+    if task.is_some() && job.evaluate.prediction_intervals.is_some() {
+        fields.extend(BOUND_COLUMNS.map(|name| Field::new(name, DataType::Float64, true)));
+    }
     let is_complete = task.is_some_and(|task| !task.info().has_model_outputs);
     (Arc::new(Schema::new(fields)), is_complete && section.details == PredictionDetails::default())
 }

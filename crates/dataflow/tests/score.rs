@@ -18,6 +18,7 @@ use sheaf_formats::convert::default_parse_options;
 use sheaf_job::{Job, PredictionDetails};
 use sheaf_learn::decision::calibration::ProbabilityCalibration;
 use sheaf_learn::decision::with_calibration_and_threshold;
+use sheaf_learn::model::conformal::ConformalIntervals;
 use sheaf_learn::model::ensemble::{EnsembleMember, EnsembleModel};
 use sheaf_learn::model::{KINDS, Model};
 use sheaf_learn::registry;
@@ -181,6 +182,14 @@ fn scorer_of_kind(kind: &str, batch: &RecordBatch) -> ScorerSpec {
                 model: Model::Ensemble(EnsembleModel { members: members.collect() }),
                 ..scorers[0].clone()
             };
+        }
+        "Conformal" => {
+            let learner = json!({"algorithm": "gradient_boosting", "params": {"task": "regression", "trees": 9}});
+            let features = json!([{"keep": {"columns": ["age"]}}]);
+            let bare = train(&job(json!({"columns": {"target": "weight"}, "features": features, "train": learner})), batch);
+            let Model::Trees(scale) = bare.model.clone() else { panic!("expected trees") };
+            let intervals = ConformalIntervals { level: 0.9, scale: Some(scale), quantile: 0.2, is_non_negative: true };
+            return ScorerSpec { model: bare.model.clone().with_intervals(intervals), ..bare };
         }
         "Decided" => {
             let bare = scorer_of_kind("Trees", batch);

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_learn::decision::calibration::CalibrationMethod;
 use sheaf_learn::decision::threshold::ThresholdCriterion;
 use sheaf_learn::metrics::{self, fairness};
+use sheaf_learn::model::Model;
 use sheaf_model_spec::task::PredictionTask;
 
 /// The pseudo-split name with which a metric threshold refers to the cross-validation mean.
@@ -37,6 +38,9 @@ pub struct EvaluateSpec {
     /// Method for choosing the decision threshold. Defaults to 0.5.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub threshold: Option<ThresholdCriterion>,
+    /// The level of a regression model's prediction intervals: the fraction of targets that they should contain.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prediction_intervals: Option<f64>,
     /// Prepared columns, or combinations of them, by whose values the metrics are broken down.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub slices: Vec<Vec<String>>,
@@ -91,6 +95,16 @@ impl EvaluateSpec {
         self.built_in_metrics(defaults.into_iter().chain(listed.into_iter().chain(required_metrics).map(String::as_str)))
     }
 
+    /// Returns [`Self::metric_names`] for the model's task, followed by the metrics of its prediction intervals.
+    pub fn list_model_metrics(&self, model: &Model) -> Vec<String> {
+        let names = self.metric_names(model.task());
+        let mut names: Vec<&str> = names.iter().map(String::as_str).collect();
+        if model.interval_level().is_some() {
+            names.extend(metrics::INTERVAL_METRICS.iter().map(|metric| metric.name));
+        }
+        self.built_in_metrics(names)
+    }
+
     /// Returns the listed metrics, without those of a recommender's [other task](metrics::find_secondary_task).
     pub fn list_primary_metrics(&self, task: PredictionTask) -> Vec<&String> {
         self.metrics.iter().filter(|name| metrics::find_secondary_task(task, name).is_none()).collect()
@@ -120,9 +134,11 @@ impl EvaluateSpec {
         )
     }
 
-    /// Returns whether the calibration or the decision threshold must be fitted on held-out rows.
+    /// Returns whether a calibration, prediction intervals or a decision threshold must be fitted on held-out rows.
     pub fn needs_holdout(&self) -> bool {
-        self.calibrate.is_some() || !matches!(self.threshold, None | Some(ThresholdCriterion::Fixed(_)))
+        self.calibrate.is_some()
+            || self.prediction_intervals.is_some()
+            || !matches!(self.threshold, None | Some(ThresholdCriterion::Fixed(_)))
     }
 
     /// Returns whether the job needs more than the built-in metrics of entire splits.

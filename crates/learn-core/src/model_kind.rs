@@ -142,6 +142,12 @@ pub trait ModelScorer: Send + Sync {
         Vec::new()
     }
 
+    /// Returns the lower and the upper bounds of the prediction intervals around the rows' `predictions`, or `None` if the
+    /// model has no intervals.
+    fn predict_bounds(&self, _shard: &EncodedShard, _rows: Range<usize>, _predictions: &[f64]) -> Option<[Vec<f64>; 2]> {
+        None
+    }
+
     /// Returns the predictions of a model that predicts text.
     fn predict_text(&self, _shard: &EncodedShard, _rows: Range<usize>) -> Option<Vec<Option<String>>> {
         None

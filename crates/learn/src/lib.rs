@@ -7,6 +7,7 @@
 
 pub mod algorithms;
 pub mod clusters;
+pub mod conformal;
 pub mod decision;
 pub mod explain;
 pub mod metrics;

@@ -7,6 +7,7 @@
 
 pub mod bayes;
 pub(crate) mod calibration;
+pub mod conformal;
 pub(crate) mod decided;
 pub mod ensemble;
 pub mod factorization;
@@ -16,6 +17,7 @@ mod linear;
 pub mod mixture;
 pub mod one_vs_rest;
 mod row_reader;
+pub(crate) mod scale_inputs;
 pub mod survival;
 pub mod topics;
 mod transformed;
@@ -89,6 +91,8 @@ kinds! {
     Decided(DecidedModel),
     /// A regression model of a transformed target, whose predictions are converted back.
     Transformed(TransformedModel),
+    /// A regression model with conformal prediction intervals.
+    Conformal(conformal::ConformalModel),
     /// The user and item factors of a recommender.
     Factors(FactorModel),
     /// A naive Bayes classifier.
@@ -126,9 +130,9 @@ impl Model {
         self.kind().task()
     }
 
-    /// Returns the model as it was trained, without calibration, threshold or target transform.
+    /// Returns the model as it was trained, without calibration, threshold, intervals or target transform.
     pub fn base_model(&self) -> &Model {
-        match self {
+        match self.without_intervals() {
             Model::Decided(wrapper) => &wrapper.model,
             Model::Transformed(transformed) => &transformed.model,
             model => model,

@@ -23,6 +23,7 @@ use crate::algorithms::{
     linear_regression, linear_svm, logistic_regression, mlp, naive_bayes, one_vs_rest, penalty_grid, power_iteration_clustering,
     prefix_span, quantile_regression, random_forest, torch,
 };
+use crate::conformal;
 use crate::decision::scores;
 use crate::explain::{dependence, sample};
 use crate::metrics::model_assessment;
@@ -64,6 +65,8 @@ pub const ALGORITHMS: &[RegistryEntry] = &[
     random_forest::ENTRY,
     torch::ENTRY,
     statistic_entry("category_targets", "target statistics per category and fold, for target encoding", |spec, _| category_targets::build(spec)),
+    statistic_entry(conformal::scale::NAME, "a model of the size of held-out residuals, for prediction intervals", conformal::scale::build),
+    statistic_entry(conformal::scores::NAME, "distribution of scaled held-out residuals, for prediction intervals", conformal::scores::build),
     statistic_entry("counts", "number of rows in which each column is not 0", |spec, _| counts::build(spec)),
     statistic_entry("covariance", "means and covariances of numeric columns", covariance::build),
     statistic_entry(dependence::NAME, "partial dependence of a model that only workers can run", |spec, _| dependence::build(spec)),

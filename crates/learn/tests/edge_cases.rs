@@ -201,6 +201,8 @@ fn variants(name: &str, schema: &EncodedSchema) -> Vec<Value> {
             let member = json!({"algorithm": "", "weight": 1, "columns": (0..schema.features.len()), "model": linear("regression")["model"]});
             vec![json!({"members": [member, member]})]
         }
+        // These read only validation rows. The Python tests have their edge cases.
+        "conformity_scores" | "residual_scale" => Vec::new(),
         // `try_run` runs it after the fits that ask for it.
         summary::NAME => Vec::new(),
         "kmeans" => vec![json!({"k": 1}), json!({"k": 2, "starts": 3})],

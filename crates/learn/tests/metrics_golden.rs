@@ -174,9 +174,14 @@ fn metrics_match_scikit_learn() {
         for (size, per_pass) in [(64, 1 << 20), (1536, 1 << 20), (100_000, 1 << 20), (512, 300)] {
             let found = output(run(&*case.program(per_pass), &rows.shards(size)));
             assert_eq!(found.rows["test"], case.rows as u64);
-            // Some regression predictions are negative, so metrics that take their logarithm are undefined.
+            // Some regression predictions are negative, so metrics that take their logarithm are undefined. Score columns
+            // have no prediction intervals.
             let mut undefined = found.undefined.values().flat_map(BTreeMap::keys);
-            assert!(undefined.all(|name| name == "rmsle" || name.contains("_deviance")), "{:?}", found.undefined);
+            assert!(
+                undefined.all(|name| name.starts_with("interval_") || name == "rmsle" || name.contains("_deviance")),
+                "{:?}",
+                found.undefined
+            );
             assert_eq!(found.splits["test"].len(), metric_names(case.task).len());
             for (metric, expected) in &case.metrics {
                 let value = found.splits["test"][metric].unwrap();

@@ -30,7 +30,7 @@ use sheaf_table_spec::JobParam;
 
 pub use self::evaluation::{
     BaselineComparison, ConfidenceIntervals, DecisionRule, LimitResult, MetricDifference, MetricValues, ModelExplanation,
-    PermutationImportance, SliceMetrics,
+    PermutationImportance, PredictionIntervalSummary, SliceMetrics,
 };
 pub use self::key_aliases::{JsonKeyAlias, RESULT_KEY_ALIASES};
 use self::macros::result_structs;
@@ -127,6 +127,9 @@ result_structs! {
         /// The threshold and calibration of a binary classifier.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub decision: Option<DecisionRule>,
+        /// The prediction intervals of a regression model.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub prediction_intervals: Option<PredictionIntervalSummary>,
         /// The metrics of each data split.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub metrics: Option<PerSplit<MetricValues>>,

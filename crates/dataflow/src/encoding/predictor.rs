@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType, Field, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use sheaf_errors::LearnError;
+use sheaf_learn::model::conformal::BOUND_COLUMNS;
 use sheaf_learn::model::{Model, most_probable_class};
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
@@ -75,6 +76,7 @@ impl ModelPredictor {
             None => list_prediction_fields(model.task(), &DataType::Null, &[]),
         };
         let float_field = |name: &str| Field::new(name, DataType::Float64, true);
+        fields.extend(model.interval_level().into_iter().flat_map(|_| BOUND_COLUMNS).map(float_field));
         fields.extend(model.kind().extra_columns().iter().map(|name| float_field(name)));
         let is_anomaly_detector = model.kind().anomaly_threshold().is_some();
         fields.extend(is_anomaly_detector.then(|| Field::new("anomaly", DataType::Boolean, true)));
@@ -129,6 +131,9 @@ impl ModelPredictor {
                 _ => Arc::new(values.collect::<Float64Array>()) as ArrayRef,
             }
         }));
+        for bounds in self.scorer.predict_bounds(&encoded, 0..rows, &scores).into_iter().flatten() {
+            columns.push(Arc::new(bounds.into_iter().map(|bound| (!bound.is_nan()).then_some(bound)).collect::<Float64Array>()));
+        }
         let (extra_values, extra_count) = (self.scorer.predict_extra(&encoded, 0..rows), self.model.kind().extra_columns().len());
         for output in 0..extra_count {
             let values = extra_values.iter().skip(output).step_by(extra_count).map(|s| (!s.is_nan()).then_some(*s));

@@ -38,7 +38,8 @@ impl RecommenderColumns {
         let (inputs, name) = (scorer.pipeline.typed_inputs(), query.operation.name());
         let find =
             |side: MatrixSide| inputs.iter().find(|(input, _)| Some(input) == scorer.pipeline.identifiers.get(side as usize));
-        let (Model::Factors(model), Some(input), Some(result)) = (&scorer.model, find(query.input_side()), find(query.side))
+        let (Model::Factors(model), Some(input), Some(result)) =
+            (scorer.model.base_model(), find(query.input_side()), find(query.side))
         else {
             return Err(FitError::Data(format!("`{name}` needs a recommender, and this model is not one; remove `{name}`")));
         };

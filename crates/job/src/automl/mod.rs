@@ -63,7 +63,7 @@ fn infer_task(job: &Job, metric: Option<&str>, ty: Option<FeatureType>, target: 
         let mut names = evaluate.metrics.iter().chain(thresholds).map(String::as_str).chain(metric);
         names.all(|name| !evaluate.is_built_in(name) || MetricDefinition::parse(*task, name).is_ok())
             && (*task == Binary || (evaluate.calibrate.is_none() && evaluate.threshold.is_none() && evaluate.fairness.is_none()))
-            && (*task == Regression || job.columns.target_transform.is_none())
+            && (*task == Regression || (job.columns.target_transform.is_none() && evaluate.prediction_intervals.is_none()))
     };
     candidates.into_iter().find(is_suitable).unwrap_or(candidates[0])
 }

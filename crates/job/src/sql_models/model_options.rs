@@ -43,6 +43,7 @@ pub(super) struct ModelOptions {
     train: Map<String, Value>,
     columns: Map<String, Value>,
     split: Option<Value>,
+    interval_level: Option<Value>,
     seed: Value,
     standardizes: bool,
 }
@@ -83,6 +84,8 @@ impl ModelOptions {
         }
         let needs_classes = (classifier.is_some() || (can_classify && !can_regress)) && !options.contains_key("task");
         let (columns, split) = (take_roles(&mut options, learner)?, take_split(&mut options, learner)?);
+        let interval_level = options.remove("prediction_intervals").filter(|level| level.as_bool() != Some(false));
+        let split = if interval_level.is_some() { Some(add_calibration_rows(split)) } else { split };
         let seed = options.remove("seed").unwrap_or_else(|| json!(0));
         let needs_scaling = learner.tasks.contains(&PredictionTask::Cluster) || learner.needs_shuffled_rows;
         let standardizes = take_flag(&mut options, "standardize_features", needs_scaling)?;
@@ -105,7 +108,7 @@ impl ModelOptions {
                 return Err(option_error(format!("two options set `{name}`"), format!("remove `{key}`")));
             }
         }
-        Ok(Self { learner, needs_classes, train, columns, split, seed, standardizes })
+        Ok(Self { learner, needs_classes, train, columns, split, interval_level, seed, standardizes })
     }
 
     pub fn class_column(&self) -> Option<&str> {
@@ -126,6 +129,9 @@ impl ModelOptions {
         }
         if let Some(split) = &self.split {
             document["split"] = split.clone();
+        }
+        if let Some(level) = &self.interval_level {
+            document["evaluate"] = json!({"prediction_intervals": level});
         }
         // A job file would read `$name` as a parameter.
         let source = JobSource { name: name.to_owned(), text: format!("{document:#}").replace('$', "$$") };
@@ -184,6 +190,17 @@ fn take_roles(options: &mut Map<String, Value>, learner: &RegistryEntry) -> Resu
         columns.insert(role.to_owned(), json!(column));
     }
     Ok(columns)
+}
+
+/// Adds held-out rows for prediction intervals to a split. Folds provide them if the statement fixes the training rows.
+fn add_calibration_rows(split: Option<Value>) -> Value {
+    let Some(mut split) = split else { return json!({"by": "random", "test": 0, "folds": 5}) };
+    if split["by"] == "column" {
+        split["folds"] = json!(5);
+    } else {
+        split["validation"] = json!(0.2);
+    }
+    split
 }
 
 fn take_split(options: &mut Map<String, Value>, learner: &RegistryEntry) -> Result<Option<Value>, JobError> {

@@ -1597,14 +1597,14 @@ error: metric `auc` does not apply to `linear_regression`
   |
 6 | evaluate: {metrics: [rmse, auc], limits: {test.log_loss: {max: 1}}}
   |                            ^^^
-  = help: available metrics: rmse, mae, r2, mse, wape, mape, rmsle, poisson_deviance, gamma_deviance, tweedie_deviance, tweedie_deviance@1.1, tweedie_deviance@1.2, tweedie_deviance@1.3, tweedie_deviance@1.4, tweedie_deviance@1.5, tweedie_deviance@1.6, tweedie_deviance@1.7, tweedie_deviance@1.8, tweedie_deviance@1.9, quantile_loss@1, quantile_loss@5, quantile_loss@10, quantile_loss@20, quantile_loss@25, quantile_loss@50, quantile_loss@75, quantile_loss@80, quantile_loss@90, quantile_loss@95, quantile_loss@99
+  = help: available metrics: rmse, mae, r2, mse, wape, mape, rmsle, poisson_deviance, gamma_deviance, tweedie_deviance, tweedie_deviance@1.1, tweedie_deviance@1.2, tweedie_deviance@1.3, tweedie_deviance@1.4, tweedie_deviance@1.5, tweedie_deviance@1.6, tweedie_deviance@1.7, tweedie_deviance@1.8, tweedie_deviance@1.9, quantile_loss@1, quantile_loss@5, quantile_loss@10, quantile_loss@20, quantile_loss@25, quantile_loss@50, quantile_loss@75, quantile_loss@80, quantile_loss@90, quantile_loss@95, quantile_loss@99, interval_coverage, interval_width, interval_score
 
 error: metric `log_loss` does not apply to `linear_regression`
  --> job.yaml:6:58
   |
 6 | evaluate: {metrics: [rmse, auc], limits: {test.log_loss: {max: 1}}}
   |                                                          ^
-  = help: available metrics: rmse, mae, r2, mse, wape, mape, rmsle, poisson_deviance, gamma_deviance, tweedie_deviance, tweedie_deviance@1.1, tweedie_deviance@1.2, tweedie_deviance@1.3, tweedie_deviance@1.4, tweedie_deviance@1.5, tweedie_deviance@1.6, tweedie_deviance@1.7, tweedie_deviance@1.8, tweedie_deviance@1.9, quantile_loss@1, quantile_loss@5, quantile_loss@10, quantile_loss@20, quantile_loss@25, quantile_loss@50, quantile_loss@75, quantile_loss@80, quantile_loss@90, quantile_loss@95, quantile_loss@99
+  = help: available metrics: rmse, mae, r2, mse, wape, mape, rmsle, poisson_deviance, gamma_deviance, tweedie_deviance, tweedie_deviance@1.1, tweedie_deviance@1.2, tweedie_deviance@1.3, tweedie_deviance@1.4, tweedie_deviance@1.5, tweedie_deviance@1.6, tweedie_deviance@1.7, tweedie_deviance@1.8, tweedie_deviance@1.9, quantile_loss@1, quantile_loss@5, quantile_loss@10, quantile_loss@20, quantile_loss@25, quantile_loss@50, quantile_loss@75, quantile_loss@80, quantile_loss@90, quantile_loss@95, quantile_loss@99, interval_coverage, interval_width, interval_score
 
 === views
 version: 1

@@ -42,6 +42,8 @@ pub(super) enum MetricComputation {
     /// The mean of a per-row term. Holds the term as a function of prediction and target, the reason to report if it is
     /// NaN, and the function that turns the mean into the metric.
     Term(fn(f64, f64) -> f64, &'static str, fn(&MetricSums, f64) -> MetricOutcome),
+    /// The mean of a per-row term, as a function of the bounds of the prediction interval, the target and the level.
+    Interval(fn([f64; 2], f64, f64) -> f64),
     /// The class weights among the highest-scoring rows (gains, lift and KS).
     Gains(fn(&GainsScan) -> MetricOutcome),
     /// The rows sorted by score.

@@ -31,6 +31,7 @@ pub mod model_assessment;
 mod multiclass;
 mod outcome;
 mod perplexity;
+mod prediction_intervals;
 mod prediction_profile;
 mod program;
 mod program_builder;
@@ -53,6 +54,7 @@ pub use binary_confusion::BinaryConfusion;
 pub use curves::EvaluationCurve;
 pub use definition::MetricDefinition;
 pub use multiclass::{ClassMetrics, ConfusionMatrix, MAX_CONFUSION_CLASSES};
+pub use prediction_intervals::INTERVAL_METRICS;
 pub use program::DEFAULT_PER_PASS;
 pub use program_builder::build;
 pub use registry::{

@@ -127,6 +127,7 @@ impl MetricsEvaluator {
         let split_sums = |split: DataSplit| {
             let is_evaluated = self.scorer.splits[split as usize] && !shard.range(split).is_empty();
             let scored_rows = scored_rows(split as usize).filter(|_| is_evaluated)?;
+            let interval_terms = self.sum_interval_terms(shard, split, &scored_rows);
             let kept: Option<(Vec<f64>, Vec<f64>, Vec<f64>)> =
                 self.skips_unscored_rows.then(|| scored_rows.rows().filter(|(score, ..)| !score.is_nan()).collect());
             let scored_rows = match &kept {
@@ -149,9 +150,27 @@ impl MetricsEvaluator {
                 sums.curve = CurveAccumulator::from_rows(self.task, &scored_rows);
             }
             sums.terms = self.metrics.iter().map(sum_term).collect();
+            sums.terms.merge(interval_terms.unwrap_or_default());
             Some(sums)
         };
         EvaluationPartial::Sum(Box::new(DataSplit::ALL.map(split_sums)))
+    }
+
+    /// Returns the sum for each metric of prediction intervals, by metric index, or `None` if the model has no intervals.
+    fn sum_interval_terms(
+        &self,
+        shard: &EncodedShard,
+        split: DataSplit,
+        rows: &ScoredRows<'_>,
+    ) -> Option<Vec<Option<CompensatedSum>>> {
+        let level = self.scorer.interval_level?;
+        let [lower, upper] = self.scorer.compute_bounds(shard, shard.range(split), rows.scores)?;
+        let sum_term = |metric: &&MetricDefinition| {
+            let MetricComputation::Interval(term) = metric.computation else { return None };
+            let counted = rows.rows().enumerate().filter(|(_, (f, _, w))| *w > 0.0 && !f.is_nan());
+            Some(CompensatedSum::from_terms(counted.map(|(row, (_, y, w))| w * term([lower[row], upper[row]], y, level))))
+        };
+        Some(self.metrics.iter().map(sum_term).collect())
     }
 
     /// Computes the multiclass sums of a shard, using the cached scores of all classes if they are available.
@@ -242,6 +261,10 @@ impl MetricsEvaluator {
                 let total =
                     sums.terms.get(metric_index).copied().flatten().map(CompensatedSum::value).filter(|total| !total.is_nan());
                 of(sums, total.ok_or(reason)? / sums.weight.value())
+            }
+            (MetricComputation::Interval(_), _) => {
+                let total = sums.terms.get(metric_index).copied().flatten().ok_or("the model has no prediction intervals")?;
+                Ok(total.value() / sums.weight.value())
             }
             (MetricComputation::Gains(of), _) => of(&scan(0).gains.unwrap_or_default()),
             (MetricComputation::Ranks(of), _) => of(scan(0)),
@@ -364,7 +387,9 @@ impl DistributedAlgorithm for MetricsEvaluator {
     }
 
     fn reads_columns(&self, step: &EvaluationStep, cache: &ScoreCache) -> bool {
-        self.first_cached_class(step).is_none_or(|first_class| cache.for_group(first_class).is_none())
+        // The bounds of prediction intervals are not cached.
+        self.scorer.interval_level.is_some()
+            || self.first_cached_class(step).is_none_or(|first_class| cache.for_group(first_class).is_none())
     }
 
     fn shard_state_bytes(&self, cache: &ScoreCache) -> usize {

@@ -57,6 +57,9 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
     let mut params: Params = parse_params(spec)?;
     let (mut model, splits) = (params.model.take(), parse_splits(&params.segments)?);
     // A recommender can be evaluated for either of its tasks.
+    if params.task == PredictionTask::Recommendation {
+        model = model.map(|model| model.without_intervals().clone());
+    }
     if let Some(Model::Factors(factors)) = &mut model {
         factors.task = params.task;
     }

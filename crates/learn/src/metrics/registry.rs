@@ -12,6 +12,7 @@ use super::definition::{HIGHER_IS_BETTER, LOWER_IS_BETTER, MetricComputation, Me
 use super::lift::GainsScan;
 use super::multiclass::ConfusionTotals;
 use super::outcome::MetricOutcome;
+use super::prediction_intervals::INTERVAL_METRICS;
 use super::recommendation::TOP_K_METRICS;
 use super::sums::MetricSums;
 use super::{learning_to_rank, losses};
@@ -117,7 +118,7 @@ pub const UNIMPLEMENTED_METRICS: &[&str] = &["auc_ovo", "confusion", "median_abs
 
 /// Returns all built-in metrics.
 pub fn all_metrics() -> impl Iterator<Item = &'static MetricDefinition> {
-    METRICS.iter().chain(&learning_to_rank::QUERY_METRICS).chain(TOP_K_METRICS.as_flattened())
+    METRICS.iter().chain(INTERVAL_METRICS).chain(&learning_to_rank::QUERY_METRICS).chain(TOP_K_METRICS.as_flattened())
 }
 
 /// Returns the metrics of a task.

@@ -56,6 +56,8 @@ pub(super) struct EvaluationScorer {
     pub splits: SplitSelection,
     /// The number of scores per row: one, or one probability per class.
     pub outputs: usize,
+    /// The level of the prediction intervals, if there are any. Without a model, their bounds follow the score column.
+    pub interval_level: Option<f64>,
 }
 
 /// The cached scores of a shard for the group of classes that begins at `first_class`, stored class by class.
@@ -90,7 +92,9 @@ impl EvaluationScorer {
             _ => return Err(invalid_param("model", "specify either `model` or `scores`".into())),
         };
         match (task == PredictionTask::Multiclass, outputs) {
-            (false, 1) | (true, 2..) => Ok(Self { source, schema, splits, outputs }),
+            (false, 1) | (true, 2..) => {
+                Ok(Self { source, schema, splits, outputs, interval_level: model.and_then(Model::interval_level) })
+            }
             (false, _) => Err(invalid_param("scores", format!("task {} requires exactly one score column", task.name()))),
             (true, _) => {
                 Err(invalid_param("scores", "task multiclass requires at least two score columns, one per class".into()))
@@ -101,12 +105,21 @@ impl EvaluationScorer {
     /// Creates a scorer that reads the scores of all splits from the first `outputs` columns.
     pub fn from_leading_columns(outputs: usize) -> Self {
         let source = ScoreSource::Columns((0..outputs).collect());
-        Self { source, schema: EncodedSchema::default(), splits: [true; DataSplit::ALL.len()], outputs }
+        Self { source, schema: EncodedSchema::default(), splits: [true; DataSplit::ALL.len()], outputs, interval_level: None }
     }
 
     /// Returns the model, unless the scores are columns.
     pub fn model(&self) -> Option<&dyn ModelScorer> {
         if let ScoreSource::Model(model) = &self.source { Some(model.as_ref()) } else { None }
+    }
+
+    /// Returns the lower and upper bounds of some rows' prediction intervals, given their scores.
+    pub fn compute_bounds(&self, shard: &EncodedShard, rows: Range<usize>, scores: &[f64]) -> Option<[Vec<f64>; 2]> {
+        let read_column = |index: usize| Some(numeric_values(shard.columns.get(index)?, rows.clone())?.into_owned());
+        match &self.source {
+            ScoreSource::Model(model) => model.predict_bounds(shard, rows.clone(), scores),
+            ScoreSource::Columns(_) => Some([read_column(1)?, read_column(2)?]),
+        }
     }
 
     /// Returns the group of classes that begins at `first_class` and is ranked together.

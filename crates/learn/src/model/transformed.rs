@@ -36,7 +36,7 @@ impl Model {
 
     /// Returns the transform that predictions invert, if there is one.
     pub fn target_transform(&self) -> Option<TargetTransform> {
-        if let Model::Transformed(transformed) = self { Some(transformed.transform) } else { None }
+        if let Model::Transformed(transformed) = self.without_intervals() { Some(transformed.transform) } else { None }
     }
 }
 

@@ -105,6 +105,19 @@ result_structs! {
         pub calibration: Option<ProbabilityCalibration>,
     }
 
+    /// The calibration of a regression model's prediction intervals.
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    pub struct PredictionIntervalSummary {
+        /// The fraction of the targets that the intervals should contain.
+        pub level: f64,
+        /// The held-out rows that were used: `validation` or `folds`.
+        pub split: String,
+        /// The number of rows that calibrated the coverage.
+        pub calibration_rows: u64,
+        /// Whether the width depends on the row.
+        pub adaptive: bool,
+    }
+
     /// Permutation importance and partial dependence on one data split.
     #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
     pub struct ModelExplanation {

@@ -105,6 +105,17 @@ pub fn decision_properties(result: &JobResult) -> Vec<(String, String)> {
     calibration.chain(threshold.map(|description| ("threshold".to_owned(), description))).collect()
 }
 
+/// Returns the level and the calibration of the prediction intervals as pairs of label and description.
+pub fn prediction_interval_properties(result: &JobResult) -> Vec<(String, String)> {
+    let Some(intervals) = &result.prediction_intervals else { return Vec::new() };
+    let width = if intervals.adaptive { "a width that adapts to the row" } else { "a constant width" };
+    let rows = if intervals.split == "folds" { "out-of-fold rows" } else { "validation rows" };
+    vec![
+        ("interval level".to_owned(), format!("{}, with {width}", intervals.level)),
+        ("calibrated on".to_owned(), format!("{} {rows}", format::count(intervals.calibration_rows))),
+    ]
+}
+
 /// Returns a table of bootstrap confidence intervals, followed by one comparison table per baseline model.
 pub fn confidence_interval_tables(result: &JobResult) -> Vec<TitledTable> {
     let Some(intervals) = &result.intervals else { return Vec::new() };

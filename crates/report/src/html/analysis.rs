@@ -43,10 +43,15 @@ pub fn metrics_by_slice(result: &JobResult) -> Option<String> {
 }
 
 pub fn decision_threshold(result: &JobResult) -> Option<String> {
-    let rows: Vec<Vec<String>> = analysis::decision_properties(result)
-        .into_iter()
-        .map(|(name, description)| vec![name, escape_html(description)])
-        .collect();
+    render_properties(analysis::decision_properties(result))
+}
+
+pub fn prediction_intervals(result: &JobResult) -> Option<String> {
+    render_properties(analysis::prediction_interval_properties(result))
+}
+
+fn render_properties(properties: Vec<(String, String)>) -> Option<String> {
+    let rows: Vec<Vec<String>> = properties.into_iter().map(|(name, description)| vec![name, escape_html(description)]).collect();
     table(&[("", false), ("", false)], &rows)
 }
 

@@ -36,6 +36,7 @@ pub fn render_report(result: &JobResult, observations: &[MonitoringObservation])
         section("Feature engineering", data_and_features::feature_steps(result)),
         section("Hyperparameter search", analysis::hyperparameter_search(result)),
         section("Calibration and decision threshold", analysis::decision_threshold(result)),
+        section("Prediction intervals", analysis::prediction_intervals(result)),
         section("Confidence intervals", analysis::confidence_intervals(result)),
         section("Evaluation plots", evaluation::evaluation_plots(result)),
         section("Confusion matrix", evaluation::confusion_matrix(result)),

@@ -41,6 +41,7 @@ pub fn render_model_card(model: &str, manifest: &Value, result: &JobResult, obse
         ),
         section("Inputs and training data", inputs_table(manifest)),
         section("Calibration and decision threshold", analysis::decision_threshold(result)),
+        section("Prediction intervals", analysis::prediction_intervals(result)),
         section("Confidence intervals", analysis::confidence_intervals(result)),
         section("Evaluation plots", evaluation::evaluation_plots(result)),
         section("Regression summary", analysis::html_tables(summary_tables(result))),

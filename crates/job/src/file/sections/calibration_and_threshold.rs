@@ -1,5 +1,5 @@
-//! Parser for `evaluate.calibrate` and `evaluate.threshold`: probability calibration and the decision threshold of a
-//! binary classifier.
+//! Parser for the settings of `evaluate` that are fitted on held-out rows: the probability calibration and decision
+//! threshold of a binary classifier, and the prediction intervals of a regression model.
 
 use serde_json::{Value, json};
 use sheaf_learn::decision::calibration::CalibrationMethod;
@@ -9,12 +9,13 @@ use sheaf_model_spec::task::PredictionTask;
 
 use crate::file::reader::{JobFileReader, MapGrammar};
 use crate::file::sections::metric_names::read_metric_name;
-use crate::file::yaml::{YamlNode, YamlValue};
+use crate::file::yaml::{YamlNode, YamlScalar, YamlValue};
 use crate::{EvaluateSpec, Job, SplitSpec};
 
 /// Calibration methods. `sigmoid` is scikit-learn's name for Platt scaling.
 pub const CALIBRATIONS: &[&str] = &["isotonic", "platt", "sigmoid"];
 
+const INTERVALS_PATH: &str = "evaluate.prediction_intervals";
 const THRESHOLD_PATH: &str = "evaluate.threshold";
 
 const THRESHOLD: MapGrammar = MapGrammar {
@@ -36,6 +37,20 @@ const COSTS: MapGrammar = MapGrammar {
 pub fn read_calibration(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<CalibrationMethod> {
     let method_name = reader.keyword(node, "evaluate.calibrate", CALIBRATIONS, &[])?;
     Some(if method_name == "isotonic" { CalibrationMethod::Isotonic } else { CalibrationMethod::Platt })
+}
+
+/// Reads `evaluate.prediction_intervals`. `true` means 90%.
+pub fn read_interval_level(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<f64> {
+    match reader.scalar(node, INTERVALS_PATH)? {
+        YamlScalar::Bool(is_enabled) => is_enabled.then_some(0.9),
+        YamlScalar::Float(level) if (0.5..1.0).contains(&level) => Some(level),
+        other => {
+            reader
+                .invalid_value(node, INTERVALS_PATH, "a level of at least 0.5 and less than 1", &other)
+                .set_hint("write 0.9 for intervals that contain 90% of the targets");
+            None
+        }
+    }
 }
 
 /// Reads `evaluate.threshold`, which is either a fixed number or a map with one criterion for choosing it.
@@ -100,12 +115,12 @@ fn read_costs(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -
     Some(ThresholdCriterion::Costs { false_positive: cost("false_positive")?, false_negative: cost("false_negative")? })
 }
 
-/// Checks that calibration and threshold settings appear only in a job that trains a model, and that there are held-out
-/// rows to fit them on.
+/// Checks that these settings appear only in a job that trains a model, and that there are held-out rows to fit them on.
 pub fn validate_job(reader: &mut JobFileReader<'_>, job: &Job) {
     let key_path = match (&job.evaluate.calibrate, &job.evaluate.threshold) {
         (Some(_), _) => "evaluate.calibrate",
         (None, Some(_)) => THRESHOLD_PATH,
+        (None, None) if job.evaluate.prediction_intervals.is_some() => INTERVALS_PATH,
         (None, None) => return,
     };
     if job.model.is_some() {

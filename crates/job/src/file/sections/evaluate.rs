@@ -21,7 +21,18 @@ const DATA_SPLITS: &[&str] = &["train", "validation", "test"];
 
 const EVALUATE: MapGrammar = MapGrammar {
     description: "`evaluate`",
-    keys: &["metrics", "splits", "calibrate", "threshold", "slices", "fairness", "confidence", "explain", "limits"],
+    keys: &[
+        "metrics",
+        "splits",
+        "calibrate",
+        "threshold",
+        "prediction_intervals",
+        "slices",
+        "fairness",
+        "confidence",
+        "explain",
+        "limits",
+    ],
     hidden: &[],
     reserved: &[],
     migration_hints: &[
@@ -29,7 +40,7 @@ const EVALUATE: MapGrammar = MapGrammar {
         ("scoring", "write `metrics`"),
         ("thresholds", "write `limits: {test.auc: {min: …}}`"),
         ("calibration", "write `calibrate`"),
-        ("intervals", "write `confidence: 0.95`"),
+        ("intervals", "write `prediction_intervals: 0.9` for predictions, or `confidence: 0.95` for metrics"),
         ("bootstrap", "write `confidence: 0.95`"),
         ("importance", "write `explain: true`"),
         ("on", "write `splits`"),
@@ -47,6 +58,8 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> EvaluateSpec {
     evaluate.splits = fields.get("splits").map(|n| read_split_names(reader, n, &fields.path_of("splits"))).unwrap_or_default();
     evaluate.calibrate = fields.get("calibrate").and_then(|n| calibration_and_threshold::read_calibration(reader, n));
     evaluate.threshold = fields.get("threshold").and_then(|n| calibration_and_threshold::read_threshold(reader, n, &evaluate));
+    evaluate.prediction_intervals =
+        fields.get("prediction_intervals").and_then(|n| calibration_and_threshold::read_interval_level(reader, n));
     evaluate.slices = fields.get("slices").map(|n| model_analysis::read_slices(reader, n, "evaluate.slices")).unwrap_or_default();
     evaluate.fairness = fields.get("fairness").and_then(|n| model_analysis::read_fairness(reader, n));
     evaluate.confidence = fields.get("confidence").and_then(|n| model_analysis::read_confidence(reader, n));
@@ -104,6 +117,13 @@ fn read_metrics(reader: &mut JobFileReader<'_>, node: &YamlNode, evaluate: &mut 
     }
 }
 
+/// Returns whether a built-in metric has this name. A custom metric may replace one of prediction intervals, because
+/// earlier releases allowed their names.
+fn is_reserved_name(name: &str) -> bool {
+    let canonical = metrics::canonical_name(name);
+    all_metrics().contains(&canonical) && metrics::INTERVAL_METRICS.iter().all(|metric| metric.name != canonical)
+}
+
 /// Reads a `name: SQL` entry and adds it to the custom metrics, unless its name is invalid or taken.
 fn read_custom_metric(reader: &mut JobFileReader<'_>, entry: &YamlEntry, evaluate: &mut EvaluateSpec) {
     let (name, key_path) = (&entry.key, join("evaluate.metrics", &entry.key));
@@ -111,7 +131,7 @@ fn read_custom_metric(reader: &mut JobFileReader<'_>, entry: &YamlEntry, evaluat
         reader
             .error(entry.span, &key_path, format!("`{}` is not a valid metric name", shorten(name)))
             .set_hint("use letters, digits and underscores");
-    } else if !evaluate.is_built_in(name) || all_metrics().contains(&metrics::canonical_name(name)) {
+    } else if !evaluate.is_built_in(name) || is_reserved_name(name) {
         reader
             .error(entry.span, &key_path, format!("a metric named `{name}` already exists"))
             .set_hint("choose another name for the custom metric");
@@ -169,6 +189,7 @@ pub fn schema() -> Value {
             ]},
             "calibrate": {"enum": calibration_and_threshold::CALIBRATIONS},
             "threshold": calibration_and_threshold::schema(),
+            "prediction_intervals": {"type": ["number", "boolean"], "minimum": 0.5, "exclusiveMaximum": 1},
             "slices": model_analysis::slices_schema(),
             "fairness": model_analysis::fairness_schema(),
             "confidence": model_analysis::confidence_schema(),

@@ -189,17 +189,19 @@ impl CaseBuilder {
         rows.with_columns(rows.columns[..self.spec.feature_count].to_vec())
     }
 
-    /// Replaces the feature columns with the scores of a model.
+    /// Replaces the feature columns with the scores of a model, followed by the bounds of any prediction intervals.
     fn score_rows(&self, model: usize, features: EncodedShard) -> EncodedShard {
         let Some(model) = self.models.get(model) else { return features };
         let scores = model.predict(&features, 0..features.rows);
         let output_column =
             |output: usize| EncodedColumn::F64(scores.iter().skip(output).step_by(self.outputs).copied().collect());
-        let columns = if self.outputs == 1 {
+        let bounds = model.predict_bounds(&features, 0..features.rows, &scores);
+        let mut columns: Vec<EncodedColumn> = if self.outputs == 1 {
             vec![EncodedColumn::F64(scores.into())]
         } else {
             (0..self.outputs).map(output_column).collect()
         };
+        columns.extend(bounds.into_iter().flatten().map(|bound| EncodedColumn::F64(bound.into())));
         EncodedShard { columns, offset: None, ..features }
     }
 

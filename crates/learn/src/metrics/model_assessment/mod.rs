@@ -96,11 +96,11 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
             };
             // Metrics of a single score that need no ranking follow from the sums of one step.
             let is_single_step = outputs == 1 && !metrics.iter().any(|metric| metric.is_ranked());
-            Box::new(ErasedAlgorithm(CaseBatchEvaluator {
-                evaluators: cases.thresholds.iter().map(create_evaluator).collect(),
-                cases,
-                is_single_step,
-            }))
+            let mut evaluators: Vec<MetricsEvaluator> = cases.thresholds.iter().map(create_evaluator).collect();
+            for (evaluator, model) in evaluators.iter_mut().zip(&assessment.models) {
+                evaluator.scorer.interval_level = model.interval_level();
+            }
+            Box::new(ErasedAlgorithm(CaseBatchEvaluator { evaluators, cases, is_single_step }))
         }
     })
 }

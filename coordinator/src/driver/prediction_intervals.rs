@@ -1,0 +1,178 @@
+//! Conformal prediction intervals: fits the scale model and calibrates the quantile on separate held-out rows.
+//!
+//! With cross-validation, the first fold trains the scale model and the others are pooled for calibration. A validation
+//! split is halved instead.
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
+use sheaf_dataflow::pipeline::FeaturePipeline;
+use sheaf_errors::{ExecutionError, LearnError};
+use sheaf_job::{Job, SplitSpec};
+use sheaf_learn::conformal::residuals::{HoldoutPart, ResidualSpec};
+use sheaf_learn::conformal::scale::{self, ScaleSpec};
+use sheaf_learn::conformal::scores::{self, ConformityScores, ScoreSpec};
+use sheaf_learn::model::Model;
+use sheaf_learn::model::conformal::ConformalIntervals;
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema};
+use sheaf_numeric::partial::MergeablePartial as _;
+use sheaf_registry::job_result::PredictionIntervalSummary;
+use sheaf_trees::model::TreeModel;
+
+use super::JobDriver;
+use super::evaluation_requests::{EvaluationData, build_fit_request};
+use super::folds::{FoldResults, load_holdout_models};
+use super::holdout::HoldoutEvaluator;
+use super::stage_runner::StageRunner;
+
+const PHASE: &str = "fit intervals";
+const MORE_ROWS_HINT: &str = "hold out more rows with `split.validation` or `split.folds`";
+
+/// The journaled result of the phase.
+#[derive(Serialize, Deserialize)]
+struct FittedIntervals {
+    intervals: ConformalIntervals,
+    calibration_rows: u64,
+}
+
+/// Adds prediction intervals to the model if the job requests them, and returns their summary for the job result.
+pub async fn run(
+    driver: &mut JobDriver,
+    job: &Job,
+    data: &EvaluationData<'_>,
+    folds: Option<&FoldResults>,
+    artifact: &mut ModelArtifact,
+) -> Result<Option<PredictionIntervalSummary>, ExecutionError> {
+    let Some(level) = job.evaluate.prediction_intervals else { return Ok(None) };
+    let FittedIntervals { intervals, calibration_rows } = match driver.enter_phase(PHASE, "").await? {
+        Some(fitted) => fitted,
+        None => {
+            let models = load_holdout_models(driver, folds, artifact).await?;
+            let runner = StageRunner::single(driver, data.dataset);
+            let mut fitter = IntervalFitter { runner, job, level, models, final_schema: &artifact.pipeline.schema, key: None };
+            let fitted = fitter.fit().await.map_err(|error| error.context("evaluate.prediction_intervals"))?;
+            let timings = fitter.runner.timings;
+            driver.record_runner_timings(timings);
+            list_warnings(job, &fitted).into_iter().for_each(|warning| driver.warn(warning));
+            driver.finish_phase(&fitted).await?;
+            fitted
+        }
+    };
+    let split = folds.map_or(DataSplit::Validation.name(), FoldResults::split_name).to_owned();
+    let summary = PredictionIntervalSummary { level, split, calibration_rows, adaptive: intervals.scale.is_some() };
+    artifact.model = artifact.model.clone().with_intervals(intervals);
+    Ok(Some(summary))
+}
+
+fn list_warnings(job: &Job, fitted: &FittedIntervals) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if fitted.intervals.scale.is_none() && fitted.intervals.quantile > 0.0 {
+        let rows = fitted.calibration_rows;
+        warnings.push(format!(
+            "the prediction intervals do not adapt to the row, because only {rows} rows are held out; {MORE_ROWS_HINT}"
+        ));
+    }
+    if let Some(model) = job.warm_start() {
+        warnings.push(format!("the prediction intervals are too narrow if {model} was trained on this job's validation rows"));
+    }
+    warnings
+}
+
+/// Runs the stages of the phase.
+struct IntervalFitter<'a> {
+    runner: StageRunner<'a>,
+    job: &'a Job,
+    level: f64,
+    /// The model of each fold, or the only model of a validation split.
+    models: Vec<(FeaturePipeline, Model)>,
+    final_schema: &'a EncodedSchema,
+    /// The column whose equal values stay in one half of a validation split.
+    key: Option<String>,
+}
+
+impl IntervalFitter<'_> {
+    async fn fit(&mut self) -> Result<FittedIntervals, ExecutionError> {
+        if let Some(fitted) = self.fit_adaptive().await? {
+            return Ok(fitted);
+        }
+        let scores = self.pool_scores(0, HoldoutPart::All, None).await?;
+        self.calibrate(&scores, None).ok_or_else(|| {
+            let message =
+                format!("{} held-out rows are too few for the level {}; lower it, or {MORE_ROWS_HINT}", scores.rows, self.level);
+            ExecutionError::from(LearnError::Data(message))
+        })
+    }
+
+    /// Fits intervals with a scale model. Returns `None` if there are too few rows, or if all residuals are 0.
+    async fn fit_adaptive(&mut self) -> Result<Option<FittedIntervals>, ExecutionError> {
+        let (scale_part, calibration_part, first_calibration_fold) = if self.models.len() > 1 {
+            (HoldoutPart::All, HoldoutPart::All, 1)
+        } else {
+            self.choose_key().await?;
+            (HoldoutPart::FirstHalf, HoldoutPart::SecondHalf, 0)
+        };
+        let unscaled = self.compute_scores(0, scale_part, None).await?;
+        let Some(median) = unscaled.find_positive_median().filter(|_| unscaled.rows >= scale::MIN_ROWS) else { return Ok(None) };
+        let (encoding, residuals) = self.describe_residuals(0, scale_part);
+        let params = json!(ScaleSpec { residuals, rows: unscaled.rows, median });
+        let trees: TreeModel = self.runner.compute(build_fit_request(PHASE, scale::NAME, encoding, params)).await?;
+        let scores = self.pool_scores(first_calibration_fold, calibration_part, Some(&trees)).await?;
+        Ok(self.calibrate(&scores, Some(trees)))
+    }
+
+    /// Keeps the rows of a group or a point in time in one half, because their errors are correlated. If there are so few
+    /// of those that one half would have less than a quarter of the rows, the rows are halved individually.
+    async fn choose_key(&mut self) -> Result<(), ExecutionError> {
+        self.key = match &self.job.split {
+            Some(SplitSpec::Time(split)) => split.column.clone().or_else(|| self.job.columns.time.clone()),
+            _ => self.job.fold_group().map(str::to_owned),
+        };
+        if self.key.is_some() {
+            let first = self.compute_scores(0, HoldoutPart::FirstHalf, None).await?.rows;
+            let second = self.compute_scores(0, HoldoutPart::SecondHalf, None).await?.rows;
+            if 4 * first.min(second) < first + second {
+                self.key = None;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the intervals that follow from the scores of the calibration rows, unless there are too few.
+    fn calibrate(&self, scores: &ConformityScores, scale: Option<TreeModel>) -> Option<FittedIntervals> {
+        let quantile = scores.find_quantile(self.level)?;
+        let intervals = ConformalIntervals { level: self.level, scale, quantile, is_non_negative: !scores.has_negative_target };
+        Some(FittedIntervals { intervals, calibration_rows: scores.rows })
+    }
+
+    async fn pool_scores(
+        &mut self,
+        first_fold: usize,
+        part: HoldoutPart,
+        scale: Option<&TreeModel>,
+    ) -> Result<ConformityScores, ExecutionError> {
+        let mut pooled = ConformityScores::default();
+        for fold in first_fold..self.models.len() {
+            pooled.merge(self.compute_scores(fold, part, scale).await?);
+        }
+        Ok(pooled)
+    }
+
+    async fn compute_scores(
+        &mut self,
+        fold: usize,
+        part: HoldoutPart,
+        scale: Option<&TreeModel>,
+    ) -> Result<ConformityScores, ExecutionError> {
+        let (encoding, residuals) = self.describe_residuals(fold, part);
+        let params = json!(ScoreSpec { residuals, scale: scale.cloned() });
+        self.runner.compute(build_fit_request(PHASE, scores::NAME, encoding, params)).await
+    }
+
+    fn describe_residuals(&self, fold: usize, part: HoldoutPart) -> (EncodingSpec, ResidualSpec) {
+        let (pipeline, model) = &self.models[fold];
+        let mut encoding = HoldoutEvaluator::new(self.job, fold as u32).encoding(pipeline);
+        encoding.add_auxiliary(AuxiliaryColumn::SamplingKey(self.key.clone()));
+        (encoding, ResidualSpec { model: model.clone(), final_schema: self.final_schema.clone(), part, seed: self.job.seed })
+    }
+}
