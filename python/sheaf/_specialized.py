@@ -8,8 +8,9 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from ._estimator import Classifier, Estimator, Regressor, _numbers, _Samples
+from ._estimator import Classifier, Estimator, _numbers, _Samples
 from ._inputs import Array
+from ._regressor import Regressor
 from ._sklearn import TransformerMixin
 
 

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from ._estimator import Classifier, Clusterer, OutlierDetector, Regressor
+from ._estimator import Classifier, Clusterer, OutlierDetector
+from ._regressor import Regressor
 from ._specialized import BayesClassifier, Mixture, TopicModel, UnivariateRegressor
 
 __all__ = [
