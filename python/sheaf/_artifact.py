@@ -44,6 +44,8 @@ def linear_terms(artifact: dict[str, Any]) -> LinearTerms:
         scales += [details.get("scale", 1.0)] * len(own)
 
     model = artifact["model"]
+    if "conformal" in model:
+        model = model["conformal"]["model"]
     if "softmax" in model:
         stored = list(zip(model["softmax"]["intercepts"], model["softmax"]["coefficients"], strict=True))
     else:

@@ -33,6 +33,9 @@ _DENSE_DEFAULTS = {"l2": 0, "standardization": True, "tolerance": 1e-9}
 _VALIDATION_FRACTION = 0.1
 """The fraction of the rows that early stopping holds out if there is no `eval_set`."""
 
+_CALIBRATION_FRACTION = 0.2
+"""The fraction of the rows that is held out for prediction intervals if there is no `eval_set`."""
+
 _DEFAULT_CLUSTERS = 8
 
 
@@ -146,7 +149,14 @@ class Estimator(Parameterized):
             raise ValueError("eval_set must hold exactly one validation set: eval_set=[(X_valid, y_valid)]")
         return self._read_samples(pairs[0][0], pairs[0][1], None)
 
-    def _fit(self, train: _Samples, valid: _Samples | None, params: dict[str, Any], positive: Any = None) -> None:
+    def _fit(
+        self,
+        train: _Samples,
+        valid: _Samples | None,
+        params: dict[str, Any],
+        positive: Any = None,
+        interval_level: float | None = None,
+    ) -> None:
         """Runs the training job. `params` are resolved parameters, and include the feature steps and the seed."""
         steps = params.pop("features", None)
         if train.matrix.is_sparse and not self._takes_sparse:
@@ -175,6 +185,8 @@ class Estimator(Parameterized):
         split: dict[str, Any] | None = None
         if valid is not None:
             split = {"by": "column", "column": segment}
+        elif interval_level:
+            split = {"by": "random", "test": 0, "validation": _CALIBRATION_FRACTION}
         elif params.get("early_stopping"):
             by = "stratified" if self.kind == "classifier" else "random"
             split = {"by": by, "test": 0, "validation": _VALIDATION_FRACTION}
@@ -184,6 +196,7 @@ class Estimator(Parameterized):
             "split": split,
             "features": steps or None,
             "train": {"algorithm": self.algorithm, **params},
+            "evaluate": None if interval_level is None else {"prediction_intervals": interval_level},
         }
 
         def blocks() -> Iterator[pa.Table]:
