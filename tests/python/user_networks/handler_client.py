@@ -10,6 +10,7 @@ from sheaf_runner.protocol import Request
 
 SEED = 5
 ROWS = 96
+POSITION = {"current_epoch": 0, "global_step": 0, "num_training_batches": 3, "estimated_stepping_batches": 6}
 
 
 class HandlerClient:
@@ -59,7 +60,12 @@ class HandlerClient:
             payloads += [lengths.tobytes(), b"".join(filter(None, values))]
         shared = shared or b"".join(self.values)
         request = Request(
-            {"blocks": [[len(block), seed] for block in blocks], "block_rows": 48, "fingerprint": self.fingerprint},
+            {
+                "blocks": [[len(block), seed] for block in blocks],
+                "block_rows": 48,
+                "fingerprint": self.fingerprint,
+                "position": POSITION,
+            },
             list(map(memoryview, payloads)),
             memoryview(shared),
             hashlib.sha256(shared).hexdigest(),

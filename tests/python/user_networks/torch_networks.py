@@ -121,7 +121,7 @@ class Careless(Perceptron):
         self.habit, self.teacher = habit, nn.Parameter(self.head.bias.detach().clone(), requires_grad=False)
         self.lstm = nn.LSTM(3, 3)
         if habit == "lightning":
-            self.training_step = print
+            self.validation_step = print
         if habit == "criterion":
             self.loss = nn.CrossEntropyLoss()
 

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_model_spec::parameter::{COUNT, POSITIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment, list_raw_columns, parse_names};
@@ -16,7 +16,7 @@ use sheaf_numeric::simd::SimdLevel;
 use super::gradient_boosting::SEED;
 use super::logistic_regression::CLASS_WEIGHT;
 use super::mlp;
-use crate::networks::user_module::{ModuleDefinition, ModuleFramework, ModuleLearner};
+use crate::networks::user_module::{ModuleDefinition, ModuleFramework, ModuleLearner, StepOptions};
 use crate::registry_entry::{RegistryEntry, check_by_building};
 
 /// The fields of a registry entry that are the same for all frameworks.
@@ -55,7 +55,8 @@ const PARAMS: &[ParameterSpec] = &[
     define_parameter("pretrained", ParameterRange::Text("a file, a folder or a hub name"), ABSENT, "the weights that training starts from"),
     define_parameter("freeze", NAMES, ABSENT, "layers or parameters that are not trained; `*` matches any characters"),
     mlp::EPOCHS,
-    define_parameter("batch_size", ParameterRange::Integer(1, 1 << 20), ParameterDefault::Depends("1/256 of the training rows, rounded up to a power of two from 32 to 4096"), "approximate number of rows per mini-batch, over all workers").with_aliases(&["mini_batch_size"]),
+    define_parameter("max_steps", COUNT, ABSENT, "number of optimizer steps after which training ends; `epochs` then applies only if it is set"),
+    define_parameter("batch_size", ParameterRange::Integer(1, 1 << 20), ParameterDefault::Depends("1/256 of the training rows, rounded up to a power of two from 32 to 4096"), "number of rows per optimizer step, over all workers").with_aliases(&["mini_batch_size"]),
     define_parameter("block", ParameterRange::Integer(1, 1 << 16), ParameterDefault::Depends("a quarter of `batch_size`, from 16 to 512"), "largest number of rows per forward pass; the blocks of a batch run in parallel").with_aliases(&["micro_batch_size"]),
     mlp::LEARNING_RATE,
     mlp::OPTIMIZER,
@@ -63,6 +64,8 @@ const PARAMS: &[ParameterSpec] = &[
     mlp::WEIGHT_DECAY,
     mlp::SCHEDULE,
     mlp::WARMUP,
+    define_parameter("warmup_steps", ParameterRange::Integer(0, 1 << 30), ABSENT, "number of steps over which the learning rate increases from 0 to `learning_rate`, before `schedule` begins"),
+    define_parameter("max_grad_norm", POSITIVE, ABSENT, "largest L2 norm of the gradient of a batch; a larger gradient is scaled down").with_aliases(&["gradient_clip_val"]),
     mlp::EARLY_STOPPING,
     mlp::LOCAL_STEPS,
     ParameterSpec { doc: "with `local_steps` above 1: the number of model copies that train in parallel; at most one per shard and, unless it is set, one per block of a batch", ..mlp::REPLICAS },
@@ -112,6 +115,23 @@ fn read_reference(params: &ParameterReader<'_>) -> Result<String, LearnError> {
     reference.map(str::to_owned).ok_or_else(|| invalid_value_error("module", value, "of the form `module:name`").hint(hint))
 }
 
+fn read_step_options(params: &ParameterReader<'_>, local_steps: u32) -> Result<StepOptions, LearnError> {
+    let is_set = |name: &str| if name == "local_steps" { local_steps > 1 } else { params.get(name).is_some() };
+    for (name, other) in [("max_steps", "local_steps"), ("warmup_steps", "local_steps"), ("warmup_steps", "warmup")] {
+        if is_set(name) && is_set(other) {
+            return Err(LearnError::param(name, format!("this cannot be combined with `{other}`")).hint("remove one of them"));
+        }
+    }
+    let built_in =
+        ["optimizer", "learning_rate", "momentum", "weight_decay", "schedule", "warmup", "warmup_steps", "local_steps"];
+    Ok(StepOptions {
+        max_steps: params.optional_integer("max_steps")?,
+        warmup_steps: params.optional_integer("warmup_steps")?,
+        max_grad_norm: params.optional_number("max_grad_norm")?,
+        built_in_parameter: built_in.into_iter().find(|name| is_set(name)),
+    })
+}
+
 /// Validates the parameters and builds the learner. It runs no user code.
 pub(super) fn build(
     framework: ModuleFramework,
@@ -127,7 +147,13 @@ pub(super) fn build(
             LearnError::param("algorithm", format!("feature `{}` is sparse, but a module takes dense features", feature.name));
         return Err(error.hint("pass the column as a category, or name it in `text_columns`"));
     }
-    let (settings, block_rows) = (mlp::read_settings(&params, &spec.schema, simd)?, params.optional_integer("block")?);
+    let mut settings = mlp::read_settings(&params, &spec.schema, simd)?;
+    let block_rows = params.optional_integer("block")?;
+    let options = read_step_options(&params, settings.local_steps)?;
+    if let (Some(steps), None) = (options.max_steps, params.get("epochs")) {
+        // An epoch has at least one step.
+        settings.optimizer.epochs = steps;
+    }
     check_raw_columns(&params)?;
     if params.get("pretrained").is_some() {
         let source = params.text("pretrained")?;
@@ -148,5 +174,5 @@ pub(super) fn build(
         environment,
         files,
     };
-    Ok(Box::new(ErasedAlgorithm(ModuleLearner::new(settings, definition, block_rows))))
+    Ok(Box::new(ErasedAlgorithm(ModuleLearner::new(settings, options, definition, block_rows))))
 }

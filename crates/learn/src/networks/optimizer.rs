@@ -29,6 +29,17 @@ pub enum LearningRateSchedule {
     Cosine,
 }
 
+impl LearningRateSchedule {
+    /// Returns the factor of the learning rate after a share of the decay, from 0 to 1.
+    pub(super) fn factor(self, progress: f64) -> f64 {
+        match self {
+            Self::Constant => 1.0,
+            Self::Linear => 1.0 - progress,
+            Self::Cosine => 0.5 * (1.0 + math::cos(std::f64::consts::PI * progress)),
+        }
+    }
+}
+
 /// The hyperparameters of the optimizer.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct NetworkOptimizer {
@@ -85,11 +96,7 @@ impl NetworkOptimizer {
     /// Returns the learning rate after a fractional number of epochs.
     fn learning_rate_at(&self, epoch: f64) -> f64 {
         let progress = (epoch / f64::from(self.epochs.max(1))).min(1.0);
-        let decay_factor = match self.schedule {
-            LearningRateSchedule::Constant => 1.0,
-            LearningRateSchedule::Linear => 1.0 - progress,
-            LearningRateSchedule::Cosine => 0.5 * (1.0 + math::cos(std::f64::consts::PI * progress)),
-        };
+        let decay_factor = self.schedule.factor(progress);
         let warmup_factor = if epoch < self.warmup { epoch / self.warmup } else { 1.0 };
         self.learning_rate * decay_factor * warmup_factor
     }

@@ -25,6 +25,11 @@ pub struct ReplicaSlice {
 }
 
 impl ReplicaSlice {
+    /// Returns a slice with one step, which is a block of synchronous training.
+    pub(super) fn block(shard: u32, rows: Range<u32>) -> Self {
+        Self { shard, rows, steps: 1 }
+    }
+
     /// Returns the positions of the rows of one step. The batches of a slice differ by at most one row.
     pub fn batch(&self, step: u32) -> Range<usize> {
         let part = equal_part(self.rows.len() as u64, self.steps.into(), step.into());
@@ -44,7 +49,7 @@ struct SlicedShard {
 /// Assigns slices to replicas and rounds. It depends only on the job and on the number of training rows in each shard.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ReplicaSchedule {
-    /// The number of replicas. In local SGD, it is at most the number of shards.
+    /// The number of replicas, which is at most the number of shards.
     pub replicas: u32,
     /// The largest number of rows in one replica's batch.
     batch_size: u64,
@@ -58,21 +63,7 @@ impl ReplicaSchedule {
         let replicas = replicas.min(shards.len() as u32).max(1);
         let total_batch_size =
             batch_size.map_or_else(|| default_batch_size(shards, u64::from(replicas) * BLOCK_ROWS as u64), u64::from);
-        Self::with_replica_batch_size(replicas, local_steps, total_batch_size.div_ceil(replicas.into()), shards)
-    }
-
-    /// Creates a schedule for synchronous training. Each round is one batch of about `batch_size` rows, and each slice is
-    /// a block of at most `block_rows` rows, so the blocks of a batch are spread evenly over the workers.
-    pub fn synchronous(batch_size: u32, block_rows: u32, shards: &[(u32, u32)]) -> Self {
-        let blocks = batch_size.div_ceil(block_rows);
-        let schedule = Self::with_replica_batch_size(blocks, 1, (batch_size / blocks).into(), shards);
-        // Small shards give smaller blocks, so a batch needs more of them.
-        let rows: u128 = shards.iter().map(|(_, rows)| u128::from(*rows)).sum();
-        let blocks = u128::from(batch_size) * u128::from(schedule.slice_count()) / rows;
-        Self { replicas: (blocks as u64).min(schedule.slice_count()) as u32, ..schedule }
-    }
-
-    fn with_replica_batch_size(replicas: u32, local_steps: u32, batch_size: u64, shards: &[(u32, u32)]) -> Self {
+        let batch_size = total_batch_size.div_ceil(replicas.into());
         let mut end = 0;
         let slice = |&(index, rows): &(u32, u32)| {
             let start = end;
@@ -117,7 +108,7 @@ impl ReplicaSchedule {
 }
 
 /// Returns part `index` of `0..total` when it is cut into `parts` ranges whose lengths differ by at most one.
-fn equal_part(total: u64, parts: u64, index: u64) -> Range<u64> {
+pub(super) fn equal_part(total: u64, parts: u64, index: u64) -> Range<u64> {
     let boundary = |index: u64| (u128::from(total) * u128::from(index) / u128::from(parts)) as u64;
     boundary(index)..boundary(index + 1)
 }
@@ -149,18 +140,6 @@ mod tests {
             trained_rows.sort_unstable();
             assert_eq!(trained_rows, expected);
         }
-    }
-
-    #[test]
-    fn a_synchronous_batch_has_one_block_in_each_range_of_shards() {
-        let schedule = ReplicaSchedule::synchronous(1_024, 256, &full_shards(8));
-        assert_eq!(schedule.rounds(), 512);
-        for blocks in (0..512).map(|round| schedule.round(round)) {
-            assert!(blocks.iter().map(|block| (block.shard / 2, block.batch(0).len())).eq((0..4).map(|part| (part, 256))));
-        }
-        let small_shards: Vec<_> = (0..20).map(|index| (index, 100)).collect();
-        assert_eq!(ReplicaSchedule::synchronous(1_024, 256, &small_shards).round(0).len(), 10);
-        assert_eq!(ReplicaSchedule::synchronous(5_000, 64, &small_shards).rounds(), 1);
     }
 
     #[test]

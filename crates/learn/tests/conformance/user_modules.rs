@@ -27,6 +27,9 @@ impl UserCodeHost for LinearHost {
             return Err(UserCodeError::Failed("Traceback: net.py, line 3".into()));
         }
         let weights = request.shared_payload.map_or_else(|| vec![0.0; 4], |(_, bytes)| decode(bytes));
+        if request.handler.ends_with("optimize") {
+            return Ok(step_with_momentum(&request, &weights));
+        }
         let (features, targets) = (decode(request.payloads[1]), decode(request.payloads[3]));
         let scores: Vec<f32> = features.chunks(2).map(|x| weights[0] * x[0] + weights[1] * x[1]).collect();
         let (mut loss, mut gradient) = ([0.0_f32; 2], vec![0.0_f32; 2]);
@@ -37,7 +40,7 @@ impl UserCodeHost for LinearHost {
         }
         let (result, vectors): (Value, Vec<Vec<f32>>) = match request.handler.trim_start_matches("network_handlers.") {
             "initialize" => {
-                let layout = json!({"parameters": [[2, false], [1, true]], "fingerprint": ["", ""]});
+                let layout = json!({"parameters": [[2, false], [1, true]], "fingerprint": ["", ""], "has_optimizer": request.label == "net:OwnOptimizer"});
                 (json!([layout, []]), vec![vec![0.0; 2], vec![7.0], vec![0.0]])
             }
             "compute_gradients" => (json!(loss), vec![gradient, Vec::new(), vec![scores.len() as f32]]),
@@ -46,9 +49,24 @@ impl UserCodeHost for LinearHost {
             "predict" => (Value::Null, vec![scores]),
             other => panic!("unknown handler `{other}`"),
         };
-        let payloads = vectors.into_iter().map(|vector| vector.into_iter().flat_map(f32::to_le_bytes).collect()).collect();
-        Ok(UserCodeReply { result: serde_json::value::to_raw_value(&result).unwrap(), payloads })
+        Ok(create_reply(&result, vectors))
     }
+}
+
+fn create_reply(result: &Value, vectors: Vec<Vec<f32>>) -> UserCodeReply {
+    let payloads = vectors.into_iter().map(|vector| vector.into_iter().flat_map(f32::to_le_bytes).collect()).collect();
+    UserCodeReply { result: serde_json::value::to_raw_value(result).unwrap(), payloads }
+}
+
+/// Stands in for the module's own optimizer, whose state is the velocity.
+fn step_with_momentum(request: &UserCodeRequest<'_>, weights: &[f32]) -> UserCodeReply {
+    let arguments: Value = serde_json::from_str(request.arguments.get()).unwrap();
+    let weight = arguments["gradient_scaling"][0].as_f64().unwrap() as f32;
+    let previous = decode(request.payloads[1]).into_iter().chain([0.0; 2]);
+    let velocity: Vec<f32> =
+        decode(request.payloads[2]).iter().zip(previous).map(|(sum, old)| 0.5 * old + sum / weight).collect();
+    let coefficients = weights.iter().zip(&velocity).map(|(value, change)| value - 0.1 * change).collect();
+    create_reply(&Value::Null, vec![velocity, coefficients, vec![weights[2]], vec![weights[3]]])
 }
 
 fn create_spec(name: &str, mut params: Value) -> ProgramSpec {
@@ -66,6 +84,36 @@ pub fn list_cases() -> [ConformanceCase; 2] {
         create_spec("keras", json!({"epochs": 2, "batch_size": 210, "block": 20, "local_steps": 2, "replicas": 7})),
     ]
     .map(|spec| ConformanceCase::Module(spec, Arc::default()))
+}
+
+fn train_weights(module: &str, params: Value) -> Vec<f32> {
+    let mut spec = create_spec("torch", params);
+    spec.params["module"] = json!(module);
+    let memory = Arc::<MemoryBlobStore>::default();
+    let case = ConformanceCase::Module(spec, Arc::clone(&memory));
+    let fitted: FitResult = serde_json::from_value(run(case.build().as_ref(), &case.shards(700)).unwrap()).unwrap();
+    let Model::Module(module) = fitted.model else { panic!("not a module") };
+    let store: SharedBlobStore = memory;
+    decode((*store.read_model_part(&module.weights).unwrap()).as_ref())
+}
+
+#[test]
+fn an_own_optimizer_keeps_its_state_until_the_step_limit() {
+    let own = train_weights("net:OwnOptimizer", json!({"max_steps": 7, "batch_size": 900}));
+    let params = json!({"max_steps": 7, "batch_size": 900, "optimizer": "sgd", "momentum": 0.5, "learning_rate": 0.1});
+    let built_in = train_weights("net:Net", params);
+    assert_eq!(own[3], 7.0);
+    assert!(own.iter().zip(&built_in).all(|(a, b)| (a - b).abs() < 1e-5), "{own:?} {built_in:?}");
+}
+
+#[test]
+fn the_step_after_the_warm_up_has_the_full_rate_and_the_clipped_norm() {
+    let params = json!({
+        "max_steps": 2, "warmup_steps": 1, "schedule": "linear", "max_grad_norm": 0.001,
+        "optimizer": "sgd", "momentum": 0, "learning_rate": 0.5,
+    });
+    let weights = train_weights("net:Net", params);
+    assert!(((weights[0] * weights[0] + weights[1] * weights[1]).sqrt() - 0.0005).abs() < 1e-7, "{weights:?}");
 }
 
 #[test]

@@ -33,6 +33,9 @@ class NetworkAdapter(ABC):
         self.exported_schema = description["trained_schema"] if self.is_trained else read_exported_schema(pretrained)
         self.decoder = BatchDecoder(description, self.exported_schema.get("categories", {}))
         self.schema = self.decoder.schema
+        self.has_steps: bool = description["has_steps"]
+        """Whether the module has `training_step`, which changes what `forward` receives. A stored model records it."""
+        self.has_optimizer = False
         self.warnings: list[str] = []
         self.fingerprint: list[str] = []
         self.initial_values: list[Any] = []
@@ -49,7 +52,18 @@ class NetworkAdapter(ABC):
         self.seed(self.definition["seed"] % 2**32)
         if "schema" in signature.parameters:
             return factory(schema=self.schema, **arguments)
+        has_steps = self.has_steps if self.is_trained else hasattr(factory, "training_step")
+        parameters = list(signature.parameters)[inspect.isclass(factory) :]
+        if (has_steps and inspect.isclass(factory)) or not parameters or parameters[0] in arguments:
+            return factory(**arguments)
         return factory(self.schema, **arguments)
+
+    def set_position(self, position: dict[str, Any]) -> None:  # noqa: B027
+        """Tells the network its epoch and step."""
+
+    def optimize(self, state: memoryview, gradients: list[Any], max_grad_norm: float | None) -> bytes:
+        """Takes a step of the network's own optimizer, if `has_optimizer` is set, and returns its new state."""
+        raise NotImplementedError
 
     def seed(self, seed: int) -> None:
         """Seeds every random number generator that the network may use."""

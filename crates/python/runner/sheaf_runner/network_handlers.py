@@ -42,13 +42,24 @@ def initialize(request: Request) -> Reply:
     for batch in _iterate_blocks(network, request):
         _check_rows_are_independent(network, batch)
     parameters = [(math.prod(tensor.shape), len(tensor.shape) > 1) for tensor in network.parameters]
-    layout = {"parameters": parameters, "fingerprint": network.fingerprint}
+    layout = {"parameters": parameters, "fingerprint": network.fingerprint, "has_optimizer": network.has_optimizer}
     return Reply([layout, network.warnings], network.initial_values)
 
 
 def compute_gradients(request: Request) -> Reply:
     """Returns the sums of loss and weight, of each gradient, and of the buffers' changes times the number of rows."""
     return _sum_gradients(_find_training_network(request), request, _read_weights(request))
+
+
+def optimize(request: Request) -> Reply:
+    """Runs the network's own optimizer. Returns its state, each parameter and the buffers."""
+    network = _find_training_network(request)
+    network.write_buffers(network.write_parameters(_read_weights(request)))
+    weight, max_grad_norm = request.arguments["gradient_scaling"]
+    _, state, *sums = request.payloads
+    gradients = [np.frombuffer(values, np.float32) / np.float32(weight or 1) for values in sums]
+    new_state = network.optimize(state, gradients, max_grad_norm)
+    return Reply(payloads=[new_state, *network.read_parameters(), network.read_buffers()])
 
 
 def evaluate(request: Request) -> Reply:
@@ -69,6 +80,7 @@ def export(request: Request) -> Reply:
     network = _find_training_network(request)
     network.write_buffers(network.write_parameters(_read_weights(request)))
     metadata = {"sheaf": bytes(request.payloads[0]).decode(), "schema": json.dumps(vars(network.schema))}
+    metadata |= {"interface": "lightning"} if network.has_steps else {}
     return Reply(payloads=[write_file(network.read_state(), metadata)])
 
 
@@ -78,7 +90,9 @@ def predict(request: Request) -> Reply:
     def load() -> NetworkAdapter:
         assert request.shared is not None
         tensors, metadata = read_file(request.shared)
-        network = _construct(metadata["sheaf"], request, json.loads(metadata.get("schema", "{}")))
+        network = _construct(
+            metadata["sheaf"], request, json.loads(metadata.get("schema", "{}")), "interface" in metadata
+        )
         network.write_state(tensors)
         network.initial_values = [network.read_buffers()]
         return network
@@ -113,6 +127,7 @@ def _check_rows_are_independent(network: NetworkAdapter, batch: Batch) -> None:
 
 def _sum_gradients(network: NetworkAdapter, request: Request, weights: Any) -> Reply:
     buffers = network.write_parameters(weights)
+    network.write_buffers(buffers)
     checksums = network.sum_parameters()
     total, changes = np.zeros(2), np.zeros_like(buffers)
     sums = [np.empty(0, np.float32)] * len(network.parameters)
@@ -138,7 +153,7 @@ def _sum_gradients(network: NetworkAdapter, request: Request, weights: Any) -> R
         _networks.clear()
         raise UserError(
             f"the forward pass changed the parameters {abbreviate(written)}, which other workers would not see; "
-            "keep such state, for example a moving average, in buffers, and do not use `max_norm` in an embedding"
+            "update a moving average in `on_train_batch_end`, and do not use `max_norm` in an embedding"
         )
     return Reply(_check_loss(total), [*sums, changes])
 
@@ -190,6 +205,7 @@ def _find_training_network(request: Request) -> NetworkAdapter:
             "the network has different initial weights each time it is constructed; "
             "draw random numbers from the framework's default generator"
         )
+    network.set_position(request.arguments["position"])
     return network
 
 
@@ -200,8 +216,9 @@ def _find_cached(key: object, create: Callable[[], NetworkAdapter]) -> NetworkAd
     return _networks.setdefault(key, network or create())
 
 
-def _construct(text: str, request: Request, trained_schema: object = None) -> NetworkAdapter:
-    description, pretrained = json.loads(text) | {"trained_schema": trained_schema}, next(iter(request.bundles), None)
+def _construct(text: str, request: Request, trained_schema: object = None, has_steps: bool = False) -> NetworkAdapter:
+    description = json.loads(text) | {"trained_schema": trained_schema, "has_steps": has_steps}
+    pretrained = next(iter(request.bundles), None)
     # An environment needs only the framework that it uses.
     if description["definition"]["framework"] == "torch":
         from .torch_adapter import TorchAdapter

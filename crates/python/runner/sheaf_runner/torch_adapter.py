@@ -15,8 +15,9 @@ from .network_batches import Batch, select_inputs
 from .network_safetensors import TYPE_CODES, StoredTensor, read_file
 from .network_vocabulary import find_moved_rows
 from .protocol import UserError
-
-_LIGHTNING_HOOKS = ("training_step", "configure_optimizers")
+from .torch_hooks import OPTIMIZER_HOOKS, TrainerView, check_hooks, defines, run_step, select_step_inputs
+from .torch_optimizer import ModuleOptimizer
+from .torch_tensors import decode_tensors, encode_tensor, name_type
 
 
 class TorchAdapter(NetworkAdapter):
@@ -32,7 +33,11 @@ class TorchAdapter(NetworkAdapter):
         self._check_module()
         if self.pretrained:
             self._load_pretrained()
-        self.module.to(device).train()
+        self.module.to(device)
+        # As in Lightning, a layer that the constructor has put in evaluation mode stays in it.
+        self.fixed_layers = [layer for layer in self.module.modules() if self.has_steps and not layer.training]
+        self.is_training: bool | None = None
+        self._set_mode(is_training=True)
         named = dict(self.module.named_parameters(remove_duplicate=False))
         for name in self.select_frozen(named, "."):
             named[name].requires_grad_(False)
@@ -44,7 +49,11 @@ class TorchAdapter(NetworkAdapter):
         self.buffers: list[tuple[Any, str, Any]] = []
         self.temporary_buffers: list[tuple[Any, str, Any]] = []
         stored = self.module.state_dict()
-        for name, tensor in self.module.named_buffers():
+        changing = dict(self.module.named_buffers())
+        # A hook may update frozen parameters, such as those of a moving-average teacher.
+        if any(defines(self.module, hook) for hook in OPTIMIZER_HOOKS) and not self.is_trained:
+            changing |= {name: tensor for name, tensor in self.module.named_parameters() if not tensor.requires_grad}
+        for name, tensor in changing.items():
             layer, _, attribute = name.rpartition(".")
             group = self.buffers if name in stored and not tensor.is_complex() else self.temporary_buffers
             group.append((self.module.get_submodule(layer), attribute, tensor.detach().clone()))
@@ -52,24 +61,23 @@ class TorchAdapter(NetworkAdapter):
     def _check_module(self) -> None:
         if not isinstance(self.module, torch.nn.Module):
             raise UserError(f"`module` must create a torch.nn.Module, not a {type(self.module).__name__}")
-        if hooks := [name for name in _LIGHTNING_HOOKS if hasattr(self.module, name) and not self.is_trained]:
-            raise UserError(
-                f"the module has Lightning's {' and '.join(hooks)}, which would be ignored; return the plain "
-                "torch.nn.Module, define `loss(self, output, batch)`, and set the optimizer in `train`"
-            )
-        if isinstance(getattr(self.module, "loss", None), torch.nn.modules.loss._Loss):
+        if not self.is_trained:
+            self.warnings += check_hooks(self.module)
+            self.has_steps = defines(self.module, "training_step")
+            self.has_optimizer = defines(self.module, "configure_optimizers")
+        if not self.has_steps and isinstance(getattr(self.module, "loss", None), torch.nn.modules.loss._Loss):
             raise UserError("`loss` must be a method `loss(self, output, batch)`; give the criterion another name")
         for name, tensor in self.module.state_dict().items():
             if torch.nn.parameter.is_lazy(tensor):
                 raise UserError(f"`{name}` belongs to a lazy layer; set its size, such as `len(schema.features)`")
-            if not torch.is_tensor(tensor) or tensor.layout != torch.strided or _name_type(tensor) not in TYPE_CODES:
+            if not torch.is_tensor(tensor) or tensor.layout != torch.strided or name_type(tensor) not in TYPE_CODES:
                 raise UserError(f"`{name}` in the state_dict is not a dense tensor that safetensors can store")
 
     def _load_pretrained(self) -> None:
         stored: dict[str, Any] = {}
         for path in self.find_pretrained_files(".safetensors", ".pt", ".pth", ".bin"):
             if path.suffix == ".safetensors":
-                stored |= _decode_tensors(read_file(memoryview(path.read_bytes()))[0])
+                stored |= decode_tensors(read_file(memoryview(path.read_bytes()))[0])
             else:
                 stored |= torch.load(path, map_location="cpu", weights_only=True)
         own = self.module.state_dict()
@@ -80,6 +88,27 @@ class TorchAdapter(NetworkAdapter):
                 stored[name] = new.clone()
                 stored[name][list(moved.values())] = old[list(moved)].to(new.dtype)
         self.module.load_state_dict(self.select_pretrained(own, stored), strict=False)
+
+    def set_position(self, position: dict[str, Any]) -> None:
+        if self.has_steps or self.has_optimizer:
+            self.module.trainer = TrainerView(position)
+        if self.has_optimizer:
+            # Every process calls the hook before any other, because it may also set attributes that they read.
+            self.seed((self.definition["seed"] + position["global_step"]) % 2**32)
+            self.optimizer = ModuleOptimizer(self.module)
+
+    def optimize(self, state: memoryview, gradients: list[Any], max_grad_norm: float | None) -> bytes:
+        self._set_mode(is_training=True)
+        for tensor, values in zip(self.parameters, gradients, strict=True):
+            tensor.grad = torch.tensor(values, device=self.device).view(tensor.shape) if len(values) else None
+        new_state = self.optimizer.step(state, max_grad_norm)
+        self._check_trainable()
+        return new_state
+
+    def _check_trainable(self) -> None:
+        trainable = [id(tensor) for tensor in self.module.parameters() if tensor.requires_grad]
+        if (self.has_steps or self.has_optimizer) and trainable != [id(tensor) for tensor in self.parameters]:
+            raise UserError("a hook changed which parameters are trainable; freeze them in the constructor instead")
 
     def sum_parameters(self) -> dict[str, int]:
         # A write through `.data` does not change a tensor's version, so the bits are summed.
@@ -131,13 +160,10 @@ class TorchAdapter(NetworkAdapter):
             setattr(layer, name, initial.clone())
 
     def read_state(self) -> dict[str, StoredTensor]:
-        return {
-            name: StoredTensor(_name_type(tensor), [*tensor.shape], _view_bytes(tensor.cpu().contiguous()))
-            for name, tensor in self.module.state_dict().items()
-        }
+        return {name: encode_tensor(tensor) for name, tensor in self.module.state_dict().items()}
 
     def write_state(self, tensors: dict[str, StoredTensor]) -> None:
-        self.module.load_state_dict(_decode_tensors(tensors))
+        self.module.load_state_dict(decode_tensors(tensors))
 
     def compute_gradients(self, batch: Batch) -> tuple[float, float, list[Any]]:
         for tensor in self.parameters:
@@ -146,6 +172,7 @@ class TorchAdapter(NetworkAdapter):
             loss, weight = self._compute_loss(batch, is_training=True)
             if weight:
                 loss.backward()
+        self._check_trainable()
         unused = np.empty(0, np.float32)
         gradients = [tensor.grad for tensor in self.parameters]
         arrays = [unused if tensor is None else tensor.to_dense().numpy(force=True).ravel() for tensor in gradients]
@@ -177,10 +204,16 @@ class TorchAdapter(NetworkAdapter):
             for name, values in batch.items()
         }
 
-    def _forward(self, batch: Batch, is_training: bool) -> Any:
-        if self.module.training != is_training:
+    def _set_mode(self, is_training: bool) -> None:
+        if self.is_training != is_training:
+            self.is_training = is_training
             self.module.train(is_training)
-        return self.module(select_inputs(batch))
+            for layer in self.fixed_layers:
+                layer.training = False
+
+    def _forward(self, batch: Batch, is_training: bool) -> Any:
+        self._set_mode(is_training)
+        return self.module(select_step_inputs(batch) if self.has_steps else select_inputs(batch))
 
     def _select_scores(self, output: Any, rows: int) -> Any:
         scores = output[0] if isinstance(output, tuple) else output
@@ -191,6 +224,11 @@ class TorchAdapter(NetworkAdapter):
 
     def _compute_loss(self, batch: Batch, is_training: bool) -> tuple[Any, float]:
         batch = self._convert(batch)
+        if self.has_steps:
+            self._set_mode(is_training)
+            rows = len(batch["target"])
+            monitor = self.optimizer.monitor if self.has_optimizer else None
+            return run_step(self.module, batch, is_training, monitor) * rows, rows
         output, target, weight = self._forward(batch, is_training), batch["target"], batch["weight"]
         if hasattr(self.module, "loss"):
             losses = self.module.loss(output, batch)
@@ -223,19 +261,3 @@ def _assign(tensor: Any, array: Any) -> None:
         np.copyto(tensor.detach().numpy(), array)
     else:
         tensor.detach().copy_(torch.tensor(array))
-
-
-def _name_type(tensor: Any) -> str:
-    return str(tensor.dtype).removeprefix("torch.")
-
-
-def _view_bytes(tensor: Any) -> Any:
-    return tensor.as_strided([tensor.numel()], [1]).view(torch.uint8).numpy()
-
-
-def _decode_tensors(stored: dict[str, StoredTensor]) -> dict[str, Any]:
-    tensors = {}
-    for name, (dtype, shape, data) in stored.items():
-        tensors[name] = torch.empty(shape, dtype=getattr(torch, dtype))
-        _view_bytes(tensors[name])[:] = np.frombuffer(data, np.uint8)
-    return tensors

@@ -10,6 +10,7 @@ use sheaf_learn_core::shard::{EncodedSchema, EncodedShard, FeatureKind, NULL};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment, RawColumn, UserCodeReply, UserCodeRequest, UserCodeRunner};
 
+use super::step_options::TrainingPosition;
 use crate::networks::input_scales::InputScales;
 use crate::networks::inputs::NetworkInputs;
 use crate::networks::loss::TrainingTarget;
@@ -59,6 +60,9 @@ pub struct CallArguments<'a> {
     pub block_rows: usize,
     /// The fingerprint that the subprocess must have during training.
     pub fingerprint: Option<&'a [String; 2]>,
+    pub position: Option<TrainingPosition>,
+    /// For the module's own optimizer, the weight by which it divides the gradients, and their largest norm.
+    pub gradient_scaling: Option<(f64, Option<f64>)>,
 }
 
 /// Calls the handlers for one module and schema.
@@ -104,11 +108,11 @@ impl ModuleCaller {
         runner: &UserCodeRunner,
         handler: &str,
         arguments: &CallArguments<'_>,
-        rows: &[Vec<u8>],
+        rows: &[impl AsRef<[u8]>],
         weights: Option<(u128, &[u8])>,
     ) -> Result<UserCodeReply, UserCodeError> {
         let arguments = serde_json::value::to_raw_value(arguments).expect("the arguments are plain data");
-        let payloads: Vec<&[u8]> = std::iter::once(&self.description).chain(rows).map(Vec::as_slice).collect();
+        let payloads: Vec<&[u8]> = std::iter::once(self.description.as_slice()).chain(rows.iter().map(AsRef::as_ref)).collect();
         runner.call(UserCodeRequest {
             environment: &self.definition.environment,
             handler: &format!("network_handlers.{handler}"),

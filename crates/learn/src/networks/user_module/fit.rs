@@ -19,6 +19,7 @@ use super::messages::{ModuleLayout, ModulePartial, ModulePlan, ModuleRequest, Mo
 use super::model::ModuleModel;
 use super::partials::ShardStep;
 use super::progress::ModuleProgress;
+use super::step_options::{StepOptions, TrainingPosition};
 use crate::networks::messages::MlpPartial;
 use crate::networks::settings::{MlpTrainingPlan, TrainingSettings};
 use crate::networks::shard_state::MlpShardState;
@@ -28,6 +29,7 @@ pub struct ModuleLearner {
     settings: TrainingSettings,
     /// The settings for the statistics pass, which reads only the numeric features.
     numeric_settings: TrainingSettings,
+    options: StepOptions,
     caller: ModuleCaller,
     /// The largest number of rows in a forward pass; `None` selects the default.
     block_rows: Option<u32>,
@@ -44,10 +46,10 @@ fn takes_part(input: &ModuleStepInput, shard: &EncodedShard) -> bool {
 }
 
 impl ModuleLearner {
-    pub fn new(settings: TrainingSettings, definition: ModuleDefinition, block_rows: Option<u32>) -> Self {
+    pub fn new(settings: TrainingSettings, options: StepOptions, definition: ModuleDefinition, block_rows: Option<u32>) -> Self {
         let (caller, mut numeric_settings) = (ModuleCaller::new(definition, &settings.schema), settings.clone());
         numeric_settings.schema.features.retain(is_numeric);
-        Self { settings, numeric_settings, caller, block_rows, store: OnceLock::new() }
+        Self { settings, numeric_settings, options, caller, block_rows, store: OnceLock::new() }
     }
 
     fn compute_statistics(&self, shard: &EncodedShard) -> Result<ModulePartial, LearnError> {
@@ -83,7 +85,12 @@ impl DistributedAlgorithm for ModuleLearner {
     fn step_input(&self, state: &Self::State) -> ModuleStepInput {
         match state {
             Some(progress) => progress.step_input(&self.settings),
-            None => ModuleStepInput { active_shards: None, layout: ModuleLayout::default(), request: ModuleRequest::Statistics },
+            None => ModuleStepInput {
+                active_shards: None,
+                layout: ModuleLayout::default(),
+                position: TrainingPosition::default(),
+                request: ModuleRequest::Statistics,
+            },
         }
     }
 
@@ -106,7 +113,7 @@ impl DistributedAlgorithm for ModuleLearner {
             ModuleRequest::Statistics => return,
             ModuleRequest::Initialize => Some(0),
             ModuleRequest::Batch(rows, _) | ModuleRequest::Round(rows, ..) => Some(rows.epoch),
-            ModuleRequest::Validate(_) | ModuleRequest::Export(_) => None,
+            ModuleRequest::Optimize(..) | ModuleRequest::Validate(_) | ModuleRequest::Export(_) => None,
         };
         if let Some(plan) = plans.first().filter(|_| takes_part(input, shard)) {
             shard_state.advance(&self.settings, &plan.preprocessing, shard, input.split(), epoch);
@@ -138,8 +145,16 @@ impl DistributedAlgorithm for ModuleLearner {
             (_, _, None) => Err(missing_store_error()),
             (_, Some(plan), Some(store)) => {
                 let (caller, block_rows) = (&self.caller, plan.block_rows);
-                ShardStep { caller, store: store.as_ref(), input, block_rows, shard, shard_state }
-                    .compute(self.settings.optimizer)
+                ShardStep {
+                    caller,
+                    store: store.as_ref(),
+                    input,
+                    block_rows,
+                    max_grad_norm: self.options.max_grad_norm,
+                    shard,
+                    shard_state,
+                }
+                .compute(self.settings.optimizer)
             }
         };
         result.unwrap_or_else(|error| Some(ModulePartial::Failed(error.to_string())))
@@ -148,7 +163,7 @@ impl DistributedAlgorithm for ModuleLearner {
     fn estimate_total_bytes(&self, input: &ModuleStepInput) -> usize {
         match input.request {
             ModuleRequest::Batch(..) => 4 * input.layout.count_parameters(),
-            ModuleRequest::Round(..) => 12 * input.layout.count_parameters(),
+            ModuleRequest::Round(..) | ModuleRequest::Optimize(..) => 12 * input.layout.count_parameters(),
             _ => 0,
         }
     }
@@ -164,10 +179,13 @@ impl DistributedAlgorithm for ModuleLearner {
                     self.numeric_settings.derive_plan(&statistics, &class_totals, invalid_targets, shards.clone())?;
                 let plan =
                     MlpTrainingPlan { scales: read_schema_scales(&self.settings.schema), target_scale: [0.0, 1.0], ..plan };
-                state.insert(ModuleProgress::new(&self.settings, self.block_rows, plan, &shards)).warnings.extend(warnings);
+                state
+                    .insert(ModuleProgress::new(&self.settings, &self.options, self.block_rows, plan, &shards))
+                    .warnings
+                    .extend(warnings);
                 Ok(AlgorithmProgress::Continue)
             }
-            (total, Some(progress)) => progress.update(&self.settings, total),
+            (total, Some(progress)) => progress.update(&self.settings, &self.options, total),
             (_, None) => Err(LearnError::Data("there are no training rows".into())),
         }
     }

@@ -5,7 +5,7 @@ use sheaf_learn_core::blob::{as_words, decode_f32};
 use sheaf_learn_core::program::reduce_scatter::slice_evenly;
 
 /// The bytes of a vector. In a sum, an empty vector stands for a missing term.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct FloatBytes(pub Vec<u8>);
 
 impl FloatBytes {

@@ -6,6 +6,7 @@ use sheaf_numeric::partial::MergeablePartial;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::float_bytes::FloatBytes;
+use super::step_options::TrainingPosition;
 use super::tensors::{ModuleSums, ModuleTensors};
 use crate::networks::messages::MlpPartial;
 use crate::networks::outer_optimizer::InnerScaling;
@@ -27,6 +28,8 @@ pub struct ModuleLayout {
     pub parameters: Vec<(usize, bool)>,
     /// A description of the numerics of the subprocess, and a hash of the module's initial state.
     pub fingerprint: [String; 2],
+    /// Whether the module defines `configure_optimizers`.
+    pub has_optimizer: bool,
 }
 
 impl ModuleLayout {
@@ -61,6 +64,17 @@ pub struct StepRows {
     pub slices: Vec<ReplicaSlice>,
 }
 
+/// The input of the module's own optimizer.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct OptimizerInput {
+    /// The state of the optimizer and its schedulers, which only a subprocess can decode.
+    pub state: FloatBytes,
+    /// The sums of a batch's gradients.
+    pub gradients: Vec<FloatBytes>,
+    /// The total weight of the batch.
+    pub weight: f64,
+}
+
 /// The computation that the coordinator requests in one step.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ModuleRequest {
@@ -69,6 +83,8 @@ pub enum ModuleRequest {
     Initialize,
     /// Computes the gradients of one batch.
     Batch(StepRows, SharedWeights),
+    /// Takes a step of the module's own optimizer.
+    Optimize(OptimizerInput, SharedWeights),
     /// Runs one round of local SGD.
     Round(StepRows, InnerScaling, ModuleTensors),
     /// Computes the validation loss.
@@ -83,6 +99,7 @@ pub struct ModuleStepInput {
     /// The shards that take part, in ascending order; `None` means all. It must stay first, to be decoded by itself.
     pub active_shards: Option<Vec<u32>>,
     pub layout: ModuleLayout,
+    pub position: TrainingPosition,
     pub request: ModuleRequest,
 }
 
@@ -100,6 +117,8 @@ pub enum ModulePartial {
     /// The layout, warnings for the user, and the initial values of each parameter and then of all buffers.
     Initialized(ModuleLayout, Vec<String>, Vec<FloatBytes>),
     Sums(ModuleSums),
+    /// The new state of the module's own optimizer, and the values of each parameter and then of all buffers.
+    Optimized(FloatBytes, Vec<FloatBytes>),
     /// The hash of the stored weights.
     Exported(String),
     /// An error message. The worker reports failed calls of user code itself, so that they can be retried.

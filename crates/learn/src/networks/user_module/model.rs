@@ -83,7 +83,7 @@ impl ModuleModel {
     /// Scores encoded rows. The subprocess constructs the module from the description in the file of weights.
     fn call_predict(&self, caller: &ModuleCaller, rows: usize, payloads: &[Vec<u8>]) -> Result<UserCodeReply, LearnError> {
         let blocks = (0..rows).step_by(self.scoring_rows).map(|first| (self.scoring_rows.min(rows - first), 0)).collect();
-        let arguments = CallArguments { blocks, block_rows: self.scoring_rows, fingerprint: None };
+        let arguments = CallArguments { blocks, block_rows: self.scoring_rows, ..CallArguments::default() };
         let weights = (xxh3_128(self.weights.as_bytes()), self.load_weights()?);
         Ok(caller.call(&self.store()?.user_code(), "predict", &arguments, payloads, Some(weights))?)
     }

@@ -13,7 +13,7 @@ use sheaf_numeric::philox::RandomStream;
 
 use super::calls::{BLOCKS_PER_CALL, CallArguments, ModuleCaller, malformed_reply_error};
 use super::float_bytes::FloatBytes;
-use super::messages::{ModuleLayout, ModulePartial, ModuleRequest, ModuleStepInput, SharedWeights, StepRows};
+use super::messages::{ModuleLayout, ModulePartial, ModuleRequest, ModuleStepInput, OptimizerInput, SharedWeights, StepRows};
 use super::tensors::{ModuleSums, ModuleTensors};
 use crate::networks::messages::add_loss;
 use crate::networks::optimizer::NetworkOptimizer;
@@ -26,6 +26,7 @@ pub struct ShardStep<'a> {
     pub store: &'a dyn BlobStore,
     pub input: &'a ModuleStepInput,
     pub block_rows: usize,
+    pub max_grad_norm: Option<f64>,
     pub shard: &'a EncodedShard,
     pub shard_state: &'a MlpShardState,
 }
@@ -46,6 +47,7 @@ impl ShardStep<'_> {
                 let blocks: Vec<_> = rows.slices.iter().filter(is_local).map(|slice| slice.batch(0)).collect();
                 ModulePartial::Sums(self.compute_gradients(rows.epoch, &blocks, weights)?)
             }
+            ModuleRequest::Optimize(input, weights) => self.optimize(input, weights)?,
             ModuleRequest::Round(rows, scaling, start) => {
                 let mut total = None;
                 for slice in rows.slices.iter().filter(is_local) {
@@ -99,6 +101,8 @@ impl ShardStep<'_> {
             blocks: blocks.iter().map(|block| (block.len(), seeds.bits(block.start as u128) as u32)).collect(),
             block_rows: self.block_rows,
             fingerprint: weights.is_some().then_some(&self.input.layout.fingerprint),
+            position: Some(self.input.position),
+            gradient_scaling: None,
         };
         Ok(self.caller.call(&self.store.user_code(), handler, &arguments, &payloads, weights.map(SharedWeights::as_payload))?)
     }
@@ -122,6 +126,21 @@ impl ShardStep<'_> {
         })
     }
 
+    fn optimize(&self, input: &OptimizerInput, weights: &SharedWeights) -> Result<ModulePartial, LearnError> {
+        let arguments = CallArguments {
+            fingerprint: Some(&self.input.layout.fingerprint),
+            position: Some(self.input.position),
+            gradient_scaling: Some((input.weight, self.max_grad_norm)),
+            ..CallArguments::default()
+        };
+        let payloads: Vec<&[u8]> =
+            std::iter::once(&input.state).chain(&input.gradients).map(|bytes| bytes.0.as_slice()).collect();
+        let reply = self.caller.call(&self.store.user_code(), "optimize", &arguments, &payloads, Some(weights.as_payload()))?;
+        let mut values = reply.payloads.into_iter().map(FloatBytes);
+        let state = values.next().ok_or_else(malformed_reply_error)?;
+        Ok(ModulePartial::Optimized(state, values.collect()))
+    }
+
     fn train_replica(
         &self,
         optimizer: &NetworkOptimizer,
@@ -136,7 +155,7 @@ impl ShardStep<'_> {
             // The learning rate schedule is evaluated at the midpoint of the batch.
             let rounds_done = f64::from(round.step) + (f64::from(step) + 0.5) / f64::from(slice.steps);
             let epoch = f64::from(round.epoch) + rounds_done / f64::from(round.steps);
-            tensors.step(optimizer, &self.input.layout.parameters, &sums, epoch);
+            tensors.step(optimizer, &self.input.layout.parameters, &sums, epoch, self.max_grad_norm);
             add_loss(&mut loss, sums.loss);
             rows += sums.rows;
         }

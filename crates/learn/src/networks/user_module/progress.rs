@@ -4,25 +4,54 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, ProgressMetric};
 
+use super::batches::ExactBatches;
 use super::calls::malformed_reply_error;
 use super::float_bytes::FloatBytes;
-use super::messages::{ModuleLayout, ModulePartial, ModulePlan, ModuleRequest, ModuleStepInput, SharedWeights, StepRows};
+use super::messages::{
+    ModuleLayout, ModulePartial, ModulePlan, ModuleRequest, ModuleStepInput, OptimizerInput, SharedWeights, StepRows,
+};
+use super::step_options::{StepOptions, TrainingPosition};
 use super::tensors::{ModuleSums, ModuleTensors};
 use crate::networks::batching::default_batch_size;
 use crate::networks::messages::add_loss;
 use crate::networks::optimizer::TrainableWeights;
 use crate::networks::outer_optimizer::OuterOptimizer;
-use crate::networks::replicas::ReplicaSchedule;
+use crate::networks::replicas::{ReplicaSchedule, ReplicaSlice};
 use crate::networks::settings::{MlpTrainingPlan, TrainingSettings};
 
-/// The largest number of floats in a step input, which must fit in a message of 128 MiB.
-const MAX_STEP_VALUES: usize = 30_000_000;
+/// The largest number of weights in a step input. With their gradients and two moments, they must fit in a subprocess's
+/// message of 2 GiB.
+const MAX_STEP_VALUES: usize = 120_000_000;
+
+/// The assignment of rows to steps.
+#[derive(Debug, Serialize, Deserialize)]
+enum StepSchedule {
+    Synchronous(ExactBatches),
+    Local(ReplicaSchedule),
+}
+
+impl StepSchedule {
+    fn rounds(&self) -> u32 {
+        match self {
+            Self::Synchronous(batches) => batches.count(),
+            Self::Local(schedule) => schedule.rounds(),
+        }
+    }
+
+    fn round(&self, step: u32) -> Vec<ReplicaSlice> {
+        match self {
+            Self::Synchronous(batches) => batches.blocks(step),
+            Self::Local(schedule) => schedule.round(step),
+        }
+    }
+}
 
 /// The activity of the next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum ModulePhase {
     Initialize,
     Train,
+    Optimize,
     Validate,
     Export,
 }
@@ -46,11 +75,15 @@ pub struct ModuleProgress {
     /// The hash of the final weights, once they are stored.
     pub exported_weights: Option<String>,
     phase: ModulePhase,
-    schedule: ReplicaSchedule,
-    /// The shard whose worker initializes and exports the module.
+    schedule: StepSchedule,
+    /// The number of completed steps in all epochs.
+    global_step: u64,
+    total_steps: u64,
+    /// The shard whose worker initializes and exports the module, and runs its optimizer.
     first_shard: u32,
     layout: ModuleLayout,
     tensors: ModuleTensors,
+    optimizer_input: OptimizerInput,
     /// In local SGD, the outer optimizer of each parameter.
     outer_optimizers: Option<Vec<OuterOptimizer>>,
     /// The number of completed steps in the current epoch.
@@ -64,6 +97,7 @@ impl ModuleProgress {
     /// Creates the state for `shards`, given as index and number of training rows.
     pub fn new(
         settings: &TrainingSettings,
+        options: &StepOptions,
         block_rows: Option<u32>,
         preprocessing: MlpTrainingPlan,
         shards: &[(u32, u32)],
@@ -75,10 +109,11 @@ impl ModuleProgress {
             // By default, a replica gets a whole block per step, since batch normalization needs more than a few rows.
             let replicas =
                 if settings.replicas_are_explicit { settings.replicas } else { settings.replicas.min(batch_size / block_rows) };
-            ReplicaSchedule::new(replicas, settings.local_steps, Some(batch_size), shards)
+            StepSchedule::Local(ReplicaSchedule::new(replicas, settings.local_steps, Some(batch_size), shards))
         } else {
-            ReplicaSchedule::synchronous(batch_size, block_rows, shards)
+            StepSchedule::Synchronous(ExactBatches::new(batch_size, block_rows, shards))
         };
+        let all_steps = u64::from(settings.optimizer.epochs) * u64::from(schedule.rounds());
         Self {
             plan: ModulePlan { preprocessing, block_rows: block_rows as usize },
             summary: EpochSummary::default(),
@@ -86,6 +121,9 @@ impl ModuleProgress {
             exported_weights: None,
             phase: ModulePhase::Initialize,
             schedule,
+            global_step: 0,
+            total_steps: options.max_steps.map_or(all_steps, |limit| all_steps.min(limit.into())),
+            optimizer_input: OptimizerInput::default(),
             first_shard: shards[0].0,
             layout: ModuleLayout::default(),
             tensors: ModuleTensors::default(),
@@ -113,13 +151,27 @@ impl ModuleProgress {
                 };
                 (Some(shards), request)
             }
+            ModulePhase::Optimize => {
+                (Some(vec![self.first_shard]), ModuleRequest::Optimize(self.optimizer_input.clone(), weights()))
+            }
             ModulePhase::Validate => (None, ModuleRequest::Validate(weights())),
             ModulePhase::Export => {
-                let best = self.best.as_ref().map(|(_, best)| SharedWeights::new(FloatBytes(best.0.clone())));
+                let best = self.best.as_ref().map(|(_, best)| SharedWeights::new(best.clone()));
                 (Some(vec![self.first_shard]), ModuleRequest::Export(best.unwrap_or_else(weights)))
             }
         };
-        ModuleStepInput { active_shards, layout: self.layout.clone(), request }
+        ModuleStepInput { active_shards, layout: self.layout.clone(), position: self.position(), request }
+    }
+
+    fn position(&self) -> TrainingPosition {
+        TrainingPosition {
+            // Validation belongs to the epoch that has just ended.
+            current_epoch: self.summary.epochs - u32::from(self.phase == ModulePhase::Validate),
+            global_step: self.global_step,
+            num_training_batches: self.schedule.rounds(),
+            estimated_stepping_batches: self.total_steps,
+            validation_loss: self.summary.validation_loss,
+        }
     }
 
     /// Returns the number of floats in the input of a training step, and in each of its partial results.
@@ -132,18 +184,28 @@ impl ModuleProgress {
     /// Returns the size of the partial results of some workers, if the next step is a training step.
     pub fn estimate_exchange_bytes(&self, workers: u32) -> Option<u64> {
         (self.phase == ModulePhase::Train)
-            .then(|| 4 * self.count_step_values() as u64 * u64::from(workers.min(self.schedule.replicas)))
+            .then(|| 4 * self.count_step_values() as u64 * u64::from(workers.min(self.schedule.round(self.step).len() as u32)))
     }
 
     /// Applies the merged result of a step.
-    pub fn update(&mut self, settings: &TrainingSettings, total: Option<ModulePartial>) -> Result<AlgorithmProgress, LearnError> {
+    pub fn update(
+        &mut self,
+        settings: &TrainingSettings,
+        options: &StepOptions,
+        total: Option<ModulePartial>,
+    ) -> Result<AlgorithmProgress, LearnError> {
         match (self.phase, total) {
             (ModulePhase::Initialize, Some(ModulePartial::Initialized(layout, warnings, values))) => {
                 self.layout = layout;
                 self.warnings.extend(warnings);
-                self.initialize(settings, &values)?;
+                self.initialize(settings, options, &values)?;
             }
-            (ModulePhase::Train, Some(ModulePartial::Sums(sums))) => self.apply_step(settings, &sums)?,
+            (ModulePhase::Train, Some(ModulePartial::Sums(sums))) => self.apply_step(settings, options, sums)?,
+            (ModulePhase::Optimize, Some(ModulePartial::Optimized(state, values))) => {
+                self.optimizer_input = OptimizerInput { state, ..OptimizerInput::default() };
+                self.set_values(settings, &values)?;
+                self.end_step(settings)?;
+            }
             (ModulePhase::Validate, Some(ModulePartial::Sums(ModuleSums { loss: [loss, weight], .. }))) => {
                 self.summary.validation_loss = (weight > 0.0).then_some(loss / weight);
                 self.select_next_phase(settings);
@@ -159,9 +221,17 @@ impl ModuleProgress {
         Ok(AlgorithmProgress::Continue)
     }
 
-    fn initialize(&mut self, settings: &TrainingSettings, values: &[FloatBytes]) -> Result<(), LearnError> {
-        let (buffers, parameters) = values.split_last().ok_or_else(malformed_reply_error)?;
-        self.tensors.buffers = buffers.decode();
+    fn initialize(
+        &mut self,
+        settings: &TrainingSettings,
+        options: &StepOptions,
+        values: &[FloatBytes],
+    ) -> Result<(), LearnError> {
+        if let Some(name) = options.built_in_parameter.filter(|_| self.layout.has_optimizer) {
+            let error = LearnError::param(name, "the module defines `configure_optimizers`, so this parameter has no effect");
+            return Err(error.hint("remove it, and pass the optimizer's settings in `arguments`"));
+        }
+        self.tensors.buffers = values.last().ok_or_else(malformed_reply_error)?.decode();
         if self.count_step_values() > MAX_STEP_VALUES {
             let message = format!(
                 "the module has {} trainable parameters and buffer values, but the limit is {MAX_STEP_VALUES}, or a third of \
@@ -170,33 +240,59 @@ impl ModuleProgress {
             );
             return Err(LearnError::param("module", message).hint("name some layers in `freeze`, or use a smaller module"));
         }
-        let (method, sizes) = (settings.optimizer.method, self.layout.parameters.iter().map(|(size, _)| *size));
-        if parameters.is_empty() || !parameters.iter().map(|values| values.0.len() / 4).eq(sizes.clone()) {
-            return Err(malformed_reply_error());
-        }
-        self.tensors.parameters = parameters.iter().map(|values| TrainableWeights::new(values.decode(), method)).collect();
-        if let Some(outer) = &mut self.outer_optimizers {
-            let (replicas, steps) = (self.schedule.replicas, self.schedule.mean_steps());
-            outer.extend(sizes.map(|size| OuterOptimizer::new(method, replicas, steps, size)));
+        self.set_values(settings, values)?;
+        if let (Some(outer), StepSchedule::Local(schedule)) = (&mut self.outer_optimizers, &self.schedule) {
+            let steps = schedule.mean_steps();
+            let sizes = self.layout.parameters.iter().map(|(size, _)| *size);
+            outer.extend(sizes.map(|size| OuterOptimizer::new(settings.optimizer.method, schedule.replicas, steps, size)));
         }
         self.phase = ModulePhase::Train;
         Ok(())
     }
 
-    fn apply_step(&mut self, settings: &TrainingSettings, sums: &ModuleSums) -> Result<(), LearnError> {
+    /// Takes the values of each parameter and then of all buffers from a subprocess.
+    fn set_values(&mut self, settings: &TrainingSettings, values: &[FloatBytes]) -> Result<(), LearnError> {
+        let (buffers, parameters) = values.split_last().ok_or_else(malformed_reply_error)?;
+        let sizes = self.layout.parameters.iter().map(|(size, _)| *size);
+        if parameters.is_empty() || !parameters.iter().map(|values| values.0.len() / 4).eq(sizes) {
+            return Err(malformed_reply_error());
+        }
+        let create = |values: &FloatBytes| match self.layout.has_optimizer {
+            true => TrainableWeights { weights: values.decode(), ..TrainableWeights::default() },
+            false => TrainableWeights::new(values.decode(), settings.optimizer.method),
+        };
+        self.tensors = ModuleTensors { parameters: parameters.iter().map(create).collect(), buffers: buffers.decode() };
+        Ok(())
+    }
+
+    fn apply_step(&mut self, settings: &TrainingSettings, options: &StepOptions, sums: ModuleSums) -> Result<(), LearnError> {
+        add_loss(&mut self.running_loss, sums.loss);
+        if self.layout.has_optimizer {
+            self.tensors.update_buffers(&sums);
+            self.optimizer_input.weight = sums.loss[1];
+            self.optimizer_input.gradients = sums.gradients;
+            self.phase = ModulePhase::Optimize;
+            return Ok(());
+        }
         if let Some(outer) = &mut self.outer_optimizers {
             for ((outer, parameter), sum) in outer.iter_mut().zip(&mut self.tensors.parameters).zip(&sums.replicas) {
                 outer.step(parameter, sum);
             }
-            self.tensors.update_buffers(sums);
+            self.tensors.update_buffers(&sums);
         } else {
             // The learning rate schedule is evaluated at the midpoint of the batch.
             let epoch = f64::from(self.summary.epochs) + (f64::from(self.step) + 0.5) / f64::from(self.schedule.rounds());
-            self.tensors.step(&settings.optimizer, &self.layout.parameters, sums, epoch);
+            let optimizer = options.schedule(settings.optimizer, &self.position());
+            self.tensors.step(&optimizer, &self.layout.parameters, &sums, epoch, options.max_grad_norm);
         }
-        add_loss(&mut self.running_loss, sums.loss);
+        self.end_step(settings)
+    }
+
+    fn end_step(&mut self, settings: &TrainingSettings) -> Result<(), LearnError> {
+        self.phase = ModulePhase::Train;
         self.step += 1;
-        if self.step < self.schedule.rounds() { Ok(()) } else { self.end_epoch(settings) }
+        self.global_step += 1;
+        if self.step < self.schedule.rounds() && self.global_step < self.total_steps { Ok(()) } else { self.end_epoch(settings) }
     }
 
     fn end_epoch(&mut self, settings: &TrainingSettings) -> Result<(), LearnError> {
@@ -221,7 +317,7 @@ impl ModuleProgress {
     /// Decides after an epoch whether to train another one.
     fn select_next_phase(&mut self, settings: &TrainingSettings) {
         let summary = self.summary;
-        let mut should_stop = summary.epochs >= settings.optimizer.epochs;
+        let mut should_stop = self.global_step >= self.total_steps;
         if let Some(patience) = settings.early_stopping.filter(|_| summary.validation_loss.is_some()) {
             if self.best.as_ref().is_none_or(|(best, _)| summary.validation_loss < best.validation_loss) {
                 self.best = Some((summary, self.tensors.encode_weights()));
@@ -234,7 +330,7 @@ impl ModuleProgress {
     /// Returns the metrics of an epoch that has just ended.
     pub fn report(&self) -> Vec<ProgressMetric> {
         let EpochSummary { epochs, loss, validation_loss } = self.summary;
-        if epochs == 0 || self.step > 0 || self.phase == ModulePhase::Validate {
+        if epochs == 0 || self.step > 0 || matches!(self.phase, ModulePhase::Optimize | ModulePhase::Validate) {
             return Vec::new();
         }
         let metrics = [("epochs", Some(f64::from(epochs))), ("loss", Some(loss)), ("validation_loss", validation_loss)];

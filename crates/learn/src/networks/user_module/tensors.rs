@@ -9,6 +9,9 @@ use crate::networks::messages::add_loss;
 use crate::networks::optimizer::{NetworkOptimizer, TrainableWeights};
 use crate::networks::outer_optimizer::ReplicaSum;
 
+/// The term that PyTorch's `clip_grad_norm_` adds to the norm.
+const CLIP_EPSILON: f64 = 1e-6;
+
 /// Sums over blocks or replicas. They are divided only once, because a mean of means would be wrong for unequal weights.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ModuleSums {
@@ -34,6 +37,12 @@ impl MergeablePartial for ModuleSums {
 }
 
 impl ModuleSums {
+    /// Returns the L2 norm of the mean gradient.
+    fn gradient_norm(&self) -> f64 {
+        let values = self.gradients.iter().flat_map(|gradient| decode_f32(&gradient.0)).map(f64::from);
+        values.map(|value| value * value).sum::<f64>().sqrt() / self.loss[1]
+    }
+
     /// Returns one of `count` ranges of every vector, for a reduce-scatter.
     pub fn slice(&self, count: usize, index: usize) -> Self {
         Self {
@@ -68,10 +77,18 @@ impl ModuleTensors {
     }
 
     /// Takes one optimizer step. As in PyTorch, a parameter without a gradient keeps its value, moments and step count.
-    pub fn step(&mut self, optimizer: &NetworkOptimizer, layout: &[(usize, bool)], sums: &ModuleSums, epoch: f64) {
+    pub fn step(
+        &mut self,
+        optimizer: &NetworkOptimizer,
+        layout: &[(usize, bool)],
+        sums: &ModuleSums,
+        epoch: f64,
+        max_grad_norm: Option<f64>,
+    ) {
+        let divisor = sums.loss[1] * max_grad_norm.map_or(1.0, |limit| ((sums.gradient_norm() + CLIP_EPSILON) / limit).max(1.0));
         for ((parameter, (_, has_decay)), gradient) in self.parameters.iter_mut().zip(layout).zip(&sums.gradients) {
             if sums.loss[1] > 0.0 && !gradient.0.is_empty() {
-                optimizer.step_tensor(parameter, *has_decay, &gradient.decode(), sums.loss[1], epoch);
+                optimizer.step_tensor(parameter, *has_decay, &gradient.decode(), divisor, epoch);
             }
         }
         self.update_buffers(sums);
