@@ -64,9 +64,46 @@ class Api(UiCase):
         api = ApiClient(self.api.url, self.cluster.ask("tokens create --user rita")["token"])
         self.assertEqual(api.call("/jobs"), {"jobs": [], "matched": 0, "counts": {}})
         self.assertEqual([queue["namespace"] for queue in api.call("/cluster")["queues"]["items"]], ["red"])
-        for part in ("", "/execution", "/logs", "/report"):
+        for part in ("", "/execution", "/logs", "/report", "/usage"):
             api.call(f"/jobs/{self.runs[0]['job']}{part}", status=404)
         api.call("/models/demo?namespace=default", status=403)
+        self.api.call("/sql", {"sql": "SELECT 1"})
+        self.assertEqual(api.call("/queries")["items"], [])
+        api.call(f"/queries/{self.api.call('/queries')['items'][0]['id']}", status=404)
+        self.assertEqual([api.call("/usage")[key] for key in ("idle", "jobs")], [None, []])
+        self.assertEqual([entry["name"] for entry in api.call("/namespaces")["namespaces"]["items"]], ["red"])
+
+    def test_quotas_and_roles_can_be_changed(self):
+        self.cluster.run("namespaces create blue --max-queued-jobs 7")
+        role = {"user": "bo", "namespace": "blue", "role": "editor"}
+        for path, body in (("/namespaces/blue/quotas", {"max_running_jobs": 2}), ("/roles", role)):
+            self.viewer.call(path, body, 403)
+            self.api.call(path, body)
+        self.api.call("/roles", {"user": "bo", "namespace": "blue"}, 400)
+        page = self.api.call("/namespaces")
+        [blue] = (entry for entry in page["namespaces"]["items"] if entry["name"] == "blue")
+        self.assertEqual((blue["max_running_jobs"], blue["max_queued_jobs"]), (2, 7))
+        self.assertIn(role, page["roles"]["items"])
+        self.api.call("/roles", role | {"role": None})
+        self.assertNotIn(role, self.api.call("/namespaces")["roles"]["items"])
+
+    def test_operators_see_plans_usage_and_lost_workers(self):
+        sql = "SELECT y, count(*) FROM t GROUP BY y ORDER BY y"
+        self.cluster.run(f"sql '{sql}' --table t=rows.parquet --target-partitions 2")
+        details = self.viewer.call(f"/queries/{self.viewer.call('/queries')['items'][0]['id']}")
+        self.assertEqual((details["sql"], details["query"]["rows"]), (sql, 2))
+        stages = details["stages"]["items"]
+        self.assertGreater(len(stages), 1)
+        self.assertEqual([stage["consumers"] for stage in stages], [[stage["stage"]] for stage in stages[1:]] + [[]])
+
+        job = self.runs[0]["job"]
+        self.assertGreater(self.viewer.call(f"/jobs/{job}/usage")["usage"]["worker_seconds"], 0)
+        self.assertIn(job, [entry["id"] for entry in self.viewer.call("/usage")["jobs"]])
+
+        self.cluster.kill(self.cluster.add_worker("--name doomed"))
+        left = self.cluster.wait_until(lambda: self.viewer.call("/cluster/machines")["departures"]["items"], "the loss")
+        self.assertEqual((left[0]["name"], left[0]["lost"]), ("doomed", True))
+        self.cluster.wait_until(lambda: 1 in self.viewer.call("/cluster/load")["workers"], "a sample")
 
     def test_python_prints_a_link(self):
         job = self.write_job("notebook", 1)

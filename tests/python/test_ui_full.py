@@ -6,9 +6,11 @@ Set `SHEAF_SCREENSHOTS` to a directory to save a picture of every page.
 import json
 import os
 import shutil
+import subprocess
 from pathlib import Path
 
 from playwright.sync_api import expect, sync_playwright
+from program import PROGRAM
 from ui_case import MARKUP, MAX_PAGE_BYTES, ApiClient, UiCase, UiCluster
 
 expect.set_options(timeout=120_000)
@@ -89,6 +91,32 @@ class Browser(UiCase):
             page.go_back()
             page.reload()
 
+    def test_cancel_a_query_from_its_plan(self):
+        # Nothing reads the result, so the query cannot end.
+        sql = f"SELECT *, '{MARKUP}' FROM t JOIN (SELECT DISTINCT y, round(a, 2) AS r FROM t) u USING (y)"
+        command = [PROGRAM, "sql", sql, "--table", "t=rows.parquet", "-o", "csv", "--target-partitions", "2"]
+        client = subprocess.Popen(command, cwd=self.folder, env=self.cluster.environment, stdout=subprocess.PIPE)
+        self.addCleanup(self.enterContext(client).kill)
+        self.page.goto(f"{self.url}/cluster?tab=queries")
+        self.page.get_by_role("row", name="running").get_by_role("link").click()
+        expect(self.page.get_by_role("group", name="Stage 1")).to_contain_text("done")
+        expect(self.page.get_by_text(MARKUP)).to_be_visible()
+        if folder := os.environ.get("SHEAF_SCREENSHOTS"):
+            self.page.screenshot(path=Path(folder, "query.png"))
+        self.confirm("Cancel query")
+        expect(self.page.get_by_text("cancelled", exact=True)).to_be_visible()
+
+    def test_edit_quotas_and_roles(self):
+        self.cluster.run("namespaces create blue")
+        self.page.goto(f"{self.url}/cluster?tab=namespaces")
+        for action, field, value in (("Edit quotas", "Queued jobs", "37"), ("Grant role", "User", "bodil")):
+            self.page.get_by_role("button", name=action).click()
+            self.page.get_by_label(field).fill(value)
+            self.page.get_by_role("button", name="Confirm").click()
+            expect(self.page.get_by_role("cell", name=value, exact=True)).to_be_visible()
+        self.confirm("Revoke", self.page.get_by_role("row", name="bodil"))
+        expect(self.page.get_by_role("row", name="bodil")).to_have_count(0)
+
     def test_a_viewer_is_denied(self):
         self.page.goto(f"{self.api.url}/models/demo")
         self.page.get_by_label("API token").fill(self.viewer.token)
@@ -108,7 +136,7 @@ class Browser(UiCase):
             f"jobs/{job}": "overview sql-stages tuning logs settings report",
             "models/demo": "versions monitoring",
             "models/demo/1": "overview settings model-card",
-            "cluster": "overview triggers audit-log",
+            "cluster": "overview machines queries usage namespaces triggers audit-log",
         }.items():
             paths += [f"{path}?tab={tab}" for tab in tabs.split()]
         for width, scheme in ((1360, "light"), (390, "dark")):

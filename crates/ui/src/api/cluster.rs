@@ -11,16 +11,13 @@ use sheaf_registry::job_history::{JobSearch, abbreviate};
 use sheaf_requests::trigger::TriggerStatus;
 
 use super::budget::limit_list;
+use super::namespaces::list_namespaces;
 use crate::backend::DataBackend;
 use crate::error::{ApiError, ApiResult};
 use crate::state::{UiSource, UiState};
 
 const MAX_AUDIT_RECORDS: u32 = 500;
 const MAX_TEXT_CHARS: usize = 300;
-
-async fn list_namespaces(backend: &DataBackend) -> ApiResult<Vec<v1::NamespaceSummary>> {
-    Ok(AccessServiceClient::new(backend.channel()?).list_namespaces(v1::ListNamespacesRequest {}).await?.into_inner().namespaces)
-}
 
 pub async fn describe_session(state: &UiState, backend: &DataBackend) -> ApiResult<Value> {
     let (address, preferred) = match &state.source {

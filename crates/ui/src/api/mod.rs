@@ -2,10 +2,13 @@
 
 mod budget;
 mod cluster;
+mod fleet;
 mod jobs;
 mod models;
 mod monitoring;
+mod namespaces;
 mod profile;
+mod queries;
 mod runs;
 mod sql;
 
@@ -34,6 +37,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct QueryParameters {
     namespace: String,
     search: String,
+    month: String,
     offset: usize,
     level: Option<String>,
     below: Option<u32>,
@@ -73,6 +77,7 @@ pub async fn dispatch(state: &UiState, path: &str, head: &Parts, body: Body) -> 
         ("GET", ["jobs", job, "trials"]) => jobs::list_trials(backend, job).boxed(),
         ("GET", ["jobs", job, "logs"]) => jobs::read_log(backend, job, query).boxed(),
         ("GET", ["jobs", job, "report"]) => jobs::render_report(state, backend, job).boxed(),
+        ("GET", ["jobs", job, "usage"]) => fleet::describe_job_usage(backend, job).boxed(),
         ("POST", ["jobs", job, "cancel"]) => jobs::cancel(backend, job).boxed(),
         ("POST", ["jobs", job, "retry"]) => jobs::retry(backend, job).boxed(),
         (_, ["models", name, ..]) if !is_registry_name(name) => {
@@ -85,6 +90,14 @@ pub async fn dispatch(state: &UiState, path: &str, head: &Parts, body: Body) -> 
         ("GET", ["models", name, "versions", version, "card"]) => models::render_card(state, registry, name, version).boxed(),
         ("POST", ["models", name, "aliases"]) => models::move_alias(registry, name, parse_body(&body)?).boxed(),
         ("GET", ["cluster"]) => cluster::describe(backend).boxed(),
+        ("GET", ["cluster", "load"]) => fleet::describe_load(backend).boxed(),
+        ("GET", ["cluster", "machines"]) => fleet::describe_machines(backend).boxed(),
+        ("GET", ["usage"]) => fleet::describe_usage(backend, &query.month).boxed(),
+        ("GET", ["queries"]) => queries::list(backend).boxed(),
+        ("GET", ["queries", id]) => queries::describe(backend, id).boxed(),
+        ("GET", ["namespaces"]) => namespaces::describe(backend).boxed(),
+        ("POST", ["namespaces", name, "quotas"]) => namespaces::set_quotas(backend, name, parse_body(&body)?).boxed(),
+        ("POST", ["roles"]) => namespaces::set_role(backend, parse_body(&body)?).boxed(),
         ("GET", ["triggers"]) => cluster::list_triggers(backend).boxed(),
         ("GET", ["audit"]) => cluster::list_audit_records(backend, &query.namespace).boxed(),
         ("POST", ["workers", worker, "drain"]) => cluster::drain(backend, worker).boxed(),

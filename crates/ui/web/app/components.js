@@ -9,7 +9,7 @@ const SPLITS = ["train", "folds", "validation", "test"];
 const TONES = {
   good: ["succeeded", "done", "ready", "healthy", "resolved"],
   bad: ["failed", "error", "unreachable", "active", "refused"],
-  warn: ["queued", "waiting", "warn", "draining"],
+  warn: ["queued", "waiting", "warn", "draining", "starting", "terminating"],
   accent: ["running", "leader", "started"],
 };
 

@@ -33,3 +33,9 @@ export const time = (value) =>
 
 export const runTime = (job) =>
   job.started_ms && job.state !== "unknown" ? duration((job.ended_ms ?? Date.now()) - job.started_ms) : "–";
+
+export const workerTime = (usage) => duration(usage && 1000 * usage.worker_seconds);
+
+/** Formats a cost. It has the currency of the configured prices, which Sheaf does not know. */
+export const money = (value) =>
+  value?.toLocaleString("en", { minimumFractionDigits: 2, maximumFractionDigits: value < 1 ? 4 : 2 }) ?? "–";

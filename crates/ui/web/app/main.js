@@ -7,6 +7,7 @@ import { ComparePage } from "./pages/compare.js";
 import { JobPage } from "./pages/job.js";
 import { JobsPage } from "./pages/jobs.js";
 import { ModelPage, ModelsPage, VersionPage } from "./pages/models.js";
+import { QueryPage } from "./pages/queries.js";
 import { SqlPage } from "./pages/sql.js";
 
 /** The pages of each section, by the number of further path segments. */
@@ -14,7 +15,7 @@ const SECTIONS = {
   Jobs: [JobsPage, JobPage],
   Compare: [ComparePage],
   Models: [ModelsPage, ModelPage, VersionPage],
-  Cluster: [ClusterPage],
+  Cluster: [ClusterPage, QueryPage],
   SQL: [SqlPage],
 };
 const THEME_KEY = "sheaf.theme";

@@ -1,7 +1,6 @@
 // Coordinators, workers, queues, triggers and the audit log.
-import { html, useEffect, useState } from "../../vendor/preact.js";
+import { html } from "../../vendor/preact.js";
 import { findDenial, post, session, useApi } from "../api.js";
-import { COLORS, lineChart } from "../charts.js";
 import {
   action,
   badge,
@@ -20,8 +19,9 @@ import {
 } from "../components.js";
 import { bytes, number, time } from "../format.js";
 import { url } from "../router.js";
-
-const MAX_SAMPLES = 300;
+import { Load, Machines, Usage } from "./fleet.js";
+import { Namespaces } from "./namespaces.js";
+import { Queries } from "./queries.js";
 
 const drain = (worker) =>
   action({
@@ -30,31 +30,6 @@ const drain = (worker) =>
     question: `Drain worker ${worker.id} (${worker.name})? It finishes its work and exits.`,
     run: () => post(`/workers/${worker.id}/drain`),
   });
-
-/** Plots the workers' totals. The cluster keeps no history of them, so the samples begin when the page is opened. */
-function Usage({ cluster, total }) {
-  const [samples, setSamples] = useState(/** @type {number[][]} */ ([]));
-  useEffect(() => {
-    const sample = [Date.now(), total("cpu_cores"), total("resident_bytes") / 2 ** 30, total("cache_bytes") / 2 ** 30];
-    setSamples((old) => [...old, sample].slice(-MAX_SAMPLES));
-  }, [cluster]);
-  const line = (name, column) => ({
-    name,
-    color: COLORS[column - 1],
-    areaStyle: { opacity: 0.12 },
-    showSymbol: samples.length < 2,
-    data: samples.map((sample) => [sample[0], sample[column]]),
-  });
-  const xAxis = {
-    type: "time",
-    splitNumber: 3,
-    max: ({ min, max }) => Math.max(max, min + 30000),
-    axisLabel: { formatter: "{HH}:{mm}:{ss}" },
-  };
-  const layout = { grid: { left: 40, right: 20, top: 26, bottom: 22 }, yAxis: { type: "value", splitNumber: 3 } };
-  const plot = (title, ...lines) => panel(title, lineChart(title, lines, xAxis, layout, 130));
-  return columns(plot("CPU", line("cores in use", 1)), plot("Memory in GiB", line("resident", 2), line("cache", 3)));
-}
 
 const Overview = () =>
   loaded(useApi("Cluster", "/cluster", 3), (cluster) => {
@@ -70,7 +45,7 @@ const Overview = () =>
         "Queued jobs": cluster.queued_jobs,
         Release: cluster.version,
       }),
-      html`<${Usage} cluster=${cluster} total=${total} />`,
+      html`<${Load} />`,
       columns(
         panel(
           "Coordinators",
@@ -132,7 +107,7 @@ const Overview = () =>
             ],
             ["Action", drain, "number"],
           ],
-          `No workers, so jobs will wait. Start one with \`sheaf worker --join ${session.location}\`.`,
+          `No workers. Unless the cluster launches them, start one with \`sheaf worker --join ${session.location}\`.`,
         ),
       ),
     ];
@@ -179,6 +154,10 @@ export const ClusterPage = () => [
     ? panel("", empty("This UI shows a local store. Run `sheaf cluster start`, and then `sheaf ui --remote`."))
     : tabs({
         Overview: () => html`<${Overview} />`,
+        Machines: () => html`<${Machines} />`,
+        Queries: () => panel("", html`<${Queries} />`),
+        Usage: () => html`<${Usage} />`,
+        Namespaces: () => html`<${Namespaces} />`,
         Triggers: () => panel("", html`<${Triggers} />`),
         "Audit log": () => panel("", html`<${Audit} />`),
       }),

@@ -11,7 +11,6 @@ import {
   heading,
   link,
   loaded,
-  meter,
   metricsTable,
   notice,
   omitted,
@@ -26,8 +25,9 @@ import {
   table,
   tabs,
 } from "../components.js";
-import { bytes, duration, number, runTime, time } from "../format.js";
+import { bytes, duration, money, number, runTime, time, workerTime } from "../format.js";
 import { modelUrl, navigate, param, url } from "../router.js";
+import { STAGE_COLUMNS, skewNote } from "../stages.js";
 import { timelineView } from "../timeline.js";
 import { Tuning } from "./tuning.js";
 
@@ -76,12 +76,12 @@ function phasesTable({ phases, updated_ms }) {
 const Timeline = ({ path, seconds }) =>
   loaded(useApi("Execution", `${path}/execution`, seconds), ({ timeline }) => timelineView(timeline));
 
-function skew(spread, format) {
-  if (!spread) return null;
-  const ratio = spread[2] / Math.max(spread[1], 1);
+function JobUsage({ path, seconds }) {
+  const { data, error } = useApi("JobUsage", `${path}/usage`, seconds);
   return [
-    badge(ratio > 100 ? "over 100×" : `${ratio.toFixed(1)}×`, ratio >= 3 ? "warn" : "quiet"),
-    small(spread.map(format).join(" / ")),
+    workerTime(data?.usage),
+    data?.usage?.cost != null && small(`cost ${money(data.usage.cost)}`),
+    error && small(error),
   ];
 }
 
@@ -93,18 +93,12 @@ const Stages = ({ path, seconds }) =>
         stages,
         [
           ["Stage", (stage) => `${stage.query}.${stage.stage}`],
-          ["Operators", (stage) => stage.description, "wrap"],
-          ["State", (stage) => badge(stage.state)],
-          ["Tasks", (stage) => meter(stage.tasks_done, stage.tasks, `${stage.tasks_done} / ${stage.tasks}`)],
-          ["Rows", (stage) => number(stage.rows), "number"],
-          ["Row skew", (stage) => skew(stage.task_rows, number), "number"],
-          ["Time skew", (stage) => skew(stage.task_ms, duration), "number"],
+          ...STAGE_COLUMNS,
           ["Spill", (stage) => bytes(stage.spilled_bytes), "number"],
         ],
         "This job has run no distributed SQL. `sheaf plan` shows how it reads its tables.",
       ),
-      stages.total > 0 &&
-        small("Skew is the largest task divided by the median one. Below it are the minimum, median and maximum."),
+      stages.total > 0 && skewNote(),
     ),
   );
 
@@ -155,6 +149,7 @@ export function JobPage({ segments: [id] }) {
         Namespace: job.namespace,
         Submitted: time(job.submitted_ms),
         Duration: runTime(job),
+        ...(session.mode === "cluster" && { "Worker time": show(JobUsage) }),
         Algorithm: job.algorithm,
         [job.metric ? `${job.metric.split} ${job.metric.name}` : "Main metric"]: number(job.metric?.value),
         Model: job.model && link(modelUrl(job.model, job.namespace), job.model),
