@@ -20,12 +20,23 @@ PACKAGES = {
         "pyarrow pandas polars scikit-learn pyyaml lightgbm fairlearn mlflow nbclient jsonschema ipykernel maturin "
         f"deltalake duckdb onnxruntime skl2onnx tokenizers statsmodels clarabel lifelines openpyxl xlwt {XGBOOST}"
     ),
+    # What `sheaf-ml[spark]` installs.
+    "connect": "pyspark-client",
     # Large reference implementations, which only the full tier needs. Spark also needs Java.
-    "spark": "pyspark implicit pyarrow pandas polars scikit-learn statsmodels clarabel networkx gensim duckdb",
+    "spark": (
+        "pyspark implicit pyarrow pandas polars scikit-learn statsmodels clarabel networkx gensim duckdb "
+        "grpcio-status zstandard"
+    ),
     # The tests of the web UI, which also need Chromium.
     "browser": "playwright jsonschema pandas pyarrow",
 }
-IMPORT_NAMES = {"scikit-learn": "sklearn", "pyyaml": "yaml", "xgboost-cpu": "xgboost"}
+IMPORT_NAMES = {
+    "grpcio-status": "grpc_status",
+    "pyspark-client": "pyspark",
+    "scikit-learn": "sklearn",
+    "pyyaml": "yaml",
+    "xgboost-cpu": "xgboost",
+}
 
 
 def has_packages(python, packages):

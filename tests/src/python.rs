@@ -35,6 +35,15 @@ pub fn spark_python() -> &'static Path {
     PYTHON.get_or_init(|| ensure_environment("spark"))
 }
 
+/// Like [`reference_python`], but the interpreter has the Spark Connect client, which needs no Java.
+///
+/// # Panics
+/// If the packages are missing and cannot be installed.
+pub fn connect_python() -> &'static Path {
+    static PYTHON: OnceLock<PathBuf> = OnceLock::new();
+    PYTHON.get_or_init(|| ensure_environment("connect"))
+}
+
 /// Like [`reference_python`], but the interpreter has Playwright.
 ///
 /// # Panics

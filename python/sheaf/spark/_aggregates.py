@@ -1,0 +1,86 @@
+"""Grouped aggregates, grouping sets and pivots."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from pyspark.sql.connect import proto
+
+from ._context import Context
+from ._errors import AnalysisError
+from ._expressions import Translator
+from ._frame import Column, Frame, SortKey
+from ._functions import AGGREGATES
+from ._literals import literal, translate_literal
+from ._steps import Step, new_id
+from ._text import Token, quote, to_text, tokenize, walk, word_at
+
+
+def aggregate(context: Context, node: proto.Aggregate) -> Frame:
+    """`agg` after `groupBy`, `rollup`, `cube`, `groupingSets` or `pivot`."""
+    scope = Translator(context, context.plan(node.input))
+    written = scope.outputs(node.grouping_expressions)
+    groups = [replace(column, sql=scope.compute(column.sql)) for column in written]
+    scope.aliases = []
+    scope.has_aggregate = True
+    values = scope.outputs(node.aggregate_expressions)
+    if node.group_type == node.GROUP_TYPE_PIVOT:
+        return pivot(
+            scope, groups, scope.value(node.pivot.col), list(map(translate_literal, node.pivot.values)), values
+        )
+    if node.group_type == node.GROUP_TYPE_GROUPBY or not groups:
+        return _aggregate_groups(scope, groups, values)
+    if node.group_type == node.GROUP_TYPE_GROUPING_SETS:
+        ids = {old.sql: new.sql for old, new in zip(written, groups, strict=True)}
+        sets = [[ids.get(c.sql, c.sql) for c in scope.outputs(item.grouping_set)] for item in node.grouping_sets]
+        clause = "GROUPING SETS ({})".format(", ".join(f"({', '.join(members)})" for members in sets))
+    else:
+        keyword = "CUBE" if node.group_type == node.GROUP_TYPE_CUBE else "ROLLUP"
+        clause = f"{keyword} ({', '.join(group.sql for group in groups)})"
+    return _aggregate_sets(scope.expose(), groups, values, clause)
+
+
+def _aggregate_groups(scope: Translator, groups: list[Column], values: list[Column]) -> Frame:
+    frame = scope.expose().aggregate(groups, values)
+    # SQL text knows a grouping column by its name, which the engine takes for another column.
+    names = [quote(column.name) for column in scope.names.values() if any(column.sql == g.sql for g in groups)]
+    return replace(frame, step=replace(frame.step, sources=(", ".join([*frame.step.sources, *names]),)))
+
+
+def _aggregate_sets(frame: Frame, groups: list[Column], values: list[Column], clause: str) -> Frame:
+    plain = frame.aggregate([replace(group, nullable=True) for group in groups], values)
+    level = SortKey(new_id())
+    items = {**plain.step.items, level.sql: "grouping_id()"}
+    step = Step((frame.step,), items, (f"{frame.step.name} GROUP BY {clause}",), is_aggregate=True)
+    return replace(plain, step=step, key=(*plain.key, level))
+
+
+def pivot(
+    scope: Translator, groups: Sequence[Column], column: Column, labels: Sequence[Column], values: Sequence[Column]
+) -> Frame:
+    """Returns a column for each label and aggregate. Without labels, it finds the distinct values of `column`."""
+    id_ = scope.compute(column.sql)
+    cells = []
+    for label in labels or _find_labels(scope, replace(column, sql=id_)):
+        condition = f"{id_} <=> {label.sql}"
+        prefix = "null" if label.nullable else label.name
+        for value in values:
+            tokens = tokenize(value.sql)
+            for level, at in walk(tokens):
+                if AGGREGATES.fullmatch(level[at].word) and word_at(level, at + 1) == "(":
+                    level.insert(at + 2, Token(f"FILTER (WHERE {condition})"))
+            # A cell without rows is null, even for a count, but Spark keeps an empty list.
+            sql = to_text(tokens)
+            sql = sql if sql.startswith("collect_") else f"CASE WHEN count_if({condition}) > 0 THEN {sql} END"
+            cells.append(Column(f"{prefix}_{value.name}" if values[1:] else prefix, sql))
+    return scope.expose().aggregate(groups, cells)
+
+
+def _find_labels(scope: Translator, column: Column) -> list[Column]:
+    limit = int(scope.context.conf["spark.sql.pivotMaxValues"])
+    distinct = scope.frame.aggregate([replace(column, name="value")], [Column("text", f"string({column.sql})")])
+    rows = scope.context.engine.collect(distinct, limit + 1).to_pylist()
+    if len(rows) > limit:
+        raise AnalysisError(f"the pivot column `{column.name}` has more than {limit} values; list those that you need")
+    return [Column(row["text"], literal(row["value"]), nullable=row["value"] is None) for row in rows]

@@ -1,0 +1,94 @@
+"""Spark's runtime configuration. Settings that would change a result are rejected; those for tuning have no effect."""
+
+from __future__ import annotations
+
+from pyspark.sql.connect import proto
+
+from ._errors import SparkError, UnsupportedError
+
+_FIXED = {
+    "spark.sql.session.timeZone": ("UTC", "Etc/UTC", "GMT", "Z", "+00:00"),
+    "spark.sql.ansi.enabled": ("true",),
+    "spark.sql.ansi.doubleQuotedIdentifiers": ("false",),
+    "spark.sql.caseSensitive": ("false",),
+    "spark.sql.mapKeyDedupPolicy": ("EXCEPTION",),
+    "spark.sql.timestampType": ("TIMESTAMP_LTZ",),
+    "spark.sql.retainGroupColumns": ("true",),
+    "spark.sql.groupByOrdinal": ("true",),
+    "spark.sql.orderByOrdinal": ("true",),
+    "spark.sql.decimalOperations.allowPrecisionLoss": ("true",),
+    "spark.sql.jsonGenerator.ignoreNullFields": ("true",),
+    "spark.sql.parser.escapedStringLiterals": ("false",),
+    "spark.sql.parser.quotedRegexColumnNames": ("false",),
+    "spark.sql.sources.partitionColumnTypeInference.enabled": ("true",),
+    "spark.sql.sources.partitionOverwriteMode": ("STATIC",),
+    "spark.connect.session.planCompression.defaultAlgorithm": ("NONE",),
+}
+"""The values that a setting may have, with the default first."""
+
+DEFAULTS = {key: values[0] for key, values in _FIXED.items()} | {
+    "spark.app.name": "pyspark",
+    "spark.connect.session.planCompression.threshold": "-1",
+    "spark.sql.connect.serverStacktrace.enabled": "false",
+    "spark.sql.execution.arrow.maxRecordsPerBatch": "10000",
+    "spark.sql.execution.arrow.pyspark.enabled": "true",
+    "spark.sql.execution.arrow.pyspark.selfDestruct.enabled": "false",
+    "spark.sql.execution.arrow.useLargeVarTypes": "false",
+    "spark.sql.execution.pandas.convertToArrowArraySafely": "true",
+    "spark.sql.execution.pandas.inferPandasDictAsMap": "false",
+    "spark.sql.execution.pandas.structHandlingMode": "legacy",
+    "spark.sql.execution.pyspark.binaryAsBytes": "true",
+    "spark.sql.execution.pythonUDF.arrow.enabled": "true",
+    "spark.sql.execution.pythonUDTF.arrow.enabled": "false",
+    "spark.sql.pivotMaxValues": "10000",
+    "spark.sql.pyspark.inferNestedDictAsStruct.enabled": "false",
+    "spark.sql.pyspark.jvmStacktrace.enabled": "false",
+    "spark.sql.pyspark.legacy.inferArrayTypeFromFirstElement.enabled": "false",
+    "spark.sql.pyspark.legacy.inferMapTypeFromFirstPair.enabled": "false",
+    "spark.sql.repl.eagerEval.enabled": "false",
+    "spark.sql.repl.eagerEval.maxNumRows": "20",
+    "spark.sql.repl.eagerEval.truncate": "20",
+    "spark.sql.session.localRelationBatchOfChunksSizeBytes": str(1 << 28),
+    "spark.sql.session.localRelationCacheThreshold": str(1 << 20),
+    "spark.sql.session.localRelationChunkSizeBytes": str(1 << 24),
+    "spark.sql.session.localRelationChunkSizeRows": "1000000",
+    "spark.sql.session.localRelationSizeLimit": str(3 << 30),
+    "spark.sql.shuffle.partitions": "200",
+    "spark.sql.sources.default": "parquet",
+    "spark.sql.warehouse.dir": "spark-warehouse",
+}
+
+
+def set_option(conf: dict[str, str], key: str, value: str) -> None:
+    """Changes a setting."""
+    allowed = ("false", "CORRECTED") if key.startswith("spark.sql.legacy.") else _FIXED.get(key)
+    if allowed and value.lower() not in map(str.lower, allowed):
+        raise UnsupportedError(f"the setting {key}={value}", "remove it")
+    conf[key] = value
+
+
+def configure(conf: dict[str, str], operation: proto.ConfigRequest.Operation) -> dict[str, str | None]:
+    """Applies a request, and returns the settings that it asks for."""
+    match operation.WhichOneof("op_type"):
+        case "set":
+            for pair in operation.set.pairs:
+                set_option(conf, pair.key, pair.value)
+        case "unset":
+            for key in operation.unset.keys:
+                conf.pop(key, None)
+            conf |= DEFAULTS | conf
+        case "get":
+            if missing := [key for key in operation.get.keys if key not in conf]:
+                raise SparkError(f"[SQL_CONF_NOT_FOUND] The setting {missing[0]} has no value.")
+            return {key: conf[key] for key in operation.get.keys}
+        case "get_option":
+            return {key: conf.get(key) for key in operation.get_option.keys}
+        case "get_with_default":
+            pairs = operation.get_with_default.pairs
+            return {pair.key: conf.get(pair.key, pair.value if pair.HasField("value") else None) for pair in pairs}
+        case "get_all":
+            prefix = operation.get_all.prefix
+            return {key.removeprefix(prefix): value for key, value in conf.items() if key.startswith(prefix)}
+        case "is_modifiable":
+            return {key: str(key in DEFAULTS and key not in _FIXED).lower() for key in operation.is_modifiable.keys}
+    return {}

@@ -1,0 +1,54 @@
+"""The state of a session that the translation of a plan needs."""
+
+from __future__ import annotations
+
+import abc
+import itertools
+from collections.abc import Sequence
+
+from pyspark.sql.connect import proto
+
+from .._cluster import Cluster
+from ._config import DEFAULTS
+from ._engine import Engine
+from ._frame import Column, Frame
+from ._steps import Step
+from ._udfs import Udf
+
+
+class Context(abc.ABC):
+    """The part of `Session` that its operators use."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.conf = dict(DEFAULTS)
+        self.engine = Engine(cluster, self.conf)
+        self.frames: dict[int, Frame] = {}
+        """The translated plans, by the client's plan ID."""
+        self.views: dict[str, Frame] = {}
+        """The temporary views, by their name in lower case."""
+        self.unions: dict[Step, list[Frame]] = {}
+        """The branches of each union."""
+        self.udfs: dict[str, Udf] = {}
+        self.storage_levels: dict[Frame, proto.StorageLevel] = {}
+        self.seeds = itertools.count(1 << 40)
+        """Seeds for `rand()` in SQL text."""
+
+    @abc.abstractmethod
+    def plan(self, relation: proto.Relation) -> Frame:
+        """Translates a relation."""
+
+    @abc.abstractmethod
+    def call_ml_function(self, name: str, arguments: Sequence[Column], frame: Frame) -> Column:
+        """Translates a call of a function of `pyspark.ml`."""
+
+    def cache(self, frame: Frame, level: proto.StorageLevel | None = None) -> None:
+        """Stores a frame at its next action. Without a place for it, recomputing gives the same rows."""
+        default = proto.StorageLevel(use_disk=True, use_memory=True, deserialized=True, replication=1)
+        self.storage_levels.setdefault(frame, level or default)
+        if self.engine.find_scratch():
+            self.engine.to_cache[frame.step] = frame
+
+    def uncache(self, frame: Frame) -> None:
+        """Reverses `cache`. Stored rows stay until the session ends, because other frames may read them."""
+        self.storage_levels.pop(frame, None)
+        self.engine.to_cache.pop(frame.step, None)

@@ -1,0 +1,260 @@
+"""Runs frames on a cluster, as queries and jobs of the `sheaf` executable."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import re
+import shutil
+import tempfile
+import threading
+import uuid
+import weakref
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+from pyspark.sql import types as t
+
+from .._cluster import Cluster, session
+from .._frames import read_stream
+from .._job import Run, _folders, _local_paths
+from .._program import InvalidJob, call, call_json
+from .._yaml import literal as escape_parameters
+from ._errors import AnalysisError
+from ._frame import Column, Frame, SortKey
+from ._steps import Query, Step, new_id, new_name, render
+from ._types import from_arrow_type, type_sql
+from ._worker import find_arrow_type
+
+_MAX_CONCURRENT_QUERIES = 8
+"""Half of what a coordinator accepts."""
+
+_MAX_SUSPECTS = 50
+"""The number of expressions that are planned one by one, to find the cause of an error."""
+
+
+class Engine:
+    """The connection of one Spark session to a cluster, with its temporary files."""
+
+    def __init__(self, cluster: Cluster, conf: Mapping[str, str]) -> None:
+        self.cluster = cluster
+        self.folder = session().make_folder()
+        self.code = self.folder / "code"
+        """The folder that is shipped with queries that call Python."""
+        self.code.mkdir()
+        self.functions: dict[str, Any] = {}
+        self.to_cache: dict[Step, Frame] = {}
+        """The frames that are stored when an action first reads them."""
+        self.origins: weakref.WeakKeyDictionary[Step, dict[str, str]] = weakref.WeakKeyDictionary()
+        """The expressions over each step, and how the user wrote them."""
+        self._conf = conf
+        self._types: dict[str, t.DataType] = {}
+        self._slots = threading.Semaphore(_MAX_CONCURRENT_QUERIES)
+        self._cache_lock = threading.RLock()
+
+    def close(self) -> None:
+        """Deletes the temporary files."""
+        shutil.rmtree(self.folder, ignore_errors=True)
+
+    def describe(self, statement: str, *steps: Step) -> pa.Schema:
+        """Returns the schema of a statement, without reading rows."""
+        return read_stream(self._run_query(render(f"SELECT * FROM ({statement}) LIMIT 0", steps))).schema
+
+    def types(self, frame: Frame, columns: Sequence[Column] | None = None) -> list[t.DataType]:
+        """Returns the types of a frame's columns, or of expressions over it."""
+        columns = frame.columns if columns is None else columns
+        unknown = [column.sql for column in columns if column.type is None and column.sql not in self._types]
+        found = {}
+        if unknown:
+            schema = self.describe(_select(unknown, frame), frame.step)
+            found = dict(zip(unknown, map(from_arrow_type, schema.types), strict=True))
+            self._types |= {sql: kind for sql, kind in found.items() if sql in frame.step.ids}
+        return [column.type or found.get(column.sql) or self._types[column.sql] for column in columns]
+
+    def schema(self, frame: Frame) -> t.StructType:
+        """Returns the schema of a frame."""
+        pairs = zip(frame.columns, self.types(frame), strict=True)
+        return t.StructType([t.StructField(c.name, kind, c.nullable, dict(c.metadata)) for c, kind in pairs])
+
+    def query(self, statement: str, *frames: Frame) -> pa.Table:
+        """Runs a SELECT over the steps of frames."""
+        return read_stream(self._run_query(self._prepare(statement, frames)))
+
+    def collect(self, frame: Frame, limit: int | None = None) -> pa.Table:
+        """Returns the rows of a frame in their order."""
+        ids = [column.sql for column in frame.columns]
+        clauses = frame.order_by() + ("" if limit is None else f" LIMIT {limit}")
+        table = self.query(f"{_select(ids or ['1'], frame)} {clauses}", frame)
+        if not ids:
+            return table.select([])
+        self._types |= zip(ids, map(from_arrow_type, table.schema.types), strict=True)
+        pairs = zip(table.columns, self.types(frame), strict=True)
+        arrays = [_convert(array, find_arrow_type(kind)) for array, kind in pairs]
+        return pa.table(arrays, [column.name for column in frame.columns])
+
+    def download(self, statement: str, frame: Frame) -> Path:
+        """Streams the result of a SELECT to a temporary Arrow file."""
+        file = self.folder / f"{new_name('result')}.arrows"
+        self._run_query(self._prepare(statement, [frame]), f"--to={file}")
+        return file
+
+    def explain(self, frame: Frame) -> str:
+        """Returns the engine's plan."""
+        statement = _select([column.sql for column in frame.columns], frame)
+        return self._run_query(render(statement, [frame.step]), "--explain").decode()
+
+    def from_arrow(self, table: pa.Table, schema: t.StructType | None = None) -> Frame:
+        """Returns a frame of local rows."""
+        if schema is None:
+            schema = t.StructType([t.StructField(f.name, from_arrow_type(f.type), f.nullable) for f in table.schema])
+        columns = tuple(Column(f.name, new_id(), f.dataType, f.metadata, f.nullable) for f in schema)
+        key = SortKey(new_id(), is_position=True)
+        arrays = {key.sql: pa.array(range(len(table)), pa.int64())}
+        items = {key.sql: key.sql}
+        for column, field, array in zip(columns, schema, table.columns, strict=True):
+            array = _convert(array, find_arrow_type(field.dataType))
+            arrays[column.sql] = array.cast(pa.int64()) if _is_stored_as_integer(field.dataType) else array
+            items[column.sql] = _decode(column.sql, field.dataType)
+        file = self.folder / f"{new_name('rows')}.arrow"
+        stored = pa.table(arrays)
+        with pa.ipc.new_file(file, stored.schema) as writer:
+            writer.write_table(stored, max_chunksize=1 << 16)
+        return Frame(scan({"path": str(file)}, items), columns, (key,))
+
+    def find_scratch(self) -> str | None:
+        """Returns a location at which the workers can store frames."""
+        return str(self.folder) if self.cluster.is_local else self._conf.get("spark.sheaf.scratch")
+
+    def store(self, frame: Frame) -> Frame:
+        """Computes a frame once, so that later queries read its rows instead of its lineage."""
+        self.to_cache.pop(frame.step, None)
+        ids = frame.list_ids()
+        if frame.step.stored is None or not frame.step.stored.ids.issuperset(ids):
+            types = dict(zip(ids, self.types(frame, [Column("", id_) for id_ in ids]), strict=True))
+            items = ", ".join(f"{_encode(id_, kind)} AS {id_[2:]}" for id_, kind in types.items())
+            statement = f"SELECT {items} FROM {frame.step.name}"
+            table: dict[str, Any] = {}
+            if scratch := self.find_scratch():
+                table["path"] = f"{scratch.rstrip('/')}/frame-{uuid.uuid4().hex}"
+                self.run_job(statement, [frame], write={"prepared": escape_parameters(table["path"])})
+                table["schema"] = {id_[2:]: "binary" for id_, kind in types.items() if kind == t.BinaryType()}
+            else:
+                table["path"] = str(self.download(statement, frame))
+            frame.step.stored = scan(table, {id_: _decode(id_[2:], kind) for id_, kind in types.items()})
+        return replace(frame, step=frame.step.stored, dropped=(), join_keys=())
+
+    def run_job(self, statement: str, frames: Sequence[Frame], **sections: Any) -> Run:
+        """Runs a job whose `prepare` is a SELECT over the steps of frames."""
+        query = self._prepare(statement, frames)
+        if "train" in sections and self._declare_code(query):
+            # A model stores its query with the code, and must not contain a pickle.
+            for frame in frames:
+                self.store(frame)
+            query = self._prepare(statement, frames)
+        with self._locate_errors(query), self._open_job(query, prepare=query.sql, **sections) as (arguments, env):
+            result = call_json(["submit", *arguments, "--watch"], env=env, is_notice=_is_error, use_server=True)
+        return Run(result["job"], self.cluster, result)
+
+    @functools.cached_property
+    def cluster_roots(self) -> list[str]:
+        """The locations that the user's namespaces can access on a remote cluster."""
+        namespaces = call_json(["namespaces", "list"], env=self.cluster.env())
+        return [root for namespace in namespaces for root in namespace["allowed_locations"]]
+
+    def _prepare(self, statement: str, frames: Sequence[Frame]) -> Query:
+        """Renders the statement of an action, after storing the cached frames that it reads."""
+        with self._cache_lock:
+            while True:
+                query = render(statement, [frame.step for frame in frames])
+                pending = next((self.to_cache[step] for step in query.steps if step in self.to_cache), None)
+                if pending is None:
+                    return query
+                self.store(pending)
+
+    def _run_query(self, query: Query, *options: str) -> bytes:
+        with self._locate_errors(query), self._slots, self._open_job(query) as (arguments, env):
+            command = ["sql", query.sql, "--dialect=spark", "--output=arrow", "--quiet", *options, "--job", *arguments]
+            return bytes(call(command, env=env, is_notice=_is_error, use_server=True))
+
+    @contextlib.contextmanager
+    def _open_job(self, query: Query, **sections: Any) -> Iterator[tuple[list[str], Mapping[str, str]]]:
+        """Writes a job file, and yields the arguments and the environment of a command that reads it."""
+        tables = {
+            name: {key: value if key == "sql" else _escape(value) for key, value in table.items()}
+            for name, table in query.tables.items()
+        }
+        job = {"version": 1, "name": "pyspark", "dialect": "spark", "tables": tables or {"none": {"sql": "SELECT 1"}}}
+        uploads = ["--upload=on", *(f"--allow-root={path}" for path in _local_paths(query.tables))]
+        with tempfile.NamedTemporaryFile("w", encoding="utf-8", suffix=".json", dir=self.folder) as file:
+            json.dump(job | self._declare_code(query) | sections, file, ensure_ascii=False, indent=0)
+            file.flush()
+            yield [file.name, *([] if self.cluster.is_local else uploads)], self.cluster.env(_folders(query.tables))
+
+    def _declare_code(self, query: Query) -> dict[str, Any]:
+        text = " ".join([query.sql, *(table.get("sql", "") for table in query.tables.values())])
+        functions = {name: self.functions[name] for name in re.findall(r"udf_\w+", text) if name in self.functions}
+        if not functions and not any("python" in table for table in query.tables.values()):
+            return {}
+        return {"python": {"code": self.code.name}, "functions": _escape(functions)}
+
+    @contextlib.contextmanager
+    def _locate_errors(self, query: Query) -> Iterator[None]:
+        """Adds the first expression that the engine rejects to its error."""
+        try:
+            yield
+        except InvalidJob as error:
+            suspects = [(s, sql) for s in query.steps for sql in list(self.origins.get(s, ())) if sql in query.sql]
+            for step, sql in suspects[:_MAX_SUSPECTS]:
+                try:
+                    self._run_query(replace(render(f"SELECT {sql} FROM {step.name} LIMIT 0", [step]), steps=[]))
+                except InvalidJob as cause:
+                    if str(cause).splitlines()[0].removeprefix("sql: ") in str(error):
+                        raise AnalysisError(f"{cause}\n  in {self.origins[step][sql]}") from error
+            raise
+
+
+def scan(table: Mapping[str, Any], items: Mapping[str, str]) -> Step:
+    """Returns a step that computes columns from a table, which has the options of a job file."""
+    name = new_name("table")
+    return Step((), items, (name,), tables={name: table})
+
+
+def _select(expressions: Sequence[str], frame: Frame) -> str:
+    return f"SELECT {', '.join(f'{sql} AS __out{at}' for at, sql in enumerate(expressions))} FROM {frame.step.name}"
+
+
+def _is_error(line: str) -> bool:
+    """Warnings are about generated SQL, which the user cannot change."""
+    return line.startswith("error")
+
+
+def _escape(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _escape(item) for key, item in value.items()}
+    return list(map(_escape, value)) if isinstance(value, list) else escape_parameters(value)
+
+
+def _convert(array: pa.ChunkedArray, kind: pa.DataType) -> pa.ChunkedArray:
+    """Casts a column. Spark has no nanoseconds, so they are dropped."""
+    return array if array.type == kind else array.cast(kind, safe=not pa.types.is_timestamp(kind))
+
+
+def _is_stored_as_integer(kind: t.DataType) -> bool:
+    """Returns whether the engine cannot read a type from a file."""
+    return isinstance(kind, t.NullType | t.DayTimeIntervalType)
+
+
+def _encode(sql: str, kind: t.DataType) -> str:
+    if not _is_stored_as_integer(kind):
+        return sql
+    return "0" if kind == t.NullType() else f"{sql} DIV INTERVAL 1 MICROSECOND"
+
+
+def _decode(sql: str, kind: t.DataType) -> str:
+    if not _is_stored_as_integer(kind):
+        return f"CAST({sql} AS {type_sql(kind)})"
+    return "NULL" if kind == t.NullType() else f"{sql} * INTERVAL 1 MICROSECOND"

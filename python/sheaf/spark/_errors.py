@@ -1,0 +1,42 @@
+"""Errors that the client raises as PySpark's exceptions."""
+
+from __future__ import annotations
+
+
+class SparkError(Exception):
+    """An error of a request. The client chooses the type of its exception by `java_class`."""
+
+    java_class = "org.apache.spark.SparkException"
+
+
+class AnalysisError(SparkError):
+    """A plan is invalid."""
+
+    java_class = "org.apache.spark.sql.AnalysisException"
+
+
+class ParseError(SparkError):
+    """SQL text or a type is malformed."""
+
+    java_class = "org.apache.spark.sql.catalyst.parser.ParseException"
+
+
+class IllegalArgumentError(SparkError):
+    """A parameter has an invalid value."""
+
+    java_class = "java.lang.IllegalArgumentException"
+
+
+class PythonError(SparkError):
+    """A Python UDF failed."""
+
+    java_class = "org.apache.spark.api.python.PythonException"
+
+
+class UnsupportedError(SparkError):
+    """Sheaf cannot give a feature the meaning that it has in Spark."""
+
+    java_class = "java.lang.UnsupportedOperationException"
+
+    def __init__(self, feature: str, fix: str = "") -> None:
+        super().__init__(f"Sheaf does not support {feature}" + (f"; {fix}" if fix else ""))

@@ -1,0 +1,96 @@
+"""Connects PySpark in this process to Sheaf, for a notebook or for a script."""
+
+from __future__ import annotations
+
+import argparse
+import functools
+import os
+import runpy
+import sys
+import traceback
+from pathlib import Path
+
+import pyspark
+from pyspark.sql import SparkSession
+
+from .._cluster import Cluster, cluster
+from ._classic import install_classic_api
+from ._server import Server
+
+_PYSPARK_VERSION = "4.3."
+_IGNORED_OPTIONS = (
+    "--master",
+    "--deploy-mode",
+    "--driver-memory",
+    "--driver-cores",
+    "--executor-memory",
+    "--executor-cores",
+    "--num-executors",
+    "--total-executor-cores",
+    "--queue",
+)
+
+
+@functools.cache
+def _start_server() -> Server:
+    if not pyspark.__version__.startswith(_PYSPARK_VERSION):
+        raise ImportError(f"sheaf.spark needs PySpark {_PYSPARK_VERSION}x, but {pyspark.__version__} is installed")
+    server = Server()
+    os.environ |= {"SPARK_REMOTE": server.url, "SPARK_CONNECT_MODE_ENABLED": "1"}
+    install_classic_api()
+    return server
+
+
+def connect(on: Cluster | None) -> SparkSession:
+    """Starts the server if necessary, and returns the active session or a new one."""
+    server = _start_server()
+    if SparkSession.getActiveSession() is None:
+        server.cluster = on
+    elif on is not None and on is not server.cluster:
+        raise ValueError("a Spark session is running on another cluster; call its stop() first")
+    return SparkSession.builder.getOrCreate()
+
+
+def _parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser("sheaf spark-submit", allow_abbrev=False)
+    for option in ("--context", "--addr", "--api-token-file", "--tls-ca", "--namespace", "--memory", "--name"):
+        parser.add_argument(option)
+    for option in ("--workers", "--threads"):
+        parser.add_argument(option, type=int)
+    parser.add_argument("--conf", "-c", action="append", default=[], metavar="KEY=VALUE")
+    parser.add_argument("--py-files", default="")
+    parser.add_argument(*_IGNORED_OPTIONS, help=argparse.SUPPRESS)
+    parser.add_argument("script", type=Path)
+    parser.add_argument("arguments", nargs=argparse.REMAINDER)
+    options = parser.parse_args()
+    if options.script.suffix == ".jar" or not options.script.is_file():
+        parser.error(f"{options.script} is not a Python file")
+    if not all("=" in setting for setting in options.conf):
+        parser.error("--conf takes KEY=VALUE")
+    names = ("context", "api_token_file", "tls_ca", "namespace", "workers", "memory", "threads")
+    try:
+        options.cluster = cluster(address=options.addr, **{name: getattr(options, name) for name in names})
+    except ValueError as error:
+        parser.error(str(error))
+    return options
+
+
+def main() -> None:
+    """Runs a script as `__main__`, and exits with its exit code."""
+    options = _parse_arguments()
+    spark = connect(options.cluster)
+    spark.conf.set("spark.app.name", options.name or options.script.name)
+    for setting in options.conf:
+        spark.conf.set(*setting.split("=", 1))
+    sys.argv = [str(options.script), *options.arguments]
+    sys.path.insert(0, str(options.script.resolve().parent))
+    for file in filter(None, options.py_files.split(",")):
+        spark.sparkContext.addPyFile(file)
+    try:
+        runpy.run_path(sys.argv[0], run_name="__main__")
+    except Exception as error:
+        # The frames of the launcher and of PySpark's client would bury the user's call.
+        report = traceback.TracebackException.from_exception(error)
+        internal = (__file__, "<frozen runpy>", os.path.join(pyspark.__path__[0], "sql", "connect"))
+        report.stack[:] = [frame for frame in report.stack if not frame.filename.startswith(internal)]
+        sys.exit("".join(report.format()).rstrip())

@@ -1,0 +1,97 @@
+"""Name resolution: the columns that the expressions of one operator refer to."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from pyspark.sql import types as t
+
+from ._context import Context
+from ._errors import AnalysisError
+from ._frame import Column, Frame, SortKey, pick_column, unresolved_column
+from ._steps import Step
+from ._text import quote
+
+
+class Scope:
+    """The input of an operator. Translating an expression may add hidden columns to it, or rows for a generator."""
+
+    def __init__(self, context: Context, frame: Frame, *, sees_dropped: bool = False) -> None:
+        self.context = context
+        self.frame = frame
+        self.names: dict[str, Column] = {}
+        """The columns that SQL text may mention, by their name in lower case."""
+        self.aliases: list[Column] = []
+        """The earlier items of the select list."""
+        self.has_aggregate = False
+        self.window_order: list[SortKey] = []
+        self._sees_dropped = sees_dropped
+
+    def expose(self, frame: Frame | None = None) -> Frame:
+        """Returns the input, or one side of it, with the names that SQL text needs. Only the next step sees them."""
+        frame = frame or self.frame
+        names = tuple((column.name, column.sql) for column in self.names.values() if column.sql in frame.step.ids)
+        return replace(frame, step=Step((frame.step,), inherited=frame.step.ids, names=names)) if names else frame
+
+    def compute(self, sql: str) -> str:
+        """Adds a hidden column to the input, and returns its ID."""
+        if sql in self.frame.step.ids:
+            return sql
+        self.frame, [id_] = self.expose().compute([sql])
+        return id_
+
+    def type_of(self, column: Column) -> t.DataType:
+        """Returns the type of an expression."""
+        return self.context.engine.types(self.expose(), [column])[0]
+
+    def find(self, parts: Sequence[str], plan: int | None = None) -> Column | None:
+        """Resolves a name, which may start with a qualifier and end with fields. `plan` is the `df` of `df.name`."""
+        dropped = self.frame.dropped if self._sees_dropped else ()
+        if plan is not None or len(parts) > 1:
+            dropped += self.frame.join_keys
+        if plan is not None:
+            available = {column.sql for column in (*self.frame.columns, *dropped)}
+            found = _match(parts, [column for column in self.frame.plans.get(plan, ()) if column.sql in available])
+            current = (column for column in self.frame.columns if found and column.sql == found.sql)
+            return found and replace(
+                next(current, replace(found, nullable=True, parts=(), layout=None)), name=parts[-1]
+            )
+        levels = [self.frame.columns, self.aliases, *([column] for column in dropped)]
+        return next(filter(None, (_match(parts, columns) for columns in levels)), None)
+
+    def resolve(self, parts: Sequence[str], plan: int | None = None) -> Column:
+        """Resolves a name that must exist."""
+        if found := self.find(parts, plan):
+            return found
+        if plan is not None and self.find(parts):
+            raise AnalysisError(
+                f"[CANNOT_RESOLVE_DATAFRAME_COLUMN] The column {quote('.'.join(parts))} belongs to another DataFrame. "
+                "Refer to it by its name, with col()."
+            )
+        raise unresolved_column(".".join(parts), self.frame.columns)
+
+    def expand(self, target: Sequence[str]) -> list[Column]:
+        """Returns the columns of `*`, `alias.*` or `struct.*`."""
+        if not target:
+            return list(self.frame.columns)
+        qualifier = ".".join(target).lower()
+        if columns := [column for column in self.frame.columns if column.qualifier == qualifier]:
+            return [column for column in self.frame.join_keys if column.qualifier == qualifier] + columns
+        return self.list_fields(self.resolve(target))
+
+    def list_fields(self, struct: Column) -> list[Column]:
+        """Returns the fields of a struct."""
+        kind = self.type_of(struct)
+        if not isinstance(kind, t.StructType):
+            raise AnalysisError(f"{quote(struct.name)} must be a struct, but has the type {kind.simpleString()}")
+        return [Column(field.name, f"({struct.sql}).{quote(field.name)}", field.dataType) for field in kind]
+
+
+def _match(parts: Sequence[str], columns: Sequence[Column]) -> Column | None:
+    qualified = [c for c in columns if c.qualifier == parts[0].lower() and c.is_named(parts[1])] if parts[1:] else []
+    found = pick_column(".".join(parts), qualified or [column for column in columns if column.is_named(parts[0])])
+    fields = parts[2 if qualified else 1 :]
+    if found and fields:
+        return Column(parts[-1], ".".join([found.sql, *map(quote, fields)]))
+    return found and replace(found, name=parts[-1])

@@ -1,0 +1,250 @@
+"""A Spark session: translates relations to frames, and runs commands."""
+
+from __future__ import annotations
+
+import threading
+import uuid
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+from pyspark.sql import types as t
+from pyspark.sql.connect import proto
+
+from .._cluster import Cluster
+from .._frames import read_stream
+from . import _aggregates, _catalog, _joins, _projections, _rows, _statistics
+from ._context import Context
+from ._display import Preview
+from ._errors import UnsupportedError
+from ._expressions import Translator
+from ._frame import Column, Frame, SortKey
+from ._options import Options, locate
+from ._reading import read
+from ._statements import bind_parameters, run_statement
+from ._steps import Step, new_id
+from ._text import split_name
+from ._types import parse_schema
+from ._udfs import Udf
+from ._writing import Target, write
+
+if TYPE_CHECKING:
+    from .ml import MlHandler
+
+_MAX_SCANS = 48
+"""A frame with more table references is stored, so that a join of two stays below the engine's limit of 100."""
+
+_MODES = {
+    proto.WriteOperation.SAVE_MODE_APPEND: "append",
+    proto.WriteOperation.SAVE_MODE_OVERWRITE: "overwrite",
+    proto.WriteOperation.SAVE_MODE_IGNORE: "ignore",
+}
+
+
+class Session(Context):
+    """The server's side of a `SparkSession`."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster)
+        self.artifacts: dict[str, bytes] = {}
+        self._results: dict[str, Frame] = {}
+        self._ml: MlHandler | None = None
+        self._lock = threading.Lock()
+
+    @property
+    def ml(self) -> MlHandler:
+        """The handler of `pyspark.ml`, which is imported on first use."""
+        from .ml import MlHandler
+
+        with self._lock:
+            self._ml = self._ml or MlHandler(self)
+            return self._ml
+
+    def call_ml_function(self, name: str, arguments: Sequence[Column], frame: Frame) -> Column:
+        """Translates a call of a function of `pyspark.ml`."""
+        return self.ml.function(name, list(arguments), frame)
+
+    def plan(self, relation: proto.Relation) -> Frame:
+        """Translates a relation. Every request repeats its lineage, of which only the new plans are translated."""
+        plan = relation.common.plan_id if relation.common.HasField("plan_id") else None
+        if plan in self.frames:
+            return self.frames[plan]
+        kind = str(relation.WhichOneof("rel_type"))
+        if kind not in _RELATIONS:
+            raise UnsupportedError(f"the DataFrame operation `{kind}`")
+        frame = _RELATIONS[kind](self, getattr(relation, kind))
+        if frame.step.scans > _MAX_SCANS:
+            frame = self.engine.store(frame)
+        if plan is None:
+            return frame
+        return self.frames.setdefault(plan, replace(frame, plans=frame.plans | {plan: frame.columns}))
+
+    def sql(self, text: str, views: Mapping[str, Frame] | None = None) -> Frame:
+        """Runs a statement, which can also read `views`."""
+        return run_statement(self, text, {name.lower(): frame for name, frame in (views or {}).items()})
+
+    def collect(self, relation: proto.Relation) -> tuple[pa.Table, t.StructType | None]:
+        """Runs an action, and returns its rows with their schema if they are the user's."""
+        if relation.HasField("catalog"):
+            return _catalog.answer(self, relation.catalog), None
+        if relation.HasField("show_string"):
+            preview = self._preview(relation.show_string)
+            text = preview.to_records() if relation.show_string.vertical else preview.to_grid()
+            return pa.table({"show_string": [text]}), None
+        if relation.HasField("html_string"):
+            return pa.table({"html_string": [self._preview(relation.html_string).to_html()]}), None
+        frame = self.plan(relation)
+        return self.engine.collect(frame), self.engine.schema(frame)
+
+    def run_command(self, command: proto.Command) -> proto.ExecutePlanResponse:
+        """Runs a command."""
+        response = proto.ExecutePlanResponse()
+        match kind := command.WhichOneof("command_type"):
+            case "sql_command":
+                frame = self.plan(command.sql_command.input)
+                response.sql_command_result.relation.cached_remote_relation.relation_id = self._keep(frame)
+            case "checkpoint_command":
+                frame = self.engine.store(self.plan(command.checkpoint_command.relation))
+                response.checkpoint_command_result.relation.relation_id = self._keep(frame)
+            case "create_dataframe_view":
+                view = command.create_dataframe_view
+                frame = self.plan(view.input)
+                _catalog.create_view(self, view.name, frame, is_global=view.is_global, may_replace=view.replace)
+            case "register_function":
+                self.udfs[command.register_function.function_name.lower()] = Udf(self.engine, command.register_function)
+            case "write_operation":
+                self._write(command.write_operation)
+            case "ml_command" if self._ml is None and command.ml_command.HasField("clean_cache"):
+                pass  # Every client sends this when it exits, which is no reason to import `pyspark.ml`.
+            case "ml_command":
+                response.ml_command_result.CopyFrom(self.ml.command(command.ml_command))
+            case _:
+                raise UnsupportedError(f"the command `{kind}`")
+        return response
+
+    def _keep(self, frame: Frame) -> str:
+        name = uuid.uuid4().hex
+        self._results[name] = frame
+        return name
+
+    def _preview(self, node: proto.ShowString | proto.HtmlString) -> Preview:
+        frame = self.plan(node.input)
+        rows = max(node.num_rows, 0)
+        return Preview(self.engine.collect(frame, rows + 1), self.engine.types(frame), rows, node.truncate)
+
+    def _name_format(self, given: str) -> str:
+        return (given or self.conf["spark.sql.sources.default"]).lower().removeprefix("com.databricks.spark.")
+
+    def _write(self, node: proto.WriteOperation) -> None:
+        if node.HasField("bucket_by") or node.clustering_columns:
+            raise UnsupportedError("bucketBy and clusterBy")
+        frame = self.plan(node.input)
+        options = Options(node.options)
+        form = self._name_format(node.source)
+        if node.HasField("table"):
+            if form != "parquet" or node.table.save_method == node.table.TABLE_SAVE_METHOD_INSERT_INTO:
+                raise UnsupportedError(
+                    "insertInto, and tables in other formats than Parquet", "use saveAsTable or save"
+                )
+            path = str(_catalog.locate_table(self, node.table.table_name))
+        elif not (path := node.path or options.get("path")):
+            raise UnsupportedError(f"writing the format {form} without a path")
+        mode = _MODES.get(node.mode, "error")
+        write(self.engine, frame, Target(locate(path), form, mode, node.partitioning_columns, options))
+
+    def _read(self, node: proto.Read) -> Frame:
+        if node.is_streaming:
+            raise UnsupportedError("Structured Streaming")
+        if name := node.named_table.unparsed_identifier:
+            Options(node.named_table.options).reject_unused("table")
+            return _projections.qualify(_catalog.find_table(self, name), split_name(name)[-1])
+        source = node.data_source
+        options = Options(source.options)
+        paths = [path for path in (*source.paths, options.get("path")) if path]
+        form = self._name_format(source.format)
+        if form == "libsvm":
+            return self.ml.read_libsvm(read(self.engine, "text", paths, None, Options({})), options.values)
+        return read(self.engine, form, paths, parse_schema(source.schema) if source.schema else None, options)
+
+    def _load_rows(self, chunks: Sequence[bytes], ddl: str) -> Frame:
+        schema = parse_schema(ddl) if ddl else None
+        tables = [read_stream(chunk) for chunk in chunks if chunk]
+        empty = pa.table({str(at): [] for at in range(len(schema or ()))})
+        return self.engine.from_arrow(pa.concat_tables(tables or [empty]), schema)
+
+    def _load_artifacts(self, node: proto.ChunkedCachedLocalRelation) -> Frame:
+        schema = self.artifacts[f"cache/{node.schemaHash}"].decode() if node.schemaHash else ""
+        return self._load_rows([self.artifacts[f"cache/{name}"] for name in node.dataHashes], schema)
+
+    def _range(self, node: proto.Range) -> Frame:
+        column = Column("id", new_id(), t.LongType(), nullable=False)
+        key = SortKey(column.sql, is_position=True)
+        step = Step((), {column.sql: "id"}, (f"range({node.start}, {node.end}, {node.step})",))
+        return Frame(step, (column,), (key if node.step > 0 else key.reverse(),))
+
+    def _with_relations(self, node: proto.WithRelations) -> Frame:
+        views = {reference.subquery_alias.alias: self.plan(reference) for reference in node.references}
+        return (
+            self.sql(bind_parameters(self, node.root.sql), views) if node.root.HasField("sql") else self.plan(node.root)
+        )
+
+    def _call_table_function(self, node: proto.UnresolvedTableValuedFunction) -> Frame:
+        call = proto.Expression.UnresolvedFunction(function_name=node.function_name, arguments=node.arguments)
+        return _projections.select(self, _projections.make_single_row(), [proto.Expression(unresolved_function=call)])
+
+    def _map_groups(self, node: proto.GroupMap) -> Frame:
+        scope = Translator(self, self.plan(node.input))
+        groups = [replace(column, sql=scope.compute(column.sql)) for column in scope.outputs(node.grouping_expressions)]
+        return Udf(self.engine, node.func).map_groups(scope.frame, groups)
+
+    def _pass_through(self, node: proto.Hint | proto.Repartition | proto.RepartitionByExpression) -> Frame:
+        """The engine chooses partitions and join strategies itself."""
+        return self.plan(node.input)
+
+
+_RELATIONS: dict[str, Callable[[Session, Any], Frame]] = {
+    "aggregate": _aggregates.aggregate,
+    "approx_quantile": _statistics.approx_quantile,
+    "cached_remote_relation": lambda session, node: session._results[node.relation_id],
+    "chunked_cached_local_relation": Session._load_artifacts,
+    "corr": _statistics.associate,
+    "cov": _statistics.associate,
+    "crosstab": _statistics.crosstab,
+    "deduplicate": _rows.deduplicate,
+    "describe": _statistics.describe,
+    "drop": _projections.drop,
+    "drop_na": _rows.drop_na,
+    "fill_na": _projections.fill_na,
+    "filter": lambda session, node: _rows.where(session, session.plan(node.input), node.condition),
+    "freq_items": _statistics.freq_items,
+    "group_map": Session._map_groups,
+    "hint": Session._pass_through,
+    "join": _joins.join,
+    "limit": lambda session, node: session.plan(node.input).limit(node.limit),
+    "local_relation": lambda session, node: session._load_rows([node.data], node.schema),
+    "map_partitions": lambda session, node: Udf(session.engine, node.func).map_batches(session.plan(node.input)),
+    "ml_relation": lambda session, node: session.ml.relation(node),
+    "offset": lambda session, node: _rows.offset(session.plan(node.input), node.offset),
+    "project": _projections.project,
+    "range": Session._range,
+    "read": Session._read,
+    "repartition": Session._pass_through,
+    "repartition_by_expression": Session._pass_through,
+    "replace": _projections.replace_values,
+    "sample": _rows.sample,
+    "sample_by": _rows.sample_by,
+    "set_op": _joins.set_operation,
+    "sort": lambda session, node: _rows.order_by(session, session.plan(node.input), node.order),
+    "sql": lambda session, node: session.sql(bind_parameters(session, node)),
+    "subquery_alias": lambda session, node: _projections.qualify(session.plan(node.input), node.alias),
+    "summary": _statistics.summary,
+    "tail": _rows.tail,
+    "to_df": _projections.to_df,
+    "to_schema": _projections.to_schema,
+    "unpivot": _projections.unpivot,
+    "unresolved_table_valued_function": Session._call_table_function,
+    "with_columns": _projections.with_columns,
+    "with_columns_renamed": _projections.with_columns_renamed,
+    "with_relations": Session._with_relations,
+}

@@ -1,0 +1,142 @@
+"""Query steps, and their rendering as a `WITH` chain of Spark SQL.
+
+Every value has a generated SQL name, its *column ID*, which it keeps through all later steps. A step therefore lists
+only the values that it computes. Rendering prunes the columns that a query does not use, and merges independent
+projections, so hidden columns cost nothing until they are read.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from ._text import quote
+
+COLUMN_ID = re.compile(r"\b__c\d+\b")
+
+_numbers = itertools.count(1)
+
+
+def new_id() -> str:
+    """Returns an unused column ID."""
+    return f"__c{next(_numbers):06}"
+
+
+def new_name(prefix: str) -> str:
+    """Returns an unused name for a table or a function."""
+    return f"{prefix}_{next(_numbers):06}"
+
+
+def find_ids(texts: Iterable[str]) -> set[str]:
+    """Returns the column IDs in SQL texts. One inside a string only keeps a column from being pruned."""
+    return {found for text in texts for found in COLUMN_ID.findall(text)}
+
+
+@dataclass(eq=False, repr=False)
+class Step:
+    """One SELECT."""
+
+    inputs: tuple[Step, ...]
+    """The steps whose names appear in the SQL."""
+    items: Mapping[str, str] = field(default_factory=dict)
+    """The expression of each column that the step computes."""
+    sources: tuple[str, ...] = ()
+    """The text after FROM, for each branch of a UNION ALL. A projection of the first input has none."""
+    inherited: frozenset[str] = frozenset()
+    """The columns of the inputs that pass through."""
+    names: tuple[tuple[str, str], ...] = ()
+    """Names for the user's SQL text, with their expressions. They are never pruned, and never pass through."""
+    tables: Mapping[str, Any] = field(default_factory=dict)
+    """The tables that the SQL reads, as in a job file."""
+    is_aggregate: bool = False
+    stored: Step | None = None
+    """A scan of the stored rows, which replaces this step if it has the columns that a query needs."""
+
+    def __post_init__(self) -> None:
+        self.name = new_name("__step")
+        self.ids = self.inherited.union(self.items)
+        self.scans: int = sum((step.stored or step).scans for step in self.inputs) or 1
+        """The number of table references, after expanding the steps."""
+
+    def project(self, items: Mapping[str, str]) -> Step:
+        """Returns a step with additional columns."""
+        return Step((self,), items, inherited=self.ids) if items else self
+
+    def restrict(self, clause: str, items: Mapping[str, str] | None = None) -> Step:
+        """Returns a step that applies a clause such as WHERE, QUALIFY or LATERAL VIEW."""
+        return Step((self,), items or {}, (f"{self.name} {clause}",), self.ids)
+
+
+@dataclass
+class Query:
+    """A statement, with the tables and the steps that it reads."""
+
+    sql: str
+    tables: dict[str, Any]
+    steps: list[Step]
+
+
+@dataclass
+class _Select:
+    """A step after pruning."""
+
+    step: Step
+    outputs: set[str]
+    items: dict[str, str]
+    sources: tuple[str, ...]
+
+    def is_projection(self) -> bool:
+        return not self.step.sources and not self.step.names and len(self.step.inputs) == 1
+
+    def render(self) -> str:
+        items = [f"{self.items[id_]} AS {id_}" if id_ in self.items else id_ for id_ in sorted(self.outputs)]
+        items += [f"{sql} AS {quote(name)}" for name, sql in self.step.names]
+        if self.step.is_aggregate:
+            # Without any aggregate function, a global aggregate would return a row for each input row.
+            items.append("count(*) AS __rows")
+        return " UNION ALL ".join(f"SELECT {', '.join(items) or '1 AS __one'} FROM {source}" for source in self.sources)
+
+
+def render(statement: str, roots: Iterable[Step]) -> Query:
+    """Prefixes a SELECT statement with the steps that it reads."""
+    roots = list(roots)
+    selects = _prune(statement, roots)
+    steps = list(selects)
+    tables = {name: table for select in selects.values() for name, table in select.step.tables.items()}
+    _merge_projections(selects, roots)
+    chain = ",\n".join(f"{step.name} AS ({select.render()})" for step, select in selects.items())
+    return Query(f"WITH {chain}\n{statement}" if chain else statement, tables, steps)
+
+
+def _prune(statement: str, roots: list[Step]) -> dict[Step, _Select]:
+    """Returns the steps that a statement needs, with inputs before their readers."""
+    needed: dict[Step, set[str]] = defaultdict(set, {root: find_ids([statement]) & root.ids for root in roots})
+    selects = {}
+    while needed:
+        # A step is newer than its inputs, so all readers of the newest step have been visited.
+        original = max(needed, key=lambda step: (len(step.name), step.name))
+        outputs = needed.pop(original)
+        step = original.stored if original.stored and outputs <= original.stored.ids else original
+        items = {id_: sql for id_, sql in step.items.items() if id_ in outputs}
+        used = find_ids([*items.values(), *step.sources, *(sql for _, sql in step.names)]) | outputs.difference(items)
+        for source in step.inputs:
+            needed[source] |= used & source.ids
+        selects[original] = _Select(step, outputs, items, step.sources or (step.inputs[0].name,))
+    return dict(reversed(selects.items()))
+
+
+def _merge_projections(selects: dict[Step, _Select], roots: list[Step]) -> None:
+    readers = Counter([*roots, *(source for select in selects.values() for source in select.step.inputs)])
+    for select in list(selects.values()):
+        if not select.is_projection():
+            continue
+        source = select.step.inputs[0]
+        below = selects[source]
+        if readers[source] == 1 and below.is_projection() and find_ids(select.items.values()).isdisjoint(below.items):
+            select.items |= below.items
+            select.sources = below.sources
+            del selects[source]

@@ -1,0 +1,104 @@
+"""Python UDFs, as the engine's Python functions and tables. Only the workers load their pickles."""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+from collections.abc import Sequence
+from typing import Any
+
+from pyspark.sql import types as t
+from pyspark.sql.connect import proto
+from pyspark.sql.connect.types import proto_schema_to_pyspark_data_type
+from pyspark.util import PythonEvalType
+
+from . import _worker
+from ._engine import Engine
+from ._errors import AnalysisError, UnsupportedError
+from ._frame import Column, Frame, SortKey
+from ._steps import Step, new_id, new_name, render
+from ._types import job_type
+
+_STYLES: dict[int, str] = {
+    PythonEvalType.SQL_BATCHED_UDF: "rows",
+    PythonEvalType.SQL_ARROW_BATCHED_UDF: "rows",
+    PythonEvalType.SQL_SCALAR_PANDAS_UDF: "pandas",
+    PythonEvalType.SQL_SCALAR_PANDAS_ITER_UDF: "pandas iterator",
+    PythonEvalType.SQL_SCALAR_ARROW_UDF: "arrow",
+    PythonEvalType.SQL_SCALAR_ARROW_ITER_UDF: "arrow iterator",
+    PythonEvalType.SQL_GROUPED_AGG_PANDAS_UDF: "pandas aggregate",
+    PythonEvalType.SQL_GROUPED_AGG_PANDAS_ITER_UDF: "pandas aggregate iterator",
+    PythonEvalType.SQL_GROUPED_AGG_ARROW_UDF: "arrow aggregate",
+    PythonEvalType.SQL_GROUPED_AGG_ARROW_ITER_UDF: "arrow aggregate iterator",
+    PythonEvalType.SQL_GROUPED_MAP_PANDAS_UDF: "pandas group",
+    PythonEvalType.SQL_GROUPED_MAP_PANDAS_ITER_UDF: "pandas group iterator",
+    PythonEvalType.SQL_GROUPED_MAP_ARROW_UDF: "arrow group",
+    PythonEvalType.SQL_GROUPED_MAP_ARROW_ITER_UDF: "arrow group iterator",
+    PythonEvalType.SQL_MAP_PANDAS_ITER_UDF: "pandas iterator",
+    PythonEvalType.SQL_MAP_ARROW_ITER_UDF: "arrow iterator",
+}
+_MODULE = "sheaf_pyspark_udf"
+_BATCH_ROWS = 10_000
+
+
+class Udf:
+    """A pickled function in the session's code folder."""
+
+    def __init__(self, engine: Engine, udf: proto.CommonInlineUserDefinedFunction) -> None:
+        self.name = udf.function_name
+        if udf.python_udf.eval_type not in _STYLES:
+            raise UnsupportedError(f"the kind of UDF that `{self.name}` is", "use udf, pandas_udf or applyInPandas")
+        if not udf.deterministic:
+            raise UnsupportedError(f"the nondeterministic UDF `{self.name}`", "pass it rand(seed) as an argument")
+        self.returns = proto_schema_to_pyspark_data_type(udf.python_udf.output_type)
+        style = _STYLES[udf.python_udf.eval_type].split()
+        self.is_aggregate = "aggregate" in style
+        self._engine = engine
+        file = engine.code / f"{hashlib.sha256(udf.python_udf.command).hexdigest()}.pickle"
+        self._arguments = {"file": file.name, "version": udf.python_udf.python_ver, "style": style}
+        if not file.exists():
+            # Another thread may be uploading the folder, so files appear in it atomically.
+            staged = engine.folder / new_name("staged")
+            shutil.copyfile(_worker.__file__, staged).replace(engine.code / f"{_MODULE}.py")
+            staged.write_bytes(udf.python_udf.command)
+            staged.replace(file)
+
+    def declare(self, keywords: Sequence[str] = ()) -> str:
+        """Returns the name of a SQL function. It takes any constant, and then the arguments of the UDF."""
+        arguments = {**self._arguments, "names": list(keywords)}
+        name = f"udf_{hashlib.sha256(repr(arguments).encode()).hexdigest()[:16]}"
+        returns = job_type(self.returns)
+        self._engine.functions[name] = {"call": f"{_MODULE}:Function", "returns": returns, "arguments": arguments}
+        return name
+
+    def map_batches(self, frame: Frame) -> Frame:
+        """Applies the function to runs of consecutive rows."""
+        first = frame.order[0]
+        position = first.sql if first.is_position else f"(row_number() OVER ({frame.order_by()}) - 1)"
+        frame, [batch] = frame.compute([f"{position} DIV {_BATCH_ROWS}"])
+        return self.map_groups(frame, [Column("batch", batch, t.LongType())])
+
+    def map_groups(self, frame: Frame, groups: Sequence[Column]) -> Frame:
+        """Applies the function to the rows of each group, in their order."""
+        if not isinstance(self.returns, t.StructType):
+            raise AnalysisError(f"the schema of `{self.name}` must be a struct, not {self.returns.simpleString()}")
+        keys = {f"key{at}": group.sql for at, group in enumerate(groups)}
+        returns = dict(zip(keys, map(job_type, self._engine.types(frame, groups)), strict=True))
+        partition = f"PARTITION BY {', '.join(keys.values())}" if keys else ""
+        # The engine would put the keys null and NaN into one group.
+        keys["null_keys"] = f"string(array({', '.join(f'{sql} IS NULL' for sql in ['0', *keys.values()])}))"
+        returns |= {"null_keys": "utf8", "position": "int64"}
+        key = tuple(SortKey(new_id()) for _ in returns)
+        returns |= {f"value{at}": job_type(field.dataType) for at, field in enumerate(self.returns)}
+        columns = tuple(Column(f.name, new_id(), f.dataType, f.metadata, f.nullable) for f in self.returns)
+
+        inputs = {f"value{at}": column.sql for at, column in enumerate(frame.columns)} | keys
+        inputs["position"] = f"row_number() OVER ({partition} {frame.order_by()})"
+        items = ", ".join(f"{sql} AS {name}" for name, sql in inputs.items())
+        query = render(f"SELECT {items} FROM {frame.step.name}", [frame.step])
+        view, name = new_name("table"), new_name("table")
+        table: dict[str, Any] = {"python": f"{_MODULE}:Table", "from": view, "by": list(keys), "order": "position"}
+        table |= {"returns": returns, "arguments": {**self._arguments, "names": [c.name for c in frame.columns]}}
+        ids = [part.sql for part in key] + [column.sql for column in columns]
+        tables = {**query.tables, view: {"sql": query.sql}, name: table}
+        return Frame(Step((), dict(zip(ids, returns, strict=True)), (name,), tables=tables), columns, key)

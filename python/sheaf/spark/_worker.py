@@ -1,0 +1,173 @@
+"""Calls pickled PySpark UDFs on a worker. This file is shipped with them, so it must not import Sheaf."""
+
+from __future__ import annotations
+
+import inspect
+import pickle
+import sys
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+
+try:
+    import pandas as pd
+    from pyspark.sql import types as t
+    from pyspark.sql.conversion import ArrowTableToRowsConversion, LocalDataToArrowConversion
+    from pyspark.sql.pandas.types import from_arrow_type, to_arrow_type
+except ImportError as error:
+    raise ImportError(f"PySpark UDFs need the package pyspark-client in {sys.executable}: {error}") from error
+
+_VECTOR_FIELDS = ["type", "size", "indices", "values"]
+_MATRIX_FIELDS = ["type", "numRows", "numCols", "colPtrs", "rowIndices", "values", "isTransposed"]
+
+
+def find_spark_type(kind: pa.DataType) -> t.DataType:
+    """Returns the Spark type of Arrow values. Vectors and matrices are recognized by their fields."""
+    if pa.types.is_struct(kind):
+        names = [field.name for field in kind]
+        if names in (_VECTOR_FIELDS, _MATRIX_FIELDS) and kind[0].type == pa.int8():
+            from pyspark.ml.linalg import MatrixUDT, VectorUDT
+
+            return VectorUDT() if names == _VECTOR_FIELDS else MatrixUDT()
+        return t.StructType([t.StructField(field.name, find_spark_type(field.type)) for field in kind])
+    if pa.types.is_map(kind):
+        return t.MapType(find_spark_type(kind.key_type), find_spark_type(kind.item_type))
+    if pa.types.is_nested(kind):
+        return t.ArrayType(find_spark_type(kind.value_type))
+    if pa.types.is_string_view(kind):
+        return t.StringType()
+    return t.BinaryType() if pa.types.is_binary_view(kind) else from_arrow_type(kind, prefer_timestamp_ntz=True)
+
+
+def find_arrow_type(kind: t.DataType) -> pa.DataType:
+    """Returns the Arrow type of Spark values, with all fields nullable."""
+    match kind:
+        case t.UserDefinedType():
+            return find_arrow_type(kind.sqlType())
+        case t.StructType():
+            return pa.struct([(field.name, find_arrow_type(field.dataType)) for field in kind])
+        case t.ArrayType():
+            return pa.list_(find_arrow_type(kind.elementType))
+        case t.MapType():
+            return pa.map_(find_arrow_type(kind.keyType), find_arrow_type(kind.valueType))
+    return to_arrow_type(kind, timezone="UTC")
+
+
+def _to_values(column: pa.Array) -> list[Any]:
+    if not pa.types.is_nested(column.type) and not pa.types.is_timestamp(column.type):
+        return list(column.to_pylist())
+    schema = t.StructType().add("value", find_spark_type(column.type))
+    return [row[0] for row in ArrowTableToRowsConversion.convert(pa.table({"value": column}), schema)]
+
+
+def _from_values(values: list[Any], kind: t.DataType) -> pa.Array:
+    convert = LocalDataToArrowConversion._create_converter(kind)
+    values = [convert(value) for value in values]
+    try:
+        return pa.array(values, find_arrow_type(kind))
+    except (pa.ArrowInvalid, pa.ArrowTypeError):
+        return pa.array(values).cast(find_arrow_type(kind))
+
+
+def _to_series(column: pa.Array) -> pd.Series:
+    if isinstance(find_spark_type(column.type), t.UserDefinedType | t.MapType):
+        return pd.Series(_to_values(column), dtype=object)
+    return (column.cast(pa.timestamp("us")) if pa.types.is_timestamp(column.type) else column).to_pandas()
+
+
+def _to_pandas(table: pa.Table) -> pd.DataFrame:
+    return pd.concat([_to_series(column) for column in table.columns], axis=1, keys=table.column_names)
+
+
+def _from_batch(values: Any, kind: t.DataType) -> pa.Array:
+    """Converts a pandas or Arrow result. A frame's columns are matched by name, or else by position."""
+    if isinstance(values, pd.DataFrame | pa.Table | pa.RecordBatch) and isinstance(kind, t.StructType):
+        if not len(values):
+            return pa.array([], find_arrow_type(kind))
+        labels = list(values.columns) if isinstance(values, pd.DataFrame) else values.schema.names
+        is_named = any(isinstance(label, str) for label in labels)
+        if len(labels) != len(kind) or (is_named and set(labels) != set(kind.names)):
+            raise ValueError(f"the function returned the columns {labels}, but its schema has {kind.names}")
+        pairs = zip(kind.names if is_named else labels, kind, strict=True)
+        arrays = [_from_batch(values[label], field.dataType) for label, field in pairs]
+        return pa.StructArray.from_arrays(arrays, kind.names)
+    if not isinstance(values, pa.Array | pa.ChunkedArray):
+        if isinstance(kind, t.UserDefinedType):
+            return _from_values(list(values), kind)
+        try:
+            values = pa.array(values, find_arrow_type(kind), from_pandas=True)
+        except pa.ArrowInvalid:
+            values = pa.array(values, from_pandas=True)
+    values = values.cast(find_arrow_type(kind))
+    return values.combine_chunks() if isinstance(values, pa.ChunkedArray) else values
+
+
+class _Pickled:
+    """A pickled function. `style` has words for its calling convention, and `names` names its inputs."""
+
+    def __init__(self, files: Path, file: str, version: str, style: list[str], names: list[str]) -> None:
+        if version != "{}.{}".format(*sys.version_info):
+            raise RuntimeError(
+                f"the UDF was pickled by Python {version}, but the worker runs {sys.version.split()[0]}; "
+                "use the same minor version"
+            )
+        sys.path += [str(archive) for archive in sorted(files.glob("*.zip")) if str(archive) not in sys.path]
+        self.function, self.returns = pickle.loads((files / file).read_bytes())
+        self.style = style
+        self.names = names
+
+
+class Function(_Pickled):
+    """A scalar UDF, or an aggregate over the collected rows of each group. `names` are the keywords of the call."""
+
+    def __call__(self, _row: pa.Array, *columns: pa.Array) -> pa.Array:
+        """Returns a value for each row. The first argument gives their number, even if the UDF has no parameters."""
+        if "rows" in self.style:
+            rows = zip(range(len(_row)), *map(_to_values, columns), strict=True)
+            result = _from_values([self._call(*row[1:]) for row in rows], self.returns)
+        elif "aggregate" in self.style:
+            values = [self._call_with_batch(group.values.flatten()) for group in columns[0]]
+            values = [value.as_py() if isinstance(value, pa.Scalar) else value for value in values]
+            result = _from_batch(values, self.returns)
+        else:
+            batches = self._call_with_batch(list(columns))
+            batches = batches if "iterator" in self.style else [batches]
+            result = pa.concat_arrays([_from_batch(batch, self.returns) for batch in batches])
+        return result
+
+    def _call(self, *values: Any) -> Any:
+        count = len(values) - len(self.names)
+        return self.function(*values[:count], **dict(zip(self.names, values[count:], strict=True)))
+
+    def _call_with_batch(self, columns: list[Any]) -> Any:
+        if "pandas" in self.style:
+            columns = [
+                _to_pandas(pa.table(column.flatten(), [field.name for field in column.type]))
+                if isinstance(find_spark_type(column.type), t.StructType)
+                else _to_series(column)
+                for column in columns
+            ]
+        if "iterator" in self.style:
+            return self.function(iter([columns[0] if len(columns) == 1 else tuple(columns)]))
+        return self._call(*columns)
+
+
+class Table(_Pickled):
+    """A function of a group or a batch of rows, whose first columns are those of `names`."""
+
+    def __call__(self, rows: pa.Table) -> pa.Table:
+        """Returns the function's rows, with their positions."""
+        data = rows.select(range(len(self.names))).rename_columns(self.names).combine_chunks()
+        keys = [rows[name][:1] for name in rows.column_names if name.startswith("key")]
+        if "pandas" in self.style:
+            data = _to_pandas(data)
+            keys = [_to_series(key) for key in keys]
+        if "iterator" in self.style:
+            data = iter([data] if "pandas" in self.style else data.to_batches())
+        takes_key = "group" in self.style and len(inspect.getfullargspec(self.function).args) == 2
+        result = self.function(tuple(key[0] for key in keys), data) if takes_key else self.function(data)
+        batches = [_from_batch(batch, self.returns) for batch in (result if "iterator" in self.style else [result])]
+        structs = pa.chunked_array(batches, find_arrow_type(self.returns))
+        columns = {f"value{at}": column for at, column in enumerate(structs.flatten())}
+        return pa.table({**columns, "position": pa.array(range(len(structs)), pa.int64())})
