@@ -236,6 +236,14 @@ async fn validate_data_checks(
     dataset_plan: &DatasetPlan,
     now_ns: i64,
 ) -> Result<Vec<JobError>, ExecutionError> {
+    let series = match job.series_job().filter(|_| !job.checks.is_empty()) {
+        Some(series_job) => {
+            let series_plan = plan(&series_job, execution, now_ns).await?;
+            Some(Box::new((series_job, series_plan)))
+        }
+        None => None,
+    };
+    let (job, dataset_plan) = series.as_deref().map_or((job, dataset_plan), |(job, series_plan)| (job, series_plan));
     let mut errors = Vec::new();
     // Any dates are sufficient to test whether the check can be planned.
     let check_context = checks::CheckContext { prepared_schema: &dataset_plan.schema, cutoff_dates: &[now_ns, 0] };
@@ -319,9 +327,15 @@ fn describe_plan(
     }
     phases.extend(vec!["prepare for checks"; checks::extra_dataset_count(job)]);
     phases.extend((!job.checks.is_empty()).then_some("check"));
+    if job.forecast.is_some() {
+        phases.extend(job.model.is_none().then_some(["prepare gaps", "infer frequency"]).into_iter().flatten());
+        phases.extend(job.split.as_ref().map(|_| "split"));
+        phases.push("prepare examples");
+    }
     phases.extend(job.write.prepared.as_ref().map(|_| "write prepared"));
     let split_needs_pass = matches!(job.split, Some(SplitSpec::Time(_) | SplitSpec::Random { strata: Some(_), .. }));
-    phases.extend((split_needs_pass || (job.folds().is_some() && job.fold_group().is_some())).then_some("split"));
+    let split_needs_pass = split_needs_pass || (job.folds().is_some() && job.fold_group().is_some());
+    phases.extend((split_needs_pass && job.forecast.is_none()).then_some("split"));
     // A job that uses an existing model fits no features.
     phases.extend(job.model.is_none().then_some(["profile", "fit features"]).into_iter().flatten());
     phases.extend(job.tune.as_ref().map(|_| "tune"));
@@ -338,6 +352,7 @@ fn describe_plan(
     // The `assess` phase runs the detailed model analysis.
     phases.extend(job.evaluate.needs_detailed_analysis().then_some("assess"));
     phases.extend(job.evaluate.explain.as_ref().map(|_| "explain"));
+    phases.extend((job.forecast.is_some() && job.split.is_some()).then_some("sample series"));
     phases.extend(job.train.as_ref().map(|_| "publish"));
     phases.extend(scoring_plan.as_ref().map(|_| "predict"));
     let mut warnings = dataset_plan.warnings.clone();

@@ -12,7 +12,7 @@ use sheaf_learn_core::program::ProgramSpec;
 
 use crate::driver::evaluation_requests::{EvaluatedModel, EvaluationData};
 use crate::driver::job_report::JobReportBuilder;
-use crate::driver::{JobDriver, explain, model_analysis, phases, profile};
+use crate::driver::{JobDriver, explain, forecast_summary, model_analysis, phases, profile};
 
 /// Evaluates a model on the rows, encoded as `encoding` specifies: metrics, detailed analysis and explanation.
 pub async fn evaluate(
@@ -29,6 +29,7 @@ pub async fn evaluate(
     report.explanation =
         Box::pin(explain::run(driver, job, evaluation_data, evaluated_model, model_analysis::last_evaluated_split(&metrics)))
             .await?;
+    report.forecast = Box::pin(forecast_summary::run(driver, job, evaluation_data, evaluated_model)).await?;
     report.metrics = Some(metrics);
     Ok(())
 }

@@ -9,7 +9,8 @@ use sheaf_registry::job_result::{ModelIdentity, ResultState};
 use sheaf_score::existing_model_job::ExistingModelJob;
 
 use super::evaluation_requests::EvaluationData;
-use super::{DriverOutput, JobDriver, checks, monitor, phases, predict, thresholds, write_section};
+use super::forecast::{CheckedRows, prepare_and_check};
+use super::{DriverOutput, JobDriver, monitor, phases, predict, thresholds, write_section};
 use crate::driver::evaluation::evaluate;
 use crate::driver::job_report::{JobReportBuilder, describe_failed_checks};
 use crate::evaluation_view::evaluation_encoding;
@@ -18,9 +19,9 @@ use crate::evaluation_view::evaluation_encoding;
 pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<DriverOutput, ExecutionError> {
     let (job, model) = (&existing.job, &existing.model);
     let plan = phases::plan_and_verify(driver, job).await?;
-    let dataset = phases::prepare(driver, job, &plan).await?;
+    let CheckedRows { plan, dataset, checks, .. } = Box::pin(prepare_and_check(driver, job, plan)).await?;
     let mut report = JobReportBuilder::new(&dataset);
-    report.checks = checks::run(driver, job, &plan, &dataset).await?;
+    report.checks = checks;
     report.model = Some(ModelIdentity {
         name: model.name.clone().into(),
         version: model.version.into(),

@@ -198,7 +198,8 @@ async fn evaluate_fold(
     let result = evaluator.train_and_evaluate(&mut runner, data, &pipeline, std::slice::from_ref(train), &metrics).await;
     let result = result.map_err(|error| error.context(&name))?.swap_remove(0);
     let format_metric = |name: &String| Some(format!("{name} {:.5}", result.metrics.value(name)?));
-    let values: Vec<String> = metrics.iter().filter_map(format_metric).take(3).collect();
+    let forecast_metric = job.forecast.as_ref().map(|_| sheaf_job::forecast::DEFAULT_METRIC.to_owned());
+    let values: Vec<String> = forecast_metric.iter().chain(&metrics).filter_map(format_metric).take(3).collect();
     let start_suffix = fold_start_time(job, fold).map(|start_suffix| format!(", from {start_suffix}")).unwrap_or_default();
     driver.emit(WatchEvent::Note(v1::Note { text: format!("{name}{start_suffix}: {}", values.join(", ")) }));
     Ok((result, runner.timings))

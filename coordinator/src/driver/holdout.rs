@@ -143,11 +143,7 @@ impl HoldoutEvaluator {
                     .await?
             }
         };
-        let transform = self.job.columns.target_transform;
-        Ok(fitted
-            .into_iter()
-            .map(|fitted| FitResult { model: fitted.model.with_target_transform(transform), ..fitted })
-            .collect())
+        Ok(fitted.into_iter().map(|fitted| FitResult { model: self.job.restore_target_unit(fitted.model), ..fitted }).collect())
     }
 
     /// Evaluates each model at the decision threshold that the job would choose for it on these rows.

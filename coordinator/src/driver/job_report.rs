@@ -8,8 +8,8 @@ use sheaf_job::{CheckSeverity, Job};
 use sheaf_learn::algorithms::glm::summary_table::RegressionSummary;
 use sheaf_learn::metrics::MetricsOutput;
 use sheaf_registry::job_result::{
-    DecisionRule, FeatureRanking, JobResult, LimitResult, ModelExplanation, ModelIdentity, NullableField, PREPARED_ROWS,
-    PredictionIntervalSummary, PromotionResult, ResultState, TrainingRecipe, TrainingSummary, TuningSummary,
+    DecisionRule, FeatureRanking, ForecastSummary, JobResult, LimitResult, ModelExplanation, ModelIdentity, NullableField,
+    PREPARED_ROWS, PredictionIntervalSummary, PromotionResult, ResultState, TrainingRecipe, TrainingSummary, TuningSummary,
 };
 use sheaf_statistics::moments::ColumnMoments;
 use sheaf_statistics::profile::{ColumnProfile, ProfileOutput};
@@ -36,6 +36,7 @@ pub struct JobReportBuilder {
     pub analysis: ModelAnalysis,
     /// The outcomes of the thresholds in `evaluate.limits`.
     pub threshold_results: Vec<LimitResult>,
+    pub(super) forecast: Option<ForecastSummary>,
     pub(super) tune: Option<TuningSummary>,
     pub(super) recipe: Option<TrainingRecipe>,
     pub(super) decision: Option<DecisionRule>,
@@ -90,6 +91,7 @@ impl JobReportBuilder {
             checks: Some(self.checks.clone()),
             training: self.training.clone().into(),
             summary: self.regression_summary.clone(),
+            forecast: self.forecast.clone(),
             tune: self.tune.clone(),
             decision: self.decision.clone(),
             prediction_intervals: self.prediction_intervals.clone(),

@@ -55,7 +55,8 @@ pub fn check_target_leakage(
     metrics: Option<&MetricsOutput>,
     folds: Option<&FoldResults>,
 ) -> Option<String> {
-    let target = job.columns.target.as_ref()?;
+    // Series of different sizes give any forecast an R² near 1.
+    let target = job.columns.target.as_ref().filter(|_| job.forecast.is_none())?;
     let (name, (split, value)) = imbalance_robust_metrics(artifact.model.task())
         .iter()
         .find_map(|name| Some((name, held_out_metric(name, metrics, folds)?)))?;

@@ -16,6 +16,8 @@ mod existing_model;
 mod explain;
 mod fit_quality;
 mod folds;
+mod forecast;
+mod forecast_summary;
 mod holdout;
 mod job_report;
 mod journal;
@@ -101,6 +103,10 @@ enum DatasetRole {
     Prediction,
     /// The monitored rows that have labels.
     Labels,
+    /// The gaps between the rows of a forecast's series.
+    Gaps,
+    /// The examples that a forecast derives from its series.
+    Examples,
 }
 
 /// The state of one running job.
@@ -249,6 +255,8 @@ impl JobDriver {
             DatasetRole::Job => directory,
             DatasetRole::Check(number) => format!("{directory}/checked-{number}"),
             DatasetRole::Prediction => format!("{directory}/scored"),
+            DatasetRole::Gaps => format!("{directory}/gaps"),
+            DatasetRole::Examples => format!("{directory}/examples"),
             DatasetRole::Labels => format!("{directory}/labelled"),
         }
     }
@@ -283,6 +291,8 @@ impl JobDriver {
         // Qualify the name when the phase works on other rows than the job's own.
         let phase = match self.dataset_role {
             DatasetRole::Prediction if phase != "score" => &format!("{phase} predictions"),
+            DatasetRole::Gaps => &format!("{phase} gaps"),
+            DatasetRole::Examples => &format!("{phase} examples"),
             DatasetRole::Labels => &format!("{phase} labels"),
             DatasetRole::Check(_) => &format!("{phase} for checks"),
             _ => phase,

@@ -47,8 +47,7 @@ pub async fn plan_and_verify(driver: &mut JobDriver, job: &Job) -> Result<Datase
         }
     }
     if fingerprint != driver.data_fingerprint {
-        let message = "input changed: the tables were modified after the job was accepted; submit it again";
-        return Err(ExecutionError::new(ExecutionErrorKind::Data, message));
+        return Err(input_changed_error());
     }
     if journaled.is_none() {
         driver.finish_phase(&fingerprint).await?;
@@ -57,6 +56,12 @@ pub async fn plan_and_verify(driver: &mut JobDriver, job: &Job) -> Result<Datase
         driver.warn(warning.clone());
     }
     Ok(planned)
+}
+
+/// Returns the error for tables that differ from those that were validated.
+pub fn input_changed_error() -> ExecutionError {
+    let message = "input changed: the tables were modified after the job was accepted; submit it again";
+    ExecutionError::new(ExecutionErrorKind::Data, message)
 }
 
 /// Prepares the planned rows as shards, and fails if there are no rows.

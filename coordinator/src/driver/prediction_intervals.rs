@@ -67,7 +67,8 @@ pub async fn run(
 
 fn list_warnings(job: &Job, fitted: &FittedIntervals) -> Vec<String> {
     let mut warnings = Vec::new();
-    if fitted.intervals.scale.is_none() && fitted.intervals.quantile > 0.0 {
+    // The intervals of a forecast always follow the scale of the series and the step.
+    if job.forecast.is_none() && fitted.intervals.scale.is_none() && fitted.intervals.quantile > 0.0 {
         let rows = fitted.calibration_rows;
         warnings.push(format!(
             "the prediction intervals do not adapt to the row, because only {rows} rows are held out; {MORE_ROWS_HINT}"
@@ -125,6 +126,8 @@ impl IntervalFitter<'_> {
     /// of those that one half would have less than a quarter of the rows, the rows are halved individually.
     async fn choose_key(&mut self) -> Result<(), ExecutionError> {
         self.key = match &self.job.split {
+            // Both halves need every step of a forecast, so they get whole series.
+            _ if self.job.forecast.is_some() => self.job.columns.group.clone(),
             Some(SplitSpec::Time(split)) => split.column.clone().or_else(|| self.job.columns.time.clone()),
             _ => self.job.fold_group().map(str::to_owned),
         };

@@ -19,6 +19,7 @@ use sheaf_job::{ExportFormat, Job, PublishSpec, TrainSpec};
 use sheaf_learn::algorithms::glm::summary;
 use sheaf_learn::algorithms::glm::summary_table::RegressionSummary;
 use sheaf_learn::algorithms::warm_start;
+use sheaf_learn::model::forecast::without_scaling_columns;
 use sheaf_learn::model::{FitResult, Model};
 use sheaf_learn::registry;
 use sheaf_learn_core::algorithm::ProgressMetric;
@@ -36,12 +37,13 @@ use sheaf_registry::models::{ExportedFile, ModelId, ModelRecord};
 
 use super::evaluation_requests::{EvaluationData, build_fit_request};
 use super::folds::{self, FoldResults};
+use super::forecast::{CheckedRows, prepare_and_check, resolve_scoring_job};
 use super::stage_runner::StageRunner;
 use super::tune;
 use super::tune::stacking::{self, StackedTrial};
 use super::{
-    DriverOutput, JobDriver, calibration, checks, explain, leakage, model_analysis, phases, predict, prediction_intervals,
-    profile, promote, split, thresholds, user_code, write_section,
+    DriverOutput, JobDriver, calibration, explain, leakage, model_analysis, phases, predict, prediction_intervals, profile,
+    promote, split, thresholds, user_code, write_section,
 };
 use crate::crash;
 use crate::driver::evaluation::evaluate;
@@ -59,15 +61,19 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     // Plan and prepare the rows, and stop if they fail a data quality check.
     let dataset_plan = phases::plan_and_verify(driver, job).await?;
     let python = Box::pin(user_code::describe_environment(driver, job)).await?;
-    let dataset = phases::prepare(driver, job, &dataset_plan).await?;
+    let CheckedRows { forecast_job, plan: dataset_plan, dataset, checks } =
+        Box::pin(prepare_and_check(driver, job, dataset_plan)).await?;
     let mut report = JobReportBuilder::new(&dataset);
-    report.checks = checks::run(driver, job, &dataset_plan, &dataset).await?;
+    report.checks = checks;
     if let Some(violation) = describe_failed_checks(&report.checks) {
         return Ok(DriverOutput { result: report.build_result(driver, job, ResultState::Failed), violation: Some(violation) });
     }
     write_section::write_prepared(driver, job, &dataset, &mut report).await?;
     // From here on, `job` has the parts of its split that depend on the data, such as time boundaries, resolved.
-    let (unresolved_job, job) = (job, &split::resolve_split(driver, job, &dataset_plan, &dataset).await?);
+    let job = &match forecast_job {
+        Some(job) => *job,
+        None => split::resolve_split(driver, job, &dataset_plan, &dataset).await?,
+    };
     report.profile = profile::profile_columns(driver, job, &dataset_plan, &dataset).await?;
     profile::report_missing_history(driver, job, &report.profile);
     if let Some(warning) = leakage::check_group_leakage(job, &report.profile.columns) {
@@ -126,7 +132,7 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
         let trained = train_model(driver, job, (train, params), &pipeline, &dataset, warm_start_model.as_ref()).await?;
         report.training = Some(trained.summary(train, early_stopping));
         report.regression_summary = trained.regression_summary;
-        let model = trained.fitted.model.with_target_transform(job.columns.target_transform);
+        let model = job.restore_target_unit(trained.fitted.model);
         let mut artifact = ModelArtifact::new(pipeline.for_scoring(), model);
         artifact.mean_contributions = trained.fitted.mean_contributions;
         artifact
@@ -151,12 +157,12 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     }
     let violation = thresholds::check_thresholds(job, &mut report);
     // The model record stores the split as it was written, without the boundaries that were resolved from the data.
-    let unresolved_job = &Job { split: unresolved_job.split.clone(), ..job.clone() };
+    let unresolved_job = &Job { split: submitted_job.split.clone(), ..job.clone() };
     let mut output = publish(driver, unresolved_job, (&dataset_plan, &dataset), &artifact, report, violation).await?;
     // Run the `predict` section only if the model met its thresholds.
     if let (Some(section), None) = (&job.predict, &output.violation) {
         let model = trained_model_id(driver, &artifact, &output.result).await?;
-        let job = scoring_job(submitted_job, &dataset_plan);
+        let job = Box::pin(resolve_scoring_job(driver, scoring_job(submitted_job, &dataset_plan), job, section)).await?;
         output.violation = predict::run_section(driver, &job, section, model, &mut output.result).await?;
     }
     Ok(output)
@@ -176,7 +182,7 @@ async fn train_ensemble(
         let pipeline = fit_features(driver, "fit features again", &job, (data.plan, data.dataset), None).await?;
         let params = final_params(&job, train, Some(&member.folds));
         let model = train_model(driver, &job, (train, params), &pipeline, data.dataset, None).await?.fitted.model;
-        fitted.push((pipeline.for_scoring(), model.with_target_transform(job.columns.target_transform)));
+        fitted.push((pipeline.for_scoring(), job.restore_target_unit(model)));
     }
     let (pipeline, ensemble) = stacking::combine(members, fitted);
     Ok(ModelArtifact::new(pipeline, Model::Ensemble(ensemble)))
@@ -312,7 +318,8 @@ async fn train_model(
         params.insert(warm_start::NAME.to_owned(), json!(warm_start_model.model.base_model()));
     }
     let params = json!(params);
-    let program = ProgramSpec { name: train.algorithm.clone(), params, schema: pipeline.schema.clone() };
+    let schema = if job.forecast.is_some() { without_scaling_columns(&pipeline.schema) } else { pipeline.schema.clone() };
+    let program = ProgramSpec { name: train.algorithm.clone(), params, schema };
     let request =
         FitRequest { label: "train".into(), encoding: EncodingSpec::features(job, pipeline).for_training(job), program };
     // Checkpoints let a restarted coordinator or a new leader resume training.

@@ -42,11 +42,13 @@ async fn resolve_time_split(
         Some(resolved) => resolved,
         None => {
             let column = split.column.as_ref().or(job.columns.time.as_ref());
-            let request = time_quantiles::quantiles_request(
+            let mut request = time_quantiles::quantiles_request(
                 column.map_or("", String::as_str),
                 &dataset_plan.schema,
                 &split.quantile_probabilities(),
             );
+            // The future rows of a forecast do not count as the most recent ones.
+            request.encoding.filter = job.forecast.as_ref().map(|forecast| forecast.observed_predicate());
             let quantiles = phases::run_algorithm(driver, dataset, request.clone(), /* use_checkpoints */ false).await?.0;
             let is_date_column =
                 request.encoding.columns.iter().any(|(name, ty)| Some(name) == column && *ty == FeatureType::Date);

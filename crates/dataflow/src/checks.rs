@@ -118,6 +118,7 @@ impl CheckSource {
             functions,
             sql_models,
             scoring: None,
+            forecast: None,
             model: None,
             columns: ColumnRoles::default(),
             checks: Vec::new(),

@@ -19,6 +19,7 @@ use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
 use sheaf_job::Job;
 use sheaf_learn::model::Model;
+use sheaf_learn::model::forecast::SCALING_COLUMNS;
 use sheaf_learn_core::shard::{EncodedFeature, EncodedSchema, FeatureKind};
 use sheaf_numeric::target_transform::TargetTransform;
 use sheaf_table_spec::JobParam;
@@ -171,10 +172,21 @@ impl EncodingSpec {
         }
     }
 
-    /// Returns the specification that a learner is trained on: this one with the job's target transform.
+    /// Returns the specification that a learner is trained on: this one with the job's target transform or scaling.
     #[must_use]
-    pub fn for_training(self, job: &Job) -> EncodingSpec {
+    pub fn for_training(mut self, job: &Job) -> EncodingSpec {
+        if job.forecast.is_some() {
+            self.outputs.retain(|output| !SCALING_COLUMNS.contains(&output.name.as_str()));
+            self.use_scaled_target();
+        }
         EncodingSpec { target_transform: job.columns.target_transform, ..self }
+    }
+
+    /// Replaces the target of a forecast with its scaled value.
+    pub(crate) fn use_scaled_target(&mut self) {
+        if let Some(target) = &mut self.target {
+            target.column = sheaf_job::forecast::SCALED_TARGET_COLUMN.to_owned();
+        }
     }
 
     /// Returns the specification for prediction: the pipeline's features, and the offset if there is one.

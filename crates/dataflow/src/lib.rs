@@ -14,6 +14,7 @@ pub mod data_profile;
 pub mod encoding;
 pub mod features;
 mod fitted_pipeline;
+pub mod forecast;
 pub mod group_folds;
 pub mod local_prepare;
 pub mod matrix;

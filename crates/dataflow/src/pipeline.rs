@@ -19,6 +19,7 @@ use sheaf_job::automl::{self, ExpandedJob};
 use sheaf_job::features::schema::{FeatureColumn, FeatureColumnKind, FeatureSchema};
 use sheaf_job::features::{PlannedStep, StepAction, TargetType};
 use sheaf_learn::algorithms::warm_start;
+use sheaf_learn::model::forecast::SCALING_COLUMNS;
 use sheaf_learn::registry;
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_core::shard::{EncodedFeature, EncodedSchema, FeatureKind};
@@ -72,6 +73,8 @@ pub struct PipelineFitter {
     pub(crate) is_multiclass: bool,
     /// Whether the job has a learner, as opposed to feature steps only.
     pub(crate) has_learner: bool,
+    /// Whether the job is a forecast, whose target is scaled.
+    pub(crate) is_forecast: bool,
     /// The preconditions that have not been verified yet, in order.
     pub(crate) preconditions: VecDeque<FitPrecondition>,
     steps: Vec<PlannedStep>,
@@ -100,6 +103,7 @@ impl PipelineFitter {
             is_multiclass: job.train.as_ref().is_some_and(target::is_multiclass)
                 || plan.transform_target == Some(TargetType::Multiclass),
             has_learner: job.train.is_some(),
+            is_forecast: job.forecast.is_some(),
             preconditions: VecDeque::new(),
             steps: plan.steps,
             target: None,
@@ -182,8 +186,11 @@ impl PipelineFitter {
     /// Returns the fitted pipeline. Call this only after [`Self::request`] returns `None`; otherwise the pipeline is
     /// incomplete.
     pub fn into_pipeline(self) -> FeaturePipeline {
-        let names: Vec<String> =
+        let mut names: Vec<String> =
             self.feature_schema.features().filter(|c| is_encodable(&c.kind)).map(|c| c.name.clone()).collect();
+        if self.is_forecast {
+            names.extend(SCALING_COLUMNS.map(String::from));
+        }
         let used_columns = names.iter().chain(&self.raw_columns).cloned();
         let steps = run::prune_steps(&fit_statistics::to_fitted_steps(&self.steps), &self.inputs, used_columns);
         let identifiers: Vec<String> = self.roles.learner_keys().chain(&self.raw_columns).cloned().collect();

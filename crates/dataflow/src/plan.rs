@@ -47,6 +47,12 @@ pub const MATERIALIZED_SPLIT_WARNING: &str =
 #[inline(never)]
 pub fn plan<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
     Box::pin(async move {
+        if let (Some(forecast), Some(mut series_job)) = (&job.forecast, job.series_job()) {
+            // The key is derived from the forecast's columns, whose errors are more specific.
+            series_job.columns.key.clear();
+            let series = plan(&series_job, execution, now_ns).await?;
+            crate::forecast::check_series_columns(forecast, &series.schema)?;
+        }
         let expanded = job.expand_model_calls()?;
         let job: &Job = &expanded;
         let mut result = plan_once(job, execution, now_ns, /* shuffled */ false).await;

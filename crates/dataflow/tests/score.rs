@@ -202,6 +202,14 @@ fn scorer_of_kind(kind: &str, batch: &RecordBatch) -> ScorerSpec {
                 ..bare
             };
         }
+        "Forecast" => {
+            // Three copies of a feature serve as the level, the scale and the floor.
+            let mut bare = scorer_of_kind("Transformed", batch);
+            let features = &mut bare.pipeline.schema.features;
+            *features = vec![features[0].clone(); 4];
+            let model = Box::new(bare.model.base_model().clone());
+            return ScorerSpec { model: Model::Forecast(sheaf_learn::model::forecast::ForecastModel { model }), ..bare };
+        }
         "Transformed" => {
             let learner = json!({"algorithm": "linear_regression"});
             let features = json!([{"keep": {"columns": ["age"]}}]);

@@ -8,6 +8,7 @@ pub mod checks;
 mod evaluate;
 pub mod features;
 pub mod file;
+pub mod forecast;
 mod monitor;
 mod prediction_details;
 pub mod python;
@@ -81,6 +82,9 @@ pub struct Job {
     /// Roles of prepared columns.
     #[serde(default)]
     pub columns: ColumnRoles,
+    /// Forecasting. The prepared rows are then the examples that it derives from the result of `prepare`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forecast: Option<Box<forecast::ForecastSpec>>,
     /// Data quality checks on the prepared rows and on tables.
     #[serde(default)]
     pub checks: Vec<CheckSpec>,
@@ -342,6 +346,7 @@ impl Job {
             tables: Vec::new(),
             prepare: None,
             columns: ColumnRoles::default(),
+            forecast: None,
             checks: Vec::new(),
             split: None,
             features: Vec::new(),

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use sheaf_errors::JobError;
+use sheaf_table_spec::forecast::SeriesFrequency;
 
 const SECOND_NS: i64 = 1_000_000_000;
 /// Timestamps are measured as 64-bit floats, whose resolution in this century is 256 ns.
@@ -51,6 +52,8 @@ pub enum PeriodStart {
     /// An absolute time, in nanoseconds since the Unix epoch.
     #[serde(rename = "from")]
     Timestamp(i64),
+    /// This many periods of a forecast before the end; see [`TimeSplit::convert_periods`].
+    Periods(u32),
 }
 
 /// The boundaries of a time-based split, in nanoseconds since the Unix epoch. Ends are exclusive. Rows outside all
@@ -67,6 +70,15 @@ pub struct TimeSplitBounds {
 }
 
 impl TimeSplit {
+    /// Converts numbers of periods to durations. This must precede [`Self::resolve`], which would find no rows in them.
+    pub fn convert_periods(&mut self, frequency: SeriesFrequency) {
+        for start in self.test.iter_mut().chain(&mut self.validation) {
+            if let PeriodStart::Periods(periods) = *start {
+                *start = PeriodStart::SecondsBeforeEnd(frequency.span_seconds(periods));
+            }
+        }
+    }
+
     /// Returns the probabilities of the timestamp quantiles that [`Self::resolve`] needs: the minimum, the maximum, the
     /// starts of the test and validation periods, and then evenly spaced quantiles.
     pub fn quantile_probabilities(&self) -> Vec<f64> {
@@ -108,7 +120,7 @@ impl TimeSplit {
         // Ends are exclusive, so the last period ends just after the newest row.
         let end = newest.saturating_add(RESOLUTION_NS);
         let period_start = |start: &Option<PeriodStart>, end: i64, quantile_time: i64| match start {
-            None => end,
+            None | Some(PeriodStart::Periods(_)) => end,
             Some(PeriodStart::SecondsBeforeEnd(seconds)) => end.saturating_sub(seconds_to_ns(*seconds)),
             Some(PeriodStart::Fraction(_)) => quantile_time.min(end),
             Some(PeriodStart::Timestamp(time)) => (*time).min(end),

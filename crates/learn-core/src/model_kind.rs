@@ -148,6 +148,11 @@ pub trait ModelScorer: Send + Sync {
         None
     }
 
+    /// Returns the unit in which a row's error is comparable with those of other rows, such as the scale of its time series.
+    fn error_unit(&self, _shard: &EncodedShard, _row: usize) -> f64 {
+        1.0
+    }
+
     /// Returns the predictions of a model that predicts text.
     fn predict_text(&self, _shard: &EncodedShard, _rows: Range<usize>) -> Option<Vec<Option<String>>> {
         None

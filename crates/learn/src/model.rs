@@ -11,6 +11,7 @@ pub mod conformal;
 pub(crate) mod decided;
 pub mod ensemble;
 pub mod factorization;
+pub mod forecast;
 pub mod hierarchy;
 pub mod isotonic;
 mod linear;
@@ -115,6 +116,8 @@ kinds! {
     Topics(topics::TopicModel),
     /// Frequent itemsets or sequences.
     Patterns(crate::patterns::model::PatternModel),
+    /// A regression model of many scaled time series, whose predictions are converted back.
+    Forecast(forecast::ForecastModel),
     /// A stacked ensemble.
     Ensemble(ensemble::EnsembleModel),
     /// A PyTorch module or Keras model that the user defined.

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::kernels::feature_rows::add_scaled;
-use sheaf_learn_core::model_kind::ModelKind;
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer};
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};
 use sheaf_numeric::partial::MergeablePartial;
@@ -93,7 +93,8 @@ impl SinglePass for ResidualPass {
                 for (index, prediction) in predictions.iter_mut().enumerate() {
                     let row = rows.start + index / outputs;
                     let expected = if outputs == 1 { target[row] } else { f64::from(target[row] == (index % outputs) as f64) };
-                    *prediction = (*prediction - expected) * shard.weight.as_ref().map_or(1.0, |weights| weights[row].sqrt());
+                    let residual = (*prediction - expected) / self.0.error_unit(shard, row);
+                    *prediction = residual * shard.weight.as_ref().map_or(1.0, |weights| weights[row].sqrt());
                 }
             }
             total.merge(ResidualProducts(residuals.iter().map(|a| residuals.iter().map(|b| dot(a, b)).collect()).collect()));

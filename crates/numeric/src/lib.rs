@@ -19,4 +19,5 @@ pub mod reduction_tree;
 pub mod reproducible;
 pub mod simd;
 pub mod target_transform;
+pub mod time_series;
 pub mod version;

@@ -8,6 +8,7 @@
 //! `Option<f64>`.
 
 mod evaluation;
+mod forecast;
 mod key_aliases;
 mod macros;
 mod model;
@@ -32,6 +33,7 @@ pub use self::evaluation::{
     BaselineComparison, ConfidenceIntervals, DecisionRule, LimitResult, MetricDifference, MetricValues, ModelExplanation,
     PermutationImportance, PredictionIntervalSummary, SliceMetrics,
 };
+pub use self::forecast::{ForecastSummary, SampleSeries};
 pub use self::key_aliases::{JsonKeyAlias, RESULT_KEY_ALIASES};
 use self::macros::result_structs;
 pub use self::model::{
@@ -118,6 +120,9 @@ result_structs! {
         /// The iterations and loss curves. It is null if nothing was trained.
         #[serde(skip_serializing_if = "NullableField::is_absent")]
         pub training: NullableField<TrainingSummary>,
+        /// The calendar and sample series of a forecast.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub forecast: Option<ForecastSummary>,
         /// The hyperparameter search.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub tune: Option<TuningSummary>,

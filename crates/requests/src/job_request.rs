@@ -9,6 +9,7 @@ use sheaf_errors::JobError;
 use sheaf_job::features::python::max_shard_rows;
 use sheaf_job::{EvaluateSpec, Job, PredictSection, WriteSpec};
 use sheaf_registry::models::ModelId;
+use sheaf_table_spec::forecast::ExampleSelection;
 use sheaf_table_spec::{ColumnRoles, JobParam, LabelUse, SqlDialect, TableSpec, WriteMode};
 
 pub use crate::predict_request::PredictRequest;
@@ -196,6 +197,7 @@ pub fn prepare_only(job: &Job) -> Job {
     let embedding_shard_rows = max_shard_rows(job).filter(|_| job.all_steps().any(|step| step.has_pretrained_model()));
     Job {
         shard_rows: job.shard_rows.or(embedding_shard_rows),
+        forecast: job.forecast.as_ref().map(|forecast| forecast.selecting(ExampleSelection::Future)),
         model: None,
         checks: Vec::new(),
         split: None,

@@ -7,6 +7,7 @@ use sheaf_errors::JobError;
 use sheaf_job::{EvaluateSpec, Job, WriteSpec};
 use sheaf_registry::models::{ModelId, ModelRecord};
 use sheaf_requests::job_request::PREPARED_VIEW;
+use sheaf_table_spec::forecast::ExampleSelection;
 use sheaf_table_spec::{ColumnRoles, LabelUse, TableSpec};
 
 /// A job that uses an existing model. The model is resolved when the job is accepted, because aliases may change
@@ -37,6 +38,9 @@ impl ExistingModelJob {
             job.evaluate = EvaluateSpec { metrics, custom_metrics, ..EvaluateSpec::default() };
         }
         let mut existing = Self { job, model, is_monitoring_job: monitors };
+        if existing.job.forecast.is_some() && existing.evaluates_model() {
+            existing.job.evaluate.add_forecast_metrics();
+        }
         // Labels are optional if the job only scores its rows, without evaluating the model.
         let scores_only = monitors || (existing.job.predict.is_some() && !existing.evaluates_model());
         let labels = if scores_only { LabelUse::Optional } else { LabelUse::Required };
@@ -84,6 +88,10 @@ impl ExistingModelJob {
                 format!("SELECT * FROM {PREPARED_VIEW} WHERE {label} IS NOT NULL")
             }
             None => return Ok(None),
+            Some(_) if job.forecast.is_some() => {
+                return Err(JobError::at("monitor.labels", "a forecast is compared with the latest values of its own series")
+                    .hint("remove `labels`"));
+            }
             Some(_) if key.is_empty() => {
                 return Err(JobError::at("monitor.labels", "labels are joined by key, but the model has no key column")
                     .hint("specify one with `columns: {key: …}`"));
@@ -141,6 +149,7 @@ pub fn merge_with_model(job: &Job, training_job: &Job) -> Job {
             (job_monitor, training_monitor) => job_monitor.or(training_monitor),
         },
         shard_rows: job.shard_rows.or(training_job.shard_rows),
+        forecast: training_job.forecast.as_ref().map(|forecast| forecast.selecting(ExampleSelection::Latest)),
         split: None,
         features: Vec::new(),
         train: None,

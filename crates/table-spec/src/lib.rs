@@ -9,6 +9,7 @@ pub mod csv;
 pub mod duration;
 mod excel;
 pub mod feature_type;
+pub mod forecast;
 mod format;
 pub mod history;
 mod job_param;

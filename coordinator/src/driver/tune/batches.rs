@@ -167,8 +167,8 @@ impl TrialRunner {
 /// This applies only without folds or successive halving, which provide their own pruning points.
 pub fn pruning_threshold(job: &Job, train: &TrainSpec, best_value: f64) -> Option<f64> {
     let tune = job.tune.as_ref().filter(|tune| tune.prune && !tune.maximize && tune.search != SearchMethod::Halving)?;
-    // With a target transform, the learner's loss and the metric are on different scales.
-    let is_comparable = job.folds().is_none() && job.columns.target_transform.is_none();
+    // With a target transform or a forecast, the learner's loss and the metric are on different scales.
+    let is_comparable = job.folds().is_none() && job.columns.target_transform.is_none() && job.forecast.is_none();
     metric_to_validation_loss(&train.algorithm, &train.params, &tune.metric, best_value).filter(|_| is_comparable)
 }
 

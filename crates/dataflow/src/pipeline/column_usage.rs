@@ -84,6 +84,9 @@ fn usage_reason(job: &Job, plan: &FeaturePlan, col: &FeatureColumn, feeds_featur
         Some("split") => "assigns the row to a split".into(),
         _ if plan.raw_columns.contains(&col.name) => format!("passed to {algorithm} without encoding"),
         Some(_) if feeds_feature => "not a feature, but read by a step".into(),
+        Some("ignore") if job.forecast.is_some() && col.name.starts_with(sheaf_job::forecast::COLUMN_PREFIX) => {
+            "scales or evaluates the forecast".into()
+        }
         Some("ignore") => "listed in columns.ignore".into(),
         Some(PANDAS_INDEX_ROLE) => "the index of a pandas frame; rename it in `prepare` to use it as a feature".into(),
         Some(_) => "has a role, but is not read".into(),

@@ -235,6 +235,9 @@ impl<'a> FitBatch<'a> {
         if self.statistics.iter().any(|(statistic, _)| statistic.reads_target()) {
             (encoding.target, encoding.weight) = (fitter.target.clone(), fitter.roles.weight.clone());
             encoding.target_transform = fitter.roles.target_transform;
+            if fitter.is_forecast {
+                encoding.use_scaled_target();
+            }
             // Target encoders assign their folds by group, unless the folds are time periods.
             let has_random_folds = self
                 .statistics

@@ -217,6 +217,12 @@ struct PlannedTable {
 
 /// Plans the job's query over its only table, whose columns are `rows`.
 async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: i64) -> Result<PlannedTable, FitError> {
+    if job.forecast.is_some() {
+        let hint = "pass the history as a table: `sheaf predict MODEL --table NAME=PATH --to DIR`, or in Python `model.predict(NAME=frame)`";
+        return Err(JobError::at("forecast", "a forecast has future rows instead of one prediction per input row")
+            .hint(hint)
+            .into());
+    }
     let tables: Vec<_> = job.tables.iter().filter(|table| table.sql.is_none()).collect();
     let [table] = tables[..] else { return Err(not_row_wise_error(job)) };
     // A column of an unsupported type is null to the planner. It is an error only if the model depends on it.

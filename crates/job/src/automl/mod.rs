@@ -52,6 +52,7 @@ fn infer_task(job: &Job, metric: Option<&str>, ty: Option<FeatureType>, target: 
     };
     let has_few_values = target.is_some_and(|target| target.distinct <= MAX_INTEGER_CLASSES);
     let candidates = match ty {
+        _ if job.forecast.is_some() => return Regression,
         _ if job.columns.positive.is_some() => return Binary,
         _ if ty == Some(FeatureType::Bool) || target.is_some_and(is_indicator) => [Binary, Multiclass, Regression],
         Some(ty) if !ty.is_number() || (ty.is_integer() && has_few_values) => [Multiclass, Binary, Regression],
@@ -101,8 +102,11 @@ pub fn expand(job: &Job, train: &TrainSpec, schema: &FeatureSchema, profile: &[C
     let default_metric = job.evaluate.metric_names(task).into_iter().next().unwrap_or_default();
     let is_rare = |target: &ColumnProfile| target.top.first().is_some_and(|top| target.rows < top.rows + MIN_ROWS_FOR_AUC);
     let needs_log_loss = task == Binary && job.evaluate.metrics.is_empty() && target_profile.is_some_and(is_rare);
+    let metric = metric.or(job.forecast.as_ref().map(|_| crate::forecast::DEFAULT_METRIC));
     let metric = metric.unwrap_or(if needs_log_loss { metrics::LOG_LOSS } else { &default_metric });
-    let metric = MetricDefinition::parse(task, metric).map_err(|_| {
+    let objective = MetricDefinition::parse(task, metric).ok().map(|metric| (metric.name.to_owned(), metric.higher_is_better));
+    let objective = objective.or_else(|| job.evaluate.is_forecast_metric(metric).then(|| (metric.to_owned(), false)));
+    let (metric, maximize) = objective.ok_or_else(|| {
         JobError::at("train.metric", format!("`{metric}` is not a built-in metric of {} models", task.name()))
             .hint(format!("set `task`, or use one of: {}", metrics::suggest_metrics(task, metric).join(", ")))
     })?;
@@ -113,8 +117,8 @@ pub fn expand(job: &Job, train: &TrainSpec, schema: &FeatureSchema, profile: &[C
     let mut tune = TuneSpec {
         search: SearchMethod::Tpe,
         trials: params.integer("trials").map_err(JobError::from_learn_error)? as usize,
-        metric: metric.name.to_owned(),
-        maximize: metric.higher_is_better,
+        metric,
+        maximize,
         learners: Vec::new(),
         space: Vec::new(),
         steps: BTreeMap::new(),

@@ -21,6 +21,7 @@ pub const JOB: MapGrammar = MapGrammar {
         "point_in_time",
         "prepare",
         "columns",
+        "forecast",
         "checks",
         "split",
         "features",

@@ -89,6 +89,8 @@ pub struct JobFileReader<'s> {
     pub params: ParamScope,
     /// The dialect of the job's queries and expressions.
     pub dialect: SqlDialect,
+    /// Whether the job has a `forecast` section, which extends the grammar of others.
+    pub is_forecast: bool,
     /// The errors found so far.
     pub diagnostics: Vec<JobDiagnostic>,
     /// Notes that do not prevent the job from running, such as the use of an alias.
@@ -106,6 +108,7 @@ impl<'s> JobFileReader<'s> {
             overrides,
             params: ParamScope::default(),
             dialect: SqlDialect::default(),
+            is_forecast: false,
             diagnostics: Vec::new(),
             notes: Vec::new(),
             spans: SpanMap::default(),

@@ -35,9 +35,9 @@ impl Job {
         Ok(calls)
     }
 
-    /// Returns the job with the model calls of `prepare` and its views expanded.
+    /// Returns the job with the model calls of `prepare` and its views expanded, and with the query of its forecast.
     pub fn expand_model_calls(&self) -> Result<Cow<'_, Self>, JobError> {
-        if self.sql_models.is_empty() {
+        if self.sql_models.is_empty() && self.forecast.is_none() {
             return Ok(Cow::Borrowed(self));
         }
         let (scope, mut job) = (ModelCallScope { params: &self.params, functions: &self.functions }, self.clone());
@@ -46,6 +46,7 @@ impl Job {
         for sql in job.prepare.iter_mut().chain(job.scoring.iter_mut().map(|input| &mut input.query)) {
             *sql = scope.expand(sql, &self.sql_models, "prepare")?;
         }
+        job.expand_forecast();
         Ok(Cow::Owned(job))
     }
 }

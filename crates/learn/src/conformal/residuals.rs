@@ -74,7 +74,8 @@ impl ResidualReader {
         }
         let features = shard.with_columns(columns.to_vec()).take_rows(&rows, DataSplit::Validation);
         let predictions = self.scorer.predict(&features, 0..rows.len());
-        let residuals = features.target.as_ref()?.iter().zip(&predictions).map(|(y, f)| (y - f).abs()).collect();
+        let errors = features.target.as_ref()?.iter().zip(&predictions).map(|(y, f)| (y - f).abs());
+        let residuals = errors.enumerate().map(|(row, error)| error / self.scorer.error_unit(&features, row)).collect();
         Some(ResidualRows { features, predictions, residuals })
     }
 

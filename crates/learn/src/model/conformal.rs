@@ -89,7 +89,8 @@ impl ModelScorer for ConformalScorer {
     }
 
     fn predict_bounds(&self, shard: &EncodedShard, rows: Range<usize>, predictions: &[f64]) -> Option<[Vec<f64>; 2]> {
-        let scales = self.inputs.predict_scales(self.scale.as_deref(), shard, rows, predictions);
+        let scales = self.inputs.predict_scales(self.scale.as_deref(), shard, rows.clone(), predictions);
+        let scales = scales.into_iter().zip(rows).map(|(scale, row)| scale * self.point.error_unit(shard, row));
         let compute_bounds = |(prediction, scale): (&f64, f64)| {
             let radius = self.quantile * scale;
             let radius_below = if self.is_non_negative && *prediction >= 0.0 { radius.min(*prediction) } else { radius };

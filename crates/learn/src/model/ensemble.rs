@@ -73,6 +73,11 @@ impl ModelScorer for EnsembleScorer {
     }
 
     fn link(&self, _: &mut [f64]) {}
+
+    fn error_unit(&self, shard: &EncodedShard, row: usize) -> f64 {
+        // All members have the same unit, and the first one's columns need no selection.
+        self.0.iter().find(|(_, columns, _)| columns.start == 0).map_or(1.0, |(_, _, scorer)| scorer.error_unit(shard, row))
+    }
 }
 
 impl ModelKind for EnsembleModel {

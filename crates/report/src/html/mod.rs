@@ -6,6 +6,7 @@ mod analysis;
 mod charts;
 mod data_and_features;
 mod evaluation;
+mod forecast;
 mod model_card;
 mod monitoring;
 
@@ -30,6 +31,7 @@ pub fn render_report(result: &JobResult, observations: &[MonitoringObservation])
         page_header(result),
         section("Monitoring", result.monitor.as_ref().and_then(|latest| monitoring::monitoring_section(latest, observations))),
         metrics_summary(result),
+        section("Forecast", forecast::forecast_charts(result)),
         section("Backtests", analysis::backtests(result)),
         section("Data and split", data_and_features::data_and_split(result)),
         section("Data quality checks", checks_table(result)),

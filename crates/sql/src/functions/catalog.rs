@@ -31,6 +31,7 @@ const HIDDEN: &[&str] = &[
     "ascending_string",
     "calculate",
     "file_row_index",
+    "forecast_examples",
     "from_text",
     "history_day",
     "history_key",

@@ -11,6 +11,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::coalesce_batches::CoalesceBatchesExec;
 use datafusion::physical_plan::joins::CrossJoinExec;
 
+use super::list_window::substitute_list_window;
 use super::runtime_filter::add_runtime_filters;
 use super::sliding::{restrict_window_to_marked_rows, substitute_sliding_window};
 use super::string_view_filter::substitute_string_view_filter;
@@ -34,6 +35,7 @@ pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
     let substituted = substituted.data.transform_up(|node| {
         let substituted = substitute_string_view_filter(&node)?
             .or(split_unnest_input(&node)?)
+            .or_else(|| substitute_list_window(&node))
             .or_else(|| substitute_timestamp_arithmetic(&node))
             .or_else(|| substitute_csv_scan(node.as_ref()));
         Ok(substituted.map_or_else(|| Transformed::no(node), Transformed::yes))

@@ -70,16 +70,17 @@ const COLUMNS: MapGrammar = MapGrammar {
     ],
 };
 
-/// Reads the section.
-pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> ColumnRoles {
-    let Some(fields) = reader.fields(node, "columns", &COLUMNS) else { return ColumnRoles::default() };
+/// Reads the section. Also returns the columns that identify a series, which a forecast lists in `group`.
+pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> (ColumnRoles, Vec<String>) {
+    let Some(fields) = reader.fields(node, "columns", &COLUMNS) else { return Default::default() };
+    let series = if reader.is_forecast { read_list_role(reader, &fields, "group") } else { Vec::new() };
     let roles = ColumnRoles {
         target: read_single_role(reader, &fields, "target"),
         target_transform: fields.get("target_transform").and_then(|n| read_target_transform(reader, n)),
         positive: fields.get("positive").and_then(|n| read_positive_class(reader, n)),
         key: read_list_role(reader, &fields, "key"),
         time: read_single_role(reader, &fields, "time"),
-        group: read_single_role(reader, &fields, "group"),
+        group: if reader.is_forecast { series.first().cloned() } else { read_single_role(reader, &fields, "group") },
         query: read_single_role(reader, &fields, "query"),
         user: read_single_role(reader, &fields, "user"),
         item: read_single_role(reader, &fields, "item"),
@@ -93,7 +94,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> ColumnRoles {
         ignore: read_list_role(reader, &fields, "ignore"),
     };
     validate_role_conflicts(reader, &roles);
-    roles
+    (roles, series)
 }
 
 fn read_single_role(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, role: &str) -> Option<String> {
@@ -153,7 +154,7 @@ pub fn schema() -> Value {
             "positive": {"type": ["string", "number", "boolean"]},
             "key": columns_schema(),
             "time": column_name,
-            "group": column_name,
+            "group": columns_schema(),
             "query": column_name,
             "user": column_name,
             "item": column_name,

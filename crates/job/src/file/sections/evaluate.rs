@@ -10,12 +10,12 @@ use sheaf_learn::metrics::{self, MetricDefinition};
 use sheaf_learn::registry::RegistryEntry;
 
 use super::{calibration_and_threshold, metric_thresholds, model_analysis};
-use crate::EvaluateSpec;
 use crate::file::key_aliases::EVALUATED_SPLITS;
 use crate::file::reader::{JobFileReader, MapGrammar, join};
 use crate::file::sections::metric_names::{all_metrics, resolve_metric};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
+use crate::{EvaluateSpec, forecast};
 
 const DATA_SPLITS: &[&str] = &["train", "validation", "test"];
 
@@ -58,9 +58,14 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> EvaluateSpec {
     evaluate.splits = fields.get("splits").map(|n| read_split_names(reader, n, &fields.path_of("splits"))).unwrap_or_default();
     evaluate.calibrate = fields.get("calibrate").and_then(|n| calibration_and_threshold::read_calibration(reader, n));
     evaluate.threshold = fields.get("threshold").and_then(|n| calibration_and_threshold::read_threshold(reader, n, &evaluate));
-    evaluate.prediction_intervals =
-        fields.get("prediction_intervals").and_then(|n| calibration_and_threshold::read_interval_level(reader, n));
+    evaluate.prediction_intervals = match fields.get("prediction_intervals") {
+        Some(node) => calibration_and_threshold::read_interval_level(reader, node),
+        None => reader.is_forecast.then_some(forecast::DEFAULT_INTERVAL_LEVEL),
+    };
     evaluate.slices = fields.get("slices").map(|n| model_analysis::read_slices(reader, n, "evaluate.slices")).unwrap_or_default();
+    if reader.is_forecast {
+        evaluate.add_forecast_metrics();
+    }
     evaluate.fairness = fields.get("fairness").and_then(|n| model_analysis::read_fairness(reader, n));
     evaluate.confidence = fields.get("confidence").and_then(|n| model_analysis::read_confidence(reader, n));
     evaluate.explain = fields.get("explain").and_then(|n| model_analysis::read_explain(reader, n));
@@ -108,7 +113,12 @@ fn read_metrics(reader: &mut JobFileReader<'_>, node: &YamlNode, evaluate: &mut 
         let span = reader.span_of(&key_path, item);
         // Later errors index into the list of built-in metrics only, so record the location under that index.
         reader.spans.insert(format!("evaluate.metrics[{}]", evaluate.metrics.len()), span);
-        match reader.name(item, &key_path).and_then(|name| resolve_metric(reader, &name, span, &key_path)) {
+        let name = reader.name(item, &key_path);
+        if let Some((name, sql)) = forecast::METRICS.into_iter().find(|(metric, _)| Some(*metric) == name.as_deref()) {
+            evaluate.custom_metrics.insert(name.to_owned(), sql.to_owned());
+            continue;
+        }
+        match name.and_then(|name| resolve_metric(reader, &name, span, &key_path)) {
             Some(canonical) if evaluate.metrics.contains(&canonical) => {
                 reader.error(span, &key_path, format!("`{canonical}` is listed twice"));
             }
@@ -174,13 +184,14 @@ pub fn validate_metrics_for_task(
 /// Returns the JSON Schema of the section.
 pub fn schema() -> Value {
     let custom = json!({"type": "object", "additionalProperties": {"type": "string"}, "description": "Custom metrics, defined as SQL over the predictions"});
+    let names = [all_metrics(), forecast::METRICS.map(|(name, _)| name).to_vec()].concat();
     EVALUATED_SPLITS.add_to_schema(json!({
         "type": "object",
         "additionalProperties": false,
         "properties": {
             "metrics": {"oneOf": [
-                {"enum": all_metrics()},
-                {"type": "array", "items": {"oneOf": [{"enum": all_metrics()}, custom]}, "minItems": 1, "uniqueItems": true},
+                {"enum": names},
+                {"type": "array", "items": {"oneOf": [{"enum": names}, custom]}, "minItems": 1, "uniqueItems": true},
                 custom
             ]},
             "splits": {"oneOf": [

@@ -8,6 +8,7 @@ pub mod csv;
 pub mod evaluate;
 mod excel;
 pub mod features;
+mod forecast;
 pub mod history;
 mod metric_names;
 mod metric_thresholds;
@@ -31,9 +32,9 @@ use sheaf_table_spec::SqlDialect;
 
 use super::job_keys::JOB;
 use super::key_aliases::POINT_IN_TIME;
-use super::params;
 use super::reader::{JobFileReader, MapFields};
 use super::yaml::YamlNode;
+use super::{overrides, params};
 use crate::{FOLDS, Job, SplitSpec, TimeSplit};
 
 /// Parses a job and records all errors. Returns `None` if the errors prevent building a job at all.
@@ -43,6 +44,7 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
     params::read(reader, fields.get("params"));
     let dialect = fields.get("dialect").and_then(|n| reader.keyword(n, "dialect", &SqlDialect::NAMES, &[]));
     reader.dialect = dialect.and_then(SqlDialect::from_name).unwrap_or_default();
+    reader.is_forecast = fields.get("forecast").is_some();
     let version = read_version(reader, &fields);
     let name = read_required_name(reader, &fields);
     let seed = fields.get("seed").and_then(|n| reader.integer(n, "seed", 0, i128::from(u64::MAX)));
@@ -61,14 +63,14 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
         tables.extend(history::read(reader, entry, &tables));
     }
     let prepare = fields.get("prepare").and_then(|n| reader.sql(n, "prepare"));
-    let mut columns = fields.get("columns").map(|n| columns::read(reader, n)).unwrap_or_default();
+    let (mut columns, series) = fields.get("columns").map(|n| columns::read(reader, n)).unwrap_or_default();
     let checks = fields.get("checks").map(|n| checks::read(reader, n)).unwrap_or_default();
     let split = fields.get("split").and_then(|n| split::read(reader, n, &mut columns, &mut tables));
     let features = fields.get("features").map(|n| features::read(reader, n, "features")).unwrap_or_default();
     // `train` may list several candidates for model selection. The job stores the first, and `tune` receives all of
     // them.
     let learners = fields.get("train").map(|n| train::read(reader, n, &mut columns)).unwrap_or_default();
-    let evaluate = fields.get("evaluate").map(|n| evaluate::read(reader, n)).unwrap_or_default();
+    let evaluate = evaluate::read(reader, fields.get("evaluate").unwrap_or(&overrides::parse_value("{}")));
     let predict = fields.get("predict").and_then(|n| predict::read(reader, n));
     let write = fields.get("write").map(|n| predict::read_write(reader, n)).unwrap_or_default();
     let shard_rows = fields.get("shard_rows").and_then(|n| reader.integer(n, "shard_rows", 1, i128::from(u32::MAX)));
@@ -84,6 +86,7 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
         tables,
         prepare,
         columns,
+        forecast: None,
         checks,
         split,
         features,
@@ -98,6 +101,7 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
         scoring: None,
     };
     // The remaining sections depend on the rest of the job.
+    job.forecast = fields.get("forecast").and_then(|n| forecast::read(reader, n, series, &learners, &mut job));
     tune::read(reader, fields.get("tune"), learners, &mut job);
     job.monitor = fields.get("monitor").and_then(|n| monitor::read(reader, n, &job)).map(Box::new);
     job.publish = fields.get("publish").and_then(|n| publish::read(reader, n, &mut job));
@@ -142,6 +146,7 @@ fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Jo
     calibration_and_threshold::validate_job(reader, job);
     metric_thresholds::validate_job(reader, job);
     python::validate_job(reader, job);
+    forecast::validate_job(reader, job);
     // The remaining rules do not apply to a job that uses an existing model.
     if job.model.is_some() {
         return;
@@ -244,6 +249,7 @@ pub fn schema() -> Value {
             "point_in_time": history::schema(),
             "prepare": {"type": "string", "description": "SQL query that produces the prepared rows; defaults to all rows of the last table"},
             "columns": columns::schema(),
+            "forecast": forecast::schema(),
             "checks": checks::schema(),
             "split": split::schema(),
             "features": features::schema(),

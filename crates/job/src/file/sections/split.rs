@@ -161,6 +161,7 @@ fn read_period_start(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key
     let key_path = fields.path_of(key);
     let period_start = match reader.scalar(node, &key_path)? {
         YamlScalar::Float(fraction) if fraction > 0.0 && fraction < 1.0 => Some(PeriodStart::Fraction(fraction)),
+        YamlScalar::Int(periods) if reader.is_forecast && periods > 0 => u32::try_from(periods).ok().map(PeriodStart::Periods),
         YamlScalar::Text(text) => {
             note_ambiguous_minutes(reader, node, &key_path, &text);
             let relative_start = JobDuration::parse(&text).map(|duration| PeriodStart::SecondsBeforeEnd(duration.seconds));
@@ -439,7 +440,7 @@ pub fn schema() -> Value {
     let name = json!({"type": "string", "minLength": 1});
     let folds = json!({"type": "integer", "minimum": FOLD_COUNT_BOUNDS.0 as i64, "maximum": FOLD_COUNT_BOUNDS.1 as i64});
     let period_start = json!({
-        "description": "A duration before the most recent row (30d), a date (2026-06-01), or a fraction of all rows (0.2)",
+        "description": "A duration before the most recent row (30d), a date (2026-06-01), a fraction of all rows (0.2), or a forecast's number of periods",
         "type": ["string", "number"]
     });
     json!({"oneOf": [

@@ -73,6 +73,10 @@ pub fn add_folds_for_auto(reader: &mut JobFileReader<'_>, root: &mut YamlNode) {
         YamlValue::Scalar { text, .. } => Some(text.as_str()),
         _ => None,
     };
+    // A forecast holds out a validation period by itself.
+    if root.entry("forecast").is_some() {
+        return;
+    }
     let (path, value) = match (find_text("by"), find_text("test")) {
         (Some("time"), Some(test)) if params::parse_instant(test).is_none() => ("split.validation", overrides::parse_value(test)),
         (Some("time"), _) => ("split.folds", overrides::parse_value("2")),
@@ -155,6 +159,7 @@ pub(super) fn read_objective(
     let objective_keys: Vec<_> =
         ["metric", "maximize", "minimize"].into_iter().filter_map(|key| Some((key, fields.get(key)?))).collect();
     let (key, name) = match objective_keys[..] {
+        [] if job.forecast.is_some() => ("metric", crate::forecast::DEFAULT_METRIC.to_owned()),
         [] => ("metric", job.evaluate.metric_names(task).into_iter().next()?),
         [(key, node)] => (key, read_metric_name(reader, node, &fields.path_of(key), &job.evaluate)?),
         _ => {
@@ -171,7 +176,7 @@ pub(super) fn read_objective(
             let hint = format!("write one of: {}", metrics::suggest_metrics(task, &name).join(", "));
             reader.error_at(key_path, format!("`{name}` is not a metric of {} models", task.name())).set_hint(hint);
         }
-        (Err(_), "metric") => {
+        (Err(_), "metric") if !job.evaluate.is_forecast_metric(&name) => {
             let hint = format!("write `maximize: {name}` or `minimize: {name}`");
             reader
                 .error_at(key_path, format!("cannot tell whether higher or lower values of `{name}` are better"))

@@ -1,0 +1,146 @@
+//! Forecast preparation: checks the series, infers their frequency, splits them by time, and builds the examples.
+//!
+//! The examples depend on the frequency and the split, so the plan that was validated is provisional and is made again.
+
+use sheaf_dataflow::forecast::first_values_request;
+use sheaf_dataflow::plan::plan;
+use sheaf_dataset::Dataset;
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::{ExecutionError, JobError};
+use sheaf_job::checks::outcome::CheckOutcome;
+use sheaf_job::forecast::ForecastSpec;
+use sheaf_job::{Job, PredictSection, SplitSpec, TimeSplit};
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
+use sheaf_statistics::examples::ExamplesOutput;
+use sheaf_table_spec::forecast::{ExampleSelection, SeriesFrequency};
+
+use super::job_report::describe_failed_checks;
+use super::stage_runner::StageRunner;
+use super::{DatasetRole, JobDriver, checks, phases, split};
+use crate::validate::output_sections::plan_rows_to_score;
+
+/// A table with fewer rows gets several origins per row, up to about this many examples.
+const MIN_EXAMPLES: u64 = 100_000;
+
+/// The prepared rows of a job, and the outcomes of its checks.
+pub(super) struct CheckedRows {
+    /// If the job trains a forecast, the job with its frequency and split resolved.
+    pub forecast_job: Option<Box<Job>>,
+    pub plan: DatasetPlan,
+    pub dataset: Dataset,
+    pub checks: Vec<CheckOutcome>,
+}
+
+/// Prepares and checks a job's rows. For a forecast, the checks apply to the series, and the rows are the examples.
+pub(super) async fn prepare_and_check(
+    driver: &mut JobDriver,
+    job: &Job,
+    planned: DatasetPlan,
+) -> Result<CheckedRows, ExecutionError> {
+    let (Some(forecast), Some(series_job)) = (&job.forecast, job.series_job()) else {
+        return check_rows(driver, job, planned).await;
+    };
+    let series_plan = plan(&series_job, &driver.context.execution, driver.now_ns).await?;
+    let series = check_rows(driver, &series_job, series_plan).await?;
+    if describe_failed_checks(&series.checks).is_some() {
+        return Ok(series);
+    }
+    let forecast_job = if job.model.is_none() { Some(Box::new(resolve(driver, job, forecast, &series).await?)) } else { None };
+    let (plan, dataset) = prepare_as(driver, DatasetRole::Examples, forecast_job.as_deref().unwrap_or(job)).await?;
+    if plan.dataset.source != planned.dataset.source {
+        return Err(phases::input_changed_error());
+    }
+    if dataset.rows() == 0 {
+        return Err(too_short_error());
+    }
+    Ok(CheckedRows { forecast_job, plan, dataset, checks: series.checks })
+}
+
+async fn check_rows(driver: &mut JobDriver, job: &Job, plan: DatasetPlan) -> Result<CheckedRows, ExecutionError> {
+    let dataset = phases::prepare(driver, job, &plan).await?;
+    let checks = checks::run(driver, job, &plan, &dataset).await?;
+    Ok(CheckedRows { forecast_job: None, plan, dataset, checks })
+}
+
+async fn prepare_as(driver: &mut JobDriver, role: DatasetRole, job: &Job) -> Result<(DatasetPlan, Dataset), ExecutionError> {
+    let planned = plan(job, &driver.context.execution, driver.now_ns).await?;
+    driver.dataset_role = role;
+    let dataset = phases::prepare_allowing_empty(driver, job, &planned).await?;
+    driver.dataset_role = DatasetRole::Job;
+    Ok((planned, dataset))
+}
+
+fn too_short_error() -> ExecutionError {
+    JobError::at("forecast", "no series has two observations within one horizon")
+        .hint("check that `columns.group` identifies a series instead of a row, and that `forecast.frequency` fits the rows")
+        .into()
+}
+
+/// Returns the job with the settings that depend on the data.
+async fn resolve(
+    driver: &mut JobDriver,
+    job: &Job,
+    forecast: &ForecastSpec,
+    series: &CheckedRows,
+) -> Result<Job, ExecutionError> {
+    let (usual_gap, gap_count) = measure_gaps(driver, job).await?;
+    let frequency = forecast.examples.frequency.unwrap_or_else(|| SeriesFrequency::from_usual_gap(usual_gap));
+    let text = format!("frequency: {frequency}, seasons: {:?}", forecast.examples.seasons_at(frequency));
+    driver.emit(WatchEvent::Note(v1::Note { text }));
+    let mut job = job.clone();
+    if let Some(SplitSpec::Time(split)) = &mut job.split {
+        split.convert_periods(frequency);
+    }
+    let job = split::resolve_split(driver, &job, &series.plan, &series.dataset).await?;
+    let cutoffs = if let Some(SplitSpec::Time(split)) = &job.split { list_cutoffs(split) } else { Vec::new() };
+    let origins_per_row = (MIN_EXAMPLES / gap_count).max(1) as usize;
+    let mut forecast = forecast.selecting(ExampleSelection::History { origins_per_row, cutoffs });
+    forecast.examples.frequency = Some(frequency);
+    Ok(Job { forecast: Some(forecast), ..job })
+}
+
+/// Returns the most common gap between consecutive observations in seconds, and the number of gaps.
+async fn measure_gaps(driver: &mut JobDriver, job: &Job) -> Result<(u64, u64), ExecutionError> {
+    let gaps_job = job.series_gaps_job().ok_or_else(|| ExecutionError::internal("the job is not a forecast"))?;
+    let (planned, dataset) = prepare_as(driver, DatasetRole::Gaps, &gaps_job).await?;
+    if dataset.rows() == 0 {
+        return Err(too_short_error());
+    }
+    if let Some(gaps) = driver.enter_phase("infer frequency", "").await? {
+        return Ok(gaps);
+    }
+    let request = first_values_request(&planned.schema, &["gap", "gaps"], None, 1);
+    let output: ExamplesOutput = StageRunner::single(driver, &dataset).compute(request).await?;
+    let number = |index: usize| String::from_utf8_lossy(&output.rows.first()?.get(index)?.as_ref()?.0).parse::<u64>().ok();
+    let gaps = number(0).zip(number(1)).ok_or_else(|| ExecutionError::internal("the gaps of the series are not numbers"))?;
+    driver.finish_phase(&gaps).await?;
+    Ok(gaps)
+}
+
+/// Returns the ascending start times of the backtests, the validation period and the test period, in microseconds.
+fn list_cutoffs(split: &TimeSplit) -> Vec<i64> {
+    let folds = (0..split.folds.unwrap_or(0)).filter_map(|fold| split.backtest_fold(fold)?.bounds);
+    let periods = folds.chain(split.bounds).flat_map(|bounds| [bounds.validation, bounds.test]);
+    periods.filter(|[start, end]| start < end).map(|[start, _]| start.saturating_add(999).div_euclid(1_000)).collect()
+}
+
+/// Gives the job of a `predict` section the frequency that training inferred, and updates the fingerprint of its rows.
+pub(super) async fn resolve_scoring_job(
+    driver: &mut JobDriver,
+    accepted: Job,
+    trained: &Job,
+    section: &PredictSection,
+) -> Result<Job, ExecutionError> {
+    if trained.forecast.is_none() {
+        return Ok(accepted);
+    }
+    let job = Job { forecast: trained.forecast.clone(), ..accepted.clone() };
+    let resolved_plan = plan_rows_to_score(&driver.context.execution, &job, section, driver.now_ns).await?;
+    let accepted_plan = plan_rows_to_score(&driver.context.execution, &accepted, section, driver.now_ns).await?;
+    if driver.scoring_fingerprint != Some(accepted_plan.dataset.fingerprint()) {
+        return Err(phases::input_changed_error());
+    }
+    driver.scoring_fingerprint = Some(resolved_plan.dataset.fingerprint());
+    Ok(job)
+}

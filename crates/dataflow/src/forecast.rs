@@ -1,0 +1,46 @@
+//! Forecast inputs: validates the columns of the series, and reads a few values of a dataset for the driver.
+
+use arrow::datatypes::Schema;
+use serde_json::json;
+use sheaf_errors::JobError;
+use sheaf_job::forecast::{COLUMN_PREFIX, ForecastSpec};
+use sheaf_learn_core::program::ProgramSpec;
+
+use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowPredicate};
+use crate::features::FeatureType;
+use crate::pipeline::FitRequest;
+use crate::roles::to_feature_schema;
+
+/// Checks that the series have the columns of a forecast, so that no error points into the generated SQL.
+pub(crate) fn check_series_columns(forecast: &ForecastSpec, series: &Schema) -> Result<(), JobError> {
+    let schema = to_feature_schema(series);
+    let find = |path: &str, name: &str| schema.get(name).ok_or_else(|| schema.unknown_column_error(path, name));
+    for (path, names) in [("columns.group", &forecast.series), ("forecast.known", &forecast.known)] {
+        names.iter().try_for_each(|name| find(path, name).map(|_| ()))?;
+    }
+    let time = find("columns.time", &forecast.time)?;
+    if !matches!(time.ty(), Some(FeatureType::Date | FeatureType::Timestamp)) {
+        let message = format!("column `{}` is {}; a forecast needs dates or timestamps", time.name, time.kind.name());
+        return Err(JobError::at("columns.time", message).hint("convert it in `prepare`, with CAST(… AS DATE) or make_date"));
+    }
+    let target = find("columns.target", &forecast.target)?;
+    if !target.ty().is_some_and(FeatureType::is_number) {
+        let message = format!("column `{}` is {}; a forecast needs a numeric target", target.name, target.kind.name());
+        return Err(JobError::at("columns.target", message).hint("cast it in `prepare`"));
+    }
+    if let Some(column) = schema.cols.iter().find(|column| column.name.starts_with(COLUMN_PREFIX)) {
+        let message = format!("column `{}` starts with `{COLUMN_PREFIX}`, which is reserved for generated columns", column.name);
+        return Err(JobError::at("forecast", message).hint("rename it in `prepare`"));
+    }
+    Ok(())
+}
+
+/// Returns the request for some columns of the first `limit` rows that satisfy an SQL predicate, as strings.
+pub fn first_values_request(schema: &Schema, columns: &[&str], filter: Option<String>, limit: usize) -> FitRequest {
+    let flag = EncodedOutput { name: String::new(), source: OutputSource::Flag { test: RowPredicate::AllRows, filter } };
+    let values = columns.iter().map(|&name| EncodedOutput { name: name.to_owned(), source: OutputSource::Text(name.to_owned()) });
+    let outputs = std::iter::once(flag).chain(values).collect();
+    let encoding = EncodingSpec { outputs, ..EncodingSpec::new(to_feature_schema(schema).inputs()) };
+    let program = ProgramSpec { name: "examples".into(), params: json!({"most": limit, "flags": 1}), schema: encoding.schema() };
+    FitRequest { label: format!("read {}", columns.join(", ")), encoding, program }
+}

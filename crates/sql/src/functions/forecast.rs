@@ -1,0 +1,115 @@
+//! The internal window function of the `forecast` section, which converts a time series to regression examples.
+//!
+//! See [`EXAMPLES_FUNCTION`] for its arguments.
+
+use std::sync::Arc;
+
+use arrow::array::{
+    Array, ArrayRef, AsArray, Float32Array, Float64Array, Int32Array, ListArray, StructArray, TimestampMicrosecondArray,
+    UInt64Array,
+};
+use arrow::buffer::OffsetBuffer;
+use arrow::compute::{CastOptions, cast, cast_with_options, take};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Float64Type, TimeUnit, TimestampMicrosecondType};
+use arrow::util::display::array_value_to_string;
+use datafusion::common::{Result, exec_datafusion_err, exec_err, plan_err};
+use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
+use datafusion::logical_expr::{PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
+use sheaf_numeric::time_series::FEATURE_NAMES;
+use sheaf_table_spec::forecast::{EXAMPLES_FUNCTION, ExampleSettings, ForecastExample, NUMBER_NAMES, build_examples};
+
+/// Returns the window function.
+pub(crate) fn forecast_examples() -> WindowUDF {
+    WindowUDF::from(ForecastExamplesFunc(Signature::variadic_any(Volatility::Immutable)))
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct ForecastExamplesFunc(Signature);
+
+impl WindowUDFImpl for ForecastExamplesFunc {
+    fn name(&self) -> &str {
+        EXAMPLES_FUNCTION
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.0
+    }
+
+    fn partition_evaluator(&self, _: PartitionEvaluatorArgs) -> Result<Box<dyn PartitionEvaluator>> {
+        Ok(Box::new(ForecastExamplesEvaluator))
+    }
+
+    fn field(&self, args: WindowUDFFieldArgs) -> Result<FieldRef> {
+        let [_, _, time, _, known @ ..] = args.input_fields() else {
+            return plan_err!("{} is internal to the `forecast` section", self.name());
+        };
+        if !matches!(time.data_type(), DataType::Date32 | DataType::Timestamp(..)) {
+            return plan_err!("a forecast needs dates or timestamps, but `{}` is {}", time.name(), time.data_type());
+        }
+        let fields = list_example_fields(time.data_type(), known.iter().map(|field| field.data_type()));
+        Ok(Arc::new(Field::new(args.name(), DataType::new_list(DataType::Struct(fields), true), true)))
+    }
+}
+
+fn list_example_fields<'a>(time_type: &DataType, known_types: impl Iterator<Item = &'a DataType>) -> Fields {
+    let mut fields = vec![Field::new("time", time_type.clone(), true), Field::new("target", DataType::Float64, true)];
+    fields.extend(["step", "phase"].map(|name| Field::new(name, DataType::Int32, true)));
+    fields.extend(NUMBER_NAMES.map(|name| Field::new(name, DataType::Float64, true)));
+    fields.extend(FEATURE_NAMES.map(|name| Field::new(name, DataType::Float32, true)));
+    fields.extend(known_types.enumerate().map(|(index, ty)| Field::new(format!("known_{index}"), ty.clone(), true)));
+    fields.into()
+}
+
+#[derive(Debug)]
+struct ForecastExamplesEvaluator;
+
+impl PartitionEvaluator for ForecastExamplesEvaluator {
+    fn evaluate_all(&mut self, args: &[ArrayRef], row_count: usize) -> Result<ArrayRef> {
+        let values = cast(&args[3], &DataType::Float64)?;
+        let examples = if row_count == 0 { Vec::new() } else { compute_examples(args, values.as_primitive::<Float64Type>())? };
+        let mut lengths = vec![0_usize; row_count];
+        examples.iter().for_each(|example| lengths[example.origin_row] += 1);
+        let structs = to_structs(&examples, args[2].data_type(), &values, &args[4..])?;
+        let element = Arc::new(Field::new_list_field(structs.data_type().clone(), true));
+        Ok(Arc::new(ListArray::try_new(element, OffsetBuffer::from_lengths(lengths), Arc::new(structs), None)?))
+    }
+}
+
+fn compute_examples(args: &[ArrayRef], values: &Float64Array) -> Result<Vec<ForecastExample>> {
+    let settings = serde_json::from_str::<ExampleSettings>(&array_value_to_string(&args[0], 0)?);
+    let Some(settings) = settings.ok().filter(ExampleSettings::is_valid) else {
+        return exec_err!("{} is internal to the `forecast` section, and needs its settings", EXAMPLES_FUNCTION);
+    };
+    if *args[2].data_type() == DataType::Date32 && settings.frequency.is_some_and(|frequency| !frequency.has_whole_days()) {
+        return exec_err!("`forecast.frequency` must be whole days, because the times are dates; for months, write `month`");
+    }
+    let name = array_value_to_string(&args[1], 0)?;
+    let times = cast(&args[2], &DataType::Timestamp(TimeUnit::Microsecond, None))?;
+    if times.null_count() > 0 {
+        return exec_err!("the series `{}` has a row without a time; remove such rows in `prepare`", name);
+    }
+    let values: Vec<Option<f64>> = values.iter().map(|value| value.filter(|value| !value.is_nan())).collect();
+    build_examples(&settings, times.as_primitive::<TimestampMicrosecondType>().values(), &values, args.len() > 4)
+        .map_err(|problem| exec_datafusion_err!("the series `{}` {}", name, problem))
+}
+
+/// Returns the examples with the fields of [`list_example_fields`].
+fn to_structs(examples: &[ForecastExample], time_type: &DataType, values: &ArrayRef, known: &[ArrayRef]) -> Result<StructArray> {
+    let rows: UInt64Array = examples.iter().map(|example| example.row.map(|row| row as u64)).collect();
+    let times = TimestampMicrosecondArray::from_iter_values(examples.iter().map(|example| example.time)).with_timezone_utc();
+    let mut columns: Vec<ArrayRef> = vec![
+        cast_with_options(&times, time_type, &CastOptions { safe: false, ..CastOptions::default() })?,
+        take(values, &rows, None)?,
+        Arc::new(Int32Array::from_iter_values(examples.iter().map(|example| example.step as i32))),
+        Arc::new(Int32Array::from_iter_values(examples.iter().map(|example| example.phase as i32))),
+    ];
+    let numbers = |index: usize| examples.iter().map(|example| example.numbers[index]).collect::<Float64Array>();
+    columns.extend((0..NUMBER_NAMES.len()).map(|index| Arc::new(numbers(index)) as ArrayRef));
+    let features = |index: usize| Float32Array::from_iter_values(examples.iter().map(|example| example.features[index]));
+    columns.extend((0..FEATURE_NAMES.len()).map(|index| Arc::new(features(index)) as ArrayRef));
+    for column in known {
+        columns.push(take(column, &rows, None)?);
+    }
+    let fields = list_example_fields(time_type, known.iter().map(|column| column.data_type()));
+    Ok(StructArray::try_new(fields, columns, None)?)
+}
