@@ -4,6 +4,7 @@
 
 mod access;
 mod cluster;
+mod deploy;
 mod health;
 mod jobs;
 mod members;
@@ -33,6 +34,7 @@ pub use cluster::{
     ClusterCommand, ClusterRequestArgs, ConnectArgs, ContextAddArgs, ContextCommand, CoordinatorArgs, CredentialArgs, DrainArgs,
     StartArgs, StatusArgs, TlsArgs, WorkerArgs,
 };
+pub use deploy::{DownArgs, UpArgs};
 pub use health::HealthArgs;
 pub use jobs::{
     CancelArgs, JobsCommand, JobsListArgs, LogsArgs, ReportArgs, RetryArgs, ShowJobArgs, SubmitArgs, WaitArgs, WatchArgs,
@@ -192,11 +194,11 @@ pub enum CliCommand {
     /// Lists, shows, watches, cancels and retries jobs on a cluster
     #[command(subcommand, after_help = "Examples:\n  sheaf jobs list --state running\n  sheaf jobs show 01KM")]
     Jobs(JobsCommand),
-    /// Starts a local cluster, shows cluster status, drains workers, and manages and backs up the coordinators
+    /// Creates and removes clusters, shows their status, drains workers, and manages and backs up the coordinators
     #[command(
         subcommand,
-        after_help = "Examples:\n  sheaf cluster start --workers 4\n  sheaf cluster status\n  sheaf cluster drain 3 --wait\n  \
-             sheaf cluster members list\n  sheaf cluster backup sheaf.backup"
+        after_help = "Examples:\n  sheaf cluster up cluster.yaml\n  sheaf cluster start --workers 4\n  sheaf cluster status\n  \
+             sheaf cluster drain 3 --wait\n  sheaf cluster members list\n  sheaf cluster backup sheaf.backup"
     )]
     Cluster(ClusterCommand),
     /// Shows a live dashboard of the cluster: jobs, workers, time breakdown and logs

@@ -243,6 +243,16 @@ pub struct WorkerArgs {
 /// Subcommands of `sheaf cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// Creates or updates a cluster whose workers follow the work, with its certificates, web UI and context
+    #[command(
+        after_help = "Examples:\n  sheaf cluster up cluster.yaml --dry-run\n  sheaf cluster up cluster.yaml\n\nA cluster file \
+             for this machine:\n  provider: local          # or command, kubernetes, aws\n  allow: [data]\n  workers: {max: 3, \
+             idle: 1m}\n\nRepeat the command after an interruption or a reboot, or for a new link to the web UI."
+    )]
+    Up(super::UpArgs),
+    /// Removes a cluster that `sheaf cluster up` has created; its store remains
+    #[command(after_help = "Examples:\n  sheaf cluster down\n  sheaf cluster down team --yes")]
+    Down(super::DownArgs),
     /// Runs a local cluster (a coordinator and worker processes) until it is interrupted
     #[command(
         after_help = "Examples:\n  sheaf cluster start --workers 4 --allow data/\n  sheaf submit job.yaml --watch          in \

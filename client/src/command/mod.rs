@@ -14,6 +14,7 @@ mod context;
 mod coordinator;
 mod data;
 mod demo;
+mod deploy;
 mod embedded_job;
 mod generate;
 mod health;
@@ -119,6 +120,8 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Jobs(JobsCommand::Logs(args)) => block_on(jobs::logs(args)),
         CliCommand::Jobs(JobsCommand::Cancel(args)) => block_on(jobs::cancel(args)),
         CliCommand::Jobs(JobsCommand::Retry(args)) => block_on(submit::retry(args)),
+        CliCommand::Cluster(ClusterCommand::Up(args)) => block_on(deploy::up(args)),
+        CliCommand::Cluster(ClusterCommand::Down(args)) => block_on(deploy::down(args)),
         CliCommand::Cluster(ClusterCommand::Start(args)) => block_on(start::start(args)),
         CliCommand::Cluster(ClusterCommand::Status(args)) => block_on(cluster::status(args)),
         CliCommand::Cluster(ClusterCommand::Drain(args)) => block_on(cluster::drain(args)),

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use sheaf_runtime::pki::PkiError;
+
 /// An error of a cluster file or a provider.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProviderError {
@@ -14,6 +16,18 @@ pub enum ProviderError {
     /// The request may succeed later. It may also have taken effect already.
     #[error("{0}")]
     Transient(String),
+}
+
+impl From<PkiError> for ProviderError {
+    fn from(error: PkiError) -> Self {
+        Self::Invalid(error.to_string())
+    }
+}
+
+impl From<serde_json::Error> for ProviderError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Invalid(format!("invalid JSON: {error}"))
+    }
 }
 
 /// Returns a function that describes the failure of `action`, such as `read`, on a file.

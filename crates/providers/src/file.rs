@@ -119,6 +119,11 @@ impl ClusterFile {
         }
     }
 
+    /// Returns the name of the cluster and of its context.
+    pub fn name(&self) -> &str {
+        self.name.as_deref().unwrap_or("default")
+    }
+
     /// Returns the expected time from a launch until its worker has joined.
     pub fn boot_time(&self) -> Duration {
         self.workers.boot_time.unwrap_or(Duration::from_secs(if self.provider == ProviderKind::Local { 1 } else { 60 }))

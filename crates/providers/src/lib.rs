@@ -1,9 +1,11 @@
 //! Machine providers: start and stop the machines of an elastic cluster, as its cluster file describes them.
 //!
-//! The coordinator's autoscaler decides how many workers to run, and calls a [`WorkerProvider`].
+//! The coordinator's autoscaler decides how many workers to run, and calls a [`WorkerProvider`]. A [`ManagedCluster`]
+//! creates and removes the coordinators themselves.
 
 mod aws;
 mod command;
+mod deploy;
 mod error;
 mod file;
 mod http;
@@ -13,6 +15,7 @@ mod process;
 mod provider;
 mod registry;
 
+pub use deploy::{ClusterHome, ManagedCluster};
 pub use error::ProviderError;
 pub use file::{ClusterFile, ProviderKind, WorkerPool};
 pub use provider::{LaunchedMachine, WorkerLaunch, WorkerProvider};

@@ -194,7 +194,7 @@ pub(crate) fn split_s3_url(url: &str) -> Result<(&str, &str), ProviderError> {
 /// Opens the bucket of an S3 URL with the credentials that the cluster file selects.
 pub(crate) fn open_bucket(settings: &AwsSettings, url: &str) -> Result<AmazonS3, ProviderError> {
     let store = build_store_settings(settings, settings.credentials.as_deref().unwrap_or("environment"));
-    let store: StoreSettings = serde_json::from_value(store).map_err(|error| ProviderError::Invalid(error.to_string()))?;
+    let store: StoreSettings = serde_json::from_value(store)?;
     open_signed_bucket(split_s3_url(url)?.0, &store)
         .map_err(|reason| ProviderError::Invalid(format!("`aws.credentials`: {reason}")))
 }

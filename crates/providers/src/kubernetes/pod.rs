@@ -60,7 +60,7 @@ pub(crate) fn build_pod_spec(settings: &KubernetesSettings, container_fields: Va
     spec
 }
 
-pub(super) fn build_worker_pod(file: &ClusterFile, name: &str, launch: &WorkerLaunch) -> Result<Value, ProviderError> {
+pub(crate) fn build_worker_pod(file: &ClusterFile, name: &str, launch: &WorkerLaunch) -> Result<Value, ProviderError> {
     let mut arguments = escape_arguments(&file.workers.extend_arguments(&launch.arguments));
     arguments.push(format!("--listen=0.0.0.0:{WORKER_PORT}"));
     let token = launch.join_token()?;

@@ -1,0 +1,139 @@
+//! Cluster deployment: what `sheaf cluster up` creates and `sheaf cluster down` removes.
+//!
+//! The cluster's ID is saved before anything is created, and every resource carries it from its creation. Both commands
+//! ask the provider what exists instead of keeping a list, so either can be repeated after an interruption.
+
+mod aws;
+mod deployer;
+mod home;
+mod host;
+mod kubernetes;
+mod plan;
+
+use std::path::Path;
+
+use crate::error::{ProviderError, ensure};
+use crate::file::{ClusterFile, ProviderKind};
+use deployer::{ClusterDeployer, ProgressCallback};
+pub use home::ClusterHome;
+use home::ClusterRecord;
+use plan::ClusterPlan;
+
+/// A cluster that `sheaf cluster up` has created, or would create.
+pub struct ManagedCluster {
+    plan: ClusterPlan,
+    deployer: &'static dyn ClusterDeployer,
+    /// What the last `up` has saved.
+    record: Option<ClusterRecord>,
+}
+
+impl ManagedCluster {
+    fn new(home: &ClusterHome, file: ClusterFile, record: Option<ClusterRecord>) -> Result<Self, ProviderError> {
+        let deployer: &'static dyn ClusterDeployer = match file.provider {
+            ProviderKind::Local | ProviderKind::Command => &host::HostDeployer,
+            ProviderKind::Kubernetes => &kubernetes::KubernetesDeployer,
+            ProviderKind::Aws => &aws::AwsDeployer,
+        };
+        Ok(Self { plan: ClusterPlan::new(home, file)?, deployer, record })
+    }
+
+    /// Plans a new cluster, or an update of the one in `home`. It changes nothing and makes no request.
+    pub fn from_file(home: &ClusterHome, mut file: ClusterFile) -> Result<Self, ProviderError> {
+        ensure(
+            file.id.is_none() && file.join.is_none(),
+            "`sheaf cluster up` chooses `id` and `join`; remove them from the file",
+        )?;
+        let record = home.read_record()?;
+        file.id = match &record {
+            Some(record) => {
+                check_update(&record.file, &file)?;
+                record.file.id.clone()
+            }
+            // The last characters of a ULID are random.
+            None => Some(format!("sheaf-{}-{}", home.name, ulid::Ulid::new().to_string()[18..].to_lowercase())),
+        };
+        let cluster = Self::new(home, file, record)?;
+        cluster.deployer.validate(&cluster.plan)?;
+        Ok(cluster)
+    }
+
+    /// Returns the cluster that is saved in `home`, if there is one.
+    pub fn open(home: &ClusterHome) -> Result<Option<Self>, ProviderError> {
+        home.read_record()?.map(|record| Self::new(home, record.file.clone(), Some(record))).transpose()
+    }
+
+    /// Returns the location of the store.
+    pub fn store(&self) -> &str {
+        &self.plan.store
+    }
+
+    /// Returns one line for each kind of resource.
+    pub fn describe_resources(&self) -> Vec<String> {
+        let mut lines = self.deployer.describe(&self.plan);
+        lines.push(format!("a certificate authority and your certificate in {}", self.plan.home.directory.display()));
+        lines.push(format!("the context `{}`, and a web UI on this machine's loopback address", self.plan.home.name));
+        lines
+    }
+
+    /// Returns the hourly price of the machines at the cluster's largest size, or the keys that it would need.
+    pub fn highest_hourly_cost(&self) -> Result<f64, Vec<&'static str>> {
+        self.plan.highest_hourly_cost()
+    }
+
+    /// Creates what is missing, and returns the coordinators' addresses for clients on this machine.
+    pub async fn create(&self, progress: ProgressCallback) -> Result<String, ProviderError> {
+        let scope = self.check_scope().await?;
+        let is_changed = self.record.as_ref().is_none_or(|record| record.file != self.plan.file);
+        if is_changed {
+            self.deployer.check_access(&self.plan).await?;
+            self.plan.home.write_record(&ClusterRecord { scope, file: self.plan.file.clone() })?;
+        }
+        progress(&format!("the cluster's ID is {}", self.plan.id));
+        self.plan.home.ensure_certificates()?;
+        self.deployer.create(&self.plan, progress).await
+    }
+
+    /// Removes everything that carries the cluster's ID, except for its directory on this machine.
+    pub async fn destroy(&self, progress: ProgressCallback) -> Result<(), ProviderError> {
+        self.check_scope().await?;
+        let processes = self.plan.home.processes();
+        for name in processes.list()? {
+            processes.stop(&name).await?;
+        }
+        self.deployer.destroy(&self.plan, progress).await
+    }
+
+    /// Returns the scope of the current credentials. In another one, `down` would find nothing and report success.
+    async fn check_scope(&self) -> Result<String, ProviderError> {
+        let scope = self.deployer.find_scope(&self.plan).await?;
+        if let Some(record) = &self.record {
+            ensure(
+                record.scope == scope,
+                format!("the cluster is in {}, but your settings and credentials select {scope}; switch back", record.scope),
+            )?;
+        }
+        Ok(scope)
+    }
+}
+
+/// Rejects the changes that would abandon resources or the Raft group.
+fn check_update(old: &ClusterFile, new: &ClusterFile) -> Result<(), ProviderError> {
+    let keys = [
+        ("provider", old.provider == new.provider),
+        ("store", old.store.as_deref().map(Path::new) == new.store.as_deref().map(Path::new)),
+        ("coordinators.count", old.coordinators.count == new.coordinators.count),
+        ("coordinators.port", old.coordinators.port == new.coordinators.port),
+        ("local.directory", old.local == new.local),
+        ("aws.subnets", old.aws.subnets == new.aws.subnets),
+    ];
+    for (key, is_same) in keys {
+        let name = new.name();
+        ensure(
+            is_same,
+            format!(
+                "the cluster `{name}` exists with another `{key}`; run `sheaf cluster down {name}`, or choose another `name`"
+            ),
+        )?;
+    }
+    Ok(())
+}

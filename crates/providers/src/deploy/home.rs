@@ -1,0 +1,167 @@
+//! Cluster directory on the operator's machine: the cluster's record, its certificates and its background processes.
+
+use std::fs::{DirBuilder, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use sheaf_runtime::auth::PeerRole;
+use sheaf_runtime::pki::{CA_CERTIFICATE, CertificateAuthority, CertificateSpec, write_atomically};
+use sheaf_runtime::tls::TlsFiles;
+use tokio::process::Command;
+
+use crate::error::{ProviderError, ensure, file_error};
+use crate::file::ClusterFile;
+use crate::process::{ProcessTable, background_command, current_program};
+
+const RECORD_FILE: &str = "cluster.json";
+const AUTHORITY_LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
+
+/// What `down` needs in order to find a cluster's resources.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ClusterRecord {
+    pub(super) scope: String,
+    pub(super) file: ClusterFile,
+}
+
+/// The directory `clusters/NAME` in the user's configuration directory.
+#[derive(Debug, Clone)]
+pub struct ClusterHome {
+    /// The name of the cluster and of its context.
+    pub name: String,
+    pub(super) directory: PathBuf,
+}
+
+impl ClusterHome {
+    /// Returns the directory for a file's cluster, which need not exist. `configuration` must be absolute.
+    pub fn new(configuration: &Path, file: &ClusterFile) -> Self {
+        Self { name: file.name().to_owned(), directory: configuration.join("clusters").join(file.name()) }
+    }
+
+    /// Returns the directories of all saved clusters, ordered by name.
+    pub fn list(configuration: &Path) -> Result<Vec<Self>, ProviderError> {
+        let root = configuration.join("clusters");
+        let mut homes = Vec::new();
+        if root.exists() {
+            for entry in std::fs::read_dir(&root).map_err(file_error("list", &root))? {
+                let entry = entry.map_err(file_error("list", &root))?;
+                homes.push(Self { name: entry.file_name().to_string_lossy().into_owned(), directory: entry.path() });
+            }
+        }
+        homes.retain(|home| home.directory.join(RECORD_FILE).exists());
+        homes.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(homes)
+    }
+
+    /// Creates the directory, and excludes other runs of `up` and `down` until the result is dropped.
+    pub fn lock(&self) -> Result<File, ProviderError> {
+        let failed = file_error("lock", &self.directory);
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.directory).map_err(&failed)?;
+        let lock = File::create(self.directory.join("lock")).map_err(&failed)?;
+        match lock.try_lock() {
+            Ok(()) => Ok(lock),
+            Err(std::fs::TryLockError::Error(error)) => Err(failed(error)),
+            Err(std::fs::TryLockError::WouldBlock) => {
+                Err(ProviderError::Transient(format!("another command is changing the cluster `{}`; wait for it", self.name)))
+            }
+        }
+    }
+
+    /// Deletes the directory. It is moved aside first, so that no later cluster inherits a part of it.
+    pub fn remove(&self) -> Result<(), ProviderError> {
+        let failed = file_error("remove", &self.directory);
+        let trash = tempfile::tempdir_in(self.directory.with_file_name("")).map_err(&failed)?;
+        std::fs::rename(&self.directory, trash.path().join(&self.name)).map_err(&failed)?;
+        trash.close().map_err(failed)
+    }
+
+    pub(super) fn read_record(&self) -> Result<Option<ClusterRecord>, ProviderError> {
+        let path = self.directory.join(RECORD_FILE);
+        let record =
+            std::fs::read(&path).and_then(|bytes| serde_json::from_slice::<ClusterRecord>(&bytes).map_err(std::io::Error::from));
+        match record {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            result => result.map(Some).map_err(file_error("read", &path)),
+        }
+    }
+
+    pub(super) fn write_record(&self, record: &ClusterRecord) -> Result<(), ProviderError> {
+        let text = serde_json::to_string_pretty(record)?;
+        Ok(write_atomically(&self.directory.join(RECORD_FILE), 0o600, &text)?)
+    }
+
+    pub(super) fn pki_directory(&self) -> PathBuf {
+        self.directory.join("pki")
+    }
+
+    pub(super) fn read_pki_file(&self, name: &str) -> Result<String, ProviderError> {
+        let path = self.pki_directory().join(name);
+        std::fs::read_to_string(&path).map_err(file_error("read", &path))
+    }
+
+    /// Creates the certificate authority unless it exists, and renews the operator's certificate.
+    pub(super) fn ensure_certificates(&self) -> Result<(), ProviderError> {
+        let pki = self.pki_directory();
+        if !pki.exists() {
+            // The rename publishes the key and the certificate together.
+            let staging = tempfile::tempdir_in(&self.directory).map_err(file_error("create", &pki))?;
+            let staged = staging.path().join("pki");
+            CertificateAuthority::init(&staged, &self.name, AUTHORITY_LIFETIME)?;
+            std::fs::rename(staged, &pki).map_err(file_error("create", &pki))?;
+        }
+        self.issue_certificate(PeerRole::Client, "admin", Vec::new()).map(drop)
+    }
+
+    pub(super) fn issue_certificate(&self, role: PeerRole, name: &str, hosts: Vec<String>) -> Result<TlsFiles, ProviderError> {
+        let spec = CertificateSpec { role, name: name.to_owned(), hosts, lifetime: CERTIFICATE_LIFETIME };
+        let issued = CertificateAuthority::open(&self.pki_directory())?.issue(&spec)?;
+        let files = self.tls_files(name);
+        write_atomically(&files.key, 0o600, &format!("{}{}", issued.certificate, issued.key))?;
+        Ok(files)
+    }
+
+    /// A certificate and its key share a file, so that they are replaced together.
+    fn tls_files(&self, name: &str) -> TlsFiles {
+        let file = self.directory.join(format!("{name}.pem"));
+        TlsFiles { ca: self.pki_directory().join(CA_CERTIFICATE), certificate: file.clone(), key: file }
+    }
+
+    /// Returns the operator's credentials.
+    pub fn admin_files(&self) -> TlsFiles {
+        self.tls_files("admin")
+    }
+
+    pub(super) fn processes(&self) -> ProcessTable {
+        ProcessTable { directory: self.directory.clone() }
+    }
+
+    /// Starts a server that is not running, waits until it prints a line with `prefix`, and returns the rest of that line.
+    pub(super) async fn start_server(&self, name: &str, command: Command, prefix: &str) -> Result<String, ProviderError> {
+        let processes = self.processes();
+        let log = processes.log_file(name);
+        if log.exists() {
+            std::fs::rename(&log, log.with_extension("previous.log")).map_err(file_error("rotate", &log))?;
+        }
+        processes.start(name, command, name)?;
+        loop {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            let is_running = processes.is_running(name)?;
+            let text = std::fs::read_to_string(&log).map_err(file_error("read", &log))?;
+            ensure(is_running, format!("`sheaf {name}` has exited; {} says: {}", log.display(), text.trim()))?;
+            if let Some(rest) = text.lines().find_map(|line| line.strip_prefix(prefix)) {
+                return Ok(rest.to_owned());
+            }
+        }
+    }
+
+    /// Restarts the web UI for the cluster's context, and returns a new sign-in link.
+    pub async fn restart_ui(&self) -> Result<String, ProviderError> {
+        self.processes().stop("ui").await?;
+        let mut command = background_command(current_program()?);
+        command.args(["ui", "--listen=127.0.0.1:0", "--context"]).arg(&self.name);
+        self.start_server("ui", command, "web UI: ").await
+    }
+}
