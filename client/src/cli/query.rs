@@ -109,7 +109,7 @@ impl CsvArgs {
 /// Arguments of `sheaf sql`.
 #[derive(Debug, Args)]
 pub struct SqlArgs {
-    /// A SELECT or CREATE MODEL statement; read from standard input if omitted or `-`
+    /// A SELECT, or a script with views and models; read from standard input if omitted or `-`
     #[arg(allow_hyphen_values = true)]
     pub statement: Option<String>,
     /// SQL dialect of the statement

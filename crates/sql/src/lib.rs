@@ -26,6 +26,7 @@ pub mod recursion;
 mod rejection;
 mod relations;
 mod restore_schema;
+mod row_numbers;
 pub mod rowwise;
 pub mod scan;
 pub mod session;

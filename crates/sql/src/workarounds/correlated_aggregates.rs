@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{Column, DFSchema, JoinConstraint, NullEquality, Result, Spans};
+use datafusion::functions_aggregate::first_last::first_value;
 use datafusion::logical_expr::expr::{AggregateFunction, Exists, InSubquery, SetComparison, SetQuantifier};
 use datafusion::logical_expr::{
     Aggregate, Distinct, Expr, FetchType, Filter, Join, JoinType, LogicalPlan, Operator, SkipType, Subquery, SubqueryAlias,
@@ -54,6 +55,7 @@ pub(crate) fn rewrite_expr(expr: Expr, outer: &DFSchema) -> Result<Transformed<E
     if !has_valid_width || !is_correlated(&plan) || is_plain_aggregate(&plan, outer) {
         return Ok(Transformed::no(expr));
     }
+    let plan = remove_limit(&expr, &plan)?.unwrap_or(plan);
     // A subquery that is not a single aggregate row only needs its correlated predicates moved to the top.
     let Some(row) = SingleRow::from_plan(&plan)? else {
         let subquery = subquery_of(lift_predicates(plan.as_ref().clone(), duplicates, outer)?);
@@ -88,6 +90,25 @@ pub(crate) fn rewrite_expr(expr: Expr, outer: &DFSchema) -> Result<Transformed<E
         _ => null_unless(condition.as_ref(), value()?)?,
     };
     Ok(Transformed::yes(rewritten))
+}
+
+/// Returns the subquery of `expr` without its LIMIT, if only the existence or the value of its first row matters. Unlike a
+/// window, this works with any correlated predicate.
+fn remove_limit(expr: &Expr, plan: &LogicalPlan) -> Result<Option<Arc<LogicalPlan>>> {
+    let LogicalPlan::Limit(limit) = plan else { return Ok(None) };
+    match (expr, limit.get_skip_type()?, limit.get_fetch_type()?) {
+        (Expr::Exists(_), SkipType::Literal(0), FetchType::Literal(Some(1..))) => return Ok(Some(Arc::clone(&limit.input))),
+        (Expr::ScalarSubquery(_), SkipType::Literal(0), FetchType::Literal(Some(1))) if SingleRow::from_plan(plan)?.is_none() => {
+        }
+        _ => return Ok(None),
+    }
+    let (value, sorted) = match limit.input.as_ref() {
+        LogicalPlan::Projection(projection) => (projection.expr[0].clone().unalias(), projection.input.as_ref()),
+        other => (columns(other).swap_remove(0), other),
+    };
+    let LogicalPlan::Sort(sort) = sorted else { return Ok(None) };
+    let aggregate = Aggregate::try_new(Arc::clone(&sort.input), Vec::new(), vec![first_value(value, sort.expr.clone())])?;
+    Ok(Some(Arc::new(LogicalPlan::Aggregate(aggregate))))
 }
 
 /// Prepares the subquery of a lateral join. Other nodes are returned unchanged.

@@ -18,10 +18,12 @@ use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::expr::BinaryExpr;
 use datafusion::logical_expr::utils::{conjunction, find_out_reference_exprs, split_conjunction};
 use datafusion::logical_expr::{
-    Aggregate, Distinct, Expr, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Window,
+    Aggregate, Distinct, Expr, FetchType, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Projection, SkipType,
+    Window, ident, lit,
 };
 
 use crate::rejection::reject;
+use crate::row_numbers::replace_sort;
 
 /// Specifies whether duplicate rows of a subquery affect its consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +70,7 @@ pub(crate) fn is_simple(plan: &LogicalPlan, ancestors: &[&LogicalPlan], outer: &
 /// Returns an equivalent plan whose correlated predicates DataFusion can turn into a join condition, or an error if
 /// moving them would change the result. A plan that DataFusion rejects by itself is returned unchanged.
 pub(crate) fn lift_predicates(plan: LogicalPlan, duplicates: DuplicateRows, outer: &DFSchema) -> Result<LogicalPlan> {
+    let plan = plan.transform_up(replace_correlated_limit)?.data;
     if !is_correlated(&plan) || is_simple(&plan, &[], outer) || is_rejected_later(&plan) {
         return Ok(plan);
     }
@@ -81,6 +84,22 @@ pub(crate) fn lift_predicates(plan: LogicalPlan, duplicates: DuplicateRows, oute
     let Some(predicate) = conjunction(lifted.predicates) else { return Ok(plan) };
     let filter = LogicalPlan::Filter(Filter::try_new(predicate, Arc::new(lifted.plan))?);
     project(filter, columns(&plan))
+}
+
+/// Turns a correlated ORDER BY with LIMIT into a filter of row numbers, which can be computed for each key.
+fn replace_correlated_limit(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    const NUMBER: &str = "__limit_row_number";
+    if let LogicalPlan::Limit(limit) = &plan
+        && is_correlated(&plan)
+        && let (SkipType::Literal(skip), FetchType::Literal(fetch)) = (limit.get_skip_type()?, limit.get_fetch_type()?)
+        && let Some(numbered) = replace_sort(&limit.input, NUMBER)?
+    {
+        let last = fetch.map_or(usize::MAX, |fetch| skip.saturating_add(fetch));
+        let is_kept = ident(NUMBER).gt(lit(skip as u64)).and(ident(NUMBER).lt_eq(lit(last as u64)));
+        let kept = LogicalPlan::Filter(Filter::try_new(is_kept, Arc::new(numbered))?);
+        return project(kept, columns(&plan)).map(Transformed::yes);
+    }
+    Ok(Transformed::no(plan))
 }
 
 /// Returns whether a reference to the outer query is in a place where DataFusion does not decorrelate it.

@@ -61,10 +61,7 @@ pub(crate) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         }
         LogicalPlan::Join(join) if join.join_type == JoinType::Inner => move_subqueries_above_join(join),
         node @ (LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Sort(_)) => move_subqueries_into_input(&node),
-        LogicalPlan::Join(_) => reject(
-            "a subquery in ON of an outer join is not supported yet",
-            "compute it as a column of one side in a separate subquery, and compare with that column",
-        ),
+        LogicalPlan::Join(join) => move_subqueries_below_join(join),
         _ => reject("a subquery in this position is not supported yet", "write it in the SELECT list or in WHERE"),
     }
 }
@@ -78,6 +75,63 @@ fn move_subqueries_above_join(mut join: Join) -> Result<Transformed<LogicalPlan>
         return reject("a subquery as the key of a join is not supported yet", "write it in WHERE");
     };
     rewrite(LogicalPlan::Filter(Filter::try_new(subquery_predicates, Arc::new(LogicalPlan::Join(join)))?))
+}
+
+/// Computes each subquery in ON of an outer, semi or anti join as a column of the input that it refers to.
+fn move_subqueries_below_join(join: Join) -> Result<Transformed<LogicalPlan>> {
+    let is_lateral = join.right.exists(|node| Ok(matches!(node, LogicalPlan::Subquery(_))))?;
+    let inputs = [&join.left, &join.right];
+    let mut columns: [Vec<Expr>; 2] = inputs.map(|input| input.schema().iter().map(Expr::from).collect());
+    let filter = join.filter.clone().unwrap_or_else(|| lit(true)).transform_down(|expr| {
+        if !is_subquery(&expr) {
+            return Ok(Transformed::no(expr));
+        }
+        let read = list_outer_columns(&expr)?;
+        let side = inputs.iter().position(|input| read.iter().all(|column| input.schema().has_column(column)));
+        let Some(side) = side.filter(|side| *side == 0 || !is_lateral) else {
+            return reject(
+                "a subquery in ON of an outer join must refer to at most one side, which is not LATERAL",
+                "join the subquery's table with one side first",
+            );
+        };
+        let name = format!("__join_subquery_{side}_{}", columns[side].len());
+        columns[side].push(expr.alias(&name));
+        Ok(Transformed::new(Expr::Column(Column::new_unqualified(name)), /* transformed */ true, TreeNodeRecursion::Jump))
+    })?;
+    let extend = |input: &Arc<LogicalPlan>, columns: Vec<Expr>| -> Result<Arc<LogicalPlan>> {
+        if columns.len() == input.schema().fields().len() {
+            return Ok(Arc::clone(input));
+        }
+        let extended = rewrite(project(input.as_ref().clone(), columns)?)?;
+        Ok(Arc::new(crate::workarounds::domain_join::rewrite(extended.data)?.data))
+    };
+    let [left, right] = columns;
+    let left = extend(&join.left, left)?;
+    let right = extend(&join.right, right)?;
+    let Join { on, join_type, join_constraint, null_equality, null_aware, schema, .. } = join;
+    let joined = Join::try_new(left, right, on, Some(filter.data), join_type, join_constraint, null_equality, null_aware)?;
+    restore_schema::restore_columns(LogicalPlan::Join(joined), &schema).map(Transformed::yes)
+}
+
+/// Returns the columns of the enclosing query that an expression reads, also from inside its subqueries.
+fn list_outer_columns(expr: &Expr) -> Result<Vec<Column>> {
+    let mut columns = Vec::new();
+    expr.apply(|part| {
+        let references = match part {
+            Expr::ScalarSubquery(subquery)
+            | Expr::Exists(Exists { subquery, .. })
+            | Expr::InSubquery(InSubquery { subquery, .. })
+            | Expr::SetComparison(SetComparison { subquery, .. }) => subquery.outer_ref_columns.as_slice(),
+            other => std::slice::from_ref(other),
+        };
+        for reference in references {
+            if let Expr::Column(column) | Expr::OuterReferenceColumn(_, column) = reference {
+                columns.push(column.clone());
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(columns)
 }
 
 /// Moves the subqueries of a node into a projection below it, and refers to them as columns.
