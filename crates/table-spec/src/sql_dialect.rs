@@ -45,12 +45,12 @@ impl SqlDialect {
         dialect.mark(&format!("{before}{text}{after}"))
     }
 
-    /// Returns whether a name occurs anywhere in a query. Spark's dialect ignores case.
+    /// Returns whether all parts of a name occur anywhere in a query. Spark's dialect ignores case.
     pub fn mentions(sql: &str, name: &str) -> bool {
-        match Self::split(sql) {
-            (Self::Sheaf, text) => text.contains(name),
-            (Self::Spark, text) => text.to_lowercase().contains(&name.to_lowercase().replace('`', "``")),
-        }
+        name.split('.').all(|part| match Self::split(sql) {
+            (Self::Sheaf, text) => text.contains(part),
+            (Self::Spark, text) => text.to_lowercase().contains(&part.to_lowercase().replace('`', "``")),
+        })
     }
 
     /// Quotes an identifier.

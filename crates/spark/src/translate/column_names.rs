@@ -51,7 +51,8 @@ pub(super) fn describe(input: &[Column], expr: &Expr) -> String {
 }
 
 fn without_table<'a>(input: &[Column], parts: &'a [String]) -> &'a [String] {
-    &parts[usize::from(parts.len() > 1 && input.iter().any(|column| is_same_name(&column.table, &parts[0])))..]
+    let is_qualifier = |length: &usize| input.iter().any(|column| column.has_qualifier(&parts[..*length]));
+    &parts[(1..parts.len().min(4)).rfind(is_qualifier).unwrap_or(0)..]
 }
 
 fn is_struct_column(input: &[Column], expr: &Expr) -> bool {

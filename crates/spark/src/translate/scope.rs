@@ -31,6 +31,13 @@ impl Column {
     pub fn new(table: &str, name: String, value: Value) -> Self {
         Self { table: table.to_owned(), name, value, is_hidden: false, depends_on_in_subquery: false, usage: None }
     }
+
+    /// Returns whether `parts` are the column's qualifier, or the last parts of one such as `sales.orders`.
+    pub fn has_qualifier(&self, parts: &[String]) -> bool {
+        let qualifier = parts.join(".");
+        let suffixes = self.table.match_indices('.').map(|(dot, _)| &self.table[dot + 1..]);
+        suffixes.chain([self.table.as_str()]).any(|name| is_same_name(name, &qualifier))
+    }
 }
 
 /// The properties of an expression.
@@ -110,12 +117,14 @@ impl<'a> Scope<'a> {
 
 /// Returns the position of the column that a name starts with, and the number of parts that denote it.
 pub(super) fn find_column(columns: &[Column], parts: &[String]) -> SqlResult<Option<(usize, usize)>> {
-    for (is_hidden, length) in [(false, 2), (false, 1), (true, 2), (true, 1)] {
+    for (is_hidden, length) in
+        [false, true].into_iter().flat_map(|is_hidden| (1..=4_usize).rev().map(move |length| (is_hidden, length)))
+    {
         let Some(name) = parts.get(length - 1) else { continue };
         let is_match = |column: &Column| {
             column.is_hidden == is_hidden
                 && is_same_name(&column.name, name)
-                && (length == 1 || is_same_name(&column.table, &parts[0]))
+                && (length == 1 || column.has_qualifier(&parts[..length - 1]))
         };
         let Some(index) = columns.iter().position(is_match) else { continue };
         if columns[index + 1..].iter().any(|other| is_match(other) && other.value.sql != columns[index].value.sql) {
@@ -135,7 +144,7 @@ pub(super) fn require_column(columns: &[Column], parts: &[String]) -> SqlResult<
 }
 
 pub(super) fn unknown_column(columns: &[Column], parts: &[String]) -> SparkSqlError {
-    let is_qualified = parts.len() > 1 && columns.iter().any(|column| is_same_name(&column.table, &parts[0]));
+    let is_qualified = parts.len() > 1 && columns.iter().any(|column| column.has_qualifier(&parts[..1]));
     let name = &parts[usize::from(is_qualified)];
     let names: Vec<&str> = columns.iter().filter(|column| !column.is_hidden).map(|column| column.name.as_str()).collect();
     let error = SparkSqlError::new(format!("column `{}` not found", parts.join(".")), suggest(name, &names, "columns"));
@@ -218,7 +227,7 @@ impl Translator<'_> {
             return Ok(Some((variable.value.clone(), 1)));
         }
         // In `t.a`, a table `t` takes precedence over an alias `t`.
-        let is_qualified = parts.len() > 1 && scope.columns.iter().any(|column| is_same_name(&column.table, &parts[0]));
+        let is_qualified = parts.len() > 1 && scope.columns.iter().any(|column| column.has_qualifier(&parts[..1]));
         for columns in
             if scope.prefers_aliases && !is_qualified { [scope.aliases, scope.columns] } else { [scope.columns, scope.aliases] }
         {
@@ -247,8 +256,7 @@ impl Translator<'_> {
     pub(super) fn expand_star(&mut self, target: &[String], except: &[Vec<String>], scope: Scope<'_>) -> SqlResult<Vec<Column>> {
         let is_selected = |column: &&Column| match target {
             [] => !column.is_hidden,
-            [table] => is_same_name(&column.table, table),
-            _ => false,
+            _ => column.has_qualifier(target),
         };
         let mut columns: Vec<Column> =
             scope.columns.iter().filter(is_selected).map(|column| Column { is_hidden: false, ..column.clone() }).collect();

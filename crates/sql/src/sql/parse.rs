@@ -1,11 +1,15 @@
 //! Parses SQL, which must be a single SELECT within the limits on length and nesting.
 
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast;
+use datafusion::sql::sqlparser::ast::{self, Ident, ObjectName, TableAlias, TableFactor, VisitorMut};
 use sheaf_errors::JobError;
 
 use super::error_messages::message;
 use crate::nesting_limit::{self, MAX_SQL_BYTES};
+use crate::walk::walk;
 use crate::workarounds::distinct_from_precedence;
 
 /// Parses `sql`, which must be exactly one SELECT statement.
@@ -26,12 +30,38 @@ pub(super) fn parse(sql: &str, path: &str) -> Result<ast::Statement, JobError> {
     match statement {
         Statement::Statement(mut inner) if matches!(*inner, ast::Statement::Query(_)) => {
             distinct_from_precedence::restore(inner.as_mut());
+            let ControlFlow::Continue(()) = walk(inner.as_mut(), &mut QualifiedNames);
             Ok(*inner)
         }
         other => {
             let keyword = other.to_string().split_whitespace().next().unwrap_or("this").to_ascii_uppercase();
             Err(JobError::at(path, format!("{keyword} is not allowed")).hint("the SQL must be one SELECT"))
         }
+    }
+}
+
+/// Turns `sales.orders` into `"sales.orders" AS orders`. There are no databases, but a table's name may contain dots.
+struct QualifiedNames;
+
+impl VisitorMut for QualifiedNames {
+    type Break = Infallible;
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<Infallible> {
+        let TableFactor::Table { name, alias, args: None, .. } = table else { return ControlFlow::Continue(()) };
+        let parts: Vec<&str> = name.0.iter().filter_map(|part| Some(part.as_ident()?.value.as_str())).collect();
+        // DataFusion resolves its own default schema.
+        if let [qualifier @ .., last] = parts.as_slice()
+            && !matches!(qualifier, [] | ["public"] | ["datafusion", "public"])
+        {
+            alias.get_or_insert(TableAlias {
+                explicit: true,
+                name: Ident::with_quote('"', *last),
+                columns: Vec::new(),
+                at: None,
+            });
+            *name = ObjectName::from(vec![Ident::with_quote('"', parts.join("."))]);
+        }
+        ControlFlow::Continue(())
     }
 }
 

@@ -3,11 +3,14 @@
 use crate::file::reader::JobFileReader;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 
-/// Checks that SQL can refer to the key of `entry` without quotes. `kind` is what the key names.
+/// Checks that SQL can refer to the key of `entry` without quotes. `kind` is what the key names. The name of a table may
+/// be qualified, as `sales.orders` is.
 pub fn validate_sql_name(reader: &mut JobFileReader<'_>, entry: &YamlEntry, key_path: &str, kind: &str) -> bool {
     let name = entry.key.as_str();
-    let valid = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
-        && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
+    let valid = name.split(|c: char| c == '.' && kind == "table").all(|part| {
+        part.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
+            && part.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
+    });
     if !valid {
         reader.error(entry.span, key_path, format!("`{}` is not a valid {kind} name", shorten(name))).set_hint(
             "use lower-case letters, digits and underscores, not starting with a digit: SQL reads unquoted names in lower case",

@@ -231,7 +231,7 @@ pub fn schema() -> Value {
     json!({
         "type": "object",
         "minProperties": 1,
-        "propertyNames": {"pattern": "^[a-z_][a-z0-9_]*$", "not": {"enum": RESERVED_TABLE_NAMES}},
+        "propertyNames": {"pattern": "^[a-z_][a-z0-9_]*([.][a-z_][a-z0-9_]*)*$", "not": {"enum": RESERVED_TABLE_NAMES}},
         "additionalProperties": {"oneOf": [
             {"type": "string", "minLength": 1, "description": "File, directory, glob pattern or URL"},
             {
