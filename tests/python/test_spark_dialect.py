@@ -8,7 +8,7 @@ from spark_harness import SparkComparison, encode_value, is_close, list_topics, 
 
 SOURCES = Path(__file__).parents[2] / "crates/spark/src"
 # Only the translator and the planner write calls of these.
-INTERNAL_FUNCTIONS = {"subscript", "sort_key", "ordered_list", "ordered_listagg"}
+INTERNAL_FUNCTIONS = {"subscript", "sort_key", "ordered_list", "ordered_listagg", "number_to_char"}
 # Spark has these only inside its ML operators, so the tests of `pyspark.ml` cover them.
 INTERNAL_FUNCTIONS |= {"ml_assemble", "ml_dense", "ml_sparse", "ml_term_hash", "ml_to_array"}
 

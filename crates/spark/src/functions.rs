@@ -10,6 +10,7 @@ mod entry;
 mod formatting;
 mod hashes;
 mod mathematics;
+mod number_formats;
 mod patterns;
 mod regular_expressions;
 mod rounding;
@@ -21,7 +22,7 @@ mod urls;
 
 use datafusion::logical_expr::ScalarUDF;
 
-static TABLES: [&[entry::ScalarEntry]; 13] = [
+static TABLES: [&[entry::ScalarEntry]; 14] = [
     bits::FUNCTIONS,
     date_fields::FUNCTIONS,
     dates::FUNCTIONS,
@@ -29,6 +30,7 @@ static TABLES: [&[entry::ScalarEntry]; 13] = [
     formatting::FUNCTIONS,
     hashes::FUNCTIONS,
     mathematics::FUNCTIONS,
+    number_formats::FUNCTIONS,
     regular_expressions::FUNCTIONS,
     rounding::FUNCTIONS,
     strings::FUNCTIONS,

@@ -3,6 +3,7 @@
 mod convert;
 mod document;
 mod path;
+mod schema;
 
 use std::collections::BTreeSet;
 
@@ -11,9 +12,13 @@ use arrow::datatypes::DataType;
 use datafusion::common::{Result, exec_err, plan_err};
 
 use crate::datum::{Datum, build_array};
-use crate::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, scalar};
+use crate::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, VARIADIC, scalar};
+use crate::text_options::TextFunction;
 use crate::types::{contains_type, list_of, map_types, parse_schema, type_name};
+use convert::TimeReader;
+pub(crate) use convert::has_zone;
 use document::{JsonSyntax, JsonValue};
+pub(crate) use schema::infer_schema;
 
 #[rustfmt::skip]
 pub(crate) const FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
@@ -23,15 +28,15 @@ pub(crate) const FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
         "The number of elements of a JSON array."),
     scalar("json_object_keys(json)", 1..=1, |call| resolve_strings(call, list_of(DataType::Utf8)), object_keys,
         "The keys of a JSON object."),
-    scalar("from_json(json, schema)", 2..=2, resolve_from_json, from_json,
+    scalar("from_json(json, schema)", 2..=VARIADIC, resolve_from_json, from_json,
         "Parses a JSON document with a schema such as 'id BIGINT, tags ARRAY<STRING>'."),
-    scalar("to_json(x)", 1..=1, resolve_to_json, to_json, "Writes a struct, an array or a map as JSON, without null struct fields."),
+    scalar("to_json(x)", 1..=VARIADIC, resolve_to_json, to_json, "Writes a struct, an array or a map as JSON, without null struct fields."),
 ];
 
 /// The functions that only the translator calls: one column of the generator `json_tuple`, and `from_json`.
 pub(crate) const OPERATORS: &[FunctionEntry<ScalarKernel>] = &[
     scalar("op_json_tuple(json, key)", 2..=2, |call| resolve_strings(call, DataType::Utf8), tuple_member, ""),
-    scalar("op_from_json(json, schema)", 2..=2, resolve_from_json, from_json_or_fail, ""),
+    scalar("op_from_json(json, schema)", 2..=VARIADIC, resolve_from_json, from_json_or_fail, ""),
 ];
 
 fn resolve_strings(call: &mut CallTypes<'_>, result: DataType) -> Result<DataType> {
@@ -106,6 +111,7 @@ fn resolve_from_json(call: &mut CallTypes<'_>) -> Result<DataType> {
     if contains_type(&schema, repeats_field) {
         return plan_err!("the schema {} of from_json repeats a field name; remove one of the fields", type_name(&schema));
     }
+    TextFunction::FromJson.check_options(call)?;
     resolve_strings(call, schema)
 }
 
@@ -114,9 +120,21 @@ fn repeats_field(data_type: &DataType) -> bool {
 }
 
 fn from_json(args: &[ArrayRef], schema: &DataType) -> Result<ArrayRef> {
-    map_documents(&args[0], schema, &mut |_, text| {
-        convert::read_document(text, JsonValue::parse(text, JsonSyntax::NonFiniteNumbers), schema)
-    })
+    read_documents(args, schema, &mut |_| {})
+}
+
+/// Reads the documents of a call of `from_json`, and passes the malformed ones to `report`.
+fn read_documents<'a>(args: &'a [ArrayRef], schema: &DataType, report: &mut dyn FnMut(&'a str)) -> Result<ArrayRef> {
+    let options = TextFunction::FromJson.read_options(args)?;
+    let mut reader = TimeReader { options: &options, error: None };
+    let values = map_documents(&args[0], schema, &mut |_, text| {
+        let parsed = JsonValue::parse(text, JsonSyntax::NonFiniteNumbers);
+        if parsed.is_none() {
+            report(text);
+        }
+        convert::read_document(&mut reader, text, parsed, schema)
+    });
+    reader.error.map_or(values, Err)
 }
 
 /// Does the same as [`from_json`], but fails for a malformed document of which Spark might keep some fields.
@@ -126,12 +144,10 @@ fn from_json_or_fail(args: &[ArrayRef], schema: &DataType) -> Result<ArrayRef> {
         _ => contains_type(schema, |part| matches!(part, DataType::Struct(_) | DataType::Map(..))),
     };
     let mut damaged_key = None;
-    let values = map_documents(&args[0], schema, &mut |_, text| {
-        let parsed = JsonValue::parse(text, JsonSyntax::NonFiniteNumbers);
-        if parsed.is_none() && damaged_key.is_none() {
+    let values = read_documents(args, schema, &mut |text| {
+        if damaged_key.is_none() {
             damaged_key = document::find_resumable_error(text).filter(|key| is_read(text, key));
         }
-        convert::read_document(text, parsed, schema)
     });
     match damaged_key {
         None => values,
@@ -150,14 +166,16 @@ fn resolve_to_json(call: &mut CallTypes<'_>) -> Result<DataType> {
     if !call.types[0].is_nested() || contains_type(&call.types[0], is_unsupported) {
         return call.reject(0, "a struct, an array or a map with strings or numbers as keys, without intervals");
     }
+    TextFunction::ToJson.check_options(call)?;
     Ok(DataType::Utf8)
 }
 
 fn to_json(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let options = TextFunction::ToJson.read_options(args)?;
     let mut rows = vec![Datum::Null; args[0].len()];
     for (row, document) in rows.iter_mut().enumerate().filter(|(row, _)| args[0].is_valid(*row)) {
         let mut text = String::new();
-        convert::write_value(&Datum::read(&args[0], row)?, args[0].data_type(), &mut text)?;
+        convert::write_value(&Datum::read(&args[0], row)?, args[0].data_type(), &options, &mut text)?;
         *document = Datum::String(text.into());
     }
     build_array(rows, result)

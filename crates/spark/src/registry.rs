@@ -10,13 +10,14 @@ use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF};
 use datafusion::prelude::SessionContext;
 
 use crate::polymorphic::scalar_functions;
-use crate::{aggregates, collections, functions, json, lambdas, operators};
+use crate::{aggregates, collections, csv, functions, json, lambdas, operators};
 
 /// Adds Spark's functions to a session that has those of the default dialect. `is_reserved` excludes further plain names.
 pub fn register_functions(session: &SessionContext, is_reserved: fn(&str) -> bool) {
     let names = list_names(session);
     let is_taken = |name: &str| names.contains(name) || is_reserved(name);
     let tables = collections::TABLES.into_iter().chain([
+        csv::FUNCTIONS,
         json::FUNCTIONS,
         json::OPERATORS,
         operators::plain_names::FUNCTIONS,

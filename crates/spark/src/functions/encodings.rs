@@ -28,6 +28,10 @@ pub(super) static FUNCTIONS: &[ScalarEntry] = &[
     strict("base64(bytes)", &[Bytes], STRING, to_base64)
         .described("Encodes as MIME Base64, with a line break after 76 characters."),
     strict("unbase64(s)", &[Text], BINARY, from_base64).described("Decodes Base64, and skips characters outside its alphabet."),
+    strict("to_binary(s[, format])", &[Text, Text], BINARY, |r| {
+        value(r.require(to_binary(r), "the string is not valid hex, base64 or utf-8; use try_to_binary to get null instead")?)
+    }),
+    strict("try_to_binary(s[, format])", &[Text, Text], BINARY, |r| value(to_binary(r))),
     strict("encode(s, charset)", &[Text, Text], BINARY, encode),
     strict("decode(bytes, charset)", &[Bytes, Text], STRING, decode),
 ];
@@ -64,6 +68,15 @@ fn from_base64<'a>(r: &Row<'a>) -> RowResult<'a> {
     match LENIENT_BASE64.decode(digits) {
         Ok(bytes) => value(bytes),
         Err(error) => r.fail(format!("the string is not Base64: {error}")),
+    }
+}
+
+fn to_binary(r: &Row<'_>) -> Option<Vec<u8>> {
+    match r.text_or(1, "hex").to_ascii_lowercase().as_str() {
+        "hex" => from_hex(r.bytes(0)),
+        "utf-8" | "utf8" => Some(r.bytes(0).to_vec()),
+        "base64" => LENIENT_BASE64.decode(r.text(0).replace(char::is_whitespace, "")).ok(),
+        _ => None,
     }
 }
 

@@ -12,14 +12,14 @@ use crate::java_time::DateTimePattern;
 const CACHED_PATTERNS: usize = 16;
 
 /// The most recently compiled patterns, so that a pattern is not compiled again for each row or each served request.
-struct PatternCache<T>(RefCell<Vec<(String, Rc<T>)>>);
+pub(super) struct PatternCache<T>(RefCell<Vec<(String, Rc<T>)>>);
 
 impl<T> PatternCache<T> {
-    const fn new() -> Self {
+    pub(super) const fn new() -> Self {
         Self(RefCell::new(Vec::new()))
     }
 
-    fn get(&self, pattern: &str, compile: fn(&str) -> Result<T>) -> Result<Rc<T>> {
+    pub(super) fn get(&self, pattern: &str, compile: fn(&str) -> Result<T>) -> Result<Rc<T>> {
         let mut entries = self.0.borrow_mut();
         if let Some((_, compiled)) = entries.iter().find(|(known, _)| known == pattern) {
             return Ok(Rc::clone(compiled));

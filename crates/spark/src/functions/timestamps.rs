@@ -70,7 +70,7 @@ pub(super) static FUNCTIONS: &[ScalarEntry] = &[
 
 fn resolve_to_char(call: &mut CallTypes<'_>) -> Result<DataType> {
     if !matches!(call.types[0], DataType::Date32 | DataType::Timestamp(..)) {
-        return call.reject(0, "a date or a timestamp (use format_number for numbers)");
+        return call.reject(0, "a number, a binary value, a date or a timestamp");
     }
     Time.coerce(call, 0)?;
     PrintPattern.coerce(call, 1)?;

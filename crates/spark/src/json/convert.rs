@@ -1,36 +1,49 @@
-//! Conversion between JSON and typed values, with the default options of `from_json` and `to_json`.
+//! Conversion between JSON and typed values, for `from_json` and `to_json`.
 
 use arrow::datatypes::DataType;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use datafusion::common::Result;
+use datafusion::common::{DataFusionError, Result};
 
 use super::document::{JsonValue, NON_FINITE_NUMBERS, write_key, write_separator, write_string};
-use crate::cast::{
-    fit_integer, format_date, format_java_value, format_value, parse_date, parse_number, parse_timestamp, to_ascii_digits,
-};
-use crate::datum::{Datum, MICROS_PER_DAY, MICROS_PER_SECOND};
+use crate::cast::{fit_integer, format_java_value, format_value, parse_date, parse_number, parse_timestamp, to_ascii_digits};
+use crate::datum::{Datum, MICROS_PER_SECOND};
+use crate::text_options::TextOptions;
 use crate::types::map_types;
 
+/// The patterns of dates and timestamps, and the error if Sheaf could not tell whether a value matches one.
+pub(super) struct TimeReader<'o> {
+    pub(super) options: &'o TextOptions,
+    pub(super) error: Option<DataFusionError>,
+}
+
 /// Reads a document. A malformed one gives a struct of nulls, or no array or map.
-pub(super) fn read_document<'a>(text: &str, parsed: Option<JsonValue<'a>>, schema: &DataType) -> Option<Datum<'a>> {
+pub(super) fn read_document<'a>(
+    reader: &mut TimeReader<'_>,
+    text: &str,
+    parsed: Option<JsonValue<'a>>,
+    schema: &DataType,
+) -> Option<Datum<'a>> {
     match (parsed, schema) {
         (Some(object @ JsonValue::Object(_)), DataType::List(item)) if matches!(item.data_type(), DataType::Struct(_)) => {
-            read_value(JsonValue::Array(vec![object]), schema)
+            read_value(reader, JsonValue::Array(vec![object]), schema)
         }
-        (Some(object @ JsonValue::Object(_)), _) => read_value(object, schema),
+        (Some(object @ JsonValue::Object(_)), _) => read_value(reader, object, schema),
         (_, DataType::Struct(fields)) => (!text.trim_ascii().is_empty()).then(|| Datum::Nested(vec![Datum::Null; fields.len()])),
-        (value, _) => read_value(value?, schema),
+        (value, _) => read_value(reader, value?, schema),
     }
 }
 
 /// Converts a value, or returns `None` if it has another type. The nearest enclosing struct field then becomes null.
-fn read_value<'a>(value: JsonValue<'a>, to: &DataType) -> Option<Datum<'a>> {
+fn read_value<'a>(reader: &mut TimeReader<'_>, value: JsonValue<'a>, to: &DataType) -> Option<Datum<'a>> {
     use DataType as T;
     Some(match (value, to) {
         (JsonValue::Null, _) => Datum::Null,
         (JsonValue::String(text), T::Utf8) => Datum::String(text),
         (other, T::Utf8) => Datum::String(other.print(/* escapes_emoji */ true).into()),
+        (JsonValue::String(text), _) if reader.options.find_pattern(to).is_some() => {
+            reader.options.parse_time(&text, to).map_err(|error| reader.error = Some(error)).ok()??
+        }
         (JsonValue::Boolean(value), T::Boolean) => Datum::Boolean(value),
         // Spark also accepts unsigned bytes.
         (JsonValue::Integer(text), T::Int8) => match text.parse::<i64>().ok()? {
@@ -55,13 +68,13 @@ fn read_value<'a>(value: JsonValue<'a>, to: &DataType) -> Option<Datum<'a>> {
         }
         (JsonValue::String(text), T::Binary) => Datum::Binary(decode_base64(&text)?.into()),
         (JsonValue::Array(items), T::List(item)) => {
-            Datum::Nested(items.into_iter().map(|value| read_value(value, item.data_type())).collect::<Option<_>>()?)
+            Datum::Nested(items.into_iter().map(|value| read_value(reader, value, item.data_type())).collect::<Option<_>>()?)
         }
         (JsonValue::Object(members), T::Struct(fields)) => {
             let mut values = vec![Datum::Null; fields.len()];
             for (key, member) in members {
                 if let Some((index, field)) = fields.find(&key)
-                    && let Some(value) = read_value(member, field.data_type())
+                    && let Some(value) = read_value(reader, member, field.data_type())
                 {
                     values[index] = value;
                 }
@@ -72,7 +85,7 @@ fn read_value<'a>(value: JsonValue<'a>, to: &DataType) -> Option<Datum<'a>> {
             let (_, value_type) = map_types(to)?;
             let entries = members
                 .into_iter()
-                .map(|(key, value)| Some(Datum::Nested(vec![Datum::String(key), read_value(value, value_type)?])));
+                .map(|(key, value)| Some(Datum::Nested(vec![Datum::String(key), read_value(reader, value, value_type)?])));
             Datum::Nested(entries.collect::<Option<_>>()?)
         }
         _ => return None,
@@ -90,25 +103,25 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-fn has_zone(timestamp: &str) -> bool {
+pub(crate) fn has_zone(timestamp: &str) -> bool {
     timestamp.split_once(':').is_some_and(|(_, rest)| rest.contains(|c: char| c.is_alphabetic() || c == '+' || c == '-'))
 }
 
-pub(super) fn write_value(value: &Datum<'_>, data_type: &DataType, out: &mut String) -> Result<()> {
+pub(super) fn write_value(value: &Datum<'_>, data_type: &DataType, options: &TextOptions, out: &mut String) -> Result<()> {
     match (value, data_type, map_types(data_type)) {
         (Datum::Nested(items), DataType::List(item), _) => {
             out.push('[');
             for value in items {
                 write_separator(out);
-                write_value(value, item.data_type(), out)?;
+                write_value(value, item.data_type(), options, out)?;
             }
             out.push(']');
         }
         (Datum::Nested(values), DataType::Struct(fields), _) => {
             out.push('{');
-            for (value, field) in values.iter().zip(fields).filter(|(value, _)| !value.is_null()) {
+            for (value, field) in values.iter().zip(fields).filter(|(value, _)| !(options.omits_null_fields && value.is_null())) {
                 write_key(field.name(), out);
-                write_value(value, field.data_type(), out)?;
+                write_value(value, field.data_type(), options, out)?;
             }
             out.push('}');
         }
@@ -116,18 +129,14 @@ pub(super) fn write_value(value: &Datum<'_>, data_type: &DataType, out: &mut Str
             out.push('{');
             for entry in entries.iter().map(Datum::children) {
                 write_key(&format_java_value(&entry[0], key_type)?, out);
-                write_value(&entry[1], value_type, out)?;
+                write_value(&entry[1], value_type, options, out)?;
             }
             out.push('}');
         }
         (Datum::String(text), ..) => write_string(text, out),
         (Datum::Binary(bytes), ..) => write_string(&BASE64_STANDARD.encode(bytes), out),
-        (Datum::Integer(days), DataType::Date32, _) => write_string(&format_date(*days), out),
-        (Datum::Integer(micros), DataType::Timestamp(_, zone), _) => {
-            let (date, millis) = (format_date(micros.div_euclid(MICROS_PER_DAY)), micros.rem_euclid(MICROS_PER_DAY) / 1000);
-            let (hour, minute, second) = (millis / 3_600_000, millis / 60_000 % 60, millis / 1000 % 60);
-            let zone = if zone.is_some() { "Z" } else { "" };
-            write_string(&format!("{date}T{hour:02}:{minute:02}:{second:02}.{:03}{zone}", millis % 1000), out);
+        (Datum::Integer(time), DataType::Date32 | DataType::Timestamp(..), _) => {
+            write_string(&options.format_time(*time, data_type), out)
         }
         (Datum::Float(x), ..) if !x.is_finite() => write_string(&format_value(value, data_type)?, out),
         _ => out.push_str(&format_java_value(value, data_type)?),

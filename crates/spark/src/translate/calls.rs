@@ -13,21 +13,22 @@ use super::scope::{Column, Scope};
 use super::value::{Form, Value, quote_name, unify};
 use super::{Translator, aggregates, arithmetic, generators, windows};
 use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
-use crate::syntax::ast::{Call, ExprKind, Literal};
+use crate::syntax::ast::{Call, Expr, ExprKind, Literal};
 use crate::syntax::is_listed;
 use crate::syntax::types::{DAYS, find_simple_type, is_interval};
 use crate::types::{canonical_type, common_type, list_of, map_types, struct_of, timestamp_type, type_name};
 
 /// The functions that [`expand`] handles.
 const EXPANDED: &str = "coalesce curdate current_date current_timestamp equal_null if ifnull isnotnull isnull localtimestamp mod \
-    negative now nullif nullifzero nvl nvl2 positive try_add try_divide try_mod try_multiply try_subtract typeof zeroifnull";
+    negative now nullif nullifzero nvl nvl2 positive schema_of_json try_add try_divide try_mod try_multiply try_subtract typeof \
+    zeroifnull";
 /// The functions that cast to the type of their name.
 const CASTS: &str = "bigint binary boolean date decimal double float int smallint string timestamp tinyint";
 /// The functions whose result type depends on the value of their second argument.
 const ROUNDING: &str = "bround ceil ceiling floor round";
 /// The functions that fail for ordinary values.
-const FALLIBLE: &str = "element_at elt make_date make_timestamp mod parse_url pmod slice split_part to_date to_number to_timestamp \
-    to_unix_timestamp unix_timestamp url_decode";
+const FALLIBLE: &str = "element_at elt make_date make_timestamp mod parse_url pmod slice split_part to_binary to_date to_number \
+    to_timestamp to_unix_timestamp unix_timestamp url_decode";
 const NONDETERMINISTIC: &str = "monotonically_increasing_id rand randn random randstr shuffle spark_partition_id uniform uuid";
 
 impl Translator<'_> {
@@ -56,6 +57,10 @@ impl Translator<'_> {
             }
             "struct" => self.struct_fields(&call.args, scope).map(Value::named_struct),
             "arrays_zip" => self.zip_arrays(call, scope),
+            "from_csv" | "from_json" | "to_csv" | "to_json" => {
+                let args = self.arguments_with_options(call, scope)?;
+                self.scalar_call(name, &function, args)
+            }
             "window" => self.time_window(call, scope),
             _ if is_listed(generators::GENERATORS, name) => reject(
                 format!("the generator {name} cannot be part of an expression"),
@@ -85,6 +90,17 @@ impl Translator<'_> {
             ("pmod", 2) if args.iter().any(|arg| arg.data_type.is_decimal()) => {
                 args = args.into_iter().map(Value::into_decimal).collect();
             }
+            ("decode", 3..) => return decode(&args),
+            ("to_char" | "to_varchar", 2) if args[0].data_type.is_numeric() => {
+                return self.typed_call("spark_number_to_char", &args);
+            }
+            ("to_char" | "to_varchar", 2) if args[0].data_type == DataType::Binary => {
+                return match args[1].as_string().map(str::to_lowercase).as_deref() {
+                    Some(format @ ("base64" | "hex")) => self.typed_call(&format!("spark_{format}"), &args[..1]),
+                    Some("utf-8") => self.typed_call("spark_decode", &args),
+                    _ => reject(format!("{name} of a binary value has another format"), "write 'hex', 'base64' or 'utf-8'"),
+                };
+            }
             ("unix_timestamp", 0) => args.extend(read_clock("now")),
             (_, 2) if is_listed(ROUNDING, name) => args[1] = to_plain_literal(args[1].clone()),
             _ => {}
@@ -99,6 +115,18 @@ impl Translator<'_> {
             return unsupported(&format!("{name} of this interval"), "divide it by a unit, as in i DIV INTERVAL 1 HOUR");
         }
         Ok(result)
+    }
+
+    /// Translates the arguments of a JSON or CSV function. The keys and values of its options become further arguments.
+    fn arguments_with_options(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Vec<Value>> {
+        let (required, options) = call.args.split_at(call.args.len().min(if call.name.starts_with("from") { 2 } else { 1 }));
+        let mut args = self.exprs(required, scope)?;
+        match options {
+            [] => {}
+            [Expr { kind: ExprKind::Call(map), .. }] if map.name == "map" => args.extend(self.exprs(&map.args, scope)?),
+            _ => return reject(format!("the options of {} must be constants", call.name), "write map('key', 'value', …)"),
+        }
+        Ok(args)
     }
 
     /// Translates `arrays_zip`, which names a field after its argument if that is a column or a field.
@@ -238,6 +266,17 @@ pub(super) fn read_clock(name: &str) -> Option<Value> {
     Some(Value::call("now", &[], DataType::Timestamp(TimeUnit::Nanosecond, Some("UTC".into()))).coerce(&target))
 }
 
+/// Translates `decode(x, search, result, … [, default])`, in which null matches null.
+fn decode(args: &[Value]) -> SqlResult<Value> {
+    let searches = args[1..].chunks_exact(2).map(|pair| compare("<=>", args[0].clone(), pair[0].clone()));
+    let mut results: Vec<Value> = args[1..].chunks(2).filter_map(|pair| pair.last().cloned()).collect();
+    // Without a default, Spark adds a null string, which takes part in choosing the result type.
+    if args.len() % 2 == 1 {
+        results.push(Value::literal(Literal::Null).coerce(&DataType::Utf8));
+    }
+    case(&searches.collect::<SqlResult<Vec<_>>>()?, results, "decode")
+}
+
 /// Translates a function that is an operator or a conditional expression.
 fn expand(name: &str, mut args: Vec<Value>) -> SqlResult<Value> {
     let count = args.len();
@@ -264,6 +303,10 @@ fn expand(name: &str, mut args: Vec<Value>) -> SqlResult<Value> {
             let text = Value::string(&type_name(&a.data_type));
             case(&[Value::boolean(format!("(false AND {})", test_null(a, false).sql))], vec![text.clone(), text], name)
         }
+        ("schema_of_json", [document]) => match document.as_string().and_then(crate::json::infer_schema) {
+            Some(schema) => Ok(Value::string(&schema)),
+            None => reject("schema_of_json needs a literal of valid JSON without repeated keys", "paste one document in quotes"),
+        },
         ("negative", [a]) => arithmetic::unary("-", a.clone()),
         ("positive", [a]) => arithmetic::unary("+", a.clone()),
         ("try_add", [a, b]) => apply("+", a, b),

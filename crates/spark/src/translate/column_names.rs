@@ -165,6 +165,9 @@ fn describe_call(input: &[Column], call: &Call) -> String {
         "isnull" => format!("({args} IS NULL)"),
         "isnotnull" => format!("({args} IS NOT NULL)"),
         "extract" => format!("extract({})", args.replacen(", ", " FROM ", 1)),
+        "from_csv" | "from_json" | "to_csv" | "to_json" if !call.args.is_empty() => {
+            format!("{name}({})", describe(input, &call.args[0]))
+        }
         "window" => name.to_owned(),
         _ if is_listed(UPPER_CASE, name) => format!("{}({args})", name.to_uppercase()),
         _ => format!("{name}({args})"),

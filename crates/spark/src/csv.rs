@@ -1,0 +1,148 @@
+//! CSV functions, which read and write one record per string. As in Spark, a backslash escapes a quote.
+
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::datatypes::{DataType, Fields};
+use datafusion::common::{Result, exec_err, plan_err};
+
+use crate::cast::{format_java_value, parse_date, parse_number, parse_timestamp};
+use crate::datum::{Datum, build_array};
+use crate::json::has_zone;
+use crate::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, VARIADIC, scalar};
+use crate::text_options::{TextFunction, TextOptions};
+use crate::types::{parse_schema, type_name};
+
+#[rustfmt::skip]
+pub(crate) const FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
+    scalar("from_csv(record, schema)", 2..=VARIADIC, resolve_from_csv, from_csv,
+        "Parses a CSV record with a schema such as 'id BIGINT, name STRING'; a field that does not fit is null."),
+    scalar("to_csv(struct)", 1..=VARIADIC, resolve_to_csv, to_csv, "Writes a struct as a CSV record."),
+];
+
+fn list_fields(record: &DataType) -> Result<&Fields> {
+    use DataType as T;
+    let is_supported = |field: &T| field.is_numeric() || matches!(field, T::Utf8 | T::Boolean | T::Date32 | T::Timestamp(..));
+    match record {
+        T::Struct(fields) if fields.iter().all(|field| is_supported(field.data_type()) && field.name() != "_corrupt_record") => {
+            Ok(fields)
+        }
+        _ => plan_err!(
+            "a CSV record is a struct of numbers, strings, booleans and times without _corrupt_record, but got {}",
+            type_name(record)
+        ),
+    }
+}
+
+fn resolve_from_csv(call: &mut CallTypes<'_>) -> Result<DataType> {
+    let schema = parse_schema(call.string_literal(1)?)?;
+    list_fields(&schema)?;
+    TextFunction::FromCsv.check_options(call)?;
+    call.coerce(0, DataType::Utf8).map(|()| schema)
+}
+
+fn resolve_to_csv(call: &mut CallTypes<'_>) -> Result<DataType> {
+    list_fields(&call.types[0])?;
+    TextFunction::ToCsv.check_options(call).map(|()| DataType::Utf8)
+}
+
+fn from_csv(args: &[ArrayRef], schema: &DataType) -> Result<ArrayRef> {
+    let options = TextFunction::FromCsv.read_options(args)?;
+    let fields = list_fields(schema)?;
+    let read_record = |record: Option<&str>| -> Result<Datum<'static>> {
+        let Some(record) = record else { return Ok(Datum::Null) };
+        let mut rest = record;
+        let mut values = Vec::new();
+        for field in fields {
+            let Some((text, is_quoted)) = take_field(&mut rest, &options) else {
+                return exec_err!("from_csv cannot read `{record:.100}`: it has a line break, or a quote without a backslash");
+            };
+            let is_null = text == options.null_value || (text.is_empty() && !is_quoted);
+            values.push(if is_null {
+                Datum::Null
+            } else {
+                parse_field(text, field.data_type(), &options)?.unwrap_or(Datum::Null)
+            });
+        }
+        Ok(Datum::Nested(values))
+    };
+    build_array(args[0].as_string::<i32>().iter().map(read_record).collect::<Result<_>>()?, schema)
+}
+
+/// Removes the next field, and returns it with whether it was quoted. Returns `None` where Spark would guess.
+fn take_field(rest: &mut &str, options: &TextOptions) -> Option<(String, bool)> {
+    let is_space = |c: char| c <= ' ' && c != options.separator;
+    let start = (*rest).trim_start_matches(|c: char| options.trims_start && is_space(c));
+    let Some(quoted) = start.strip_prefix('"') else {
+        let (text, tail) = start.split_once(options.separator).unwrap_or((start, ""));
+        *rest = tail;
+        let trimmed = text.trim_end_matches(|c: char| options.trims_end && is_space(c));
+        return (!text.contains(['\n', '\r'])).then(|| (trimmed.to_owned(), false));
+    };
+    let mut text = String::new();
+    let mut chars = quoted.chars();
+    loop {
+        match chars.next()? {
+            '"' => break,
+            '\\' if chars.as_str().starts_with(['"', '\\']) => text.extend(chars.next()),
+            other => text.push(other),
+        }
+    }
+    let is_delimited = chars.next().is_none_or(|next| next == options.separator);
+    *rest = chars.as_str();
+    is_delimited.then_some((text, true))
+}
+
+fn parse_field(text: String, to: &DataType, options: &TextOptions) -> Result<Option<Datum<'static>>> {
+    Ok(match to {
+        _ if options.find_pattern(to).is_some() => options.parse_time(&text, to)?,
+        DataType::Utf8 => Some(Datum::String(text.into())),
+        DataType::Boolean => text.to_lowercase().parse().ok().map(Datum::Boolean),
+        DataType::Date32 => parse_date(&text).map(|days| Datum::Integer(days.into())),
+        DataType::Timestamp(_, None) if has_zone(&text) => None,
+        DataType::Timestamp(_, zone) => parse_timestamp(&text, zone.is_some()).map(Datum::Integer),
+        DataType::Decimal128(..) => parse_number(&text.replace(',', ""), to),
+        DataType::Float32 | DataType::Float64 => {
+            // A cast accepts more spellings of the special values.
+            let word = text.trim_ascii().trim_start_matches(['+', '-']);
+            let is_valid =
+                !word.starts_with(char::is_alphabetic) || matches!(word, "NaN" | "Infinity") || text == "Inf" || text == "-Inf";
+            parse_number(text.trim_ascii(), to).filter(|_| is_valid)
+        }
+        _ => parse_number(&text, to),
+    })
+}
+
+fn to_csv(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let options = TextFunction::ToCsv.read_options(args)?;
+    let fields = list_fields(args[0].data_type())?;
+    let mut records = Vec::new();
+    for row in 0..args[0].len() {
+        let record = Datum::read(&args[0], row)?;
+        let mut line = String::new();
+        for (index, (value, field)) in record.children().iter().zip(fields).enumerate() {
+            line.extend((index > 0).then_some(options.separator));
+            let text = match (value, field.data_type()) {
+                (Datum::Null, _) if options.null_value.is_empty() => continue,
+                (Datum::Null, _) => options.null_value.clone(),
+                (Datum::Integer(time), DataType::Date32 | DataType::Timestamp(..)) => {
+                    options.format_time(*time, field.data_type())
+                }
+                (_, data_type) => format_java_value(value, data_type)?,
+            };
+            write_field(&text, &options, &mut line);
+        }
+        records.push(if line.is_empty() { Datum::Null } else { Datum::String(line.into()) });
+    }
+    build_array(records, result)
+}
+
+fn write_field(text: &str, options: &TextOptions, line: &mut String) {
+    let text = text.trim_start_matches(|c: char| options.trims_start && c <= ' ');
+    // Spark decides before it trims the end, and does not let a record look like a comment.
+    let needs_quotes = text.contains([options.separator, '"', '\n', '\r']) || (line.is_empty() && text.starts_with('#'));
+    let text = text.trim_end_matches(|c: char| options.trims_end && c <= ' ');
+    if needs_quotes || text.is_empty() {
+        line.push_str(&format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")));
+    } else {
+        line.push_str(text);
+    }
+}
