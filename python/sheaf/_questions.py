@@ -27,7 +27,7 @@ def sql(
     dialect: Any = None,
     **tables: Any,
 ) -> pa.Table:
-    """Runs a SELECT or CREATE MODEL statement, and returns the result as an Arrow table.
+    """Runs a SELECT, or a script with views, models and one query, and returns the result as an Arrow table.
 
     Parameters
     ----------

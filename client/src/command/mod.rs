@@ -49,6 +49,7 @@ mod shell;
 mod sql;
 mod sql_catalog;
 mod sql_models;
+mod sql_session;
 mod start;
 mod streaming;
 mod submit;

@@ -1,4 +1,4 @@
-//! Ad-hoc SQL queries: `sheaf sql` sends a query to a cluster and streams the result.
+//! Ad-hoc SQL queries: `sheaf sql` sends the queries of a script to a cluster and streams their results.
 //!
 //! Dropping the gRPC stream cancels the query. A query does not survive a failover: it is run again on the new leader if
 //! none of its rows has been received, and fails otherwise.
@@ -11,6 +11,7 @@ use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use serde_json::json;
 use sheaf_dataset::query::wire::QueryResultDecoder;
 use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_job::sql_script::{ScriptStatement, parse_script};
 use sheaf_proto::v1;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_report::format;
@@ -25,8 +26,9 @@ use tonic::{Status, Streaming};
 use super::remote::{RemoteCluster, UploadSources};
 use super::result_writer::{ResultSummary, ResultWriter};
 use super::scoring_input::implicit_root;
-use super::sql_catalog::{QueryCatalog, add_to_request};
-use super::sql_models::ModelStatement;
+use super::sql_catalog::QueryCatalog;
+use super::sql_models::{ModelStatement, statement_error};
+use super::sql_session::SqlSession;
 use super::upload::PendingUpload;
 use super::{print, print_json, print_warning, setup};
 use crate::cli::{OnOff, RowFormat, SqlArgs};
@@ -202,14 +204,16 @@ enum QueryOutcome {
     ReaderClosed,
 }
 
-/// Runs the query on a running cluster, or on an embedded one if `--workers` is given.
+/// Runs the script on a running cluster, or on an embedded one if `--workers` is given.
 async fn execute_query(
     args: &SqlArgs,
     mut request: v1::RunQueryRequest,
     writer: &mut ResultWriter,
     progress: &ProgressReporter,
 ) -> Result<QueryOutcome, CommandError> {
-    let QueryCatalog { mut job, code, roots } = Box::pin(QueryCatalog::load(args, &request.sql)).await?;
+    let script = parse_script(&request.sql).map_err(statement_error)?;
+    check_results(args, &script)?;
+    let QueryCatalog { mut job, code, roots, table_names } = Box::pin(QueryCatalog::load(args, &request.sql)).await?;
     let Some(workers) = args.workers else {
         let connection = resolve_connection(&args.connect).map_err(|failure| match failure.exit {
             ExitReason::Usage => {
@@ -227,20 +231,19 @@ async fn execute_query(
                 cluster.upload_tables(&mut job.tables, &uploads.with_quiet(args.quiet)).await?;
             }
         }
-        add_to_request(&job, &mut request);
-        let client = connect_query_service(&connection).await?;
-        if let Some(statement) = ModelStatement::parse(&request, args.quiet)? {
-            let cluster = RemoteCluster::connect(&connection, Some(&request.namespace)).await?;
-            request = Box::pin(statement.run(&cluster, &client)).await?;
-        }
-        let is_replicated = split_addresses(&connection.target.address)?.len() > 1;
-        return tokio::select! {
-            outcome = run_query(client, request, is_replicated, writer, progress) => outcome,
-            () = interrupted() => Err(cancelled()),
+        let namespace = request.namespace.clone();
+        let runner = ScriptRunner {
+            args,
+            client: connect_query_service(&connection).await?,
+            is_replicated: split_addresses(&connection.target.address)?.len() > 1,
+            progress,
         };
+        let session = SqlSession::new(request, job, table_names, args.quiet);
+        return Box::pin(
+            runner.run(session, script, writer, async || RemoteCluster::connect(&connection, Some(&namespace)).await),
+        )
+        .await;
     };
-    add_to_request(&job, &mut request);
-    let statement = ModelStatement::parse(&request, args.quiet)?;
     let store = setup::store_location(&args.store)?;
     let store_options = setup::store_options(&store, &allowed_roots(args, roots)?)?;
     let mut options = setup::embedded_options(&args.cluster, workers, store, store_options);
@@ -250,11 +253,9 @@ async fn execute_query(
     }
     let mut cluster = EmbeddedCluster::start(options).await?;
     let run_statement = async |client: QueryClient, channel: ClusterChannel| {
-        let request = match statement {
-            Some(statement) => Box::pin(statement.run(&RemoteCluster::for_embedded(channel), &client)).await?,
-            None => request,
-        };
-        run_query(client, request, /* is_replicated */ false, writer, progress).await
+        let runner = ScriptRunner { args, client, is_replicated: false, progress };
+        let session = SqlSession::new(request, job, table_names, args.quiet);
+        Box::pin(runner.run(session, script, writer, async || Ok(RemoteCluster::for_embedded(channel.clone())))).await
     };
     let connections = tokio::try_join!(cluster.query_client(), cluster.channel());
     let query_result = match connections {
@@ -271,6 +272,74 @@ async fn execute_query(
     let outcome = query_result?;
     stop_result?;
     Ok(outcome)
+}
+
+/// Returns whether the output can hold the results of several statements.
+fn shows_all_results(args: &SqlArgs) -> bool {
+    !args.explain && args.to.is_none() && args.output.is_none_or(|format| format == RowFormat::Table)
+}
+
+/// Rejects a script before it runs if the output could not hold all its rows.
+fn check_results(args: &SqlArgs, script: &[ScriptStatement]) -> Result<(), CommandError> {
+    let Some(last) = find_last_result(script) else { return Ok(()) };
+    if shows_all_results(args) || !script[..last].iter().any(ScriptStatement::is_query) {
+        return Ok(());
+    }
+    let remedy = "keep one query, after any CREATE MODEL, or print all results as tables";
+    Err(CommandError::usage(format!("more than one SQL statement returns rows, but this output holds one result; {remedy}")))
+}
+
+fn find_last_result(script: &[ScriptStatement]) -> Option<usize> {
+    script.iter().rposition(|statement| statement.is_query() || matches!(statement, ScriptStatement::CreateModel(_)))
+}
+
+/// Runs the statements of a script in order, until one fails.
+struct ScriptRunner<'a> {
+    args: &'a SqlArgs,
+    client: QueryClient,
+    is_replicated: bool,
+    progress: &'a ProgressReporter,
+}
+
+impl ScriptRunner<'_> {
+    /// Passes the last result to `writer`. `connect` opens the connection for a statement that runs jobs.
+    async fn run(
+        &self,
+        mut session: SqlSession,
+        script: Vec<ScriptStatement>,
+        writer: &mut ResultWriter,
+        connect: impl AsyncFn() -> Result<RemoteCluster, CommandError>,
+    ) -> Result<QueryOutcome, CommandError> {
+        let last_result = find_last_result(&script);
+        let mut outcome = None;
+        for (index, statement) in script.into_iter().enumerate() {
+            let Some(mut request) = until_interrupted(session.apply(statement, &self.client)).await? else { continue };
+            if let Some(statement) = ModelStatement::parse(&request, self.args.quiet)? {
+                let cluster = connect().await?;
+                request = Box::pin(statement.run(&cluster, &self.client)).await?;
+            }
+            if Some(index) == last_result {
+                outcome = Some(self.run_query(request, writer).await?);
+            } else if shows_all_results(self.args) {
+                let mut table = ResultWriter::new(RowFormat::Table, None)?;
+                if let QueryOutcome::Rows(end) = self.run_query(request, &mut table).await? {
+                    finish_output(self.args, table, &end)?;
+                }
+            }
+        }
+        outcome.ok_or_else(|| CommandError::usage("the script has no query, and its views end with it; add a SELECT"))
+    }
+
+    async fn run_query(&self, request: v1::RunQueryRequest, writer: &mut ResultWriter) -> Result<QueryOutcome, CommandError> {
+        until_interrupted(run_query(self.client.clone(), request, self.is_replicated, writer, self.progress)).await
+    }
+}
+
+async fn until_interrupted<T>(work: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
+    tokio::select! {
+        result = work => result,
+        () = interrupted() => Err(cancelled()),
+    }
 }
 
 /// Returns the error for Ctrl-C. Dropping the gRPC call has already cancelled the query.

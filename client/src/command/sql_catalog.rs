@@ -21,6 +21,8 @@ pub struct QueryCatalog {
     pub code: CodeSnapshot,
     /// The locations that may be read besides the tables on the command line.
     pub roots: Vec<PathBuf>,
+    /// The names of all tables, including those that the statement does not mention.
+    pub table_names: Vec<String>,
 }
 
 impl QueryCatalog {
@@ -28,7 +30,8 @@ impl QueryCatalog {
     pub async fn load(args: &SqlArgs, statement: &str) -> Result<Self, CommandError> {
         let mut roots = args.allow_root.clone();
         let Some(file) = &args.job else {
-            return Ok(Self { job: read_flags(args)?, code: CodeSnapshot::default(), roots });
+            let job = read_flags(args)?;
+            return Ok(Self { table_names: list_names(&job), job, code: CodeSnapshot::default(), roots });
         };
         let loaded = setup::load_job_file(&JobFileArgs { file: file.clone(), set: args.set.clone(), table: args.table.clone() })?;
         roots.push(loaded.directory.clone());
@@ -38,7 +41,7 @@ impl QueryCatalog {
             true => pin_job(&loaded, &mut job).await?,
             false => CodeSnapshot::default(),
         };
-        Ok(Self { job: select_mentioned(&job, statement), code, roots })
+        Ok(Self { job: select_mentioned(&job, statement), code, roots, table_names: list_names(&job) })
     }
 }
 
@@ -55,6 +58,16 @@ pub fn table_from_flag((name, path): (String, String), csv_args: &CsvArgs) -> Ta
     TableSpec { csv: csv_args.options(), excel: csv_args.excel_options(&path), ..TableSpec::from_path(name, path) }
 }
 
+fn list_names(job: &Job) -> Vec<String> {
+    job.tables.iter().map(|table| table.name.clone()).collect()
+}
+
+/// Returns whether every word of a name occurs in SQL, ignoring case.
+pub fn mentions(sql: &str, name: &str) -> bool {
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+    name.split(is_separator).all(|part| part.is_empty() || sql.split(is_separator).any(|word| word.eq_ignore_ascii_case(part)))
+}
+
 fn read_flags(args: &SqlArgs) -> Result<Job, CommandError> {
     let mut job = Job::named("statement");
     job.tables = setup::absolute_tables(&args.table)?.into_iter().map(|table| table_from_flag(table, &args.csv)).collect();
@@ -67,19 +80,15 @@ fn read_flags(args: &SqlArgs) -> Result<Job, CommandError> {
 
 /// Returns the tables and functions that the statement may use, directly or through views. The others need no upload
 /// and no permission.
-fn select_mentioned(job: &Job, statement: &str) -> Job {
+pub fn select_mentioned(job: &Job, statement: &str) -> Job {
     let mut selected = Job::named("statement");
     selected.params.clone_from(&job.params);
-    // The names in a job file are in lower case, and a view refers only to earlier tables.
-    let mut text = statement.to_lowercase();
-    let mentions = |text: &str, name: &str| {
-        let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
-        name.split(is_separator).all(|part| text.split(is_separator).any(|word| word == part))
-    };
+    // A view refers only to earlier tables.
+    let mut text = statement.to_owned();
     for table in job.tables.iter().rev() {
         if mentions(&text, &table.name) {
             text.push(' ');
-            text.push_str(&table.sql.as_deref().unwrap_or_default().to_lowercase());
+            text.push_str(table.sql.as_deref().unwrap_or_default());
             selected.tables.insert(0, table.clone());
         }
     }

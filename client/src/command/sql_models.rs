@@ -34,7 +34,8 @@ pub struct ModelStatement {
     quiet: bool,
 }
 
-fn statement_error(error: JobError) -> CommandError {
+/// Converts an error in the text of a statement.
+pub fn statement_error(error: JobError) -> CommandError {
     ExecutionError::from(error).into()
 }
 
@@ -181,7 +182,7 @@ impl ModelStatement {
 }
 
 /// Runs a query with a small result.
-async fn collect_rows(
+pub async fn collect_rows(
     mut client: QueryClient,
     request: v1::RunQueryRequest,
 ) -> Result<(SchemaRef, Vec<RecordBatch>), CommandError> {

@@ -17,6 +17,7 @@ mod recommender_query;
 pub mod reference;
 mod split;
 pub mod sql_models;
+pub mod sql_script;
 mod time_split;
 mod tune;
 

@@ -44,6 +44,11 @@ impl<'a> SqlTokens<'a> {
         let (mut tokens, mut openers) = (Vec::<SqlToken>::new(), Vec::new());
         let mut start = sql.len() - query.len();
         while let Some(first) = sql[start..].chars().next() {
+            // BigQuery's `#` starts a comment between statements. Elsewhere it is an operator.
+            if first == '#' && tokens.last().is_none_or(|last| &sql[last.bytes.clone()] == ";") {
+                start = sql[start..].find('\n').map_or(sql.len(), |length| start + length);
+                continue;
+            }
             let (kind, length) = scan(&sql[start..], first, dialect == SqlDialect::Spark);
             let index = tokens.len();
             if matches!(first, '(' | '[' | '{') {

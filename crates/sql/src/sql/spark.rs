@@ -14,7 +14,7 @@ use sheaf_spark::dialect::strip_spark_prefix;
 use sheaf_spark::error::SparkSqlError;
 use sheaf_spark::syntax::formula::quote_aggregate_arguments;
 use sheaf_spark::translate::{SparkCatalog, TranslatedQuery, translate, translate_expression};
-use sheaf_spark::types::timestamp_type;
+use sheaf_spark::types::{canonical_type, timestamp_type, type_name};
 use sheaf_table_spec::history::{self, HistorySpec};
 use sheaf_table_spec::{JobParam, SqlDialect};
 
@@ -36,6 +36,14 @@ pub(crate) fn needs_translation(sql: &str) -> bool {
     // The planner reports a section that cannot be read.
     strip_spark_prefix(sql).is_some()
         || HistorySpec::from_view(sql).ok().flatten().is_some_and(|mut spec| !spec.spark_filters().is_empty())
+}
+
+/// Returns the name that a dialect gives to a type.
+pub fn describe_type(data_type: &DataType, dialect: SqlDialect) -> String {
+    match dialect {
+        SqlDialect::Spark => type_name(&canonical_type(data_type)),
+        SqlDialect::Sheaf => sheaf_formats::types::name(data_type),
+    }
 }
 
 /// A planned expression whose parameters are replaced by their values.
