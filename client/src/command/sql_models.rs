@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use sheaf_dataset::query::wire::QueryResultDecoder;
 use sheaf_errors::{ExecutionError, ExitReason, JobError};
 use sheaf_job::Job;
-use sheaf_job::sql_models::{CreateModel, EvaluateCall, ExistingModelRule, TRAINING_VIEW};
+use sheaf_job::sql_models::{CreateModel, EvaluateCall, ExistingModelRule, InspectionCall, TRAINING_VIEW};
 use sheaf_learn::registry;
 use sheaf_proto::v1;
 use sheaf_proto::v1::run_query_response::Part;
@@ -19,6 +19,7 @@ use sheaf_table_spec::{SqlDialect, TableSpec};
 use super::print_warning;
 use super::python::check_remote_job;
 use super::remote::RemoteCluster;
+use super::sql_catalog::{add_to_request, select_mentioned};
 use crate::command::job_outcome::{RunOutcome, job_error_from_proto, job_exit};
 use crate::embedded::QueryClient;
 use crate::error::CommandError;
@@ -48,7 +49,10 @@ impl ModelStatement {
         base.functions = serde_json::from_str(&request.functions).map_err(ExecutionError::internal)?;
         base.python = serde_json::from_str(&request.python).map_err(ExecutionError::internal)?;
         let creation = CreateModel::parse(&request.sql, &base.params).map_err(statement_error)?;
-        if creation.is_none() && EvaluateCall::find_last(&request.sql, &base.params).map_err(statement_error)?.is_none() {
+        if creation.is_none()
+            && EvaluateCall::find_last(&request.sql, &base.params).map_err(statement_error)?.is_none()
+            && InspectionCall::find_last(&request.sql, &base.params).map_err(statement_error)?.is_none()
+        {
             return Ok(None);
         }
         if request.explain {
@@ -69,16 +73,29 @@ impl ModelStatement {
                 let version = version.ok_or_else(|| ExecutionError::internal("the model has no version"))?;
                 format!("SELECT '{}' AS \"model\", {version} AS \"version\"", creation.name)
             }
-            None => self.evaluate_models(cluster).await?,
+            None => {
+                self.inspect_models(cluster).await?;
+                self.evaluate_models(cluster).await?
+            }
         };
         // The query would warn about the tables that only the jobs have read.
-        let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
-        let is_read =
-            |name: &str| name.contains(is_separator) || sql.split(is_separator).any(|word| word.eq_ignore_ascii_case(name));
-        let is_query = self.creation.is_none();
-        let has_views = self.base.tables.iter().any(|table| table.sql.is_some());
-        self.base.tables.retain(|table| is_query && (has_views || is_read(&table.name)));
-        Ok(v1::RunQueryRequest { sql, tables: json!(self.base.tables).to_string(), ..self.request })
+        add_to_request(&select_mentioned(&self.base, if self.creation.is_none() { sql.as_str() } else { "" }), &mut self.request);
+        Ok(v1::RunQueryRequest { sql, ..self.request })
+    }
+
+    /// Replaces each `ML.WEIGHTS` and `ML.GLOBAL_EXPLAIN` of the statement by a view.
+    async fn inspect_models(&mut self, cluster: &RemoteCluster) -> Result<(), CommandError> {
+        while let Some(call) = InspectionCall::find_last(&self.request.sql, &self.base.params).map_err(statement_error)? {
+            let record = cluster.resolve_model(&call.reference).await?;
+            let version = record.pinned_reference();
+            let query = match (call.lists_weights, record.coefficients) {
+                (true, Some(coefficients)) => InspectionCall::select_weights(record.intercept, coefficients),
+                (true, None) => return Err(CommandError::usage(format!("{version} has no weights; use ML.GLOBAL_EXPLAIN"))),
+                (false, _) => call.select_attributions(&version, record.job, &mut self.base),
+            };
+            self.request.sql = call.replace(&self.request.sql, query, &mut self.base);
+        }
+        Ok(())
     }
 
     /// Trains and publishes the model, and returns its version.

@@ -3,6 +3,7 @@
 
 mod create_model;
 mod evaluate;
+mod inspect;
 mod model_options;
 
 use std::borrow::Cow;
@@ -12,6 +13,7 @@ use sheaf_table_spec::sql_models::ModelCallScope;
 
 pub use self::create_model::{CreateModel, ExistingModelRule, TRAINING_VIEW};
 pub use self::evaluate::EvaluateCall;
+pub use self::inspect::InspectionCall;
 use crate::Job;
 use crate::checks::is_query;
 

@@ -89,6 +89,8 @@ impl ModelOptions {
         let seed = options.remove("seed").unwrap_or_else(|| json!(0));
         let needs_scaling = learner.tasks.contains(&PredictionTask::Cluster) || learner.needs_shuffled_rows;
         let standardizes = take_flag(&mut options, "standardize_features", needs_scaling)?;
+        // ML.GLOBAL_EXPLAIN needs nothing from training.
+        take_flag(&mut options, "enable_global_explain", false)?;
         let mut train = Map::new();
         train.insert("algorithm".to_owned(), json!(learner.name));
         if regressor.is_some() && has_parameter(learner, "task") {

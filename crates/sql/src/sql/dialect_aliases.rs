@@ -6,8 +6,8 @@
 
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, CaseWhen, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
-    NullTreatment, ObjectName, ObjectNamePart, Value, WindowFrameBound, WindowSpec, WindowType,
+    BinaryOperator, CaseWhen, CastKind, DataType, DateTimeField, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments,
+    Ident, NullTreatment, ObjectName, ObjectNamePart, Value, WindowFrameBound, WindowSpec, WindowType,
 };
 
 /// Date part functions of other dialects, each with its `date_part` field.
@@ -37,6 +37,10 @@ pub(super) fn rewrite_dialect_alias(expr: &mut Expr) {
     if let Expr::RLike { negated, expr: value, pattern, .. } = expr {
         let op = if *negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
         *expr = Expr::Nested(Box::new(Expr::BinaryOp { left: value.clone(), op, right: pattern.clone() }));
+    }
+    // In BigQuery, as in Spark, Sunday is 1.
+    if let Expr::Extract { field: DateTimeField::DayOfWeek, expr: value, .. } = expr {
+        *expr = function_call("spark_dayofweek", vec![value.as_ref().clone()]);
     }
     if let Expr::Cast { data_type, .. } = expr {
         rewrite_type_alias(data_type);
@@ -90,6 +94,17 @@ pub(super) fn rewrite_dialect_alias(expr: &mut Expr) {
         _ => return,
     };
     *expr = rewritten;
+}
+
+/// Rewrites `mod(a, b)` as `a % b`.
+pub(super) fn rewrite_mod(expr: &mut Expr) {
+    if let Expr::Function(call) = expr
+        && call.name.to_string().eq_ignore_ascii_case("mod")
+        && let Some(Ok(operands)) = plain_arguments(call).map(<[Expr; 2]>::try_from)
+    {
+        let [left, right] = operands.map(|operand| Box::new(Expr::Nested(Box::new(operand))));
+        *expr = Expr::Nested(Box::new(Expr::BinaryOp { left, op: BinaryOperator::Modulo, right }));
+    }
 }
 
 /// Rewrites Spark's names of the integer types.

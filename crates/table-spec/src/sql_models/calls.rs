@@ -12,6 +12,8 @@ use crate::sql_tokens::{SqlTokens, TokenKind};
 
 /// The maximum number of model calls in one statement. It bounds the size and the depth of the expansion.
 const MAX_MODEL_CALLS: usize = 100;
+/// The number of features that `ML.EXPLAIN_PREDICT` lists by default, as in BigQuery.
+const DEFAULT_TOP_FEATURES: u16 = 5;
 
 /// A call. Its ranges are indexes of tokens.
 pub struct ModelCall {
@@ -23,6 +25,8 @@ pub struct ModelCall {
     pub reference: String,
     /// The arguments after the model.
     pub arguments: Vec<Range<usize>>,
+    /// For `ML.EXPLAIN_PREDICT`, the number of features to list.
+    pub top_features: Option<u16>,
 }
 
 /// Returns the calls of a statement, in the order in which they start.
@@ -35,9 +39,12 @@ pub(super) fn find_calls(
     let mut calls = Vec::new();
     for start in 0..tokens.count() {
         if tokens.matches(start, "ml .") && tokens.matches(start + 3, "(") {
-            if !tokens.matches(start + 2, "predict") {
+            if !tokens.matches(start + 2, "predict") && !tokens.matches(start + 2, "explain_predict") {
                 let error = JobError::at(path, format!("ML.{} is not supported here", tokens.value(start + 2).to_uppercase()));
-                return Err(error.hint("any query can use ML.PREDICT, and `sheaf sql` also runs ML.EVALUATE"));
+                return Err(error.hint(
+                    "any query can use ML.PREDICT and ML.EXPLAIN_PREDICT, and `sheaf sql` also runs ML.EVALUATE, ML.WEIGHTS and \
+                     ML.GLOBAL_EXPLAIN",
+                ));
             }
             calls.push(parse_table_function(tokens, start, params, path)?);
         } else if matches!(tokens.kind(start + 2), Some(TokenKind::Text | TokenKind::Parameter))
@@ -50,7 +57,13 @@ pub(super) fn find_calls(
             && let Some((model, arguments)) = arguments.split_first()
         {
             let reference = parse_reference(tokens, model.clone(), params, path)?;
-            calls.push(ModelCall { tokens: start..closer + 1, output, reference, arguments: arguments.to_vec() });
+            calls.push(ModelCall {
+                tokens: start..closer + 1,
+                output,
+                reference,
+                arguments: arguments.to_vec(),
+                top_features: None,
+            });
         }
         if calls.len() > MAX_MODEL_CALLS {
             let error = JobError::at(path, format!("the query has more than {MAX_MODEL_CALLS} model calls"));
@@ -72,7 +85,16 @@ pub fn parse_table_function(
     let usage = format!("write {name}(MODEL name, TABLE name) or {name}(MODEL name, (SELECT …))");
     let malformed = || JobError::at(path, format!("the arguments of {name} are not valid")).hint(&usage);
     let (closer, items) = tokens.closer(start + 3).zip(tokens.split_list(start + 3)).ok_or_else(malformed)?;
-    let (model, rest) = items.split_first().filter(|(model, _)| tokens.matches(model.start, "model")).ok_or_else(malformed)?;
+    let (model, mut rest) =
+        items.split_first().filter(|(model, _)| tokens.matches(model.start, "model")).ok_or_else(malformed)?;
+    let mut top_features = tokens.matches(start + 2, "explain_predict").then_some(DEFAULT_TOP_FEATURES);
+    if let (Some(_), [_, settings]) = (top_features, rest)
+        && tokens.matches(settings.start, "struct (")
+        && tokens.matches(settings.start + 3, "as top_k_features ) )")
+    {
+        top_features = Some(tokens.value(settings.start + 2).parse().map_err(|_| malformed())?);
+        rest = &rest[..1];
+    }
     let input = match rest {
         [] => None,
         [table] if table.len() == 2 && tokens.matches(table.start, "table") => Some(table.start + 1..table.end),
@@ -84,7 +106,13 @@ pub fn parse_table_function(
         }
     };
     let reference = parse_reference(tokens, model.start + 1..model.end, params, path)?;
-    Ok(ModelCall { tokens: start..closer + 1, output: ModelOutput::MlPredict, reference, arguments: Vec::from_iter(input) })
+    Ok(ModelCall {
+        tokens: start..closer + 1,
+        output: ModelOutput::MlPredict,
+        reference,
+        arguments: Vec::from_iter(input),
+        top_features,
+    })
 }
 
 /// Returns the model reference in a string, a parameter, or a name such as `sales.churn@3`.

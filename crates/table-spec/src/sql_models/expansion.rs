@@ -14,6 +14,8 @@ use crate::{JobParam, SqlDialect, TableSpec};
 
 /// The struct column that holds the predictions inside the expansion of `ML.PREDICT`.
 const SCORES: &str = "ml_predict_scores";
+/// The same for the feature attributions of `ML.EXPLAIN_PREDICT`.
+const ATTRIBUTIONS: &str = "ml_predict_attributions";
 
 /// The names that decide which model a call refers to.
 #[derive(Debug, Clone, Copy)]
@@ -102,19 +104,49 @@ impl CallExpander<'_> {
             );
         };
         let dialect = self.tokens.dialect;
-        let select_field = |name: &String| match dialect {
-            SqlDialect::Sheaf => format!("{SCORES}['{}'] AS {}", name.replace('\'', "''"), dialect.quote(name)),
-            SqlDialect::Spark => format!("{SCORES}.{0} AS {0}", dialect.quote(name)),
-        };
-        let fields: Vec<String> = model.list_ml_predict_columns().iter().map(select_field).collect();
+        let select = |column: &str, name: &str| format!("{} AS {}", self.access_field(column, name), dialect.quote(name));
+        let mut fields: Vec<String> = model.list_ml_predict_columns().iter().map(|name| select(SCORES, name)).collect();
+        fields.extend(self.select_centroids(model));
         let arguments: Vec<String> = model.inputs.iter().map(|(name, _)| dialect.quote(name)).collect();
+        let invoke = |output: ModelOutput| format!("{}({})", model.function_name(output), arguments.join(", "));
+        let mut structs = format!("{} AS {SCORES}", invoke(call.output));
+        let mut struct_names = SCORES.to_owned();
+        if let Some(count) = call.top_features {
+            let slice = if dialect == SqlDialect::Spark { "slice" } else { "array_slice" };
+            let name = "top_feature_attributions";
+            fields.push(format!("{slice}({}, 1, {count}) AS {name}", self.access_field(ATTRIBUTIONS, name)));
+            fields.extend(["baseline_prediction_value", "prediction_value"].map(|name| select(ATTRIBUTIONS, name)));
+            structs.push_str(&format!(", {} AS {ATTRIBUTIONS}", invoke(ModelOutput::Attributions)));
+            struct_names.push_str(&format!(", {ATTRIBUTIONS}"));
+        }
         Ok(format!(
-            "(SELECT {}, * EXCEPT ({SCORES}) FROM (SELECT {}({}) AS {SCORES}, * FROM {} AS ml_input) AS ml_scored)",
+            "(SELECT {}, * EXCEPT ({struct_names}) FROM (SELECT {structs}, * FROM {} AS ml_input) AS ml_scored)",
             fields.join(", "),
-            model.function_name(call.output),
-            arguments.join(", "),
             self.expand_bytes(self.tokens.bytes(input.clone()))?
         ))
+    }
+
+    fn access_field(&self, column: &str, name: &str) -> String {
+        match self.tokens.dialect {
+            SqlDialect::Sheaf => format!("{column}['{}']", name.replace('\'', "''")),
+            SqlDialect::Spark => format!("{column}.{}", SqlDialect::Spark.quote(name)),
+        }
+    }
+
+    /// Returns BigQuery's columns of a clustering model if the statement reads one of them. `*` alone keeps the columns
+    /// that stored queries expect.
+    fn select_centroids(&self, model: &SqlModel) -> Option<String> {
+        let tokens = &self.tokens;
+        let has_words = |words: &str| (0..tokens.count()).any(|index| tokens.matches(index, words));
+        let is_read = (has_words("centroid_id") || has_words("nearest_centroids_distance")) && !has_words("as centroid_id");
+        let is_clustering = model.outputs.get(1).is_some_and(|(name, _)| name == "distance");
+        (is_read && is_clustering).then(|| {
+            let id = format!("CAST({} AS BIGINT) + 1", self.access_field(SCORES, "predicted_cluster"));
+            let distance = self.access_field(SCORES, "predicted_distance");
+            let list = if tokens.dialect == SqlDialect::Spark { "array" } else { "make_array" };
+            let nearest = format!("{list}(named_struct('centroid_id', {id}, 'distance', {distance}))");
+            format!("{id} AS centroid_id, {nearest} AS nearest_centroids_distance")
+        })
     }
 
     /// Returns the expression for each of the model's inputs.

@@ -60,9 +60,10 @@ type SyntaxRejection = (String, String);
 /// Rewrites a statement whose parameters are bound.
 pub(super) fn rewrite(statement: &mut ast::Statement, scope: &QueryScope, path: &str) -> Result<(), JobError> {
     let resolver = ColumnResolver::new(scope);
+    let has_own_mod = scope.state.scalar_functions().contains_key("mod");
     match walk(
         statement,
-        &mut SyntaxRewriter { resolver, budget: CopyBudget::default(), outer_depth: 0, filter_terms: Vec::new() },
+        &mut SyntaxRewriter { resolver, budget: CopyBudget::default(), outer_depth: 0, filter_terms: Vec::new(), has_own_mod },
     ) {
         ControlFlow::Continue(()) => Ok(()),
         ControlFlow::Break((problem, hint)) => Err(JobError::at(path, problem).hint(hint)),
@@ -91,6 +92,8 @@ struct SyntaxRewriter<'a> {
     outer_depth: usize,
     /// The addresses of the unvisited IN and ANY tests that are terms of a WHERE clause.
     filter_terms: Vec<*const Expr>,
+    /// Whether the job defines a function named `mod`.
+    has_own_mod: bool,
 }
 
 impl VisitorMut for SyntaxRewriter<'_> {
@@ -128,6 +131,9 @@ impl VisitorMut for SyntaxRewriter<'_> {
         let position = self.filter_terms.iter().position(|term| std::ptr::eq(*term, &*expr));
         let is_filter_term = position.map(|index| self.filter_terms.swap_remove(index)).is_some();
         quote_field_names(expr);
+        if !self.has_own_mod {
+            super::dialect_aliases::rewrite_mod(expr);
+        }
         to_control_flow(row_comparisons::rewrite(expr, is_filter_term, &mut self.budget))?;
         to_control_flow(row_values::rewrite(expr, is_filter_term, &mut self.budget))
     }
