@@ -13,7 +13,7 @@ use sheaf_dataset::query::{QueryProgress, QueryRequest, QueryRunner};
 use sheaf_errors::ExitReason;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
-use sheaf_table_spec::{CsvOptions, ExcelOptions, TableFormat, TableSpec};
+use sheaf_table_spec::{CsvOptions, ExcelOptions, TableFormat, TableSpec, quote_identifier, quote_literal};
 use tokio::sync::watch;
 
 use super::scoring_input::implicit_root;
@@ -197,7 +197,7 @@ impl InspectedTable {
         // count of values in the nanosecond range), and the count of values that equal its name.
         let mut sql = String::from("SELECT count(*) AS n");
         for (index, column) in columns.iter().enumerate().take(MAX_PROFILED_COLUMNS) {
-            let name = format!("\"{}\"", column.name.replace('"', "\"\""));
+            let name = quote_identifier(&column.name);
             sql.push_str(&format!(", count({name}) AS f{index}"));
             if has_distinct_count(&column.data_type) {
                 sql.push_str(&format!(", approx_distinct({name}) AS d{index}"));
@@ -206,10 +206,7 @@ impl InspectedTable {
                 sql.push_str(&format!(", count(CASE WHEN {in_nanosecond_range} THEN 1 END) AS d{index}"));
             }
             if may_repeat_name(&column.data_type) {
-                sql.push_str(&format!(
-                    ", count(CASE WHEN {name} = '{}' THEN 1 END) AS m{index}",
-                    column.name.replace('\'', "''")
-                ));
+                sql.push_str(&format!(", count(CASE WHEN {name} = {} THEN 1 END) AS m{index}", quote_literal(&column.name)));
             }
         }
         // Read the results in the order in which the aggregates were added.
@@ -239,8 +236,8 @@ impl InspectedTable {
     }
 
     async fn is_unique(&self, column: &str) -> Result<bool, CommandError> {
-        let name = column.replace('"', "\"\"");
-        let counts = self.query_counts(format!("SELECT count(DISTINCT \"{name}\") AS d, count(*) AS n FROM t")).await?;
+        let name = quote_identifier(column);
+        let counts = self.query_counts(format!("SELECT count(DISTINCT {name}) AS d, count(*) AS n FROM t")).await?;
         Ok(matches!(counts[..], [distinct, rows] if distinct == rows))
     }
 
@@ -266,11 +263,11 @@ impl InspectedTable {
                 names.join(", ")
             )));
         }
-        let column = name.replace('"', "\"\"");
+        let column = quote_identifier(&name);
         // Fetch one extra value to detect a target that has too many values to be classes.
         let limit = MAX_TARGET_CLASSES + 1;
         let sql = format!(
-            "SELECT CAST(v AS VARCHAR) AS v FROM (SELECT DISTINCT \"{column}\" AS v FROM t WHERE \"{column}\" IS NOT \
+            "SELECT CAST(v AS VARCHAR) AS v FROM (SELECT DISTINCT {column} AS v FROM t WHERE {column} IS NOT \
              NULL) ORDER BY v LIMIT {limit}"
         );
         let mut classes = Vec::new();

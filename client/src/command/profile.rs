@@ -16,7 +16,7 @@ use sheaf_report::table::ColumnAlign;
 use sheaf_requests::job_request::pin_now;
 use sheaf_statistics::profile::{ColumnProfile, NumberProfile, PROBABILITIES, ProfileValue};
 use sheaf_storage::stores::is_remote;
-use sheaf_table_spec::{PREPARED, TableFormat as FileFormat, TableSpec};
+use sheaf_table_spec::{PREPARED, TableFormat as FileFormat, TableSpec, quote_identifier, quote_literal};
 
 use super::preview::is_job_file;
 use super::python::{CodeSnapshot, pin_job};
@@ -91,7 +91,7 @@ fn group_predicates(data_profile: &DataProfileReport, group_column: &str) -> Res
             suggest_name(group_column, data_profile.columns.iter().map(|column| column.name.as_str()), "available columns:");
         return Err(CommandError::usage(format!("--by: column `{group_column}` not found: {hint}")));
     };
-    let name = format!("\"{}\"", group_column.replace('"', "\"\""));
+    let name = quote_identifier(group_column);
     let label_and_predicate = |frequent: &ProfileValue| {
         let label = match frequent {
             ProfileValue::Number(x) => format_value(column, *x),
@@ -102,7 +102,7 @@ fn group_predicates(data_profile: &DataProfileReport, group_column: &str) -> Res
             ProfileValue::Number(x) if !["date", "timestamp", "bool"].contains(&column.data_type.as_str()) => {
                 format!("{name} = {x}")
             }
-            _ => format!("CAST({name} AS VARCHAR) = '{}'", label.replace('\'', "''")),
+            _ => format!("CAST({name} AS VARCHAR) = {}", quote_literal(&label)),
         };
         (label, sql)
     };
@@ -112,7 +112,7 @@ fn group_predicates(data_profile: &DataProfileReport, group_column: &str) -> Res
 /// Returns a copy of the job whose prepared rows are filtered by `predicate`.
 fn filter_job(job: &Job, predicate: &str) -> Job {
     let mut job = job.clone();
-    let select_last_table = job.tables.last().map(|table| format!("SELECT * FROM \"{}\"", table.name.replace('"', "\"\"")));
+    let select_last_table = job.tables.last().map(|table| format!("SELECT * FROM {}", quote_identifier(&table.name)));
     // Turn the original `prepare` SQL into a view. Without such SQL, the view selects the last table.
     job.tables.push(TableSpec::view(PREPARED, job.prepare.take().or(select_last_table).unwrap_or_default()));
     job.prepare = Some(format!("SELECT * FROM {PREPARED} WHERE {predicate}"));

@@ -8,7 +8,7 @@ use sheaf_job::sql_script::ScriptStatement;
 use sheaf_proto::v1;
 use sheaf_sql::sql::select_all_sql;
 use sheaf_sql::sql::spark::describe_type;
-use sheaf_table_spec::{SqlDialect, TableSpec};
+use sheaf_table_spec::{SqlDialect, TableSpec, quote_literal};
 
 use super::print_warning;
 use super::sql_catalog::{add_to_request, mentions, select_mentioned};
@@ -178,7 +178,7 @@ impl SqlSession {
     fn select_pairs(&self, columns: &str, rows: Vec<(String, String)>) -> v1::RunQueryRequest {
         let mut values = "(-1, '', '')".to_owned();
         for (index, (a, b)) in rows.into_iter().enumerate() {
-            values.push_str(&format!(", ({index}, '{}', '{}')", a.replace('\'', "''"), b.replace('\'', "''")));
+            values.push_str(&format!(", ({index}, {}, {})", quote_literal(&a), quote_literal(&b)));
         }
         let sql = format!("SELECT {columns} FROM (VALUES {values}) AS pairs(n, a, b) WHERE n >= 0 ORDER BY n");
         let mut request = v1::RunQueryRequest { sql, ..self.request.clone() };

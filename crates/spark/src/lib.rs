@@ -9,7 +9,6 @@ pub mod cast;
 mod collections;
 mod csv;
 mod datum;
-pub mod dialect;
 pub mod error;
 mod functions;
 mod java_regex;

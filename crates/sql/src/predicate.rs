@@ -4,8 +4,8 @@
 //! change the structure of that query.
 
 use sheaf_errors::JobError;
-use sheaf_spark::dialect::strip_spark_prefix;
 use sheaf_spark::syntax::check_expression;
+use sheaf_table_spec::SqlDialect;
 
 use crate::nesting_limit::{self, MAX_SQL_BYTES};
 use crate::sql::{message, spark};
@@ -14,7 +14,7 @@ use crate::workarounds::distinct_from_precedence;
 /// Checks that `sql` is a single SQL expression. `path` is the job file key that errors point to. Column and function
 /// names are resolved later, when the query is planned.
 pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
-    if let Some(sql) = strip_spark_prefix(sql) {
+    if let Some(sql) = SqlDialect::Spark.text_of(sql) {
         return check_expression(sql).map_err(|e| spark::to_job_error(e, path));
     }
     if sql.len() > MAX_SQL_BYTES {

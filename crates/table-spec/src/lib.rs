@@ -30,5 +30,5 @@ pub use format::TableFormat;
 pub use job_param::JobParam;
 pub use job_sql::{JobSql, PREPARED};
 pub use scoring::{LabelUse, ScoringInput, TrainingTable};
-pub use sql_dialect::SqlDialect;
+pub use sql_dialect::{SqlDialect, quote_identifier, quote_literal};
 pub use table::{TableSpec, WriteMode};

@@ -28,6 +28,8 @@ impl SqlDialect {
     }
 
     /// Returns the dialect of a query, and its text without the marker.
+    ///
+    /// One space after the semicolon belongs to the marker, so that positions in the query are those that the user wrote.
     pub fn split(sql: &str) -> (Self, &str) {
         let mut rest = sql;
         for word in ["set", "dialect", "=", "spark", ";"] {
@@ -37,6 +39,12 @@ impl SqlDialect {
             }
         }
         (Self::Spark, rest.strip_prefix(' ').unwrap_or(rest))
+    }
+
+    /// Returns the text of a query without its marker, if the query is in this dialect.
+    pub fn text_of(self, sql: &str) -> Option<&str> {
+        let (dialect, text) = Self::split(sql);
+        (dialect == self).then_some(text)
     }
 
     /// Puts an expression between two pieces of SQL that are valid in its dialect. The marker stays at the start.
@@ -56,8 +64,18 @@ impl SqlDialect {
     /// Quotes an identifier.
     pub fn quote(self, name: &str) -> String {
         match self {
-            Self::Sheaf => format!("\"{}\"", name.replace('"', "\"\"")),
+            Self::Sheaf => quote_identifier(name),
             Self::Spark => format!("`{}`", name.replace('`', "``")),
         }
     }
+}
+
+/// Quotes an identifier for the default dialect.
+pub fn quote_identifier(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// Quotes a string for the default dialect.
+pub fn quote_literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
 }

@@ -26,8 +26,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_errors::JobError;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use sheaf_table_spec::JobParam;
 use sheaf_table_spec::feature_type::FeatureType;
+use sheaf_table_spec::{JobParam, quote_identifier, quote_literal};
 
 pub(crate) use self::sql::is_query;
 use crate::features::SqlExpressionPlanner;
@@ -305,16 +305,6 @@ fn describe_bounds(min: Option<String>, max: Option<String>) -> String {
         (None, Some(max)) => format!("at most {max}"),
         (None, None) => "bounded".into(),
     }
-}
-
-/// Quotes a SQL identifier.
-fn quote_identifier(column: &str) -> String {
-    format!("\"{}\"", column.replace('"', "\"\""))
-}
-
-/// Quotes a SQL string literal.
-fn quote_literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use sheaf_table_spec::feature_type::FeatureType;
+use sheaf_table_spec::quote_identifier;
 
 use super::op::{FeatureOp, SqlColumn};
 use super::planner::FeaturePlanner;
@@ -16,7 +17,7 @@ const MAX_VECTOR_LENGTH: f64 = 65_536.0;
 /// Plans two actions: computing the length of each vector, and expanding the vectors into columns.
 pub(super) fn plan_expansion(column: &str) -> [StepAction; 2] {
     let length_name = format!("{column}_length");
-    let expression = format!("CAST(array_length(\"{}\") AS BIGINT)", column.replace('"', "\"\""));
+    let expression = format!("CAST(array_length({}) AS BIGINT)", quote_identifier(column));
     let length_column = SqlColumn {
         column: length_name.clone(),
         expression,

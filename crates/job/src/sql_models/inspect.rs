@@ -7,7 +7,7 @@ use sheaf_errors::JobError;
 use sheaf_table_spec::sql_models::STATEMENT_PATH;
 use sheaf_table_spec::sql_models::calls::parse_table_function;
 use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::{JobParam, SqlDialect, TableSpec};
+use sheaf_table_spec::{JobParam, SqlDialect, TableSpec, quote_literal};
 
 use crate::Job;
 
@@ -43,7 +43,7 @@ impl InspectionCall {
     /// Returns the query that lists the coefficients of a linear model.
     pub fn select_weights(intercept: Option<f64>, coefficients: BTreeMap<String, f64>) -> String {
         let terms = coefficients.into_iter().chain(intercept.map(|value| ("__INTERCEPT__".to_owned(), value)));
-        let rows: Vec<String> = terms.map(|(name, weight)| format!("('{}', '{weight:?}')", name.replace('\'', "''"))).collect();
+        let rows: Vec<String> = terms.map(|(name, weight)| format!("({}, '{weight:?}')", quote_literal(&name))).collect();
         format!("SELECT column1 AS processed_input, CAST(column2 AS DOUBLE) AS weight FROM (VALUES {})", rows.join(", "))
     }
 

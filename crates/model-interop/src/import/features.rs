@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sheaf_job::features::FeatureOp;
 use sheaf_job::features::op::{AffineOp, CategoryLookupOp, FillOp, OneHotOp, ProductOp, SqlColumn, UnknownCategoryPolicy};
 use sheaf_table_spec::feature_type::FeatureType;
+use sheaf_table_spec::quote_identifier;
 
 use super::ImportError;
 
@@ -224,10 +225,6 @@ fn copy_column(from: &str, to: &str, data_type: FeatureType) -> FeatureOp {
         FeatureType::Float64 => FeatureOp::Product(ProductOp { output: to.to_owned(), factors: vec![(from.to_owned(), 1)] }),
         _ => sql_op(quote_identifier(from), from, to, data_type),
     }
-}
-
-fn quote_identifier(column: &str) -> String {
-    format!("\"{}\"", column.replace('"', "\"\""))
 }
 
 /// Returns an operation that evaluates a SQL expression over the column `from` and writes the column `to`.

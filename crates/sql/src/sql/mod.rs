@@ -46,8 +46,8 @@ use datafusion::prelude::{SQLOptions, SessionContext};
 use datafusion::sql::parser::Statement;
 use futures::future::BoxFuture;
 use sheaf_errors::{ErrorKind, JobError};
-use sheaf_table_spec::JobParam;
 use sheaf_table_spec::python::PythonTable;
+use sheaf_table_spec::{JobParam, quote_identifier};
 
 use crate::deadline;
 use crate::workarounds::{distinct_from_precedence, opaque_subplans};
@@ -422,7 +422,7 @@ fn base_tables(plan: &LogicalPlan) -> Result<BTreeSet<String>, datafusion::commo
 
 /// Returns the SQL that selects all rows and columns of a table.
 pub fn select_all_sql(name: &str) -> String {
-    format!("SELECT * FROM \"{}\"", name.replace('"', "\"\""))
+    format!("SELECT * FROM {}", quote_identifier(name))
 }
 
 /// Returns the options for user SQL, which allow only queries.

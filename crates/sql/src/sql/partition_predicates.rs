@@ -11,9 +11,9 @@ use datafusion::sql::sqlparser::ast::{
     TableWithJoins, VisitorMut,
 };
 use sheaf_formats::types::ColumnSpec;
-use sheaf_spark::dialect::strip_spark_prefix;
 use sheaf_spark::syntax::is_same_name;
 use sheaf_spark::syntax::outline::QueryOutline;
+use sheaf_table_spec::SqlDialect;
 
 use super::{SqlView, parse, validation};
 use crate::walk::walk;
@@ -46,7 +46,7 @@ pub(crate) fn find_table_mentions(
     }
     let mut finder = MentionFinder { table, columns, has_fixed_schema, reference_count: 0, mentions: Vec::new() };
     for sql in views.iter().map(|view| view.sql.as_str()).chain([sql]) {
-        match strip_spark_prefix(sql) {
+        match SqlDialect::Spark.text_of(sql) {
             Some(spark_sql) => finder.visit_spark_query(spark_sql)?,
             None => walk(&mut parse::parse(sql, "").ok()?, &mut finder).continue_value()?,
         }
@@ -80,12 +80,13 @@ impl MentionFinder<'_> {
         let columns: Vec<String> = self.columns.iter().map(|column| column.name.to_lowercase()).collect();
         for filter in outline.filters.iter().filter(|filter| self.has_fixed_schema || !filter.has_wildcard) {
             for (_, alias) in filter.tables.iter().filter(|(name, _)| is_same_name(name, table)) {
-                let from = format!("`{}` AS `{}`", table.replace('`', "``"), alias.replace('`', "``"));
+                let from = format!("{} AS {}", SqlDialect::Spark.quote(table), SqlDialect::Spark.quote(alias));
                 let to_probe = |predicate: &str| {
                     let lower_case = predicate.to_lowercase();
                     let names_column = columns.iter().any(|column| lower_case.contains(column.as_str()));
                     names_column.then(|| {
-                        format!("SET dialect = spark; SELECT CAST(`{FILE_INDEX_COLUMN}` AS BIGINT) FROM {from} WHERE {predicate}")
+                        SqlDialect::Spark
+                            .mark(&format!("SELECT CAST(`{FILE_INDEX_COLUMN}` AS BIGINT) FROM {from} WHERE {predicate}"))
                     })
                 };
                 let probes = filter.predicates.iter().filter_map(|span| to_probe(&sql[span.clone()])).collect();

@@ -10,7 +10,6 @@ use datafusion::logical_expr::{Expr, ExprSchemable};
 use datafusion::prelude::SessionContext;
 use datafusion::sql::sqlparser::ast::{ExprWithAlias, SelectItem, Statement};
 use sheaf_errors::{ErrorKind, JobError};
-use sheaf_spark::dialect::strip_spark_prefix;
 use sheaf_spark::error::SparkSqlError;
 use sheaf_spark::syntax::formula::quote_aggregate_arguments;
 use sheaf_spark::translate::{SparkCatalog, TranslatedQuery, translate, translate_expression};
@@ -34,7 +33,7 @@ pub(super) fn is_used(views: &[SqlView], sql: &str) -> bool {
 /// Returns whether a statement is in Spark's dialect, or is the view of a `point_in_time` section with such a filter.
 pub(crate) fn needs_translation(sql: &str) -> bool {
     // The planner reports a section that cannot be read.
-    strip_spark_prefix(sql).is_some()
+    SqlDialect::Spark.text_of(sql).is_some()
         || HistorySpec::from_view(sql).ok().flatten().is_some_and(|mut spec| !spec.spark_filters().is_empty())
 }
 
@@ -162,7 +161,7 @@ struct JobCatalog<'a> {
 impl JobCatalog<'_> {
     /// Returns `None` if the statement is already in the default dialect.
     fn translate(&self, sql: &str, path: &str, is_result: bool) -> Result<Option<TranslatedQuery>, JobError> {
-        let Some(sql) = strip_spark_prefix(sql) else { return Ok(None) };
+        let Some(sql) = SqlDialect::Spark.text_of(sql) else { return Ok(None) };
         translate(sql, self, is_result).map(Some).map_err(|error| {
             // A one-line ad-hoc query needs no position.
             let position = error.position(sql).filter(|_| path != JOB_PATH || sql.trim().contains('\n'));

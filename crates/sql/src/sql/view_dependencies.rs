@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{ObjectName, VisitorMut};
-use sheaf_spark::dialect::strip_spark_prefix;
 use sheaf_spark::syntax::is_same_name;
 use sheaf_spark::syntax::outline::QueryOutline;
+use sheaf_table_spec::SqlDialect;
 
 use super::{SqlView, parse};
 use crate::walk::walk;
@@ -31,7 +31,7 @@ pub fn view_dependencies(views: &[SqlView], sql: &str) -> Vec<SqlView> {
 /// as case-sensitive. Returns no names if the SQL does not parse.
 fn referenced_names(sql: &str, views: &[SqlView]) -> BTreeSet<String> {
     // Spark's dialect ignores case, so its names are spelled like the views that they match.
-    if let Some(outline) = strip_spark_prefix(sql).and_then(QueryOutline::parse) {
+    if let Some(outline) = SqlDialect::Spark.text_of(sql).and_then(QueryOutline::parse) {
         let is_read = |view: &&SqlView| outline.table_names.iter().any(|name| is_same_name(name, &view.name));
         return views.iter().filter(is_read).map(|view| view.name.clone()).collect();
     }

@@ -9,7 +9,8 @@ use arrow_schema::DataType;
 use sheaf_errors::JobError;
 
 use super::calendar::{DAY_SECONDS, describe_same_day_leak, has_calendar_lag};
-use super::{ColumnTypes, EventFeature, HistorySpec, NAME, SECTION, TimedTable, label_column, quote_name};
+use super::{ColumnTypes, EventFeature, HistorySpec, NAME, SECTION, TimedTable, label_column};
+use crate::sql_dialect::quote_identifier;
 
 /// Generates the SQL expressions that read the columns of one table.
 pub(super) struct ColumnReader<'a> {
@@ -34,7 +35,7 @@ impl ColumnReader<'_> {
 
     /// Returns the time as a nanosecond timestamp. A date becomes its midnight in UTC, and numbers are seconds since 1970.
     pub(super) fn time_sql(&self, is_event_table: bool) -> String {
-        let (column, label) = (quote_name(&self.table.time), self.label(&self.table.time));
+        let (column, label) = (quote_identifier(&self.table.time), self.label(&self.table.time));
         match self.type_of(&self.table.time) {
             Some(DataType::Date32 | DataType::Timestamp(..)) => format!("history_time({column}, {label}, {is_event_table})"),
             Some(other) if other.is_numeric() => format!("CAST(history_seconds({column}, {label}) AS TIMESTAMP)"),
@@ -44,7 +45,7 @@ impl ColumnReader<'_> {
 
     /// Returns a value, with NaN as null.
     pub(super) fn value_sql(&self, column: &str) -> String {
-        let value = quote_name(column);
+        let value = quote_identifier(column);
         match self.type_of(column) {
             Some(data_type) if data_type.is_floating() => format!("CASE WHEN NOT isnan({value}) THEN {value} END"),
             _ => value,

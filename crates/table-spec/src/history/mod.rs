@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::JobError;
 
 use crate::duration::JobDuration;
+use crate::sql_dialect::{quote_identifier, quote_literal};
 use crate::time_zone::TimeZoneSpec;
 use crate::{SqlDialect, TableSpec};
 
@@ -229,23 +230,15 @@ pub fn without_spec(sql: &str) -> &str {
 
 /// Returns the SQL that reads a time column of any type, and fails on numbers that cannot be seconds since 1970.
 pub fn checked_time_sql(table: &str, column: &str) -> String {
-    format!("history_seconds({}, {})", quote_name(column), label_column(table, column))
+    format!("history_seconds({}, {})", quote_identifier(column), label_column(table, column))
 }
 
 /// Returns the name of a column for error messages, as a SQL string.
 fn label_column(table: &str, column: &str) -> String {
-    quote_string(&format!("column `{column}` of `{table}`"))
+    quote_literal(&format!("column `{column}` of `{table}`"))
 }
 
 /// Splits a view's SQL into the JSON specification and the generic SQL. Returns `None` if it has no such comment.
 fn split_comment(sql: &str) -> Option<(&str, &str)> {
     sql.strip_prefix(SPEC_COMMENT)?.split_once('\n')
-}
-
-fn quote_name(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-fn quote_string(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }

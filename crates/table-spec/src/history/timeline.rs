@@ -10,8 +10,9 @@ use sheaf_errors::JobError;
 
 use super::calendar::WeeklyOffsets;
 use super::columns::ColumnReader;
-use super::{ColumnTypes, EventFeature, EventSource, HistorySpec, LookbackWindow, NAME, quote_name, quote_string};
+use super::{ColumnTypes, EventFeature, EventSource, HistorySpec, LookbackWindow, NAME};
 use crate::SqlDialect;
+use crate::sql_dialect::{quote_identifier, quote_literal};
 use crate::time_zone::TimeZoneSpec;
 
 /// Helper column that orders the timeline by timestamp.
@@ -29,7 +30,7 @@ pub(super) fn generate_sql(spec: &HistorySpec, types: ColumnTypes<'_>) -> Result
     let zone = TimeZoneSpec::parse(zone_name).ok_or_else(|| JobError::at(NAME, format!("unknown time zone `{zone_name}`")))?;
     let mut timeline = Timeline {
         rows: ColumnReader { table: &spec.rows, types },
-        zone: quote_string(zone_name),
+        zone: quote_literal(zone_name),
         offsets: (zone_name != "UTC").then(|| WeeklyOffsets::from_zone(zone)),
         arguments: Vec::new(),
         features: Vec::new(),
@@ -63,7 +64,7 @@ pub(super) fn generate_sql(spec: &HistorySpec, types: ColumnTypes<'_>) -> Result
 ) WHERE {IS_ROW}",
         helper_columns.join(", "),
         features.join(",\n    "),
-        quote_name(&spec.rows.name),
+        quote_identifier(&spec.rows.name),
     ))
 }
 
@@ -96,7 +97,7 @@ impl Timeline<'_> {
         let (mut columns, mut predicates) = (Vec::new(), Vec::new());
         for (column, rows_column) in source.table.entity_keys.iter().zip(&self.rows.table.entity_keys) {
             let key = events.key_sql(column, &self.rows, rows_column)?;
-            columns.push(format!("{key} AS {}", quote_name(rows_column)));
+            columns.push(format!("{key} AS {}", quote_identifier(rows_column)));
             predicates.push(format!("{key} IS NOT NULL"));
         }
         columns.push(format!("{time} + INTERVAL '1 nanosecond' AS {axis}"));
@@ -105,7 +106,7 @@ impl Timeline<'_> {
         predicates.extend(source.filter.as_ref().map(|filter| match SqlDialect::split(filter) {
             (SqlDialect::Sheaf, _) => format!("({filter})"),
             // Until the planner has translated the filter, a true condition holds its text.
-            (SqlDialect::Spark, _) => format!("{} IS NOT NULL", quote_string(filter)),
+            (SqlDialect::Spark, _) => format!("{} IS NOT NULL", quote_literal(filter)),
         }));
 
         // Features with the same argument share a helper column.
@@ -120,9 +121,9 @@ impl Timeline<'_> {
                 expressions.push(expression);
             }
             let value = self.feature_sql(feature, &argument, axis);
-            self.features.push(format!("{value} AS {}", quote_name(&feature.column_name(&source.table.name))));
+            self.features.push(format!("{value} AS {}", quote_identifier(&feature.column_name(&source.table.name))));
         }
-        let (columns, table, predicates) = (columns.join(", "), quote_name(&source.table.name), predicates.join(" AND "));
+        let (columns, table, predicates) = (columns.join(", "), quote_identifier(&source.table.name), predicates.join(" AND "));
         self.branches.push_str(&format!("\n    UNION ALL BY NAME\n    SELECT {columns} FROM {table} WHERE {predicates}"));
         Ok(())
     }
@@ -187,7 +188,7 @@ impl Timeline<'_> {
 
     /// Returns a window function call over the entity's timeline, with the frame `from PRECEDING` to `to`.
     fn window_call(&self, function: &str, argument: &str, axis: &str, from: &str, to: &str) -> String {
-        let keys = self.rows.table.entity_keys.iter().map(|name| quote_name(name)).collect::<Vec<_>>().join(", ");
+        let keys = self.rows.table.entity_keys.iter().map(|name| quote_identifier(name)).collect::<Vec<_>>().join(", ");
         format!("{function}({argument}) OVER (PARTITION BY {keys} ORDER BY {axis} RANGE BETWEEN {from} PRECEDING AND {to})")
     }
 }

@@ -7,6 +7,7 @@ use std::f64::consts::TAU;
 use serde::Deserialize;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 use sheaf_table_spec::feature_type::FeatureType;
+use sheaf_table_spec::quote_identifier;
 
 use crate::features::op::{DatePart, FeatureOp, SqlColumn};
 use crate::features::planner::FeaturePlanner;
@@ -85,8 +86,8 @@ impl StepArguments for Cyclical {
                     let column = format!("{name}_{}_{function}", part.name());
                     planner.add(FeatureColumn::plain(&column, FeatureType::Float64));
                     let radians_per_unit = TAU / f64::from(period);
-                    let escaped_name = part_column.replace('"', "\"\"");
-                    let expression = format!("{function}((CAST(\"{escaped_name}\" AS DOUBLE) - {first}) * {radians_per_unit:?})");
+                    let part_sql = quote_identifier(&part_column);
+                    let expression = format!("{function}((CAST({part_sql} AS DOUBLE) - {first}) * {radians_per_unit:?})");
                     let (params, reads, data_type) = (BTreeMap::new(), vec![part_column.clone()], FeatureType::Float64);
                     ops.push(FeatureOp::Sql(SqlColumn { column, expression, params, reads, data_type }));
                 }

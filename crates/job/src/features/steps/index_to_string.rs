@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 use sheaf_table_spec::feature_type::FeatureType;
+use sheaf_table_spec::{quote_identifier, quote_literal};
 
 use crate::features::op::{FeatureOp, SqlColumn};
 use crate::features::planner::FeaturePlanner;
@@ -99,12 +100,12 @@ impl StepArguments for IndexToString {
 }
 
 fn create_decoder(column: &str, categories: &[String]) -> FeatureOp {
-    let branch = |(index, name): (usize, &String)| format!("WHEN {index} THEN '{}'", name.replace('\'', "''"));
+    let branch = |(index, name): (usize, &String)| format!("WHEN {index} THEN {}", quote_literal(name));
     let branches = categories.iter().enumerate().map(branch).collect::<Vec<_>>().join(" ");
     FeatureOp::Sql(SqlColumn {
         column: column.to_owned(),
         // Indices may be floats, as those of `ordinal` are. Adding zero turns −0.0 into 0.0.
-        expression: format!("CASE CAST(\"{}\" AS DOUBLE) + 0 {branches} END", column.replace('"', "\"\"")),
+        expression: format!("CASE CAST({} AS DOUBLE) + 0 {branches} END", quote_identifier(column)),
         params: BTreeMap::new(),
         reads: vec![column.to_owned()],
         data_type: FeatureType::Text,

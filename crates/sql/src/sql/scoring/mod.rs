@@ -23,7 +23,7 @@ use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
 use sheaf_errors::JobError;
 use sheaf_formats::source::StoredView;
-use sheaf_table_spec::{JobSql, LabelUse, ScoringInput, TableFormat, TableSpec};
+use sheaf_table_spec::{JobSql, LabelUse, ScoringInput, TableFormat, TableSpec, quote_identifier};
 
 use self::joins::{JoinCounter, JoinSide};
 use self::lineage::ColumnLineage;
@@ -279,10 +279,10 @@ fn select_list(
             && !input.features.contains(name)
         {
             // The filters may have protected the label's expression from values on which it fails.
-            items.push(format!("CAST(NULL AS DOUBLE) AS {}", quote(name)));
+            items.push(format!("CAST(NULL AS DOUBLE) AS {}", quote_identifier(name)));
             is_changed = true;
         } else {
-            items.push(quote(name));
+            items.push(quote_identifier(name));
         }
     }
     (is_changed && !items.is_empty()).then(|| items.join(", "))
@@ -290,7 +290,7 @@ fn select_list(
 
 /// Puts a projection on top of the model's query.
 fn select_from_model_query(query: &mut JobQuery, model_view: Option<usize>, list: &str) {
-    let select = |name: &str| format!("SELECT {list} FROM {}", quote(name));
+    let select = |name: &str| format!("SELECT {list} FROM {}", quote_identifier(name));
     match model_view {
         Some(index) => {
             let view = &query.views[index];
@@ -308,9 +308,4 @@ fn select_from_model_query(query: &mut JobQuery, model_view: Option<usize>, list
             });
         }
     }
-}
-
-/// Quotes an SQL identifier.
-fn quote(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }

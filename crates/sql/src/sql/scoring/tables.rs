@@ -10,9 +10,8 @@ use arrow::datatypes::{DataType, Field, Schema};
 use sheaf_formats::convert::is_omitted_field;
 use sheaf_formats::types;
 use sheaf_table_spec::feature_type::FeatureType;
-use sheaf_table_spec::{TableFormat, TrainingTable};
+use sheaf_table_spec::{TableFormat, TrainingTable, quote_identifier};
 
-use super::quote;
 use super::usage::QueryUsage;
 use crate::functions::as_trained;
 use crate::sql::{SqlTable, SqlView};
@@ -82,10 +81,10 @@ impl<'a> TableComparison<'a> {
                         needs_conversion(actual_type, training_type, usage, column, self.format.is_some())
                     }) =>
                 {
-                    quote(name)
+                    quote_identifier(name)
                 }
                 Some(_) => {
-                    select_items.push(quote(name));
+                    select_items.push(quote_identifier(name));
                     continue;
                 }
                 None if add_placeholders
@@ -109,15 +108,15 @@ impl<'a> TableComparison<'a> {
             } else {
                 value
             };
-            select_items.push(format!("{value} AS {}", quote(name)));
+            select_items.push(format!("{value} AS {}", quote_identifier(name)));
             is_changed = true;
         }
         let path = format!("tables.{}", self.name());
         if !omitted_fields.is_empty() {
             warnings.push(format!("{path}: no record has the field {}; it is null in every row", omitted_fields.join(" or ")));
         }
-        select_items.extend(self.extra_columns.iter().map(|field| quote(field.name())));
-        let sql = format!("SELECT {} FROM {}", select_items.join(", "), quote(self.name()));
+        select_items.extend(self.extra_columns.iter().map(|field| quote_identifier(field.name())));
+        let sql = format!("SELECT {} FROM {}", select_items.join(", "), quote_identifier(self.name()));
         is_changed.then(|| SqlView { name: self.name().to_owned(), sql, path, replaces_existing: true, python: None })
     }
 }
