@@ -17,7 +17,7 @@ mod json;
 mod lambdas;
 mod lists;
 pub mod operators;
-mod polymorphic;
+pub mod polymorphic;
 pub mod registry;
 pub mod sort_keys;
 pub mod syntax;

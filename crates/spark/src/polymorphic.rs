@@ -1,7 +1,7 @@
 //! Polymorphic functions, whose result type follows from the types of their arguments.
 //!
 //! A function is a table entry with two steps. The first resolves the argument types and the result type. The second
-//! evaluates arrays that have been cast to those types.
+//! evaluates arrays that have been cast to those types. Both dialects define functions in this way.
 
 use std::hash::{Hash, Hasher};
 use std::ops::RangeInclusive;
@@ -30,13 +30,13 @@ pub(crate) static ANY_ARGUMENTS: LazyLock<Signature> =
     LazyLock::new(|| Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::VariadicAny], Volatility::Immutable));
 
 /// Sets the types to which the arguments are cast, and returns the result type.
-pub(crate) type ResolveTypes = fn(&mut CallTypes<'_>) -> Result<DataType>;
+pub type ResolveTypes = fn(&mut CallTypes<'_>) -> Result<DataType>;
 /// Computes a result of the given type from arguments that have at least one row.
-pub(crate) type ScalarKernel = fn(&[ArrayRef], &DataType) -> Result<ArrayRef>;
+pub type ScalarKernel = fn(&[ArrayRef], &DataType) -> Result<ArrayRef>;
 
 /// The table entry of a scalar, higher-order or aggregate function.
 #[derive(Debug)]
-pub(crate) struct FunctionEntry<K> {
+pub struct FunctionEntry<K> {
     /// The call syntax, which begins with Spark's name for the function.
     pub(crate) usage: &'static str,
     /// One sentence for the function catalog. A function without one is not offered in the default dialect.
@@ -46,7 +46,8 @@ pub(crate) struct FunctionEntry<K> {
     pub(crate) kernel: K,
 }
 
-pub(crate) const fn scalar(
+/// Returns the entry of a scalar function.
+pub const fn scalar(
     usage: &'static str,
     arity: RangeInclusive<usize>,
     resolve: ResolveTypes,
@@ -61,11 +62,16 @@ impl<K> FunctionEntry<K> {
         self.usage.split('(').next().unwrap_or_default()
     }
 
+    fn check_arity(&self, count: usize) -> Result<()> {
+        if !self.arity.contains(&count) {
+            return plan_err!("{} cannot take {count} arguments; write {}", self.name(), self.usage);
+        }
+        Ok(())
+    }
+
     /// Checks the number of arguments, and returns their canonical types.
     pub(crate) fn start_call<'a>(&self, types: &[DataType], constants: &'a [Option<&'a ScalarValue>]) -> Result<CallTypes<'a>> {
-        if !self.arity.contains(&types.len()) {
-            return plan_err!("{} cannot take {} arguments; write {}", self.name(), types.len(), self.usage);
-        }
+        self.check_arity(types.len())?;
         // The canonical type is in UTC, so `dayofweek` would silently ignore the zone.
         let is_local =
             |part: &DataType| matches!(part, DataType::Timestamp(_, Some(zone)) if !["UTC", "+00:00"].contains(&&**zone));
@@ -97,7 +103,7 @@ impl<K> FunctionEntry<K> {
 
     pub(crate) fn with_name(&'static self, name: String) -> NamedFunction<K> {
         let documentation = Documentation::builder(DocSection::default(), self.description, self.usage).build();
-        NamedFunction { name, entry: self, documentation }
+        NamedFunction { name, entry: self, documentation, uses_spark_types: true }
     }
 }
 
@@ -107,6 +113,8 @@ pub(crate) struct NamedFunction<K: 'static> {
     pub(crate) name: String,
     pub(crate) entry: &'static FunctionEntry<K>,
     pub(crate) documentation: Documentation,
+    /// Whether arguments are cast to Spark's types. Otherwise the kernel gets them unchanged.
+    uses_spark_types: bool,
 }
 
 impl<K> PartialEq for NamedFunction<K> {
@@ -124,13 +132,20 @@ impl<K> Hash for NamedFunction<K> {
 }
 
 /// The argument types of one call.
-pub(crate) struct CallTypes<'a> {
+#[derive(Debug)]
+pub struct CallTypes<'a> {
     usage: &'static str,
-    pub(crate) types: Vec<DataType>,
+    /// The type of each argument.
+    pub types: Vec<DataType>,
     pub(crate) constants: &'a [Option<&'a ScalarValue>],
 }
 
 impl<'a> CallTypes<'a> {
+    /// Returns the name of the function.
+    pub fn name(&self) -> &'static str {
+        self.usage.split('(').next().unwrap_or_default()
+    }
+
     pub(crate) fn reject<T>(&self, index: usize, expected: &str) -> Result<T> {
         let actual = type_name(&self.types[index]);
         plan_err!("argument {} of {} must be {expected}, but has the type {actual}", index + 1, self.usage)
@@ -213,6 +228,24 @@ pub(crate) fn scalar_functions(table: &'static [FunctionEntry<ScalarKernel>], is
     table.iter().flat_map(|entry| entry.instantiate(is_taken)).map(ScalarUDF::from).collect()
 }
 
+/// Returns the functions of a table that only the default dialect has. Their kernels cast the arguments themselves.
+pub fn default_dialect_functions(table: &'static [FunctionEntry<ScalarKernel>]) -> Vec<ScalarUDF> {
+    let functions = table.iter().map(|entry| entry.with_name(entry.name().to_owned()));
+    functions.map(|function| ScalarUDF::from(NamedFunction { uses_spark_types: false, ..function })).collect()
+}
+
+impl NamedFunction<ScalarKernel> {
+    fn resolve_types(&self, types: &[DataType], constants: &[Option<&ScalarValue>]) -> Result<(Vec<DataType>, DataType)> {
+        if self.uses_spark_types {
+            return self.entry.resolve_types(types, constants);
+        }
+        self.entry.check_arity(types.len())?;
+        let mut call = CallTypes { usage: self.entry.usage, types: types.to_vec(), constants };
+        let result = (self.entry.resolve)(&mut call)?;
+        Ok((call.types, result))
+    }
+}
+
 impl ScalarUDFImpl for NamedFunction<ScalarKernel> {
     fn name(&self) -> &str {
         &self.name
@@ -223,11 +256,11 @@ impl ScalarUDFImpl for NamedFunction<ScalarKernel> {
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        Ok(self.entry.resolve_types(types, &[])?.1)
+        Ok(self.resolve_types(types, &[])?.1)
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let (_, result) = self.entry.resolve_types(&field_types(args.arg_fields), args.scalar_arguments)?;
+        let (_, result) = self.resolve_types(&field_types(args.arg_fields), args.scalar_arguments)?;
         Ok(Arc::new(Field::new(&self.name, result, true)))
     }
 
@@ -240,10 +273,11 @@ impl ScalarUDFImpl for NamedFunction<ScalarKernel> {
             return Ok(ColumnarValue::Array(new_empty_array(call.return_type())));
         }
         let types: Vec<DataType> = call.args.iter().map(ColumnarValue::data_type).collect();
-        let (types, result_type) = self.entry.resolve_types(&types, &constants)?;
+        let (types, result_type) = self.resolve_types(&types, &constants)?;
         let arrays = call.args.iter().zip(&types).enumerate().map(|(index, (arg, to))| {
             let is_shared = index == 0 && LOOKUPS.contains(&self.entry.name());
-            cast_array(&arg.to_array(if is_shared { 1 } else { row_count })?, to)
+            let array = arg.to_array(if is_shared { 1 } else { row_count })?;
+            if self.uses_spark_types { cast_array(&array, to) } else { Ok(array) }
         });
         let result = (self.entry.kernel)(&arrays.collect::<Result<Vec<_>>>()?, &result_type)?;
         Ok(if is_constant {

@@ -36,6 +36,7 @@ use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
 use sheaf_formats::types;
+use sheaf_spark::polymorphic::default_dialect_functions;
 
 pub(crate) use aggregates::aggregates;
 use mathematics::MATH_FUNCTIONS;
@@ -71,11 +72,11 @@ pub(crate) fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
         ScalarUDF::from(whole_days::WholeDays),
     ];
     let timestamps = crate::workarounds::to_timestamp::wrappers().map(ScalarUDF::from);
-    let (dates, tokens) = (dates::DATE_FUNCTIONS.map(ScalarUDF::from), tokens::TOKEN_FUNCTIONS.map(ScalarUDF::from));
+    let tables = [dates::DATE_FUNCTIONS, similarity::SIMILARITY_FUNCTIONS, tokens::TOKEN_FUNCTIONS];
     let functions = math.into_iter().chain(clock.map(ScalarUDF::from)).chain(random).chain(sheaf_functions);
-    let functions = functions.chain(similarity::SIMILARITY_FUNCTIONS.map(ScalarUDF::from));
+    let functions = functions.chain(tables.into_iter().flat_map(default_dialect_functions));
     let functions = functions.chain(size_limits::wrap_generators().map(ScalarUDF::from));
-    functions.chain(timestamps).chain(dates).chain(tokens).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from)).collect()
+    functions.chain(timestamps).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from)).collect()
 }
 
 /// The part of the fixed timestamp that a clock function returns.

@@ -57,40 +57,29 @@ const HIDDEN: &[&str] = &[
 /// The name, usage and description of Sheaf's own functions, and of forms accepted from other SQL dialects.
 #[rustfmt::skip]
 const SHEAF_FUNCTION_DOCS: &[(&str, &str, &str)] = &[
-    ("add_months", "add_months(date, n)", "The date n months later, clamped to the last day of that month."),
     ("anova", "anova(group, x)", "The F statistic of a one-way analysis of variance; anova_p gives its p-value."),
     ("any_value", "any_value(x)", "The smallest value that is not null, so that the result is reproducible."),
     ("approx_percentile_cont", "approx_percentile_cont(x, fraction)", "The exact, interpolated percentile, like percentile_cont."),
     ("chi_squared", "chi_squared(a, b)", "Pearson's chi-squared test of independence of two categorical columns; chi_squared_p gives its p-value."),
     ("chi_squared_fit", "chi_squared_fit(observed, expected)", "Pearson's chi-squared goodness-of-fit test, with one row per category; chi_squared_fit_p gives its p-value."),
     ("corr_p", "corr_p(x, y)", "The p-value of the Pearson correlation."),
-    ("date_add", "date_add(date, n)", "The date n days later; n may also be an INTERVAL."),
-    ("date_diff", "date_diff('day', from, to)", "The number of unit boundaries between two timestamps; units are year, quarter, month, week, day, hour, minute \
-         and second."),
-    ("date_sub", "date_sub(date, n)", "The date n days earlier; n may also be an INTERVAL."),
-    ("euclidean_distance", "euclidean_distance(a, b)", "The Euclidean distance between two lists of numbers of the same length."),
     ("expm1", "expm1(x)", "exp(x) - 1, accurate for x near 0; the inverse of log1p."),
     ("hash_random", "hash_random(seed, key, …)", "A pseudorandom number in [0, 1) that depends only on the seed and the keys."),
     ("if", "if(condition, a, b)", "CASE WHEN condition THEN a ELSE b END."),
-    ("jaccard_distance", "jaccard_distance(a, b)", "One minus the Jaccard similarity of two lists, which are read as sets."),
     ("kendall", "kendall(x, y)", "Kendall's rank correlation τ-b; kendall_p gives its p-value."),
     ("ks", "ks(group, x)", "The two-sample Kolmogorov-Smirnov statistic of two groups; ks_p gives its p-value."),
     ("ks_normal", "ks_normal(z)", "The Kolmogorov-Smirnov statistic against the standard normal distribution; ks_normal_p gives its p-value."),
     ("ks_uniform", "ks_uniform(u)", "The Kolmogorov-Smirnov statistic against the uniform distribution on [0, 1]; ks_uniform_p gives its p-value."),
-    ("last_day", "last_day(date)", "The last day of the month."),
     ("log1p", "log1p(x)", "ln(1 + x), accurate for x near 0."),
-    ("minhash_buckets", "minhash_buckets(list, tables [, hashes_per_table [, seed]])", "One LSH bucket per hash table, for similarity joins by Jaccard distance."),
-    ("months_between", "months_between(to, from)", "The number of months between two timestamps; the fractional part assumes 31-day months."),
     ("mutual_information", "mutual_information(a, b)", "The mutual information of two categorical columns, in nats; mutual_information_p gives the p-value of the G-test."),
-    ("ngrams", "ngrams(words, n)", "The word n-grams of a list of words, each as one string."),
     ("now", "now()", "The time at which the query or job was submitted, in UTC."),
     ("predict", "predict('name@version', column, …)", "The prediction of a stored model, whose inputs are matched to the columns by name."),
+    ("predict_attributions", "predict_attributions('name@version', column, …)", "A struct with the contribution of each input to the prediction of a stored model."),
     ("predict_details", "predict_details('name@version', column, …)", "A struct of all prediction columns of a stored model."),
+    ("predict_leaves", "predict_leaves('name@version', column, …)", "The leaf that the row reaches in each tree of a stored model."),
+    ("predict_margins", "predict_margins('name@version', column, …)", "The raw scores of a stored model, before its link function."),
     ("predict_proba", "predict_proba('name@version', column, …)", "The probability of the positive class under a stored binary classifier."),
-    ("random_projection_buckets", "random_projection_buckets(vector, bucket_length, tables [, hashes_per_table [, seed]])", "One LSH bucket per hash table, for similarity joins by Euclidean distance."),
-    ("remove_stop_words", "remove_stop_words(words, 'english')", "Removes the stop words of a language from a list of words, using NLTK's lists."),
     ("spearman", "spearman(x, y)", "Spearman's rank correlation; spearman_p gives its p-value."),
-    ("tokenize", "tokenize(text [, pattern])", "Splits a string into lowercase words, at Unicode word boundaries or by matching a regular expression."),
     ("year", "year(t)", "Extracts the year of a date; quarter, month, week, day, dayofyear, hour and minute work the same way."),
 ];
 
@@ -115,8 +104,18 @@ pub(crate) fn describe_functions(state: &SessionState) -> Vec<SqlFunctionInfo> {
     let aggregate = state.aggregate_functions().values().map(|f| describe(f.name(), "aggregate", f.aliases(), f.documentation()));
     let window = state.window_functions().values().map(|f| describe(f.name(), "window", f.aliases(), f.documentation()));
     // These are accepted as SQL syntax rather than registered as functions.
-    let syntax_forms =
-        ["if", "predict", "predict_details", "predict_proba", "year"].into_iter().map(|name| describe(name, "scalar", &[], None));
+    let syntax_forms = [
+        "if",
+        "predict",
+        "predict_attributions",
+        "predict_details",
+        "predict_leaves",
+        "predict_margins",
+        "predict_proba",
+        "year",
+    ]
+    .into_iter()
+    .map(|name| describe(name, "scalar", &[], None));
     let mut functions: Vec<SqlFunctionInfo> = scalar.chain(aggregate).chain(window).chain(syntax_forms).collect();
     functions.retain(|function| !HIDDEN.contains(&function.name.as_str()) && !RANDOM_FUNCTIONS.contains(&function.name.as_str()));
     let higher_order = state.higher_order_functions().values();

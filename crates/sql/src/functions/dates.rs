@@ -1,13 +1,14 @@
 //! Date arithmetic functions from other SQL dialects, such as `date_diff`, `add_months` and Spark's `months_between`.
 
-use std::sync::{Arc, LazyLock};
+use std::ops::Range;
+use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Date32Array, Float64Array, Int64Array};
 use arrow::datatypes::{DataType, Date32Type, Int64Type, TimeUnit, TimestampMicrosecondType};
 use chrono::{Datelike, Months, NaiveDate, NaiveDateTime};
-use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
+use datafusion::common::{Result, exec_err, plan_err};
 use sheaf_formats::batches::cast_strict;
+use sheaf_spark::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, scalar};
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 const MICROS_PER_DAY: i64 = 86_400 * MICROS_PER_SECOND;
@@ -15,151 +16,99 @@ const MICROS_PER_DAY: i64 = 86_400 * MICROS_PER_SECOND;
 const MONTH_DAYS: f64 = 31.0;
 
 /// All date functions.
-pub(super) const DATE_FUNCTIONS: [DateFunc; 6] =
-    [DateFunc::Diff, DateFunc::MonthsBetween, DateFunc::AddMonths, DateFunc::AddDays, DateFunc::SubDays, DateFunc::LastDay];
+#[rustfmt::skip]
+pub(super) const DATE_FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
+    scalar("add_months(date, n)",
+        2..=2, |call| resolve_shift(call, "months"), |args, _| shift("add_months", args, add_months),
+        "The date n months later, clamped to the last day of that month."),
+    scalar("date_add(date, n)", 2..=2, |call| resolve_shift(call, "days"), |args, _| shift("date_add", args, add_days),
+        "The date n days later; n may also be an INTERVAL."),
+    scalar("date_diff('day', from, to)", 3..=3, resolve_date_diff, date_diff,
+        "The number of unit boundaries between two timestamps; units are year, quarter, month, week, day, hour, minute \
+         and second."),
+    scalar("date_sub(date, n)", 2..=2, |call| resolve_shift(call, "days"), |args, _| shift("date_sub", args, subtract_days),
+        "The date n days earlier; n may also be an INTERVAL."),
+    scalar("last_day(date)", 1..=1, |call| resolve_shift(call, "days"), |args, _| shift("last_day", args, last_day),
+        "The last day of the month."),
+    scalar("months_between(to, from)", 2..=2, |call| check_times(call, 0..2).map(|()| DataType::Float64), count_months,
+        "The number of months between two timestamps; the fractional part assumes 31-day months."),
+];
 
-/// A date arithmetic function.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum DateFunc {
-    /// `date_diff(unit, from, to)`: the number of unit boundaries crossed between `from` and `to`.
-    Diff,
-    /// `months_between(to, from)`, including a fractional part.
-    MonthsBetween,
-    /// `add_months(date, n)`.
-    AddMonths,
-    /// `date_add(date, n)`, in days.
-    AddDays,
-    /// `date_sub(date, n)`, in days.
-    SubDays,
-    /// `last_day(date)`: the last day of the date's month.
-    LastDay,
-}
-
-impl DateFunc {
-    /// Returns the number of arguments and the return type.
-    fn arity_and_return_type(self) -> (usize, DataType) {
-        match self {
-            DateFunc::Diff => (3, DataType::Int64),
-            DateFunc::MonthsBetween => (2, DataType::Float64),
-            DateFunc::AddMonths | DateFunc::AddDays | DateFunc::SubDays => (2, DataType::Date32),
-            DateFunc::LastDay => (1, DataType::Date32),
-        }
+fn check_times(call: &CallTypes<'_>, arguments: Range<usize>) -> Result<()> {
+    let is_time = |ty: &DataType| matches!(ty, DataType::Date32 | DataType::Timestamp(..) | DataType::Null) || ty.is_string();
+    match call.types[arguments].iter().find(|ty| !is_time(ty)) {
+        Some(other) => plan_err!("{} expects dates or timestamps, got {other}", call.name()),
+        None => Ok(()),
     }
 }
 
-impl ScalarUDFImpl for DateFunc {
-    fn name(&self) -> &str {
-        match self {
-            DateFunc::Diff => "date_diff",
-            DateFunc::MonthsBetween => "months_between",
-            DateFunc::AddMonths => "add_months",
-            DateFunc::AddDays => "date_add",
-            DateFunc::SubDays => "date_sub",
-            DateFunc::LastDay => "last_day",
-        }
+fn resolve_date_diff(call: &mut CallTypes<'_>) -> Result<DataType> {
+    check_times(call, 1..3)?;
+    if !call.types[0].is_string() {
+        return plan_err!("date_diff expects a unit as its first argument, as in date_diff('day', from, to)");
     }
-
-    fn signature(&self) -> &Signature {
-        static SIGNATURES: LazyLock<[Signature; 3]> =
-            LazyLock::new(|| [1, 2, 3].map(|n| Signature::any(n, Volatility::Immutable)));
-        &SIGNATURES[self.arity_and_return_type().0 - 1]
-    }
-
-    fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        let is_time = |ty: &DataType| matches!(ty, DataType::Date32 | DataType::Timestamp(..) | DataType::Null) || ty.is_string();
-        let (time_args, other_args) = match self {
-            DateFunc::Diff => (&args[1..], &args[..1]),
-            DateFunc::MonthsBetween | DateFunc::LastDay => (args, &args[..0]),
-            _ => (&args[..1], &args[1..]),
-        };
-        if let Some(other) = time_args.iter().find(|ty| !is_time(ty)) {
-            return plan_err!("{} expects dates or timestamps, got {other}", self.name());
-        }
-        match other_args {
-            [ty] if *self == DateFunc::Diff && !ty.is_string() => {
-                plan_err!("date_diff expects a unit as its first argument, as in date_diff('day', from, to)")
-            }
-            [ty] if *self != DateFunc::Diff && !(ty.is_integer() || ty.is_null()) => {
-                plan_err!(
-                    "{} expects an integer number of {}",
-                    self.name(),
-                    if *self == DateFunc::AddMonths { "months" } else { "days" }
-                )
-            }
-            _ => Ok(self.arity_and_return_type().1),
-        }
-    }
-
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let all_scalars = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
-        let rows = if all_scalars { 1 } else { args.number_rows };
-        let arrays = args.args.iter().map(|arg| arg.to_array(rows)).collect::<Result<Vec<_>>>()?;
-        let result = self.compute(&arrays)?;
-        if all_scalars {
-            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?))
-        } else {
-            Ok(ColumnarValue::Array(result))
-        }
-    }
+    Ok(DataType::Int64)
 }
 
-impl DateFunc {
-    /// Evaluates the function on arrays of equal length.
-    fn compute(self, args: &[ArrayRef]) -> Result<ArrayRef> {
-        if self == DateFunc::Diff {
-            let (units, from, to) =
-                (cast_strict(&args[0], &DataType::Utf8)?, to_epoch_micros(&args[1])?, to_epoch_micros(&args[2])?);
-            let units = units.as_string::<i32>();
-            let count_boundaries = |row: usize| -> Result<Option<i64>> {
-                match (units.is_valid(row), from[row], to[row]) {
-                    (true, Some(from), Some(to)) => {
-                        Ok(Some(period_index(units.value(row), to)? - period_index(units.value(row), from)?))
-                    }
-                    _ => Ok(None),
-                }
-            };
-            return Ok(Arc::new((0..units.len()).map(count_boundaries).collect::<Result<Int64Array>>()?));
-        }
-        let timestamps = to_epoch_micros(&args[0])?;
-        if self == DateFunc::MonthsBetween {
-            let pairs = timestamps.into_iter().zip(to_epoch_micros(&args[1])?);
-            return Ok(Arc::new(
-                pairs.map(|(to, from)| months_between(to_datetime(to?)?, to_datetime(from?)?)).collect::<Float64Array>(),
-            ));
-        }
-        // The remaining functions shift a date. `last_day` has no count argument and ignores the zeros.
-        let counts: Vec<Option<i64>> = match args.get(1) {
-            Some(counts) => cast_strict(counts, &DataType::Int64)?.as_primitive::<Int64Type>().iter().collect(),
-            None => vec![Some(0); timestamps.len()],
-        };
-        let shift_row = |(time, count_boundaries): (Option<i64>, Option<i64>)| -> Result<Option<i32>> {
-            let (Some(day), Some(count_boundaries)) =
-                (time.and_then(to_datetime).map(|datetime| datetime.date()), count_boundaries)
-            else {
-                return Ok(None);
-            };
-            match self.shift_date(day, count_boundaries) {
-                Some(day) => Ok(Some(Date32Type::from_naive_date(day))),
-                None => exec_err!("{}({day}, {count_boundaries}) is outside the supported date range", self.name()),
-            }
-        };
-        Ok(Arc::new(timestamps.into_iter().zip(counts).map(shift_row).collect::<Result<Date32Array>>()?))
+fn resolve_shift(call: &CallTypes<'_>, unit: &str) -> Result<DataType> {
+    check_times(call, 0..1)?;
+    if !call.types[1..].iter().all(|ty| ty.is_integer() || ty.is_null()) {
+        return plan_err!("{} expects an integer number of {unit}", call.name());
     }
+    Ok(DataType::Date32)
+}
 
-    /// Applies `date_add`, `date_sub`, `add_months` or `last_day` to one date. Returns `None` if the result is out of
-    /// range.
-    fn shift_date(self, day: NaiveDate, count: i64) -> Option<NaiveDate> {
-        match self {
-            DateFunc::AddDays => day.checked_add_signed(chrono::Duration::try_days(count)?),
-            DateFunc::SubDays => day.checked_sub_signed(chrono::Duration::try_days(count)?),
-            DateFunc::AddMonths => {
-                let months = Months::new(u32::try_from(count.unsigned_abs()).ok()?);
-                if count < 0 { day.checked_sub_months(months) } else { day.checked_add_months(months) }
-            }
-            // `last_day`: the day before the first of the next month.
-            _ => day.with_day(1)?.checked_add_months(Months::new(1))?.pred_opt(),
+fn date_diff(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+    let (units, from, to) = (cast_strict(&args[0], &DataType::Utf8)?, to_epoch_micros(&args[1])?, to_epoch_micros(&args[2])?);
+    let units = units.as_string::<i32>();
+    let count_boundaries = |row: usize| -> Result<Option<i64>> {
+        match (units.is_valid(row), from[row], to[row]) {
+            (true, Some(from), Some(to)) => Ok(Some(period_index(units.value(row), to)? - period_index(units.value(row), from)?)),
+            _ => Ok(None),
         }
-    }
+    };
+    Ok(Arc::new((0..units.len()).map(count_boundaries).collect::<Result<Int64Array>>()?))
+}
+
+fn count_months(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+    let pairs = to_epoch_micros(&args[0])?.into_iter().zip(to_epoch_micros(&args[1])?);
+    Ok(Arc::new(pairs.map(|(to, from)| months_between(to_datetime(to?)?, to_datetime(from?)?)).collect::<Float64Array>()))
+}
+
+/// Applies `shift_date`, which returns `None` for a result out of range, to each date and its optional count.
+fn shift(name: &str, args: &[ArrayRef], shift_date: fn(NaiveDate, i64) -> Option<NaiveDate>) -> Result<ArrayRef> {
+    let timestamps = to_epoch_micros(&args[0])?;
+    let counts: Vec<Option<i64>> = match args.get(1) {
+        Some(counts) => cast_strict(counts, &DataType::Int64)?.as_primitive::<Int64Type>().iter().collect(),
+        None => vec![Some(0); timestamps.len()],
+    };
+    let shift_row = |(time, count): (Option<i64>, Option<i64>)| -> Result<Option<i32>> {
+        let (Some(day), Some(count)) = (time.and_then(to_datetime).map(|datetime| datetime.date()), count) else {
+            return Ok(None);
+        };
+        match shift_date(day, count) {
+            Some(day) => Ok(Some(Date32Type::from_naive_date(day))),
+            None => exec_err!("{name}({day}, {count}) is outside the supported date range"),
+        }
+    };
+    Ok(Arc::new(timestamps.into_iter().zip(counts).map(shift_row).collect::<Result<Date32Array>>()?))
+}
+
+fn add_days(day: NaiveDate, count: i64) -> Option<NaiveDate> {
+    day.checked_add_signed(chrono::Duration::try_days(count)?)
+}
+
+fn subtract_days(day: NaiveDate, count: i64) -> Option<NaiveDate> {
+    add_days(day, count.checked_neg()?)
+}
+
+fn add_months(day: NaiveDate, count: i64) -> Option<NaiveDate> {
+    let months = Months::new(u32::try_from(count.unsigned_abs()).ok()?);
+    if count < 0 { day.checked_sub_months(months) } else { day.checked_add_months(months) }
+}
+
+fn last_day(day: NaiveDate, _: i64) -> Option<NaiveDate> {
+    day.with_day(1)?.checked_add_months(Months::new(1))?.pred_opt()
 }
 
 /// Converts dates, timestamps or strings to microseconds since the Unix epoch.

@@ -4,85 +4,58 @@
 use std::borrow::Cow;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, ListBuilder, StringArray, StringBuilder};
 use arrow::datatypes::{DataType, Field, Int64Type};
-use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, TypeSignature, Volatility};
+use datafusion::common::{Result, exec_datafusion_err, exec_err, plan_err};
 use sheaf_formats::batches::cast_strict;
+use sheaf_spark::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, scalar};
 use sheaf_text::analyzer::{AnalyzerConfig, MAX_NGRAM_WORDS, TextAnalyzer, to_nfc};
 use sheaf_text::languages::language_stop_words;
 
 /// All text functions.
-pub(super) const TOKEN_FUNCTIONS: [TokenFunc; 3] = [TokenFunc::Tokenize, TokenFunc::Ngrams, TokenFunc::RemoveStopWords];
-
-/// A text function.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum TokenFunc {
-    /// `tokenize(text)`, `tokenize(text, pattern)`.
-    Tokenize,
-    /// `ngrams(words, n)`.
-    Ngrams,
-    /// `remove_stop_words(words, language)`.
-    RemoveStopWords,
-}
+#[rustfmt::skip]
+pub(super) const TOKEN_FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
+    scalar("ngrams(words, n)", 2..=2, resolve_ngrams, |args, _| ngrams(args),
+        "The word n-grams of a list of words, each as one string."),
+    scalar("remove_stop_words(words, 'english')", 2..=2, resolve_remove_stop_words, |args, _| remove_stop_words(args),
+        "Removes the stop words of a language from a list of words, using NLTK's lists."),
+    scalar("tokenize(text [, pattern])", 1..=2, resolve_tokenize, |args, _| tokenize(args),
+        "Splits a string into lowercase words, at Unicode word boundaries or by matching a regular expression."),
+];
 
 fn word_list_type() -> DataType {
     DataType::List(Arc::new(Field::new_list_field(DataType::Utf8, true)))
 }
 
-impl ScalarUDFImpl for TokenFunc {
-    fn name(&self) -> &str {
-        match self {
-            TokenFunc::Tokenize => "tokenize",
-            TokenFunc::Ngrams => "ngrams",
-            TokenFunc::RemoveStopWords => "remove_stop_words",
-        }
-    }
+fn is_text(data_type: &DataType) -> bool {
+    data_type.is_string() || data_type.is_null()
+}
 
-    fn signature(&self) -> &Signature {
-        static ONE_OR_TWO: LazyLock<Signature> =
-            LazyLock::new(|| Signature::one_of(vec![TypeSignature::Any(1), TypeSignature::Any(2)], Volatility::Immutable));
-        static TWO: LazyLock<Signature> = LazyLock::new(|| Signature::any(2, Volatility::Immutable));
-        if *self == TokenFunc::Tokenize { &ONE_OR_TWO } else { &TWO }
-    }
+fn is_word_list(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::List(item) if is_text(item.data_type())) || data_type.is_null()
+}
 
-    fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        let is_text = |ty: &DataType| ty.is_string() || ty.is_null();
-        let is_list = |ty: &DataType| matches!(ty, DataType::List(item) if is_text(item.data_type())) || ty.is_null();
-        match (self, args) {
-            (TokenFunc::Tokenize, args) if args.iter().all(is_text) => Ok(word_list_type()),
-            (TokenFunc::Ngrams, [list, n]) if is_list(list) && n.is_integer() => Ok(word_list_type()),
-            (TokenFunc::RemoveStopWords, [list, name]) if is_list(list) && is_text(name) => Ok(word_list_type()),
-            (TokenFunc::Tokenize, _) => {
-                plan_err!("tokenize expects a string and an optional token pattern, as in tokenize(text, '\\w+')")
-            }
-            (TokenFunc::Ngrams, _) => plan_err!("ngrams expects a list of words and an integer, as in ngrams(tokenize(text), 2)"),
-            (TokenFunc::RemoveStopWords, _) => {
-                plan_err!(
-                    "remove_stop_words expects a list of words and a language, as in remove_stop_words(tokenize(text), \
-                     'english')"
-                )
-            }
-        }
+fn resolve_tokenize(call: &mut CallTypes<'_>) -> Result<DataType> {
+    if call.types.iter().all(is_text) {
+        return Ok(word_list_type());
     }
+    plan_err!("tokenize expects a string and an optional token pattern, as in tokenize(text, '\\w+')")
+}
 
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let all_scalars = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
-        let rows = if all_scalars { 1 } else { args.number_rows };
-        let arrays = args.args.iter().map(|arg| arg.to_array(rows)).collect::<Result<Vec<_>>>()?;
-        let result = match self {
-            TokenFunc::Tokenize => tokenize(&arrays)?,
-            TokenFunc::Ngrams => ngrams(&arrays)?,
-            TokenFunc::RemoveStopWords => remove_stop_words(&arrays)?,
-        };
-        if all_scalars {
-            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?))
-        } else {
-            Ok(ColumnarValue::Array(result))
-        }
+fn resolve_ngrams(call: &mut CallTypes<'_>) -> Result<DataType> {
+    if is_word_list(&call.types[0]) && call.types[1].is_integer() {
+        return Ok(word_list_type());
     }
+    plan_err!("ngrams expects a list of words and an integer, as in ngrams(tokenize(text), 2)")
+}
+
+fn resolve_remove_stop_words(call: &mut CallTypes<'_>) -> Result<DataType> {
+    if is_word_list(&call.types[0]) && is_text(&call.types[1]) {
+        return Ok(word_list_type());
+    }
+    plan_err!("remove_stop_words expects a list of words and a language, as in remove_stop_words(tokenize(text), 'english')")
 }
 
 /// Builds a column of word lists.
