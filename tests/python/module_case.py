@@ -22,12 +22,13 @@ def create_rows(count=600, width=4):
 def create_job(module, train=None, **sections):
     """Returns the sections of a job that reads `rows.parquet` and the code in `src`."""
     defaults = {"task": "multiclass", "epochs": 2, "batch_size": 96, "block": 16, "learning_rate": 0.01, "seed": 5}
+    train = {"algorithm": module.split("_")[0], "module": module, **defaults, **(train or {})}
     return {
         "shard_rows": 64,
         "python": {"code": "src"},
         "tables": {"rows": "rows.parquet"},
         "columns": {"target": "y", "key": "id"},
-        "train": {"algorithm": module.split("_")[0], "module": module, **defaults, **(train or {})},
+        "train": {name: value for name, value in train.items() if value is not None},
         "publish": {"alias": "production"},
         **sections,
     }

@@ -22,6 +22,7 @@ class ModuleValidation(Case):
             ({"arguments": [1]}, {}, "a map of keyword arguments"),
             ({"arguments": {"schema": 1}}, {}, "passes `schema` itself"),
             ({"freeze": 3}, {}, "a name or a list of names"),
+            ({"max_steps": 5, "local_steps": 2}, {}, "cannot be combined with `local_steps`"),
             ({"block": 0}, {}, "from 1 to 65536"),
             ({"loss": "huber"}, {}, "loss(self, output, batch)"),
             ({"text_columns": ["note", "note"]}, {}, "already has an entry `note`"),

@@ -13,6 +13,7 @@ import pyarrow as pa
 import safetensors.torch
 import torch
 import torch_networks
+import torch_recipes
 from handler_client import SEED, HandlerClient
 from PIL import Image
 from sheaf_runner.arrow_io import write_table
@@ -82,6 +83,33 @@ class TorchHandlers(unittest.TestCase):
                 client = HandlerClient("torch_networks:Careless", habit=habit)
                 client.step([range(32)])
                 client.step([range(32)])
+
+    def test_lightning_code_that_would_be_ignored_or_differ_between_workers_is_rejected(self):
+        def count_steps(self, batch):
+            self.steps = getattr(self, "steps", 0) + 1
+
+        def create_two(self):
+            return [torch.optim.SGD(layer.parameters()) for layer in self.net[::2]]
+
+        def broadcast(self, x, y):
+            return functional.mse_loss(self(x)[:, :1], y.float())
+
+        for index, (members, message) in enumerate(
+            [
+                ({"on_train_epoch_end": print, "train_dataloader": print}, "on_train_epoch_end, train_dataloader"),
+                ({"automatic_optimization": False}, "automatic_optimization"),
+                ({"configure_optimizers": create_two}, "one optimizer"),
+                ({"configure_optimizers": lambda self: self.trainer.datamodule}, "trainer.datamodule"),
+                ({"training_step": count_steps}, "changed the attribute `steps`"),
+                ({"training_step": lambda self, batch: None}, "must return the mean loss"),
+                ({"compute_loss": broadcast}, "Using a target size"),
+            ]
+        ):
+            setattr(torch_recipes, f"Variant{index}", type("Variant", (torch_recipes.Recipe,), members))
+            with self.subTest(message), self.assertRaisesRegex((UserError, UserWarning), message):
+                HandlerClient(f"torch_recipes:Variant{index}", is_weighted=False)
+        with self.assertRaisesRegex(UserError, "weights cannot apply"):
+            HandlerClient("torch_recipes:Recipe")
 
     def test_continued_training_matches_categories_by_value(self):
         old = HandlerClient("torch_networks:Lookup", labels={"kind": ["east", "north"]})

@@ -17,13 +17,22 @@ class HandlerClient:
     """Has random rows with 64 numeric features. With `raw` columns, there is also a categorical feature."""
 
     def __init__(
-        self, module, task="multiclass", raw=None, freeze=(), bundles=(), device="cpu", labels=None, **arguments
+        self,
+        module,
+        task="multiclass",
+        raw=None,
+        freeze=(),
+        bundles=(),
+        device="cpu",
+        labels=None,
+        is_weighted=True,
+        **arguments,
     ):
         random = np.random.default_rng(1)
         self.raw, self.bundles, self.device = raw or {}, list(bundles), device
         self.features = random.standard_normal((ROWS, 64), np.float32)
         self.target = random.integers(2 if task == "binary" else 3, size=ROWS).astype(np.float32)
-        self.weight = random.uniform(0.5, 2, ROWS).astype(np.float32)
+        self.weight = random.uniform(0.5, 2, ROWS).astype(np.float32) if is_weighted else np.ones(ROWS, np.float32)
         labels = labels or {}
         categories = {"kind": labels.get("kind", ["a", "b"])} if raw or labels else {}
         coded = {name: [] for name in self.raw} | categories
