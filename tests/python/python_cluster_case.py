@@ -24,6 +24,19 @@ def report_device(x):
     return pc.multiply(x, x)
 
 
+class Scale:
+    def __init__(self, pretrained, log):
+        with open(f"{pretrained}/model.bin") as file:
+            self.factor, self.log = int(file.read()), log
+
+    def __call__(self, batch: dict):
+        fault_gate.wait()
+        assert batch["id"].all(), "the id 0 is invalid"
+        with open(self.log, "a") as file:
+            print(*batch["id"], file=file)
+        return {"id": batch["id"], "y": self.factor * batch["x"]}
+
+
 def fail(x):
     raise ValueError("no such customer")
 

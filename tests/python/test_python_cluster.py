@@ -2,8 +2,9 @@
 
 import re
 
+import pandas as pd
 from python_cluster_case import FunctionCase
-from standing_cluster import StandingCluster, list_descendants
+from standing_cluster import StandingCluster, list_descendants, write_gate
 
 
 class Faults(FunctionCase):
@@ -38,6 +39,31 @@ class Operations(FunctionCase):
         done = self.cluster.run(line, code=None)
         self.assertNotEqual(done.returncode, 0, line)
         self.assertIn(message, " ".join(done.stderr.split()), line)
+
+    def test_batch_inference_keeps_failed_rows_and_repeats_no_finished_batch(self):
+        (self.directory / "weights.bin").write_text("3")
+        write_gate(self.directory / "src", after_calls=40)
+        log = self.directory / "batches.log"
+
+        def write(max_error_fraction):
+            table = {"python": "steps:Scale", "from": "rows", "returns": {"id": "int64", "y": "float64"}}
+            table |= {"pretrained": "weights.bin", "batch_size": 40, "arguments": {"log": str(log)}}
+            tables = {"rows": "rows.parquet", "scaled": table | {"max_error_fraction": max_error_fraction}}
+            sections = {"python": {"code": "src"}, "write": {"prepared": "out"}, "train": None, "columns": None}
+            return self.write_job("inference", tables=tables, **sections)
+
+        self.cluster.add_worker()
+        job = self.inject_fault(self.cluster, write(0.001), "killed_worker")
+        self.cluster.add_worker()
+        self.cluster.finish(job)
+        found = pd.read_parquet(self.directory / "out").sort_values("id")
+        self.assertEqual(found.y.tolist()[1:], (3 * pd.read_parquet(self.directory / "rows.parquet").x).tolist()[1:])
+        self.assertEqual(found.set_index("id").error.dropna().to_dict(), {0: "AssertionError: the id 0 is invalid"})
+        sizes = [len(line.split()) for line in log.read_text().splitlines()]
+        self.assertEqual(max(sizes), 40)
+        # Each of the two subprocesses repeats its first batch as a probe, and one batch was interrupted.
+        self.assertLessEqual(sum(sizes), len(found) + 3 * 40)
+        self.assertIn("max_error_fraction of scaled", self.run_job(write(0), state="failed")["error"])
 
     def test_an_exception_fails_the_job_once_with_its_traceback(self):
         self.cluster.add_worker()

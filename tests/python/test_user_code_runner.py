@@ -124,6 +124,29 @@ class Functions(unittest.TestCase):
         for kind in (pa.list_(pa.float64()), pa.list_(pa.float32(), 2)):
             self.assertEqual(self.apply("def f(x): return np.outer(x, [1, 2])", [1, 2], kind), [[1, 2], [2, 4]])
 
+    def test_the_signatures_of_spark_and_ray(self):
+        for source, keys in (
+            ("def f(batches: 'Iterator[pd.Series]'): yield from (x * 2 for x in batches)", {}),
+            ("def f(batch: dict[str, np.ndarray]): return {'y': batch['x'] * 2}", {}),
+            ("def f(batch: dict): yield from ({'y': x * 2} for x in np.split(batch['x'], 2))", {"by": []}),
+            ("def f(batches: 'Iterator[pd.DataFrame]'): return ({'y': rows.x * 2} for rows in batches)", {"by": []}),
+        ):
+            self.assertEqual(self.apply(source, offsets=[0, 4], **keys), [2, 4, 6, 8], source)
+        source = "def f(pairs: 'Iterator[Tuple[pd.Series, pd.Series]]'): yield from (a - b for a, b in pairs)"
+        result = self.runner.submit(source, {"a": [5, 7], "b": [1, 2]}, {"y": "int64"}).receive()
+        self.assertEqual(result["y"].to_pylist(), [4, 5])
+
+    def test_failed_rows_keep_their_inputs_and_errors(self):
+        source = """
+            def f(rows: pd.DataFrame):
+                assert rows.x.all(), object()
+                return rows.assign(y=6 // rows.x)
+        """
+        returns = {"x": "int64", "y": "int64", "error": "string"}
+        call = self.runner.submit(source, {"x": [1, 0, 3]}, returns, by=[], offsets=[0, 3], keeps_errors=True)
+        expected = {"x": [1, 0, 3], "y": [6, None, 2], "error": [None, "AssertionError: <object object>", None]}
+        self.assertEqual(call.receive().to_pydict(), expected)
+
     def test_nested_results(self):
         pair = pa.struct({"a": pa.int32(), "b": pa.string()})
         counts = pa.map_(pa.string(), pa.int8())

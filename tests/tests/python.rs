@@ -588,6 +588,12 @@ fn torch_training_matches_pytorch() {
 
 #[test]
 #[ignore = "full tier"]
+fn torch_recipes_follow_lightning() {
+    passes("test_torch_recipes_full");
+}
+
+#[test]
+#[ignore = "full tier"]
 fn torch_modules_give_one_model_through_faults() {
     passes("test_torch_cluster_full");
 }

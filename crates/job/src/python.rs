@@ -28,7 +28,7 @@ pub struct PythonSection {
 pub enum PretrainedSource {
     /// An embedding step as the job file has it. Its settings depend on its arguments as well as on the model.
     Step(FeatureStep),
-    /// The path or hub name of a learner's initial weights.
+    /// The path or hub name of the weights of a learner or a function.
     Weights(String),
 }
 

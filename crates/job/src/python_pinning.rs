@@ -92,6 +92,7 @@ impl Job {
             environments.extend(environment.and_then(|value| PythonEnvironment::deserialize(value).ok()));
             hashes.extend(files.and_then(|value| FileBundle::deserialize(value).ok()).unwrap_or_default().parts);
         }
+        hashes.extend(self.python_calls().flat_map(|call| &call.files).flat_map(|files| &files.parts).cloned());
         hashes.extend(environments.iter().flat_map(|environment| environment.document_hashes()).cloned());
         hashes.into_iter().collect()
     }
@@ -113,7 +114,13 @@ impl Job {
             steps.map(move |(index, step)| (format!("{path}[{index}].{}.model", step.name), PretrainedSource::Step(step.clone())))
         });
         let of_learners = self.all_learners().filter_map(TrainSpec::pretrained_source);
-        unique_in_order(of_steps.chain(of_learners.map(|source| (format!("train.{PRETRAINED_KEY}"), source))))
+        let functions = self.functions.iter().map(|(name, call)| (format!("functions.{name}"), call));
+        let tables =
+            self.all_tables().filter_map(|table| Some((format!("tables.{}", table.name), &table.python.as_ref()?.function)));
+        let of_calls = functions.chain(tables).filter_map(|(path, call)| {
+            Some((format!("{path}.{PRETRAINED_KEY}"), PretrainedSource::Weights(call.pretrained.clone()?)))
+        });
+        unique_in_order(of_steps.chain(of_calls).chain(of_learners.map(|source| (format!("train.{PRETRAINED_KEY}"), source))))
     }
 
     /// Writes the bundles into the `python` section, and into every function, table, step and learner that runs Python.
@@ -122,6 +129,10 @@ impl Job {
         for call in self.functions.values_mut().chain(tables.flat_map(|table| &mut table.python).map(|table| &mut table.function))
         {
             call.environment.clone_from(&pins.environment);
+            let source = call.pretrained.clone().map(PretrainedSource::Weights);
+            if let Some(model) = pins.models.iter().find(|model| Some(&model.source) == source.as_ref()) {
+                call.files = Some(model.files.clone());
+            }
         }
         if let Some(section) = &mut self.python {
             section.environment.clone_from(&pins.environment);

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use sheaf_model_spec::user_code::PythonEnvironment;
+use serde_json::{Number, Value};
+use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment};
 
 /// The default of [`PythonTable::max_group_rows`].
 pub const DEFAULT_MAX_GROUP_ROWS: u64 = 1_000_000;
@@ -23,6 +23,15 @@ pub struct PythonCall {
     pub arguments: BTreeMap<String, Value>,
     /// The name and type name of each result column. A SQL function has one, which has the function's name.
     pub returns: Vec<(String, String)>,
+    /// The largest number of rows in one call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch_size: Option<u32>,
+    /// The path or hub name of the weights that the function loads.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pretrained: Option<String>,
+    /// Those weights, once the job is pinned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<FileBundle>,
 }
 
 /// A function that computes a table from the rows of a view.
@@ -37,4 +46,15 @@ pub struct PythonTable {
     pub order: Vec<String>,
     /// The largest group that the function may receive.
     pub max_group_rows: u64,
+    /// The largest fraction of failed rows. If it is set, the last result column receives their error messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_error_fraction: Option<Number>,
+}
+
+impl PythonTable {
+    /// Returns whether each batch is one call whose result the job stores, so that it is computed only once.
+    pub fn stores_batches(&self) -> bool {
+        let is_inference = self.function.batch_size.is_some() || self.function.pretrained.is_some();
+        self.by.is_empty() && (is_inference || self.max_error_fraction.is_some())
+    }
 }

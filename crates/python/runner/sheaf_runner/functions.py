@@ -9,18 +9,21 @@ import json
 import random
 import sys
 import zlib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 
 from .arrow_io import read_table, write_table
+from .failed_rows import isolate_failed_rows
 from .inputs import (
     TABLE_KINDS,
     InputKind,
     convert_column,
     convert_table,
     find_input_kind,
+    is_iterator,
     needs_nullable_dtype,
     simplify_types,
 )
@@ -29,7 +32,7 @@ from .protocol import ContextError, Reply, Request, UserError, error_context, lo
 from .results import align_series, convert_columns, convert_rows, find_named_columns, is_column
 
 _PANDAS_KINDS = frozenset({InputKind.SERIES, InputKind.FRAME})
-_DTYPE_KINDS = _PANDAS_KINDS | {InputKind.NUMPY}
+_DTYPE_KINDS = _PANDAS_KINDS | {InputKind.NUMPY, InputKind.NUMPY_DICT}
 """The forms in which a null changes the dtype of a column of integers or booleans."""
 
 
@@ -58,18 +61,33 @@ class _UserFunction:
             if parameter.kind < parameter.KEYWORD_ONLY and parameter.name not in arguments
         ]
         self.call = functools.partial(target, **arguments) if arguments else target
+        self._takes_iterator = bool(self._parameters) and is_iterator(self._parameters[-1])
         self.probed_rows = {False: 0, True: 0}
         """The size of the largest batch that passed the probe, by whether the probe was exact."""
         self.probed_nulls: set[tuple[int, ...]] = set()
         """The sets of columns whose nulls changed the dtype without changing the results of other rows."""
         self.is_group_probed = False
 
+    def call_with_columns(self, columns: list[Any]) -> Any:
+        """Returns the result of a row function for one batch."""
+        if not self._takes_iterator:
+            return self.call(*columns)
+        results = list(self.call(iter([columns[0] if len(columns) == 1 else tuple(columns)])))
+        if len(results) != 1:
+            raise UserError(f"the function yielded {len(results)} results for one batch; yield exactly one")
+        return results[0]
+
+    def call_with_group(self, keys: list[Any], rows: Any) -> Iterator[Any]:
+        """Returns the parts of a table function's result."""
+        result = self.call(*keys, iter([rows]) if self._takes_iterator else rows)
+        return result if isinstance(result, Iterator) else iter([result])
+
     def find_row_kinds(self, columns: int) -> list[InputKind]:
         """Returns the form of each argument of a call with this number of columns."""
         if columns not in self._row_kinds:
             kinds = [find_input_kind(parameter, InputKind.ARRAY) for parameter in self._parameters[:columns]]
             count = 1 if kinds and kinds[0] in TABLE_KINDS else columns
-            _check_call(self._reference, self._signature, count, self._arguments)
+            _check_call(self._reference, self._signature, 1 if self._takes_iterator else count, self._arguments)
             # If there are more columns than parameters, the last parameter is `*columns`.
             kinds = (kinds + kinds[-1:] * count)[:count]
             if len(set(kinds)) > 1 and set(kinds) & {InputKind.SCALAR, *TABLE_KINDS}:
@@ -83,7 +101,9 @@ class _UserFunction:
         _check_call(self._reference, self._signature, count, self._arguments)
         kind = find_input_kind(self._parameters[count - 1], InputKind.TABLE)
         if kind not in TABLE_KINDS:
-            raise UserError("a table function takes `(rows)` or `(key, rows)`, with rows as pd.DataFrame or pa.Table")
+            raise UserError(
+                "a table function takes `(rows)` or `(key, rows)`, with rows as pd.DataFrame, pa.Table or dict"
+            )
         return count == 2, kind
 
 
@@ -116,7 +136,8 @@ def _list_frameworks() -> list[str]:
 
 
 def _read_request(request: Request) -> tuple[_UserFunction, pa.Table, pa.Schema]:
-    arguments = json.dumps(request.arguments.get("arguments") or {})
+    weights = {"pretrained": str(request.bundles[0])} if request.bundles else {}
+    arguments = json.dumps((request.arguments.get("arguments") or {}) | weights)
     function = _load_function(request.arguments["call"], arguments, request.code)
     return function, simplify_types(read_table(request.payloads[0])), read_table(request.payloads[1]).schema
 
@@ -149,7 +170,7 @@ def _apply_to_rows(function: _UserFunction, schema: pa.Schema, rows: pa.Table) -
     if not kinds:
         result = [function.call() for _ in range(len(rows))]
     elif kinds[0] in TABLE_KINDS:
-        result = function.call(convert_table(rows, kinds[0]))
+        result = function.call_with_columns([convert_table(rows, kinds[0])])
     elif kinds[0] is InputKind.SCALAR:
         result = []
         for values in zip(*(column.to_pylist() for column in rows.columns), strict=True):
@@ -158,7 +179,7 @@ def _apply_to_rows(function: _UserFunction, schema: pa.Schema, rows: pa.Table) -
             except Exception as error:
                 raise ContextError(f"for the input {', '.join(f'{value!r:.80}' for value in values)}") from error
     else:
-        result = function.call(*map(convert_column, rows.columns, kinds))
+        result = function.call_with_columns(list(map(convert_column, rows.columns, kinds)))
     return convert_rows(result, schema, len(rows), is_indexed=bool(_PANDAS_KINDS.intersection(kinds)))
 
 
@@ -169,15 +190,24 @@ def map_groups(request: Request) -> Reply:
     # Slicing one frame is faster than converting each group, but a group's dtypes must not depend on its neighbors.
     is_sliced = kind is InputKind.FRAME and not any(map(needs_nullable_dtype, rows.columns))
     frame = convert_table(rows, kind) if is_sliced else None
+    keeps_errors = request.arguments.get("keeps_errors")
+    declared = schema.remove(len(schema) - 1) if keeps_errors else schema
 
-    def apply(start: int, end: int, scalars: dict[str, pa.Scalar]) -> pa.Table | None:
+    def compute(start: int, end: int, scalars: dict[str, pa.Scalar]) -> pa.Table | None:
         if frame is None:
             group = convert_table(rows.slice(start, end - start), kind)
         else:
             group = frame.iloc[start:end].reset_index(drop=True)
         key = tuple(scalar.as_py() for scalar in scalars.values())
         _seed_generators(repr(key or rows.slice(start, 1).to_pylist()))
-        return _convert_group_result(function.call(key, group) if takes_key else function.call(group), scalars, schema)
+        parts = function.call_with_group([key] if takes_key else [], group)
+        tables = [table for part in parts if (table := _convert_group_result(part, scalars, declared)) is not None]
+        return pa.concat_tables(tables) if tables else None
+
+    def apply(start: int, end: int, scalars: dict[str, pa.Scalar]) -> pa.Table | None:
+        if keeps_errors:
+            return isolate_failed_rows(functools.partial(compute, scalars=scalars), rows, schema, start, end)
+        return compute(start, end, scalars)
 
     results = [schema.empty_table()]
     for start, end in itertools.pairwise(request.arguments["offsets"]):

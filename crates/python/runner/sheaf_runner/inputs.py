@@ -24,9 +24,10 @@ class InputKind(enum.Enum):
     TABLE = enum.auto()
     BATCH = enum.auto()
     FRAME = enum.auto()
+    NUMPY_DICT = enum.auto()
 
 
-TABLE_KINDS = (InputKind.TABLE, InputKind.BATCH, InputKind.FRAME)
+TABLE_KINDS = (InputKind.TABLE, InputKind.BATCH, InputKind.FRAME, InputKind.NUMPY_DICT)
 
 # Annotations are matched as text, because they may be strings that name modules which were never imported.
 _ANNOTATIONS = {
@@ -37,24 +38,35 @@ _ANNOTATIONS = {
     r"((pa|pyarrow)\.(\w+\.)*)?RecordBatch": InputKind.BATCH,
     r"((pd|pandas)\.(\w+\.)*)?Series": InputKind.SERIES,
     r"((pd|pandas)\.(\w+\.)*)?DataFrame": InputKind.FRAME,
+    r"(\w+\.)*(dict|Dict|Mapping)": InputKind.NUMPY_DICT,
     r"(\w+\.)*(list|List|Sequence)": InputKind.LIST,
     r"str|bytes|int|float|bool|(\w+\.)?(date|datetime|time|timedelta|Decimal)": InputKind.SCALAR,
 }
+_ITERATOR = re.compile(r"^['\"]?(\w+\.)*(Iterator|Iterable)\[((\w+\.)*[tT]uple\[)?")
+
+
+def _format_annotation(parameter: inspect.Parameter) -> str:
+    annotation = parameter.annotation
+    return annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
+
+
+def is_iterator(parameter: inspect.Parameter) -> bool:
+    """Returns whether a parameter takes an iterator of batches, as in Spark's `Iterator[pd.Series]`."""
+    return bool(_ITERATOR.match(_format_annotation(parameter)))
 
 
 def find_input_kind(parameter: inspect.Parameter, default: InputKind) -> InputKind:
-    """Returns the form that a parameter's annotation asks for."""
-    annotation = parameter.annotation
-    text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
-    name = re.split(r"[\[|,\] ]", re.sub(r"typing\.|Optional\[|Union\[|None \| |['\"]", "", text))[0]
-    if annotation is parameter.empty or name == "Any":
+    """Returns the form that a parameter's annotation asks for. For an iterator, it is the form of a batch."""
+    text = _format_annotation(parameter)
+    name = re.split(r"[\[|,\] ]", re.sub(r"typing\.|Optional\[|Union\[|None \| |['\"]", "", _ITERATOR.sub("", text)))[0]
+    if parameter.annotation is parameter.empty or name == "Any":
         return default
     for pattern, kind in _ANNOTATIONS.items():
         if re.fullmatch(pattern, name):
             return kind
     raise UserError(
         f"parameter `{parameter.name}` has the unsupported annotation `{text}`; use pa.Array, pd.Series, np.ndarray, "
-        "list, pa.Table, pd.DataFrame, or the type of one value, such as str"
+        "list, pa.Table, pd.DataFrame, dict[str, np.ndarray], or the type of one value, such as str"
     )
 
 
@@ -89,6 +101,8 @@ def convert_table(table: pa.Table, kind: InputKind) -> Any:
     """Converts a table to one of `TABLE_KINDS`."""
     if kind is InputKind.TABLE:
         return table
+    if kind is InputKind.NUMPY_DICT:
+        return {name: convert_column(table[name], InputKind.NUMPY) for name in table.column_names}
     if kind is InputKind.BATCH:
         return table.combine_chunks().to_batches()[0]
     import pandas as pd

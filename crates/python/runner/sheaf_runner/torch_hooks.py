@@ -106,7 +106,7 @@ def run_step(module: Any, batch: Batch, is_training: bool, monitor: str | None) 
         # Broadcasting predictions of the shape [rows, 1] against the targets would silently learn their mean.
         warnings.filterwarnings("error", "Using a target size")
         result = call_hook(module, name, (select_step_inputs(batch), batch["target"]), module.trainer.batch_idx)
-    loss = result.get("loss") if isinstance(result, Mapping) else result
+    loss: Any = result.get("loss") if isinstance(result, Mapping) else result
     if not is_training:
         if monitor and (monitor not in logged or name != "validation_step"):
             raise UserError(f"the scheduler monitors `{monitor}`, which `validation_step` does not log")

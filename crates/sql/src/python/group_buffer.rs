@@ -19,7 +19,7 @@ use super::PythonTableSpec;
 use super::errors::to_query_error;
 use super::group_key::KEY_COLUMNS;
 
-/// The size in bytes at which a batch or a call is full, unless it reaches [`BATCH_ROWS`] first.
+/// The size in bytes at which a batch or a call is full, unless it reaches its number of rows first.
 const BATCH_BYTES: usize = 8 << 20;
 /// The largest number of groups in a call. They share its time limit.
 const MAX_CALL_GROUPS: usize = 64;
@@ -38,8 +38,8 @@ struct BufferedSize {
 }
 
 impl BufferedSize {
-    fn is_full(self) -> bool {
-        self.rows >= BATCH_ROWS || self.bytes >= BATCH_BYTES
+    fn is_full(self, max_rows: usize) -> bool {
+        self.rows >= max_rows || self.bytes >= BATCH_BYTES
     }
 }
 
@@ -72,13 +72,15 @@ impl GroupBuffer {
             }
             false => keyed.column(width).as_primitive::<UInt32Type>().values().iter().copied().map(u128::from).collect(),
         };
+        let batch_rows = self.spec.table.function.batch_size.map_or(BATCH_ROWS, |rows| rows as usize);
+        let max_groups = if self.spec.table.stores_batches() { 1 } else { MAX_CALL_GROUPS };
         let (mut calls, mut start) = (Vec::new(), 0);
         for (row, (id, bytes)) in ids.into_iter().zip(measure_rows(&rows)).enumerate() {
-            if self.group_id != Some(id) || (!has_keys && self.group_size.is_full()) {
+            if self.group_id != Some(id) || (!has_keys && self.group_size.is_full(batch_rows)) {
                 if self.group_id > Some(id) {
                     return Err(DataFusionError::Internal("the input of a Python table is not sorted by group".to_owned()));
                 }
-                if self.call_size.is_full() || self.group_starts.len() >= MAX_CALL_GROUPS {
+                if self.call_size.is_full(BATCH_ROWS) || self.group_starts.len() >= max_groups {
                     self.batches.push(rows.slice(start, row - start));
                     start = row;
                     calls.extend(self.flush()?);

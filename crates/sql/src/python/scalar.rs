@@ -8,6 +8,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array, RecordBatch, new_empty_array};
+use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DataFusionError, Result, plan_err};
@@ -104,12 +105,18 @@ impl ScalarUDFImpl for PythonFunc {
             handler: "functions.map_rows",
             label: &function.call,
             arguments: &arguments,
-            bundles: &[],
+            bundles: function.files.as_slice(),
             input: &input,
             output: Arc::clone(&self.output),
             is_memoized: false,
         };
-        let result = call_arrow(&self.runner, call).map_err(to_query_error)?;
+        let batch_rows = function.batch_size.map_or(rows, |limit| limit.max(1) as usize);
+        let mut results = Vec::new();
+        for start in (0..rows).step_by(batch_rows) {
+            let batch = input.slice(start, batch_rows.min(rows - start));
+            results.push(call_arrow(&self.runner, ArrowCall { input: &batch, ..call.clone() }).map_err(to_query_error)?);
+        }
+        let result = concat_batches(&self.output, &results)?;
         if result.num_rows() != rows {
             let message = format!("`{}` returned {} values for {rows} rows", function.call, result.num_rows());
             return Err(to_query_error(UserCodeError::Failed(message)));

@@ -125,16 +125,19 @@ impl ExecutionPlan for PythonTableExec {
 
 fn call_function(runner: &UserCodeRunner, table: &PythonTable, groups: &GroupedRows, output: &SchemaRef) -> Result<RecordBatch> {
     let function = &table.function;
-    let arguments = json!({"call": function.call, "arguments": function.arguments, "by": table.by, "offsets": groups.offsets});
+    let arguments = json!({
+        "call": function.call, "arguments": function.arguments, "by": table.by, "offsets": groups.offsets,
+        "keeps_errors": table.max_error_fraction.is_some(),
+    });
     let call = ArrowCall {
         environment: &function.environment,
         handler: "functions.map_groups",
         label: &function.call,
         arguments: &arguments,
-        bundles: &[],
+        bundles: function.files.as_slice(),
         input: &groups.rows,
         output: Arc::clone(output),
-        is_memoized: false,
+        is_memoized: table.stores_batches(),
     };
     call_arrow(runner, call).map_err(to_query_error)
 }

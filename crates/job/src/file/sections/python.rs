@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde_json::{Number, Value, json};
 use sheaf_model_spec::user_code::{ComputeDevice, PythonEnvironment};
-use sheaf_table_spec::TableSpec;
 use sheaf_table_spec::duration::JobDuration;
 use sheaf_table_spec::python::{DEFAULT_MAX_GROUP_ROWS, PythonCall, PythonTable};
+use sheaf_table_spec::{SqlDialect, TableSpec};
 
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::sections::sql_names::{read_type_name, validate_sql_name};
@@ -14,13 +14,17 @@ use crate::file::substitution::is_url;
 use crate::file::yaml::{YamlNode, YamlScalar, YamlValue, shorten};
 use crate::python::{PythonSection, is_object_reference};
 use crate::python_pinning::PRETRAINED_KEY;
-use crate::{Job, PINNED_KEYS, TrainSpec};
+use crate::{CheckRule, CheckSeverity, CheckSpec, Job, PINNED_KEYS, TrainSpec};
 
 /// The types that a function can return.
 const RETURN_TYPES: &[&str] =
     &["int64", "int32", "int16", "int8", "float64", "float32", "utf8", "bool", "date", "timestamp", "binary", "vector"];
 /// The beginnings of the other return types. The rest is parsed when the query is planned.
 const RETURN_TYPE_PREFIXES: [&str; 5] = ["list(", "map(", "struct(", "decimal(", "timestamp_"];
+
+const MAX_BATCH_SIZE: u32 = 1 << 20;
+/// The column that `max_error_fraction` adds to a table.
+const ERROR_COLUMN: &str = "error";
 
 const LOCK_HINT: &str = "list the packages in pyproject.toml, run `uv lock`, and write `lock: uv.lock`";
 const INTERPRETER_HINT: &str = "write `lock: uv.lock`, or start the workers with SHEAF_WORKER_PYTHON set to an interpreter";
@@ -43,7 +47,7 @@ const SECTION: MapGrammar = MapGrammar {
 
 const FUNCTION: MapGrammar = MapGrammar {
     description: "a function",
-    keys: &["call", "returns", "arguments"],
+    keys: &["call", "returns", "arguments", "batch_size", "pretrained"],
     hidden: &[],
     reserved: &["deterministic"],
     migration_hints: &[("returnType", "write `returns`"), ("kwargs", "write `arguments`")],
@@ -51,7 +55,19 @@ const FUNCTION: MapGrammar = MapGrammar {
 
 const TABLE: MapGrammar = MapGrammar {
     description: "a Python table",
-    keys: &["python", "from", "by", "order", "returns", "arguments", "max_group_rows", "time"],
+    keys: &[
+        "python",
+        "from",
+        "by",
+        "order",
+        "returns",
+        "arguments",
+        "max_group_rows",
+        "batch_size",
+        "pretrained",
+        "max_error_fraction",
+        "time",
+    ],
     hidden: &[],
     reserved: &["deterministic"],
     migration_hints: &[
@@ -134,10 +150,48 @@ pub fn read_table(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &st
         }
     }
     table.time = fields.get("time").and_then(|n| reader.name(n, &fields.path_of("time")));
-    let function = read_call(reader, &fields, "python", returns)?;
+    for key in ["batch_size", "max_error_fraction"] {
+        if fields.get(key).is_some() && !by.is_empty() {
+            reader
+                .error_at(&fields.path_of(key), format!("`{key}` applies to batches, not to groups"))
+                .set_hint("remove it, or `by`");
+        }
+    }
+    let mut function = read_call(reader, &fields, "python", returns)?;
+    let max_error_fraction = read_error_fraction(reader, &fields, &mut function.returns);
     table.sql = Some(format!("SELECT * FROM \"{}\"", from?.replace('"', "\"\"")));
-    table.python = Some(Box::new(PythonTable { function, by, order, max_group_rows }));
+    table.python = Some(Box::new(PythonTable { function, by, order, max_group_rows, max_error_fraction }));
     Some(())
+}
+
+/// Reads `max_error_fraction`, and adds the column for the messages.
+fn read_error_fraction(
+    reader: &mut JobFileReader<'_>,
+    fields: &MapFields<'_>,
+    columns: &mut Vec<(String, String)>,
+) -> Option<Number> {
+    let path = fields.path_of("max_error_fraction");
+    let fraction = reader.number(fields.get("max_error_fraction")?, &path)?;
+    if !(0.0..=1.0).contains(&fraction) {
+        reader.error_at(&path, format!("{fraction} is not a fraction from 0 to 1")).set_hint("for 1% of the rows, write 0.01");
+    }
+    if columns.iter().any(|(name, _)| name == ERROR_COLUMN) {
+        reader.error_at(&path, format!("this adds the column `{ERROR_COLUMN}`")).set_hint("remove that name from `returns`");
+    }
+    columns.push((ERROR_COLUMN.to_owned(), "utf8".to_owned()));
+    Number::from_f64(fraction)
+}
+
+/// Returns the data check that enforces a table's `max_error_fraction`. Its samples are the failed rows.
+pub fn create_error_check(table: &TableSpec) -> Option<CheckSpec> {
+    let limit = table.python.as_ref()?.max_error_fraction.as_ref()?;
+    let source = SqlDialect::Sheaf.quote(&table.name);
+    let column = SqlDialect::Sheaf.quote(ERROR_COLUMN);
+    let fraction = format!("SELECT CAST(count({column}) AS DOUBLE) / greatest(count(*), 1) FROM {source}");
+    let text = format!("SELECT * FROM {source} WHERE {column} IS NOT NULL AND ({fraction}) > {limit}");
+    let rule = CheckRule { kind: "sql".to_owned(), args: json!({"text": text}) };
+    let name = format!("max_error_fraction of {}", table.name);
+    Some(CheckSpec { name, severity: CheckSeverity::Fail, filter: None, table: None, rule })
 }
 
 fn read_return_type(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Option<String> {
@@ -184,7 +238,12 @@ fn read_call(
         reader.error_at(&key_path, format!("`{}` does not name a Python function or class", shorten(&call))).set_hint(hint);
         return None;
     }
-    Some(PythonCall { environment: PythonEnvironment::default(), call, arguments, returns: returns? })
+    let batch_size = fields
+        .get("batch_size")
+        .and_then(|n| reader.integer(n, &fields.path_of("batch_size"), 1, MAX_BATCH_SIZE.into()))
+        .map(|rows| rows as u32);
+    let pretrained = fields.get(PRETRAINED_KEY).and_then(|n| reader.name(n, &fields.path_of(PRETRAINED_KEY)));
+    Some(PythonCall { call, arguments, returns: returns?, batch_size, pretrained, ..PythonCall::default() })
 }
 
 fn require_key<'n>(reader: &mut JobFileReader<'_>, fields: &MapFields<'n>, key: &str, hint: &str) -> Option<&'n YamlNode> {
@@ -256,6 +315,8 @@ pub fn functions_schema() -> Value {
             "properties": {
                 "call": {"type": "string", "description": "Function or class, as module:name"},
                 "returns": return_type_schema(),
+                "batch_size": {"type": "integer", "minimum": 1, "maximum": MAX_BATCH_SIZE},
+                "pretrained": {"type": "string", "description": "Weights: a file, a folder or a hub name"},
                 "arguments": {"type": "object", "description": "Keyword arguments"}
             }
         }
@@ -275,6 +336,9 @@ pub fn table_schema() -> Value {
             "order": super::columns_schema(),
             "returns": {"type": "object", "minProperties": 1, "additionalProperties": return_type_schema()},
             "arguments": {"type": "object", "description": "Keyword arguments"},
+            "batch_size": {"type": "integer", "minimum": 1, "maximum": MAX_BATCH_SIZE},
+            "pretrained": {"type": "string", "description": "Weights: a file, a folder or a hub name"},
+            "max_error_fraction": {"type": "number", "minimum": 0, "maximum": 1},
             "max_group_rows": {"type": "integer", "minimum": 1, "default": DEFAULT_MAX_GROUP_ROWS},
             "time": {"type": "string", "description": "The column that holds the time at which each row became known"}
         }
