@@ -5,7 +5,7 @@ mod scopes;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::autoscale::{CPU_SECONDS_PER_ROW, ParallelismLimit, WorkloadDemand};
+use sheaf_cluster::autoscale::{CPU_SECONDS_PER_ROW, PYTHON_CPU_SECONDS_PER_ROW, ParallelismLimit, WorkloadDemand};
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_consensus::{ConsensusError, ConsensusLog, Leadership};
@@ -175,9 +175,9 @@ pub struct JobSizeEstimate {
 
 impl JobSizeEstimate {
     /// Returns the job's demand for workers before anything about it has been measured.
-    pub(crate) fn to_demand(&self) -> WorkloadDemand {
+    pub(crate) fn to_demand(&self, uses_python: bool) -> WorkloadDemand {
         WorkloadDemand {
-            estimated_cpu_seconds: self.rows as f64 * CPU_SECONDS_PER_ROW,
+            estimated_cpu_seconds: self.rows as f64 * if uses_python { PYTHON_CPU_SECONDS_PER_ROW } else { CPU_SECONDS_PER_ROW },
             parallelism: ParallelismLimit::independent(self.shards as u32),
             memory_bytes: self.encoded_bytes,
             ..WorkloadDemand::default()

@@ -10,6 +10,8 @@ use sheaf_cluster::usage::WorkerUsage;
 use sheaf_proto::v1;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::clock::now;
+
 /// The prefix of the usage accounts of jobs.
 pub const JOB_ACCOUNT_PREFIX: &str = "job/";
 
@@ -46,12 +48,20 @@ pub enum FleetMessage {
     JobEnding { job: JobId, reply: oneshot::Sender<()> },
 }
 
+/// A job that waits for its first workers until this is dropped.
+pub struct HeldJob {
+    pub demand: WorkloadDemand,
+    pub since: Millis,
+    _release: oneshot::Sender<()>,
+}
+
 /// The state that the fleet task publishes.
 #[derive(Default)]
 pub struct FleetStatus {
     /// The usage by account, including what is not in the log yet.
     pub accounts: BTreeMap<String, WorkerUsage>,
     pub autoscaler: Option<v1::AutoscalerStatus>,
+    pub held_jobs: BTreeMap<JobId, HeldJob>,
     pub launches: Vec<v1::LaunchSummary>,
     pub samples: VecDeque<v1::LoadSample>,
     pub departures: VecDeque<v1::WorkerDeparture>,
@@ -85,13 +95,22 @@ impl FleetHandle {
         self.lock().accounts.get(account).map(usage_to_proto)
     }
 
-    pub fn start_job(&self, job: JobId, namespace: String, demand: WorkloadDemand) {
+    /// Announces a job. On an elastic cluster, it then waits until the autoscaler lets it begin.
+    pub async fn start_job(&self, job: JobId, namespace: String, demand: WorkloadDemand) {
+        let (release, released) = oneshot::channel();
+        if self.join_timeout.is_some() {
+            self.lock().held_jobs.insert(job.clone(), HeldJob { demand, since: now(), _release: release });
+        } else {
+            drop(release);
+        }
         // The inbox is closed only once the term has ended.
         let _ = self.messages.send(FleetMessage::JobStarted { job, namespace, demand });
+        let _ = released.await;
     }
 
     /// Waits until a job's usage is complete and in the log, or the term has ended.
     pub async fn end_job(&self, job: &JobId) {
+        self.lock().held_jobs.remove(job);
         let (reply, done) = oneshot::channel();
         let _ = self.messages.send(FleetMessage::JobEnding { job: job.clone(), reply });
         let _ = done.await;

@@ -84,9 +84,10 @@ pub async fn describe_wait(context: &CoordinatorContext, job: &JobId) -> Result<
     }
     let (reply, reason) = oneshot::channel();
     context.events.send(LoopInput::GetWaitReason(job.clone(), reply));
+    let is_held = context.fleet.lock().held_jobs.contains_key(job);
     let lack_of_workers = match reason.await? {
         Some(reason @ (WaitReason::NoWorkers { .. } | WaitReason::NoCapableWorker(_))) => reason.to_string(),
-        None if context.query_registry.is_waiting_for_worker(job) => "waiting for a worker".to_owned(),
+        None if is_held || context.query_registry.is_waiting_for_worker(job) => "waiting for a worker".to_owned(),
         other => return Ok(other.map(|reason| reason.to_string())),
     };
     Ok(Some(context.fleet.describe_wait().unwrap_or(lack_of_workers)))

@@ -192,13 +192,14 @@ impl JobDriver {
         if record.started.is_none() {
             tenancy::check_budget(&context).await?;
         }
-        context.fleet.start_job(job.clone(), record.namespace.clone(), spec.estimate.to_demand());
         context
             .registry
             .json_store()
             .create(&format!("jobs/{job}/{RUNNING_FILE}"), &RunningMarker { durable: context.is_durable })
             .await?;
         context.propose(ClusterLogEntry::JobStarted { job: job.clone(), now: now() }).await?;
+        let demand = spec.estimate.to_demand(spec.python_device.is_some());
+        context.fleet.start_job(job.clone(), record.namespace.clone(), demand).await;
         let mut driver = JobDriver {
             may_be_repeated: spec.accepted_epoch != context.epoch || spec.first_job.is_some() || record.started.is_some(),
             context,

@@ -1,6 +1,7 @@
 //! Load snapshots for accounting and autoscaling: the workers that each job has used, and how many it could use.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use sheaf_cluster::autoscale::ParallelismLimit;
 use sheaf_cluster::id::{JobId, WorkerId};
@@ -11,6 +12,9 @@ use super::{EventLoop, StageEntry};
 
 /// The number of steps from which a stage's overhead is known well enough to limit its workers.
 const MIN_MEASURED_STEPS: u64 = 3;
+
+/// The duration of a first step from which no workers are added for it. Shorter ones are soon followed by other work.
+const LONG_FIRST_STEP: Duration = Duration::from_secs(10);
 
 /// The load since the previous snapshot.
 #[derive(Debug, Default)]
@@ -65,7 +69,10 @@ impl EventLoop {
 fn limit_parallelism(entry: &StageEntry, progress: &StageProgress) -> ParallelismLimit {
     let mut workers = progress.load_units as u64;
     let steps = entry.timings.steps;
-    if steps.count >= MIN_MEASURED_STEPS {
+    if steps.count == 0 && entry.opened_at.elapsed() >= LONG_FIRST_STEP {
+        // A worker that joins gets shards from the next step on, and there may be none.
+        workers = workers.min(progress.busy_workers as u64);
+    } else if steps.count >= MIN_MEASURED_STEPS {
         // On n workers, the steps take busy / n + overhead. Beyond n = busy / overhead, the overhead dominates.
         let busy_ns: u64 = entry.timings.workers.values().map(|worker| worker.busy_ns()).sum();
         workers = workers.min(busy_ns.div_ceil(steps.wall_ns.saturating_sub(steps.compute_ns).max(1)));

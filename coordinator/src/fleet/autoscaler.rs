@@ -116,6 +116,7 @@ impl FleetAutoscaler {
             self.execute(context, command);
         }
         self.publish(context, decision.desired);
+        context.fleet.lock().held_jobs.retain(|_, job| !self.state.should_begin(job.demand, &workers, now().since(job.since)));
     }
 
     /// Returns the demands of the workloads that launched workers can advance.

@@ -10,7 +10,7 @@ mod reconcile;
 
 use std::collections::{BTreeMap, VecDeque};
 
-pub use self::demand::{CPU_SECONDS_PER_ROW, ParallelismLimit, WorkerSize, WorkloadDemand};
+pub use self::demand::{CPU_SECONDS_PER_ROW, PYTHON_CPU_SECONDS_PER_ROW, ParallelismLimit, WorkerSize, WorkloadDemand};
 pub use self::launch::{LaunchOutcome, LaunchRecord, LaunchState};
 use self::reconcile::{LaunchBackoff, TrackedLaunch};
 use crate::id::{Millis, WorkerId};
@@ -20,6 +20,12 @@ pub const ORPHAN_TIMEOUT: Millis = Millis(15 * 60_000);
 
 /// The maximum number of launches that the provider has not answered yet.
 const MAX_CONCURRENT_LAUNCHES: usize = 8;
+
+/// The share of its workers with which a job begins, like Spark's `spark.scheduler.minRegisteredResourcesRatio`.
+const BEGIN_PERCENT: usize = 80;
+
+/// The least time for which a job waits for them.
+const MIN_BEGIN_TIMEOUT: Millis = Millis(10_000);
 
 /// The number of ended launches that are retained.
 const MAX_ENDED_LAUNCHES: usize = 200;
@@ -145,7 +151,10 @@ impl AutoscalerStateMachine {
         for (id, launch) in &mut self.launches {
             launch.advance(by_name.get(id.as_str()).copied(), &self.policy, &mut self.backoff, now);
         }
-        let (desired, reason) = self.choose_size(workers, workloads);
+        let (desired, reason) = match self.count_needed(workers, workloads) {
+            (count, reason) if count > self.policy.min => (count, reason),
+            _ => (self.policy.min, "the cluster is below its minimum size"),
+        };
         let retained = self.update_recent_maximum(desired, now);
         self.scale_down(retained, &by_name);
         let mut commands = self.scale_up(desired, reason, now);
@@ -156,14 +165,24 @@ impl AutoscalerStateMachine {
         AutoscaleDecision { changes: self.take_changes(), commands, desired }
     }
 
-    fn choose_size(&self, workers: &[ObservedWorker], workloads: &[WorkloadDemand]) -> (usize, &'static str) {
+    /// Returns whether a job that has `waited` should begin. A step is divided among the workers that are present when it
+    /// begins, so the job waits for most of those that it needs by itself, unless they are late or cannot be launched.
+    pub fn should_begin(&self, job: WorkloadDemand, workers: &[ObservedWorker], waited: Millis) -> bool {
+        let (needed, _) = self.count_needed(workers, &[job]);
+        let starting = self.count_up_to(LaunchState::Starting);
+        let running = self.count_up_to(LaunchState::Running) - starting;
+        // Two machines boot one after the other if the size of a worker is not known yet.
+        let is_late = waited >= Millis(3 * self.policy.boot_time.0).max(MIN_BEGIN_TIMEOUT);
+        running * 100 >= needed * BEGIN_PERCENT || is_late || (starting == 0 && self.problem().is_some())
+    }
+
+    fn count_needed(&self, workers: &[ObservedWorker], workloads: &[WorkloadDemand]) -> (usize, &'static str) {
         let is_fixed = |worker: &&ObservedWorker| !worker.is_draining && !self.launches.contains_key(&worker.name);
         let fixed: Vec<WorkerSize> = workers.iter().filter(is_fixed).map(|worker| worker.size).collect();
         let last_size = self.launches().max_by_key(|(_, record)| record.joined).and_then(|(_, record)| record.size);
-        match demand::count_needed_workers(workloads, self.policy.size.or(last_size), &fixed, self.policy.boot_time) {
-            (count, reason) if count > self.policy.min => (count.min(self.policy.max), reason),
-            _ => (self.policy.min, "the cluster is below its minimum size"),
-        }
+        let (count, reason) =
+            demand::count_needed_workers(workloads, self.policy.size.or(last_size), &fixed, self.policy.boot_time);
+        (count.min(self.policy.max), reason)
     }
 
     /// Returns the largest size that was desired within the idle time.

@@ -1,5 +1,6 @@
 //! The autoscaler in a simulated cloud: faults, the order of drains, and a day of mixed jobs.
 
+use sheaf_cluster::Millis;
 use sheaf_cluster::autoscale::{AutoscalePolicy, CPU_SECONDS_PER_ROW, LaunchState, ParallelismLimit, WorkloadDemand};
 
 use crate::simulated_cloud::{CloudFaults, POLICY, SIZE, SeededRandom, SimulatedCloud, TICK_SECONDS};
@@ -60,6 +61,14 @@ fn idle_workers_with_the_least_cache_are_drained_first() {
         let ids: Vec<u64> = cloud.workers().iter().map(|worker| worker.id.0).collect();
         assert_eq!(ids, Vec::from_iter(1..=u64::from(remaining)));
     }
+}
+
+#[test]
+fn a_job_begins_with_most_of_its_workers_or_when_they_are_late() {
+    let mut cloud = SimulatedCloud::new(POLICY, 0);
+    cloud.run(200, &work_for(8));
+    let should_begin = |needed, waited| cloud.leader.should_begin(work_for(needed)[0], &cloud.workers(), Millis(waited));
+    assert_eq!([should_begin(10, 0), should_begin(11, 0), should_begin(11, 180_000)], [true, false, true]);
 }
 
 #[test]
@@ -134,13 +143,21 @@ fn generate_day(seed: u64) -> Vec<SimulatedJob> {
 }
 
 /// Runs the jobs for the tick that begins at `now`, with max-min fair shares of the threads, and returns their demands.
-fn advance_jobs(jobs: &mut [SimulatedJob], workers: usize, now: f64) -> Vec<WorkloadDemand> {
+fn advance_jobs(
+    jobs: &mut [SimulatedJob],
+    workers: usize,
+    now: f64,
+    should_begin: impl Fn(&SimulatedJob) -> bool,
+) -> Vec<WorkloadDemand> {
     let is_active = |job: &&mut SimulatedJob| job.arrival <= now && job.completion_seconds.is_none();
     let mut running: Vec<&mut SimulatedJob> = jobs.iter_mut().filter(is_active).take(JOB_SLOTS).collect();
     running.sort_by_key(|job| job.demand.parallelism.tasks);
     let mut free_threads = workers as f64 * f64::from(SIZE.threads);
     let count = running.len();
     for (index, job) in running.iter_mut().enumerate() {
+        if job.demand.used_worker_seconds == 0.0 && !should_begin(job) {
+            continue;
+        }
         let threads = f64::from(job.demand.parallelism.tasks).min(free_threads / (count - index) as f64);
         free_threads -= threads;
         job.remaining_cpu_seconds -= threads * TICK_SECONDS as f64;
@@ -158,8 +175,12 @@ fn check_day(seed: u64) {
     let mut cloud = SimulatedCloud::new(POLICY, seed);
     let mut machine_hours = 0.0;
     for now in (0..DAY_SECONDS as u64).step_by(TICK_SECONDS as usize) {
-        advance_jobs(&mut fixed, POLICY.max, now as f64);
-        let demands = advance_jobs(&mut elastic, cloud.workers().len(), now as f64);
+        advance_jobs(&mut fixed, POLICY.max, now as f64, |_| true);
+        let workers = cloud.workers();
+        let should_begin = |job: &SimulatedJob| {
+            cloud.leader.should_begin(job.demand, &workers, cloud.now.since(Millis((job.arrival * 1e3) as u64)))
+        };
+        let demands = advance_jobs(&mut elastic, workers.len(), now as f64, should_begin);
         cloud.run(TICK_SECONDS, &demands);
         machine_hours += cloud.machines.len() as f64 * TICK_SECONDS as f64 / 3_600.0;
     }

@@ -11,6 +11,9 @@ use crate::id::Millis;
 /// `docs/operations/scaling.md`.
 pub const CPU_SECONDS_PER_ROW: f64 = 10e-6;
 
+/// The assumed CPU time per input row of a job that runs Python code, such as a neural network.
+pub const PYTHON_CPU_SECONDS_PER_ROW: f64 = 1e-3;
+
 /// The least work for which a worker is added, however fast it boots.
 const MIN_SECONDS_PER_WORKER: f64 = 2.0;
 
