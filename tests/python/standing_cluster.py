@@ -82,7 +82,8 @@ def find_free_addresses(count):
 class StandingCluster:
     """A context manager for a cluster that may access `directory`. It asserts that no subprocess outlives it."""
 
-    def __init__(self, directory, interpreter=sys.executable, coordinators=1):
+    def __init__(self, directory, interpreter=sys.executable, coordinators=1, options=""):
+        self.options = options
         self.directory, self.interpreter, self.addresses = directory, interpreter, find_free_addresses(coordinators)
         self.coordinators, self.workers, self.subprocesses = {}, [], set()
 
@@ -95,18 +96,15 @@ class StandingCluster:
             self.environment = {name: value for name, value in os.environ.items() if not name.startswith("SHEAF_")} | {
                 "SHEAF_ADDR": ",".join(self.addresses),
                 "SHEAF_CONFIG_DIR": str(self.root / "config"),
+                "SHEAF_HOLD_FILE": str(self.root / "hold"),
                 "SHEAF_SECRET": secrets.token_hex(32),
                 "SHEAF_WORKER_PYTHON": str(self.interpreter),
                 "SHEAF_PYTHON_VARIABLES": "FAULT_GATE",
                 "FAULT_GATE": str(self.gate),
                 "TMPDIR": str(self.root),
             }
-            peers = ",".join(f"{node}={address}" for node, address in enumerate(self.addresses, 1))
-            for node, address in enumerate(self.addresses, 1):
-                self.coordinators[node] = self.start(
-                    f"coordinator --node-id {node} --peers {peers} --listen {address} --state state-{node} "
-                    "--store store --checkpoint-every 100ms --worker-timeout 60s"
-                )
+            for node in range(1, len(self.addresses) + 1):
+                self.start_coordinator(node)
             self.wait_until(lambda: self.run("cluster status", code=None).returncode == 0, "a leader")
             self.cleanup = stack.pop_all()
         return self
@@ -115,6 +113,13 @@ class StandingCluster:
         if error:
             error.add_note((self.root / "log").read_text()[-8000:])
         self.cleanup.close()
+
+    def start_coordinator(self, node):
+        peers = ",".join(f"{peer}={address}" for peer, address in enumerate(self.addresses, 1))
+        self.coordinators[node] = self.start(
+            f"coordinator --node-id {node} --peers {peers} --listen {self.addresses[node - 1]} --state state-{node} "
+            f"--store store --checkpoint-every 100ms --worker-timeout 60s {self.options}"
+        )
 
     def start(self, line):
         command = [PROGRAM, *line.split(), "--allow", str(self.directory)]

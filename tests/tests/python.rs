@@ -511,6 +511,17 @@ fn every_spark_example_has_a_test() {
 }
 
 #[test]
+fn autoscaling_usage_and_budgets() {
+    passes("test_autoscaling");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn autoscaling_through_faults() {
+    passes("test_autoscaling_full");
+}
+
+#[test]
 fn python_code_on_a_standing_cluster() {
     passes("test_python_cluster");
 }
