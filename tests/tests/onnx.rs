@@ -285,6 +285,7 @@ fn leaf_index_model(model: &TreeModel, schema: &EncodedSchema) -> (EncodedSchema
         base: vec![0.0; trees.len()],
         trees,
         single_precision: false,
+        encodings: Vec::new(),
     };
     (EncodedSchema { classes, ..schema.clone() }, Model::Trees(model))
 }

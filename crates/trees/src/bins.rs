@@ -3,17 +3,20 @@
 //! A number's bin is the count of bin edges below it. A category's bin comes from a lookup table. Missing values go to
 //! the bin after the last value bin.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::shard::{EncodedColumn, F32Column};
 use sheaf_numeric::simd::SimdLevel;
 
 use super::bin_search::BinningKernel;
+use super::category_encoding::CrossFittedBins;
 
 /// The bin mappers of all features, like LightGBM's `BinMapper`s.
 ///
 /// There is one bin column per feature, in schema order. They are followed by extra columns for categorical features
-/// that have more categories than one column has bins.
+/// that have more categories than one column has bins, or several target statistics.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct BinMappers {
     /// The bins of each column.
@@ -23,6 +26,8 @@ pub struct BinMappers {
     pub extra_sources: Vec<u32>,
     /// Present if the features are sparse. The columns are then a subset of the feature indices.
     pub sparse: Option<SparseColumns>,
+    /// The lookup tables of the numeric columns that are statistics of a categorical feature, by column.
+    pub encodings: BTreeMap<u32, CrossFittedBins>,
 }
 
 impl BinMappers {

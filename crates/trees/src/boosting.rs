@@ -149,6 +149,9 @@ impl DistributedAlgorithm for TreeBoosting {
             return BoostingStepInput::Targets(search.next_pass().clone());
         }
         if state.init.is_none() {
+            if self.next_columns(state).is_empty() && !self.schema.is_sparse() {
+                return BoostingStepInput::CategorySums(stats.choose_sum_scales());
+            }
             return BoostingStepInput::Sample { columns: self.next_columns(state), threshold: threshold(stats.rows) };
         }
         if let Some(plan) = self.plan_forest(state) {
@@ -192,6 +195,7 @@ impl DistributedAlgorithm for TreeBoosting {
             BoostingStepInput::Statistics
             | BoostingStepInput::Sample { .. }
             | BoostingStepInput::Targets(_)
+            | BoostingStepInput::CategorySums(_)
             | BoostingStepInput::Idle => Ok(()),
             BoostingStepInput::Rows { .. } => shard_state.ensure_binned(context, shard).map(|_| ()),
             BoostingStepInput::Gradients { trees } => shard_state.advance_to_gradients(context, shard, *trees as usize),
@@ -203,7 +207,8 @@ impl DistributedAlgorithm for TreeBoosting {
     }
 
     fn reads_columns(&self, input: &BoostingStepInput, shard_state: &TreeShardState) -> bool {
-        matches!(input, BoostingStepInput::Statistics | BoostingStepInput::Sample { .. }) || !shard_state.is_binned()
+        matches!(input, BoostingStepInput::Statistics | BoostingStepInput::Sample { .. } | BoostingStepInput::CategorySums(_))
+            || !shard_state.is_binned()
     }
 
     fn shard_state_bytes(&self, shard_state: &TreeShardState) -> usize {
@@ -229,6 +234,9 @@ impl DistributedAlgorithm for TreeBoosting {
                 nodes * self.settings.classes_per_tree * Histogram::max_bytes(features)
             }
             BoostingStepInput::Rows { bytes } => *bytes,
+            BoostingStepInput::CategorySums(_) => {
+                self.list_encoded_features().iter().map(|(_, sums)| sums * size_of::<i64>()).sum()
+            }
             _ => 0,
         }
     }
@@ -286,6 +294,9 @@ impl DistributedAlgorithm for TreeBoosting {
             Some(TreePartial::ResidualCounts(counts)) if state.quantile_search.is_some() => {
                 self.apply_target_counts(state, &counts)
             }
+            Some(TreePartial::CategorySums(sums)) if state.init.is_none() => {
+                self.initialize(state, &sums).map(|()| AlgorithmProgress::Continue)
+            }
             Some(TreePartial::Rows(shards)) => self.apply_rows(state, shards),
             Some(_) => Err(LearnError::Data("partial result does not match the current step".into())),
         }
@@ -310,7 +321,8 @@ impl DistributedAlgorithm for TreeBoosting {
         // A forest averages its trees, whereas boosting adds them.
         let factor = if self.settings.forest { 1.0 / rounds.max(1) as f64 } else { 1.0 };
         let model = TreeModel::new(self.objective, &init.bins, &init.base, &state.trees[..rounds * outputs], factor)?;
-        let model = self.apply_dart_weights(model).with_warm_start(self.settings.warm_start.as_deref());
+        let model =
+            self.apply_dart_weights(model).with_warm_start(self.settings.warm_start.as_deref(), self.schema.count_inputs());
         let iterations = (model.trees.len() / outputs) as u32;
         let warnings = [self.warnings(&state, rounds), self.describe_ignored_categories(&state)].concat();
         let (model, loss) = (TaggedModel(model), losses.train);
@@ -398,6 +410,7 @@ impl TreeBoosting {
             }
             BoostingStepInput::Rows { .. } => Ok(shard_state.copy_rows(shard).map(|rows| TreePartial::Rows(vec![rows]))),
             BoostingStepInput::Idle => Ok(None),
+            BoostingStepInput::CategorySums(scales) => self.add_category_sums(shard, *scales, total).map(|()| None),
             BoostingStepInput::Targets(pass) => Ok(Some(Self::count_targets(shard, pass)?)),
             BoostingStepInput::Residuals(partial_trees, pass) => {
                 let empty = || TreePartial::ResidualCounts(vec![ResidualHistogram::default(); pass.leaves()]);

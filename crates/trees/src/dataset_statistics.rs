@@ -46,6 +46,8 @@ pub struct TreeDatasetStatistics {
     /// Σ weight · target.
     #[serde(rename = "target")]
     pub weighted_target_sum: ExactSum,
+    /// Σ weight · |target|.
+    pub absolute_target_sum: ExactSum,
     /// The weighted sum of the offsets, or of their exponentials for the log link.
     pub exposure: ExactSum,
     /// Weight of the validation rows, or queries.
@@ -99,6 +101,7 @@ impl TreeDatasetStatistics {
         stats.weights = weights.into_iter().map(ExactSum::from_value).collect();
         stats.train_weight = ExactSum::from_value(total_weight);
         stats.weighted_target_sum = ExactSum::from_value(target_sum);
+        stats.absolute_target_sum = ExactSum::from_value(train.clone().map(|row| weight(row) * target[row].abs()).sum());
         stats.exposure = ExactSum::from_value(exposure);
         let validation = shard.range(DataSplit::Validation);
         stats.validation_rows = validation.len() as u64;
@@ -154,6 +157,7 @@ impl TreeDatasetStatistics {
         self.weights.iter_mut().zip(&other.weights).for_each(|(a, b)| a.merge(b));
         self.train_weight.merge(&other.train_weight);
         self.weighted_target_sum.merge(&other.weighted_target_sum);
+        self.absolute_target_sum.merge(&other.absolute_target_sum);
         self.exposure.merge(&other.exposure);
         self.validation_weight.merge(&other.validation_weight);
         self.validation_rows += other.validation_rows;
@@ -200,6 +204,7 @@ impl TreeDatasetStatistics {
         }
         if !weights.iter().sum::<f64>().is_finite()
             || !self.weighted_target_sum.value().is_finite()
+            || !self.absolute_target_sum.value().is_finite()
             || !self.exposure.value().is_finite()
         {
             return data_error("the sum of the targets, weights or offsets overflows: scale them down".into());

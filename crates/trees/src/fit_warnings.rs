@@ -46,16 +46,18 @@ impl TreeBoosting {
     pub(super) fn describe_ignored_categories(&self, state: &BoostingState) -> Vec<String> {
         let min_rows = self.settings.regularization.cat_smooth;
         let category_counts = state.statistics.iter().flat_map(|stats| &stats.category_counts);
-        let describe = |(name, counts): (&String, &Vec<u64>)| {
+        let encoded = self.list_encoded_features();
+        let describe = |(index, (name, counts)): (usize, (&String, &Vec<u64>))| {
+            let is_encoded = encoded.iter().any(|(feature, _)| *feature == index);
             let total: u64 = counts.iter().sum();
             let ignored: u64 = counts.iter().filter(|rows| (**rows as f64) < min_rows).sum();
-            (counts.len() >= MIN_REPORTED_CATEGORIES && 2 * ignored > total).then(|| {
+            (!is_encoded && counts.len() >= MIN_REPORTED_CATEGORIES && 2 * ignored > total).then(|| {
                 format!(
                     "{ignored} of {total} training rows have a category of `{name}` with fewer than {min_rows} rows, which the \
                      trees ignore; add the step `target_encode: {name}`, or exclude the column if it is an identifier"
                 )
             })
         };
-        self.schema.features.iter().map(|feature| &feature.name).zip(category_counts).filter_map(describe).collect()
+        self.schema.features.iter().map(|feature| &feature.name).zip(category_counts).enumerate().filter_map(describe).collect()
     }
 }

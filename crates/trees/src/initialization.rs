@@ -11,6 +11,7 @@ use super::bin_edges::{MIN_DATA_IN_BIN, find_bins};
 use super::bin_sample::{COLUMNS_PER_STEP, ColumnSample, sample_rows, value_of};
 use super::bins::{BinMappers, FeatureBins};
 use super::boosting::{BoostingState, TreeBoosting};
+use super::category_encoding::CrossFittedBins;
 use super::dataset_statistics::TreeDatasetStatistics;
 use super::partial::TreePartial;
 use super::quantile_leaves::weight_scale_for;
@@ -87,9 +88,10 @@ impl TreeBoosting {
 
     /// Computes the bins and base scores, unless more passes over the data are needed first.
     pub(super) fn initialize_if_ready(&self, state: &mut BoostingState) -> Result<AlgorithmProgress, LearnError> {
-        // Sparse features have a sample of their own, which comes last.
-        if state.quantile_search.is_none() && self.next_columns(state).is_empty() && !self.schema.is_sparse() {
-            self.initialize(state)?;
+        // Sparse features and target statistics need a pass of their own, which comes last.
+        let needs_last_pass = self.schema.is_sparse() || !self.list_encoded_features().is_empty();
+        if state.quantile_search.is_none() && self.next_columns(state).is_empty() && !needs_last_pass {
+            self.initialize(state, &[])?;
         }
         Ok(AlgorithmProgress::Continue)
     }
@@ -124,19 +126,27 @@ impl TreeBoosting {
     }
 
     /// Assembles the bins of all numeric and categorical features, and completes the initialization.
-    fn initialize(&self, state: &mut BoostingState) -> Result<(), LearnError> {
+    pub(super) fn initialize(&self, state: &mut BoostingState, category_sums: &[Vec<i64>]) -> Result<(), LearnError> {
         let Some(stats) = &state.statistics else {
             return Err(LearnError::Data("received the bin sample before the dataset statistics".into()));
         };
         let mut numeric_bins = std::mem::take(&mut state.numeric_bins).into_iter();
         // Each feature keeps its first bin column in schema order. Its extra columns go after those of all features.
-        let (min_count, mut bins, mut extra_columns) =
-            (self.settings.regularization.cat_smooth, BinMappers::default(), Vec::new());
+        let mut bins = BinMappers::default();
+        let mut extra_columns = Vec::new();
+        let encoded_features = self.list_encoded_features();
         for (j, (feature, category_counts)) in self.schema.features.iter().zip(&stats.category_counts).enumerate() {
-            let mut columns = match &feature.kind {
-                FeatureKind::Numeric { .. } => numeric_bins.next().into_iter().collect(),
-                _ => category_columns(category_counts, self.settings.max_bins, min_count),
+            let sums = encoded_features.iter().zip(category_sums).find(|((index, _), _)| *index == j);
+            let (mut columns, encodings): (Vec<FeatureBins>, Vec<CrossFittedBins>) = match (&feature.kind, sums) {
+                (FeatureKind::Numeric { .. }, _) => (Vec::from_iter(numeric_bins.next()), Vec::new()),
+                (_, Some((_, sums))) => self.bin_statistics(stats, sums).into_iter().unzip(),
+                _ => (
+                    category_columns(category_counts, self.settings.max_bins, self.settings.regularization.cat_smooth),
+                    Vec::new(),
+                ),
             };
+            let next_extra_column = (self.schema.features.len() + bins.extra_sources.len()) as u32;
+            bins.encodings.extend(std::iter::once(j as u32).chain(next_extra_column..).zip(encodings));
             bins.extra_sources.extend(std::iter::repeat_n(j as u32, columns.len() - 1));
             extra_columns.extend(columns.drain(1..));
             bins.features.append(&mut columns);

@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 
 use sheaf_errors::LearnError;
 use sheaf_learn_core::kernels::DesignMatrix;
-use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard};
 use sheaf_numeric::simd::SimdLevel;
 
 use super::BINS_PER_WORD;
@@ -78,6 +78,10 @@ impl BinnedShard {
             let Some(column) = shard.columns.get(source) else {
                 return Err(LearnError::Data(format!("shard {} has only {} columns", shard.index, shard.columns.len())));
             };
+            if let (Some(encoding), EncodedColumn::Code(codes)) = (bins.encodings.get(&(j as u32)), column) {
+                encoding.bin_rows(source, shard, codes, out);
+                continue;
+            }
             bin_column(simd_level, feature, column, out).map_err(|problem| {
                 let name = schema.features.get(source).map_or("", |f| f.name.as_str());
                 LearnError::Data(format!("column `{name}` of shard {}: {problem}", shard.index))

@@ -7,6 +7,7 @@
 //!
 //! * Binning: [`bin_sample`] samples values, [`bin_edges`] computes the edges, [`bins`] applies them, and [`layout`]
 //!   stores the result.
+//! * Many categories: [`category_statistics`] computes cross-fitted means and counts for a [`category_encoding`].
 //! * Per shard: [`partition`] tracks the rows of each node, [`histogram`] sums their gradients, and [`wire`] serializes
 //!   the sums.
 //! * Histogram size: [`histogram_plan`] chooses a [`cell_layout`] from the bins and the [`column_sampling`]. Mostly
@@ -44,6 +45,8 @@ pub mod bins;
 pub mod boosting;
 mod bundled_bins;
 pub mod categorical_split;
+pub mod category_encoding;
+mod category_statistics;
 pub mod cell_layout;
 mod column_sampling;
 mod compact;

@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize, Serializer};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::fit_result::ModelTag;
 use sheaf_learn_core::model_kind::{FeatureImportance, ModelKind, ModelScorer};
-use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_learn_core::shard::{EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
 
 use super::binned_tree::BinnedTree;
 use super::bins::BinMappers;
+use super::category_encoding::CategoryEncoding;
 use super::importance::importance;
 use super::numeric_traversal::{BLOCK_ROWS, NumericTree};
 use super::objective::{LinkFunction, TreeObjective};
@@ -39,21 +40,29 @@ pub struct TreeModel {
     #[serde(default)]
     #[serde(rename = "single")]
     pub single_precision: bool,
+    /// The inputs of the trees that follow the features of the schema.
+    #[serde(default)]
+    pub encodings: Vec<CategoryEncoding>,
 }
 
-/// JSON omits `single` when it is false, so that existing model hashes do not change. The binary format has no field
-/// names, so it always includes it.
+/// JSON omits `single` and `encodings` when they are unused, so that existing model hashes do not change. The binary
+/// format has no field names, so it always includes them.
 impl Serialize for TreeModel {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { task, link, base, trees, single_precision } = self;
+        let Self { task, link, base, trees, single_precision, encodings } = self;
+        let has_encodings_field = !encodings.is_empty() || !serializer.is_human_readable();
         let has_single_field = *single_precision || !serializer.is_human_readable();
-        let mut fields = serializer.serialize_struct("TreeModel", 4 + usize::from(has_single_field))?;
+        let mut fields =
+            serializer.serialize_struct("TreeModel", 4 + usize::from(has_single_field) + usize::from(has_encodings_field))?;
         fields.serialize_field("task", task)?;
         fields.serialize_field("link", link)?;
         fields.serialize_field("base", base)?;
         fields.serialize_field("trees", trees)?;
         if has_single_field {
             fields.serialize_field("single", single_precision)?;
+        }
+        if has_encodings_field {
+            fields.serialize_field("encodings", encodings)?;
         }
         fields.end()
     }
@@ -76,19 +85,28 @@ impl TreeModel {
         if trees.iter().any(|t| t.value.iter().any(|v| !v.is_finite())) {
             return Err(LearnError::Data("leaf values overflow: scale the target, or set `l2` above 0".into()));
         }
-        Ok(Self { task: objective.task(), link: objective.link(), base: base.to_vec(), trees, single_precision: false })
+        let encodings = bins.encodings.iter().map(|(column, table)| table.to_encoding(bins.source_feature(*column))).collect();
+        Ok(Self {
+            task: objective.task(),
+            link: objective.link(),
+            base: base.to_vec(),
+            trees,
+            single_precision: false,
+            encodings,
+        })
     }
 
     /// Prepends the trees of a warm-start model and adopts its base scores. Does nothing if `warm_start` is `None`.
+    /// Both models have `features` features.
     #[must_use]
-    pub fn with_warm_start(self, warm_start: Option<&Self>) -> Self {
-        match warm_start {
-            None => self,
-            Some(warm_start) => {
-                let trees = warm_start.trees.iter().cloned().chain(self.trees).collect();
-                Self { base: warm_start.base.clone(), trees, ..self }
-            }
+    pub fn with_warm_start(mut self, warm_start: Option<&Self>, features: usize) -> Self {
+        let Some(warm_start) = warm_start else { return self };
+        for input in self.trees.iter_mut().flat_map(|tree| &mut tree.feature).filter(|input| **input as usize >= features) {
+            *input += warm_start.encodings.len() as u32;
         }
+        let trees = warm_start.trees.iter().cloned().chain(self.trees).collect();
+        let encodings = warm_start.encodings.iter().cloned().chain(self.encodings).collect();
+        Self { base: warm_start.base.clone(), trees, encodings, ..self }
     }
 
     /// Returns the number of scores per row: one, or one per class.
@@ -114,7 +132,13 @@ impl TreeModel {
                 "the model has {outputs} scores per row, but its schema has {classes} classes"
             )));
         }
-        match self.trees.iter().position(|t| !t.is_valid(features)) {
+        for CategoryEncoding { feature, values } in &self.encodings {
+            let kind = schema.features.get(*feature as usize).map(|feature| &feature.kind);
+            if !matches!(kind, Some(FeatureKind::Categorical { names }) if names.len() + 1 == values.len()) {
+                return Err(LearnError::Data(format!("the model's encoding of feature {feature} does not match its categories")));
+            }
+        }
+        match self.trees.iter().position(|t| !t.is_valid(features + self.encodings.len())) {
             None => Ok(()),
             Some(i) => Err(LearnError::Data(format!(
                 "tree {i} of the model is corrupt or refers to a feature outside the model's {features} features"
@@ -144,7 +168,7 @@ impl TreeModel {
             return SparseScorer::new(&self.trees, &self.base, self.link, schema).leaves(shard, rows);
         }
         let mut leaf_indices = vec![0; rows.len() * tree_count];
-        let encoder = SplitInputEncoder::new(&self.trees, self.single_precision, schema.features.len());
+        let encoder = SplitInputEncoder::new(&self.trees, self.single_precision, schema.features.len(), &self.encodings);
         let traversals: Vec<TreeTraversal> = encoder.trees.iter().map(TreeTraversal::new).collect();
         for_each_block(&encoder, schema, shard, rows, |first_row, block| {
             for (tree_index, traversal) in traversals.iter().enumerate() {
@@ -199,8 +223,9 @@ impl TreeScorer {
     /// Prepares the first `trees` trees of a model that was checked against the schema.
     fn new(model: &TreeModel, simd_level: SimdLevel, schema: &EncodedSchema, trees: usize) -> Self {
         let trees = model.first_trees(trees);
-        let simd_trees = if model.single_precision { None } else { SimdEnsemble::new(trees, schema) };
-        let encoder = SplitInputEncoder::new(trees, model.single_precision, schema.features.len());
+        let simd_trees =
+            if model.single_precision || !model.encodings.is_empty() { None } else { SimdEnsemble::new(trees, schema) };
+        let encoder = SplitInputEncoder::new(trees, model.single_precision, schema.features.len(), &model.encodings);
         let traversals = encoder.trees.iter().map(TreeTraversal::new).collect();
         let schema = EncodedSchema { features: schema.features.clone(), classes: Vec::new() };
         Self {
@@ -272,7 +297,14 @@ impl ModelKind for TreeModel {
     }
 
     fn importances(&self, schema: &EncodedSchema) -> Option<BTreeMap<String, FeatureImportance>> {
-        let mut input_importances = importance(&self.trees, schema.count_inputs()).into_iter();
+        let mut totals = importance(&self.trees, schema.count_inputs() + self.encodings.len());
+        for (encoded, encoding) in totals.split_off(schema.count_inputs()).into_iter().zip(&self.encodings) {
+            let total = &mut totals[encoding.feature as usize];
+            total.gain += encoded.gain;
+            total.cover += encoded.cover;
+            total.splits += encoded.splits;
+        }
+        let mut input_importances = totals.into_iter();
         let mut importances_by_name = BTreeMap::new();
         for feature in &schema.features {
             let is_sparse = feature.kind.is_sparse();
@@ -294,7 +326,7 @@ fn for_each_block(
     rows: Range<usize>,
     mut visit: impl FnMut(usize, &RowBlock),
 ) {
-    let features = schema.features.len();
+    let features = encoder.count_inputs();
     let mut block = RowBlock { features, rows: 0, values: vec![0; BLOCK_ROWS * features] };
     for first_row in rows.clone().step_by(BLOCK_ROWS) {
         block.fill(encoder, schema, shard, first_row..rows.end.min(first_row + BLOCK_ROWS));

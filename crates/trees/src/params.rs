@@ -124,6 +124,8 @@ pub struct TreeSettings {
     pub max_leaves: u32,
     /// The maximum number of bins per feature.
     pub max_bins: usize,
+    /// Whether features with many categories are replaced by their target statistics.
+    pub category_statistics: bool,
     /// The fraction of rows sampled for each tree.
     pub subsample: f64,
     /// The fraction of features sampled for each tree.
@@ -200,6 +202,7 @@ impl TreeSettings {
             max_depth: None,
             max_leaves: 31,
             max_bins: 255,
+            category_statistics: false,
             subsample: 1.0,
             colsample_bytree: 1.0,
             colsample_bynode: 1.0,
@@ -290,6 +293,7 @@ pub fn settings(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<
         max_depth: params.optional_integer("max_depth")?.or(default_depth),
         max_leaves: params.optional_integer("max_leaves")?.unwrap_or(default_leaves),
         max_bins: params.integer("max_bins")? as usize,
+        category_statistics: params.flag("category_statistics")?,
         subsample: params.number("subsample")?,
         colsample_bytree: params.number("colsample_bytree")?,
         colsample_bynode: params.optional_number("colsample_bynode")?.unwrap_or(1.0),

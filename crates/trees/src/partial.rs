@@ -35,6 +35,8 @@ pub enum TreePartial {
     Error(String),
     /// The binned training rows, in the order of their shards.
     Rows(Vec<ShardRows>),
+    /// The sums of each feature that gets target statistics.
+    CategorySums(Vec<Vec<i64>>),
 }
 
 /// The range and spread of the gradients of a set of rows, and their losses.
@@ -155,6 +157,9 @@ impl MergeablePartial for TreePartial {
             }
             (TreePartial::ResidualCounts(a), TreePartial::ResidualCounts(b)) if a.len() == b.len() => {
                 a.iter_mut().zip(b).for_each(|(a, b)| a.merge(b));
+            }
+            (TreePartial::CategorySums(a), TreePartial::CategorySums(b)) if a.iter().map(Vec::len).eq(b.iter().map(Vec::len)) => {
+                a.iter_mut().flatten().zip(b.into_iter().flatten()).for_each(|(a, b)| *a += b);
             }
             (TreePartial::Rows(a), TreePartial::Rows(b)) => merge_shard_rows(a, b),
             _ => *self = TreePartial::Error("cannot merge partial results from different steps".into()),

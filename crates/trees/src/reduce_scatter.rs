@@ -155,7 +155,8 @@ impl ReduceScatter for TreeBoosting {
             ExchangePlan { routing: TreeRouting::new(partitions), tasks: repeat_task(partitions, || request.clone()) }
         };
         let Some(init) = &state.init else {
-            return is_large.then(|| plan_even_partitions(self.next_columns(state).len(), TreeRequest::Bins));
+            let columns = self.next_columns(state).len();
+            return (is_large && columns > 0).then(|| plan_even_partitions(columns, TreeRequest::Bins));
         };
         // So are the gradient step between two batches and the quantile search for leaf values.
         let (features, batch) = (init.bins.features.len(), state.active_batch.as_mut().filter(|_| state.leaf_renewal.is_none())?);

@@ -61,11 +61,14 @@ pub fn contributions_with_simd_level(
     // A block has one 4-byte input per feature and one 8-byte sum per result value, for each of its rows.
     let block_bytes = LANES * (4 * schema.features.len() + 8 * width);
     let chunk_rows = LANES * (CHUNK_BYTES / block_bytes).max(4);
-    let encoder = SplitInputEncoder::new(&model.trees, model.single_precision, schema.features.len());
+    let encoder = SplitInputEncoder::new(&model.trees, model.single_precision, schema.features.len(), &model.encodings);
+    // A split on an encoding is a split on its categorical feature.
+    let sources: Vec<usize> =
+        (0..schema.features.len()).chain(model.encodings.iter().map(|encoding| encoding.feature as usize)).collect();
     for (first_row, out) in rows.clone().step_by(chunk_rows).zip(out.chunks_mut(chunk_rows * width.max(1))) {
         let mut chunk = ShapChunk::new(&encoder, schema, shard, first_row..rows.end.min(first_row + chunk_rows), model.outputs());
         for (tree_index, tree) in encoder.trees.iter().enumerate() {
-            let plan = ShapPlan::new(tree);
+            let plan = ShapPlan::new(tree, &sources);
             simd_level.run(ShapKernel { plan: &plan, tree, chunk: &mut chunk, output: tree_index % model.outputs() });
         }
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[first_row + row]);
@@ -78,8 +81,10 @@ pub fn contributions_with_simd_level(
 struct ShapChunk {
     rows: usize,
     features: usize,
+    /// The number of features and encodings.
+    inputs: usize,
     outputs: usize,
-    /// The values from [`SplitInputEncoder`], indexed by block and feature.
+    /// The values from [`SplitInputEncoder`], indexed by block and input.
     values: Vec<[u32; LANES]>,
     /// The SHAP values so far, indexed by block, output and feature. One extra entry after the features holds the
     /// expected value.
@@ -95,15 +100,16 @@ impl ShapChunk {
         outputs: usize,
     ) -> Self {
         let (features, blocks) = (schema.features.len(), rows.len().div_ceil(LANES));
-        let mut values = vec![[0; LANES]; blocks * features];
+        let inputs = encoder.count_inputs();
+        let mut values = vec![[0; LANES]; blocks * inputs];
         for (block_index, first_row) in rows.clone().step_by(LANES).enumerate() {
             let block = first_row..rows.end.min(first_row + LANES);
-            for (j, lanes) in values[block_index * features..][..features].iter_mut().enumerate() {
+            for (j, lanes) in values[block_index * inputs..][..inputs].iter_mut().enumerate() {
                 encoder.encode_values(schema, shard, j, block.clone(), lanes.iter_mut());
             }
         }
         let sums = vec![[0.0; LANES]; blocks * outputs * (features + 1)];
-        Self { rows: rows.len(), features, outputs, values, sums }
+        Self { rows: rows.len(), features, inputs, outputs, values, sums }
     }
 
     /// Writes the results in row-major order, adding the base score and the row's offset to the expected value.

@@ -10,6 +10,7 @@ use std::ops::Range;
 use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
 
 use super::bins::{clamp_to_f32_range, is_exact_f32, round_up};
+use super::category_encoding::CategoryEncoding;
 use super::tree::DecisionTree;
 
 /// Marks a missing or unknown category.
@@ -22,21 +23,24 @@ pub(super) struct SplitInputEncoder<'a> {
     rank_thresholds: Vec<Vec<f64>>,
     /// Whether the model compares values in single precision; see [`super::model::TreeModel::single_precision`].
     single: bool,
+    /// The inputs that follow the features.
+    encodings: Vec<CategoryEncoding>,
 }
 
 impl<'a> SplitInputEncoder<'a> {
     /// Creates an encoder for the trees of a validated model. `features` is the model's number of features.
-    pub fn new(trees: &'a [DecisionTree], single_precision: bool, features: usize) -> Self {
-        let mut rank_thresholds = vec![Vec::new(); features];
+    pub fn new(trees: &'a [DecisionTree], single_precision: bool, features: usize, encodings: &[CategoryEncoding]) -> Self {
+        let encodings = encodings.to_vec();
+        let mut rank_thresholds = vec![Vec::new(); features + encodings.len()];
         let numeric_splits = |tree: &'a DecisionTree| {
             let splits = (0..tree.splits()).filter(|&i| !tree.categorical[i]);
             splits.map(|i| (tree.feature[i] as usize, tree.threshold[i]))
         };
         // Find the features that have a threshold that `f32` cannot represent.
-        let mut needs_f64 = vec![false; features];
+        let mut needs_f64 = vec![false; rank_thresholds.len()];
         trees.iter().flat_map(numeric_splits).for_each(|(j, threshold)| needs_f64[j] |= !is_exact_f32(threshold));
         if !needs_f64.contains(&true) {
-            return Self { trees: Cow::Borrowed(trees), rank_thresholds, single: single_precision };
+            return Self { trees: Cow::Borrowed(trees), rank_thresholds, single: single_precision, encodings };
         }
         // Collect the distinct thresholds of those features, in ascending order.
         trees
@@ -58,7 +62,12 @@ impl<'a> SplitInputEncoder<'a> {
                 }
             }
         }
-        Self { trees: Cow::Owned(trees), rank_thresholds, single: single_precision }
+        Self { trees: Cow::Owned(trees), rank_thresholds, single: single_precision, encodings }
+    }
+
+    /// Returns the number of features and encodings.
+    pub fn count_inputs(&self) -> usize {
+        self.rank_thresholds.len()
     }
 
     /// Drops the trees, retaining only the conversion of values.
@@ -66,7 +75,7 @@ impl<'a> SplitInputEncoder<'a> {
         SplitInputEncoder { trees: Cow::Owned(Vec::new()), ..self }
     }
 
-    /// Writes one feature of `rows` in the form that splits compare: `f32` bits, or a category index.
+    /// Writes one feature or encoding of `rows` in the form that splits compare: `f32` bits, or a category index.
     ///
     /// # Panics
     /// Panics if the shard does not match the schema.
@@ -78,6 +87,14 @@ impl<'a> SplitInputEncoder<'a> {
         rows: Range<usize>,
         out: impl Iterator<Item = &'b mut u32>,
     ) {
+        if let Some(index) = feature_index.checked_sub(schema.features.len()) {
+            let CategoryEncoding { feature, values } = &self.encodings[index];
+            let EncodedColumn::Code(codes) = &shard.columns[*feature as usize] else {
+                panic!("column {feature} was encoded for a different model")
+            };
+            let look_up = |code: u32| f32::from(values[(code as usize).min(values.len() - 1)]);
+            return out.zip(&codes[rows]).for_each(|(encoded, &code)| *encoded = look_up(code).to_bits());
+        }
         let (feature, rank_thresholds) = (&schema.features[feature_index], &self.rank_thresholds[feature_index]);
         match (&shard.columns[feature_index], &feature.kind) {
             (column @ (EncodedColumn::F32(_) | EncodedColumn::F64(_)), FeatureKind::Numeric { .. })

@@ -80,6 +80,8 @@ pub enum BoostingStepInput {
     },
     /// Return nothing, because the owners grow whole trees from the rows that they already have.
     Idle,
+    /// Sum the weights and targets of each category, after multiplying them by these two factors.
+    CategorySums([f64; 2]),
 }
 
 /// A tree that is being grown, and the nodes that a step requests from it.

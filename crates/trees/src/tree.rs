@@ -12,7 +12,7 @@ use super::bins::{BinMappers, FeatureBins};
 /// splits consists of leaf 0.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct DecisionTree {
-    /// The feature of each split.
+    /// The feature of each split. The indices after those of the schema refer to the model's category encodings.
     pub feature: Vec<u32>,
     /// The threshold of each split: `x <= threshold` goes left. It is 0 for categorical splits.
     pub threshold: Vec<f64>,
@@ -59,12 +59,19 @@ impl DecisionTree {
         }
         // In a binned tree, the children of split `i` are the nodes `2 * i + 1` and `2 * i + 2`.
         for (i, split) in binned.splits.iter().enumerate() {
-            tree.feature.push(bins.source_feature(split.feature));
             tree.left.push(child_ids[2 * i + 1]);
             tree.right.push(child_ids[2 * i + 2]);
             tree.gain.push(split.gain);
             tree.cover.push(binned.covers[split.node as usize]);
             tree.push_rule(split.rule, &bins.features[split.feature as usize]);
+            match (bins.encodings.keys().position(|column| *column == split.feature), split.rule) {
+                // The values of an encoding are its bins.
+                (Some(encoding), SplitRule::Threshold { bin, .. }) => {
+                    tree.feature.push((bins.source_feature_count() + encoding) as u32);
+                    tree.threshold[i] = f64::from(bin);
+                }
+                _ => tree.feature.push(bins.source_feature(split.feature)),
+            }
         }
         tree
     }

@@ -132,6 +132,8 @@ pub(super) const PARAMS: &[ParameterSpec] = {
         define_parameter("colsample_bytree", POSITIVE_FRACTION, Fixed("1"), "fraction of the features sampled for each tree").with_aliases(&["feature_fraction"]),
         define_parameter("colsample_bynode", POSITIVE_FRACTION, Fixed("1"), "fraction of the tree's features considered at each split").with_aliases(&["feature_fraction_bynode"]),
         define_parameter("max_bins", Integer(2, 255), Fixed("255"), "maximum number of histogram bins per feature; missing values get an additional bin").with_aliases(&["max_bin"]),
+        define_parameter("category_statistics", Boolean, Fixed("false"), "whether columns with more than 64 categories are split by the cross-fitted mean target and count of each \
+             category"),
         define_parameter("cat_smooth", NON_NEGATIVE, Fixed("10"), "smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be \
              considered"),
         define_parameter("cat_l2", NON_NEGATIVE, Fixed("10"), "additional L2 regularization in splits of features with many categories; it adapts to the data, up to 30 \

@@ -98,7 +98,7 @@ impl OnnxGraphBuilder {
 
     /// Adds the nodes that convert a categorical column of `features` to an index from 0 to `category_count`.
     ///
-    /// Missing values and invalid codes map to the index `category_count`.
+    /// Missing values and invalid codes map to the index `category_count`. A second call for a column reuses the nodes.
     pub fn category_index(
         &mut self,
         features: &TensorName,
@@ -106,6 +106,10 @@ impl OnnxGraphBuilder {
         column: usize,
         category_count: usize,
     ) -> TensorName {
+        let name = format!("index_{column}");
+        if self.proto.node.iter().any(|node| node.output.contains(&name)) {
+            return name;
+        }
         let column_index = self.integer_constant(&format!("column_{column}"), &[1], vec![column as i64]);
         let raw = self.node("Gather", &[features, &column_index], vec![int("axis", 1)], &format!("raw_{column}"));
         let zero = self.float_constant(&format!("zero_{column}"), element_type, &[1], &[0.0]);
@@ -114,7 +118,7 @@ impl OnnxGraphBuilder {
         let is_below_end = self.node("Less", &[&raw, &end], Vec::new(), &format!("below_{column}"));
         let is_valid_code = self.node("And", &[&is_non_negative, &is_below_end], Vec::new(), &format!("known_{column}"));
         let code = self.node("Where", &[&is_valid_code, &raw, &end], Vec::new(), &format!("code_{column}"));
-        self.node("Cast", &[&code], vec![int("to", i64::from(element::INT64))], &format!("index_{column}"))
+        self.node("Cast", &[&code], vec![int("to", i64::from(element::INT64))], &name)
     }
 }
 

@@ -89,7 +89,9 @@ fn add_tree_ensemble(
 ) -> Result<TensorName, ExportError> {
     let sets = collect_category_sets(model);
     let thresholds = if needs_f64_input(model) { collect_thresholds(model) } else { Thresholds::new() };
-    let (columns, derived_offsets) = add_derived_columns(graph, &sets, &thresholds, schema, features);
+    let inputs = add_encodings(graph, model, features);
+    let input_count = schema.features.len() + model.encodings.len();
+    let (columns, derived_offsets) = add_derived_columns(graph, &sets, &thresholds, schema, &inputs, input_count);
     let mut arrays = EnsembleArrays { thresholds, ..EnsembleArrays::default() };
     for (tree_index, tree) in model.trees.iter().enumerate() {
         arrays.add_tree(tree_index, tree, tree_index % model.outputs(), &sets, &derived_offsets);
@@ -104,6 +106,22 @@ fn add_tree_ensemble(
         return Err(ExportError("a leaf value exceeds the range of a 32-bit float; scale the target and retrain".to_owned()));
     }
     Ok(graph.ml_node("TreeEnsembleRegressor", &[&columns], arrays.into_attributes(model.outputs(), base), "scores"))
+}
+
+/// Appends one column per category encoding to the features.
+fn add_encodings(graph: &mut OnnxGraphBuilder, model: &TreeModel, features: &TensorName) -> TensorName {
+    if model.encodings.is_empty() {
+        return features.clone();
+    }
+    let element_type = model.input_type();
+    let mut columns = vec![features.clone()];
+    for (number, encoding) in model.encodings.iter().enumerate() {
+        let values: Vec<f64> = encoding.values.iter().copied().map(f64::from).collect();
+        let index = graph.category_index(features, element_type, encoding.feature as usize, values.len() - 1);
+        let table = graph.float_constant(&format!("encoding_{number}"), element_type, &[values.len()], &values);
+        columns.push(graph.node("Gather", &[&table, &index], vec![int("axis", 0)], &format!("encoded_{number}")));
+    }
+    graph.node("Concat", &columns.iter().collect::<Vec<_>>(), vec![int("axis", 1)], "tree_inputs")
 }
 
 /// Collects the category sets of all categorical splits.
@@ -158,16 +176,16 @@ fn add_derived_columns(
     thresholds: &Thresholds,
     schema: &EncodedSchema,
     features: &TensorName,
+    mut column_count: usize,
 ) -> (TensorName, BTreeMap<u32, usize>) {
     let features_f32 = match thresholds.is_empty() {
         true => features.clone(),
         false => graph.node("Cast", &[features], vec![int("to", element::FLOAT.into())], "narrow_features"),
     };
     let (mut column_blocks, mut derived_offsets) = (vec![features_f32.clone()], BTreeMap::new());
-    let mut column_count = schema.features.len();
     for (&feature, entries) in sets {
-        let category_count = match &schema.features[feature as usize].kind {
-            FeatureKind::Categorical { names } => names.len(),
+        let category_count = match schema.features.get(feature as usize).map(|feature| &feature.kind) {
+            Some(FeatureKind::Categorical { names }) => names.len(),
             _ => 0,
         };
         column_blocks.push(add_category_set_columns(graph, &features_f32, feature as usize, category_count, entries));

@@ -157,6 +157,7 @@ impl IsolationForest {
             base: vec![0.0],
             trees: trees(),
             single_precision: false,
+            encodings: Vec::new(),
         })
     }
 

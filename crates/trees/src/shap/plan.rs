@@ -21,6 +21,8 @@ pub(super) struct ShapPlan {
 pub(super) struct ShapEdge {
     /// The index of the split.
     pub split: usize,
+    /// The feature that the split depends on.
+    pub feature: usize,
     /// Whether it leads to the left child.
     pub is_left: bool,
     /// The number of edges from the root, including this one.
@@ -77,10 +79,10 @@ struct PathEdge {
 }
 
 impl ShapPlan {
-    /// Preprocesses a validated tree.
-    pub fn new(tree: &DecisionTree) -> Self {
+    /// Preprocesses a validated tree. `sources` has the feature behind each of its inputs.
+    pub fn new(tree: &DecisionTree, sources: &[usize]) -> Self {
         let mut plan = Self { expected: 0.0, depth: 0, points: Vec::new(), edges: Vec::new(), factors: Vec::new() };
-        let feature_count = tree.feature.iter().max().map_or(0, |&f| f as usize + 1);
+        let feature_count = tree.feature.iter().map(|input| sources[*input as usize] + 1).max().unwrap_or(0);
         let mut path = TreePath { edges: Vec::new(), last_depth: vec![0; feature_count] };
         // Each entry is a split, whether the edge leads to its left child, and the depth of the edge.
         let mut stack = Vec::new();
@@ -92,7 +94,7 @@ impl ShapPlan {
         while let Some((split, is_left, depth)) = stack.pop() {
             path.truncate(depth - 1);
             let child = if is_left { tree.left[split] } else { tree.right[split] };
-            let edge = path.enter(tree, split, is_left, depth);
+            let edge = path.enter(tree, split, sources[tree.feature[split] as usize], is_left, depth);
             // A negative child is the leaf `!child`. Any other child is a split, whose edges are visited next.
             let leaf = usize::try_from(child).map_or_else(
                 |_| Some(tree.value[!child as usize]),
@@ -125,8 +127,7 @@ impl TreePath {
     }
 
     /// Extends the path by one edge.
-    fn enter(&mut self, tree: &DecisionTree, split: usize, is_left: bool, depth: usize) -> ShapEdge {
-        let feature = tree.feature[split] as usize;
+    fn enter(&mut self, tree: &DecisionTree, split: usize, feature: usize, is_left: bool, depth: usize) -> ShapEdge {
         let cover_fraction = child_cover_fraction(tree, split, is_left);
         let previous_depth = self.last_depth[feature];
         let previous_zero_fraction = if previous_depth > 0 { self.edges[previous_depth - 1].zero_fraction } else { 1.0 };
@@ -141,7 +142,17 @@ impl TreePath {
             distinct_features: features,
         });
         self.last_depth[feature] = depth;
-        ShapEdge { split, is_left, depth, previous_depth, leaf: None, cover_fraction, zero_fraction, previous_zero_fraction }
+        ShapEdge {
+            split,
+            feature,
+            is_left,
+            depth,
+            previous_depth,
+            leaf: None,
+            cover_fraction,
+            zero_fraction,
+            previous_zero_fraction,
+        }
     }
 }
 

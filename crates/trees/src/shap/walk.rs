@@ -52,12 +52,12 @@ impl SimdKernel for ShapKernel<'_> {
         let mut left_masks = vec![[0.0; LANES]; tree.splits()];
         let sums = chunk.sums.chunks_mut(chunk.outputs * (features + 1));
         for (block, sums) in sums.enumerate() {
-            let values = &chunk.values[block * features..][..features];
+            let values = &chunk.values[block * chunk.inputs..][..chunk.inputs];
             for (split, left) in left_masks.iter_mut().enumerate() {
                 evaluate_split(tree, split, &values[tree.feature[split] as usize], left);
             }
             let output_sums = &mut sums[output * (features + 1)..][..features + 1];
-            path.walk::<V>(plan, tree, &left_masks, output_sums);
+            path.walk::<V>(plan, &left_masks, output_sums);
             output_sums[features].iter_mut().for_each(|sum| *sum += plan.expected);
         }
     }
@@ -80,18 +80,12 @@ fn evaluate_split(tree: &DecisionTree, split: usize, values: &[u32; LANES], out:
 impl PathState {
     /// Visits all edges in depth-first order, and adds each feature's contribution to its entry of `out`.
     #[inline(always)]
-    fn walk<V: SimdVector>(
-        &mut self,
-        plan: &ShapPlan,
-        tree: &DecisionTree,
-        left_masks: &[[f64; LANES]],
-        out: &mut [[f64; LANES]],
-    ) {
+    fn walk<V: SimdVector>(&mut self, plan: &ShapPlan, left_masks: &[[f64; LANES]], out: &mut [[f64; LANES]]) {
         let mut depth = 0;
         for (edge_index, edge) in plan.edges.iter().enumerate() {
             // Go back up to the parent of this edge.
             while depth >= edge.depth {
-                self.leave::<V>(depth, plan, tree, out);
+                self.leave::<V>(depth, plan, out);
                 depth -= 1;
             }
             depth = edge.depth;
@@ -99,7 +93,7 @@ impl PathState {
             self.enter::<V>(edge, &plan.factors[edge_index * self.points..][..self.points], &left_masks[edge.split]);
         }
         while depth > 0 {
-            self.leave::<V>(depth, plan, tree, out);
+            self.leave::<V>(depth, plan, out);
             depth -= 1;
         }
     }
@@ -134,14 +128,14 @@ impl PathState {
 
     /// Propagates the leaf sums up an edge, and credits the edge's feature with its share of them.
     #[inline(always)]
-    fn leave<V: SimdVector>(&mut self, depth: usize, plan: &ShapPlan, tree: &DecisionTree, out: &mut [[f64; LANES]]) {
+    fn leave<V: SimdVector>(&mut self, depth: usize, plan: &ShapPlan, out: &mut [[f64; LANES]]) {
         let (points, edge_index) = (self.points, self.edges[depth]);
         let edge = &plan.edges[edge_index];
         let factors = &plan.factors[edge_index * points..][..points];
         let (parent, current) = self.sums.split_at_mut(depth * points);
         let (parent, current) = (&mut parent[(depth - 1) * points..], &current[..points]);
         let (taken, previous_taken) = (&self.follows_edge[depth], &self.follows_edge[edge.previous_depth]);
-        let out = &mut out[tree.feature[edge.split] as usize];
+        let out = &mut out[edge.feature];
         let (half, zero) = (V::splat(0.5), V::splat(0.0));
         for part in 0..V::PARTS {
             let (taken, previous_taken) = (V::load(taken, part), V::load(previous_taken, part));

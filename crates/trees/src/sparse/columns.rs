@@ -81,6 +81,6 @@ impl EntrySample {
                 features.push(feature_bins);
             }
         }
-        BinMappers { features, extra_sources: Vec::new(), sparse: Some(columns) }
+        BinMappers { features, sparse: Some(columns), ..BinMappers::default() }
     }
 }

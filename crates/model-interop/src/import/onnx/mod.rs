@@ -297,9 +297,14 @@ impl SymbolicScores {
             _ => PredictionTask::Multiclass,
         };
         let model = match self.parameters {
-            ModelParameters::Trees { base, trees, single_precision: single } => {
-                Model::Trees(TreeModel { task, link: self.link, base, trees: trees.to_vec(), single_precision: single })
-            }
+            ModelParameters::Trees { base, trees, single_precision: single } => Model::Trees(TreeModel {
+                task,
+                link: self.link,
+                base,
+                trees: trees.to_vec(),
+                single_precision: single,
+                encodings: Vec::new(),
+            }),
             ModelParameters::Linear { intercepts, coefficients } => match (task, self.link, &coefficients[..]) {
                 (PredictionTask::Regression, LinkFunction::Identity, [weights])
                 | (PredictionTask::Binary, LinkFunction::Logistic, [weights]) => {
