@@ -213,7 +213,13 @@ fn time_kernels(shard: &EncodedShard, columns: usize) -> Result<(), LearnError> 
     });
     let mut words = vec![0; rows];
     let rounded = fastest_ns(|| {
-        quantize_gradients(level, &out, GradientScale { gradient: 1.0, hessian: 0.25, dispersion: 1.0, l2: 0.0 }, 7, &mut words)
+        quantize_gradients(
+            level,
+            &out,
+            GradientScale { gradient: 1.0, hessian: 0.25, dispersion: 1.0, l2: 0.0, min_gain_per_level: 0.0 },
+            7,
+            &mut words,
+        )
     });
     let per = |time: f64, count: usize| time / count as f64;
     println!("{} rows x {columns} columns, one thread, {}", rows, level.name());
@@ -245,7 +251,7 @@ fn time_split_search(level: SimdLevel, bins: &BinMappers, binned: &BinnedShard, 
         let whole = NodeTotals {
             rows,
             total: sums.total(),
-            scale: GradientScale { gradient: 1.0, hessian: 0.25, dispersion: 1.0, l2: 0.0 },
+            scale: GradientScale { gradient: 1.0, hessian: 0.25, dispersion: 1.0, l2: 0.0, min_gain_per_level: 0.0 },
             bounds: [f64::NEG_INFINITY, f64::INFINITY],
         };
         let node = NodeHistogram { sums: &sums, first_feature: 0, totals: whole };

@@ -76,7 +76,7 @@ fn forest(params: Value, random_thresholds: bool) -> TreeBoosting {
     out.objective = TreeObjective::MulticlassBrier(MulticlassBrierObjective { classes: CLASSES as u32 });
     out.settings.forest = true;
     out.settings.bootstrap = !random_thresholds;
-    out.settings.random_thresholds = random_thresholds;
+    out.settings.random_thresholds = f64::from(random_thresholds);
     out.settings.growth = GrowthPolicy::DepthWise;
     out.settings.learning_rate = 1.0;
     out

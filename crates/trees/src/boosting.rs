@@ -82,6 +82,8 @@ pub struct BoostingState {
     pub(super) trees: Vec<BinnedTree>,
     /// The losses after 0, 1, 2, ... rounds.
     pub(super) losses: Vec<RoundLosses>,
+    /// The sum of the squared gradients of each output before the first tree.
+    pub(super) initial_squares: Vec<f64>,
     /// The gradient quantization scale of each output.
     pub(super) scales: Vec<GradientScale>,
     /// The batch of trees that is being grown.

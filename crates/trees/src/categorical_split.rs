@@ -267,7 +267,7 @@ mod tests {
     fn evaluator(histogram: &[GradientPair; CELLS_PER_FEATURE], dispersion: f64) -> SplitEvaluator {
         let total = histogram.iter().fold([0; 2], |t, c| [t[0] + c[0], t[1] + c[1]]);
         let max_value = f64::from(crate::gradient_pair::MAX_QUANTIZED) / 1_000.0;
-        let scale = GradientScale { gradient: max_value, hessian: max_value, dispersion, l2: 0.0 };
+        let scale = GradientScale { gradient: max_value, hessian: max_value, dispersion, l2: 0.0, min_gain_per_level: 0.0 };
         let bounds = [f64::NEG_INFINITY, f64::INFINITY];
         SplitEvaluator::new(&regularization(), &NodeTotals { rows: BINS as u64 * ROWS as u64, total, scale, bounds })
     }
@@ -316,7 +316,7 @@ mod tests {
         for bins in [vec![3], vec![0, 7], vec![1, 2, 5], (0..=200).collect::<Vec<u8>>()] {
             let occupied: Vec<(u8, GradientPair)> = bins.iter().map(|&bin| (bin, [10, 4_000])).collect();
             let total = [10 * occupied.len() as i64, 4_000 * occupied.len() as i64];
-            let scale = GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0, l2: 0.0 };
+            let scale = GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0, l2: 0.0, min_gain_per_level: 0.0 };
             let bounds = [f64::NEG_INFINITY, f64::INFINITY];
             let totals = NodeTotals { rows: occupied.len() as u64, total, scale, bounds };
             let node_evaluator = SplitEvaluator::new(&SplitRegularization { min_samples_leaf: 1, ..regularization() }, &totals);

@@ -346,7 +346,7 @@ impl FeatureRangeOwner {
                 context.bins,
                 split::NodeHistogram { sums: &sums_of(features), first_feature: self.range.start, totals },
                 features,
-                |j| random.threshold(j),
+                |j| random.threshold(j).filter(|_| context.settings.forest || context.bins.features[j as usize].is_numeric()),
                 |j| random.tie_breaker(j),
             )
         };
@@ -430,19 +430,22 @@ pub fn may_split(settings: &TreeSettings, depth: u32, rows: u64) -> bool {
 /// The random streams of a node, other than column sampling.
 pub(super) struct NodeRandomness<'a> {
     settings: &'a TreeSettings,
-    thresholds: RandomStream,
+    thresholds: Option<RandomStream>,
     tie_breakers: RandomStream,
 }
 
 impl<'a> NodeRandomness<'a> {
     pub fn new(settings: &'a TreeSettings, tree: u32, node: u32) -> Self {
         let stream = |purpose: &str| RandomStream::new(settings.seed, purpose, settings.tree_seed_index(tree), u64::from(node));
-        Self { settings, thresholds: stream("threshold"), tie_breakers: stream("equal splits") }
+        let draw = || RandomStream::new(settings.seed, "random tree", settings.tree_seed_index(tree), 0).uniform(0);
+        let is_random =
+            settings.random_thresholds >= 1.0 || (settings.random_thresholds > 0.0 && draw() < settings.random_thresholds);
+        Self { settings, thresholds: is_random.then(|| stream("threshold")), tie_breakers: stream("equal splits") }
     }
 
     /// Returns the random bits that choose a feature's threshold, or `None` unless thresholds are random.
     pub fn threshold(&self, feature: u32) -> Option<u64> {
-        self.settings.random_thresholds.then(|| self.thresholds.bits(u128::from(feature)))
+        self.thresholds.map(|stream| stream.bits(u128::from(feature)))
     }
 
     /// Returns the random key that breaks ties between features in a forest.
@@ -533,7 +536,7 @@ mod tests {
                 bounds: [f64::NEG_INFINITY, f64::INFINITY],
                 path_features: vec![],
             };
-            let scale = GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0, l2: 0.0 };
+            let scale = GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0, l2: 0.0, min_gain_per_level: 0.0 };
             let root = NodeQuery { tree: 3, scale, parent: None, nodes: vec![open_node(0, 0, 0, None)] };
             let total = |rows| Some(build_histogram(rows, &(0..8)).into_sums().total());
             let children = NodeQuery {

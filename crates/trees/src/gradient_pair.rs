@@ -45,6 +45,8 @@ pub struct GradientScale {
     pub dispersion: f64,
     /// The default L2 penalty of the tree's class, which depends on the data. It is added to the configured one.
     pub l2: f64,
+    /// The gain that a split must exceed, divided by the depth of its node.
+    pub min_gain_per_level: f64,
 }
 
 impl GradientScale {

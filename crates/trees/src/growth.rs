@@ -154,6 +154,7 @@ impl TreeGrower {
             node.total = node.total.or(result.total);
             self.is_blocked_by_group_size |= result.is_blocked_by_group_size;
             if let Some(candidate) = result.best
+                && candidate.gain >= self.scale.min_gain_per_level * f64::from(node.depth)
                 && node.best_split.as_ref().is_none_or(|best| candidate.is_better_than(best))
             {
                 node.best_split = Some(candidate);

@@ -116,6 +116,10 @@ pub struct TreeSettings {
     pub max_delta_step: f64,
     /// Whether the trees of a rare class get an L2 penalty, which is the default for classifiers.
     pub penalizes_rare_classes: bool,
+    /// An additional L2 penalty, in units of the mean row weight.
+    pub relative_l2: f64,
+    /// The minimum gain per level of depth, in units of the estimated noise.
+    pub noise_penalty: f64,
     /// The order in which nodes are split.
     pub growth: GrowthPolicy,
     /// The maximum tree depth.
@@ -132,8 +136,8 @@ pub struct TreeSettings {
     pub colsample_bytree: f64,
     /// The fraction of the tree's features sampled for each node.
     pub colsample_bynode: f64,
-    /// Whether to try only one random threshold per feature, as in extremely randomized trees.
-    pub random_thresholds: bool,
+    /// The fraction of the trees that try only one random threshold per feature, as extremely randomized trees do.
+    pub random_thresholds: f64,
     /// Whether the trees are independent and averaged (a forest) rather than boosted.
     pub forest: bool,
     /// The number of classes that each tree of a forest handles at once. With 1, each output has its own trees.
@@ -196,6 +200,8 @@ impl TreeSettings {
             seed: 0,
             trees: 100,
             learning_rate: 0.1,
+            relative_l2: 0.0,
+            noise_penalty: 0.0,
             max_delta_step: f64::INFINITY,
             penalizes_rare_classes: false,
             growth: GrowthPolicy::LeafWise,
@@ -206,7 +212,7 @@ impl TreeSettings {
             subsample: 1.0,
             colsample_bytree: 1.0,
             colsample_bynode: 1.0,
-            random_thresholds: false,
+            random_thresholds: 0.0,
             forest: false,
             classes_per_tree: 1,
             bootstrap: false,
@@ -287,6 +293,8 @@ pub fn settings(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<
         seed,
         trees,
         learning_rate: params.number("learning_rate")?,
+        relative_l2: params.number("relative_l2")?,
+        noise_penalty: params.number("noise_penalty")?,
         max_delta_step: f64::INFINITY,
         penalizes_rare_classes: false,
         growth,
@@ -297,7 +305,7 @@ pub fn settings(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<
         subsample: params.number("subsample")?,
         colsample_bytree: params.number("colsample_bytree")?,
         colsample_bynode: params.optional_number("colsample_bynode")?.unwrap_or(1.0),
-        random_thresholds: false,
+        random_thresholds: params.number("random_thresholds")?,
         forest: false,
         classes_per_tree: 1,
         bootstrap: false,

@@ -43,6 +43,9 @@ impl TreeBoosting {
         if state.losses.len() == rounds {
             state.losses.push(losses);
         }
+        if rounds == 0 {
+            state.initial_squares = gradient_stats.dispersion_sums.iter().map(|sums| sums[0].value()).collect();
+        }
         state.scales = self.scales(state, gradient_stats);
         let has_nothing_to_fit = state.scales.iter().all(|scale| scale.gradient == 0.0 || scale.hessian == 0.0);
         if has_nothing_to_fit || rounds >= self.settings.trees as usize || self.should_stop_early(state) || self.is_pruned(state)
@@ -78,26 +81,34 @@ impl TreeBoosting {
         let scale = |(output, max): (usize, &[f32; 2])| {
             let is_absent_class = gradient_stats.max_abs.len() > 1 && weights.get(output).is_none_or(|&w| w == 0.0);
             let [gradient, hessian] = if is_absent_class { [0.0; 2] } else { max.map(f64::from) };
+            // A split of pure noise gains about the dispersion. The more of the target the trees have explained, the less of
+            // the remainder is assumed to be noise.
+            let squares = gradient_stats.dispersion_sums[output][0].value();
+            let unexplained = state.initial_squares.get(output).map_or(1.0, |initial| (squares / initial).min(1.0));
             GradientScale {
                 gradient,
                 hessian,
                 dispersion: gradient_stats.dispersion(output),
                 l2: penalties.get(output).copied().unwrap_or(0.0),
+                min_gain_per_level: self.settings.noise_penalty * unexplained * gradient_stats.dispersion(output),
             }
         };
         gradient_stats.max_abs.iter().enumerate().map(scale).collect()
     }
 
-    /// Returns the default L2 penalty of each output, or nothing if there is none.
+    /// Returns the part of each output's L2 penalty that depends on the data.
     ///
     /// The Hessian of a row is about the frequency of its class. Without a penalty, a leaf with one row of a rare class
     /// therefore takes a huge step, and the model memorizes those rows.
     fn compute_class_penalties(&self, state: &BoostingState) -> Vec<f64> {
-        let (Some(stats), Some(init), true) = (&state.statistics, &state.init, self.settings.penalizes_rare_classes) else {
+        let (Some(stats), Some(init)) = (&state.statistics, &state.init) else {
             return Vec::new();
         };
         let weights = stats.scaled_class_weights(init.class_weight.as_deref());
         let total: f64 = weights.iter().sum();
+        if !self.settings.penalizes_rare_classes {
+            return vec![self.settings.relative_l2 * total / stats.rows as f64; weights.len()];
+        }
         let penalty = |weight: &f64| {
             let frequency = (weight / total).min(1.0 - weight / total);
             // The mean row weight makes the model independent of the unit of the weights.
@@ -113,7 +124,7 @@ impl TreeBoosting {
         }
         // A round has one multiclass tree, whose histograms only sum weights.
         let weight = state.scales.iter().fold(0.0, |max, scale| if scale.hessian > max { scale.hessian } else { max });
-        vec![GradientScale { gradient: weight, hessian: weight, dispersion: 0.0, l2: 0.0 }]
+        vec![GradientScale { gradient: weight, hessian: weight, dispersion: 0.0, l2: 0.0, min_gain_per_level: 0.0 }]
     }
 
     /// Returns the next batch of trees, from one boosting round or from several rounds of a forest.
@@ -125,7 +136,8 @@ impl TreeBoosting {
         let end = (first + settings.limits.trees_per_batch(leaves)).min(rounds * scales.len());
         // The steps of a single shard need no messages. Where a node's index seeds random choices, it stays the same for
         // any number of shards.
-        let has_random_nodes = self.settings.forest || self.settings.random_thresholds || self.settings.colsample_bynode < 1.0;
+        let has_random_nodes =
+            self.settings.forest || self.settings.random_thresholds > 0.0 || self.settings.colsample_bynode < 1.0;
         let has_one_shard = state.statistics.as_ref().is_some_and(|stats| stats.shards == 1);
         let lookahead = if has_one_shard && !has_random_nodes { LookaheadWidth::Narrow } else { LookaheadWidth::Full };
         // A multiclass tree has the index of its first class.
@@ -177,6 +189,7 @@ impl TreeBoosting {
         let is_full_round = batch.len() == state.scales.len();
         if !self.settings.forest
             && !has_dropout
+            && self.settings.random_thresholds == 0.0
             && is_full_round
             && batch.is_grown()
             && batch.has_no_splits()

@@ -169,7 +169,7 @@ pub(super) fn from_params(
     settings.learning_rate = 1.0;
     settings.forest = true;
     settings.bootstrap = kind == ForestKind::Random;
-    settings.random_thresholds = kind == ForestKind::Extra;
+    settings.random_thresholds = f64::from(kind == ForestKind::Extra);
     if kind == ForestKind::Single {
         settings.trees = 1;
     }

@@ -117,7 +117,8 @@ pub(super) const PARAMS: &[ParameterSpec] = {
         define_parameter("truncation_level", COUNT, Fixed("30"), "ranking objectives use only pairs in which at least one row is among this many top-ranked rows of its query").with_aliases(&["lambdarank_truncation_level"]),
         define_parameter("sigmoid", POSITIVE, Fixed("1"), "steepness of the sigmoid in the pairwise loss of ranking objectives"),
         define_parameter("lambdarank_norm", Boolean, Fixed("true"), "whether ranking objectives normalize the gradients of each query"),
-        define_parameter("trees", Integer(1, MAX_TREES as u64), Fixed("100"), "number of boosting rounds; for multiclass, each round adds one tree per class").with_aliases(TREES_ALIASES),
+        define_parameter("trees", Integer(1, MAX_TREES as u64), Fixed("100"), "number of boosting rounds; for multiclass, each round adds one tree per class. If neither this nor \
+             `learning_rate` is set, both and the regularization adapt to the table, as `sheaf plan` shows").with_aliases(TREES_ALIASES),
         define_parameter("learning_rate", POSITIVE_FRACTION, Fixed("0.1"), "shrinkage factor applied to the leaf values of each tree").with_aliases(&["eta", "step_size", "shrinkage"]),
         define_parameter("growth", OneOf(&["leaf_wise", "depth_wise"]), Fixed("leaf_wise"), "tree growth policy: `leaf_wise` splits the leaf with the highest gain first, `depth_wise` grows level by level"),
         define_parameter("max_depth", Integer(1, MAX_DEPTH as u64), Depends("none; 6 with `depth_wise`"), "maximum depth of a tree"),
@@ -126,8 +127,12 @@ pub(super) const PARAMS: &[ParameterSpec] = {
         define_parameter("min_child_weight", NON_NEGATIVE, Fixed("0.001"), "minimum sum of Hessians in a leaf").with_aliases(&["min_sum_hessian_in_leaf"]),
         define_parameter("l1", NON_NEGATIVE, Fixed("0"), "L1 regularization of the leaf values").with_aliases(&["reg_alpha", "lambda_l1"]),
         define_parameter("l2", NON_NEGATIVE, Depends("0; for a class with less than 5% of the weight, it rises to 10 as the class gets rarer"), "L2 regularization of the leaf values").with_aliases(&["reg_lambda", "lambda_l2", "l2_regularization", "lambda"]),
+        define_parameter("relative_l2", NON_NEGATIVE, Fixed("0"), "additional L2 regularization in units of the mean row weight; if it is set, `l2` defaults to 0 for all classes"),
         define_parameter("max_delta_step", NON_NEGATIVE, Depends("10 for `binary` and `multiclass`, otherwise 0"), "maximum absolute leaf value before the learning rate is applied; 0 means no limit").with_aliases(&["max_leaf_output"]),
         define_parameter("min_split_gain", NON_NEGATIVE, Fixed("0"), "a node is split only if the loss reduction is greater than this value").with_aliases(MIN_SPLIT_GAIN_ALIASES),
+        define_parameter("noise_penalty", NON_NEGATIVE, Fixed("0"), "a split must gain this multiple of the estimated noise for each level below the root, so noisy targets get \
+             smaller trees"),
+        define_parameter("random_thresholds", FRACTION, Fixed("0"), "fraction of the trees that try one random threshold per numeric feature, which gives smoother predictions"),
         define_parameter("subsample", POSITIVE_FRACTION, Fixed("1"), "fraction of the training rows sampled for each tree").with_aliases(&["bagging_fraction", "subsampling_rate", "sample_rate"]),
         define_parameter("colsample_bytree", POSITIVE_FRACTION, Fixed("1"), "fraction of the features sampled for each tree").with_aliases(&["feature_fraction"]),
         define_parameter("colsample_bynode", POSITIVE_FRACTION, Fixed("1"), "fraction of the tree's features considered at each split").with_aliases(&["feature_fraction_bynode"]),
@@ -195,7 +200,8 @@ pub fn from_params(
     };
     let mut settings = settings(&params, schema)?;
     let is_classifier = matches!(objective, TreeObjective::Binary(_) | TreeObjective::Multiclass(_));
-    settings.penalizes_rare_classes = is_classifier && params.optional_number("l2")?.is_none();
+    settings.penalizes_rare_classes =
+        is_classifier && params.optional_number("l2")?.is_none() && params.get("relative_l2").is_none();
     let max_delta_step = params.optional_number("max_delta_step")?.or(is_classifier.then_some(CLASSIFIER_MAX_DELTA_STEP));
     settings.max_delta_step = max_delta_step.filter(|step| *step > 0.0).unwrap_or(f64::INFINITY);
     if objective.quantile().is_some() && settings.max_delta_step.is_finite() {
