@@ -267,9 +267,9 @@ pub fn render_job_file(table: &TableSummary, joined: &[JoinedTable], target: &Pr
 fn boosting_sections(table: &TableSummary, target: &ProposedTarget, group_count: Option<u64>) -> String {
     let train = format!("train: {{algorithm: gradient_boosting, objective: {}", objective(table, target));
     if table.rows >= EARLY_STOPPING_ROWS && group_count.is_none_or(|group_count| group_count >= EARLY_STOPPING_GROUPS) {
-        format!("split: {{by: random, validation: 0.1, test: 0.2}}\n{train}, early_stopping: {{rounds: 10}}}}\n")
+        format!("split: {{by: random, validation: 0.1, test: 0.2}}\n{train}, early_stopping: {{rounds: 30}}}}\n")
     } else {
-        let note = "too little data for early stopping; if the model overfits, lower `trees`";
+        let note = "too little data for early stopping; the defaults adapt to the table";
         format!("split: {{by: random, test: 0.2}}\n{train}}}  # {note}\n")
     }
 }
@@ -519,7 +519,7 @@ mod tests {
             "  ignore: [note]  # a guess",
             "  # time: sold  # a guess",
             "  - date_parts: {columns: sold, parts: [month, day_of_week, hour]}",
-            "train: {algorithm: gradient_boosting, objective: squared_error, early_stopping: {rounds: 10}}",
+            "train: {algorithm: gradient_boosting, objective: squared_error, early_stopping: {rounds: 30}}",
         ] {
             assert!(text.contains(line), "{line}\n{text}");
         }

@@ -17,6 +17,8 @@ pub mod search;
 pub(crate) mod user_code;
 mod warm_start;
 
+use std::collections::BTreeMap;
+
 use arrow_schema::SchemaRef;
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::artifact::ModelArtifact;
@@ -96,6 +98,9 @@ pub struct ValidatedJobPlan {
     /// The fingerprint of the input data, which covers the versions of the files that the job reads.
     #[serde(rename = "data")]
     pub data_fingerprint: String,
+    /// The adaptive defaults of the first learner that has any, if the number of rows is known.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub adaptive_defaults: BTreeMap<String, serde_json::Value>,
     /// Warnings from planning.
     pub warnings: Vec<String>,
     /// The existing model that the job refers to.
@@ -357,6 +362,7 @@ fn describe_plan(
     phases.extend(scoring_plan.as_ref().map(|_| "predict"));
     let mut warnings = dataset_plan.warnings.clone();
     warnings.extend(scoring_plan.iter().flat_map(|scoring_plan| scoring_plan.warnings.clone()).map(|w| format!("predict: {w}")));
+    let mut defaults = (0..job.learners().len()).map(|learner| job.choose_adaptive_defaults(learner, rows));
     ValidatedJobPlan {
         phases: phases.into_iter().map(str::to_owned).collect(),
         sql: dataset_plan.explain.clone(),
@@ -367,6 +373,7 @@ fn describe_plan(
         // A rough estimate: 8 bytes per value, for the used columns plus two more values per row.
         memory_bytes: rows * (used_columns + 2) * 8,
         data_fingerprint: dataset_plan.dataset.fingerprint(),
+        adaptive_defaults: defaults.find(|defaults| rows > 0 && !defaults.is_empty()).unwrap_or_default(),
         warnings,
         existing_model: None,
         warm_start_model: None,

@@ -135,6 +135,10 @@ fn render_plan(plan: &ValidatedJobPlan, history_sql: Option<&str>, with_sql: boo
             format::bytes(plan.memory_bytes)
         ),
     });
+    if !plan.adaptive_defaults.is_empty() {
+        out.push_str("\nAdaptive defaults for this number of rows\n");
+        plan.adaptive_defaults.iter().for_each(|(name, value)| out.push_str(&format!("  {name}: {value}\n")));
+    }
     for warning in &plan.warnings {
         out.push_str(&format!("warning: {warning}\n"));
     }

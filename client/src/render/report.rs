@@ -203,6 +203,11 @@ fn training_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let validation = training.validation_loss.iter().flatten().copied().min_by(f64::total_cmp);
     details.extend(validation.map(|best| format!("best validation loss {}", format::number(best))));
     let mut body = format!("  {}\n", details.join(", "));
+    if !training.adaptive_defaults.is_empty() {
+        let values: Vec<String> = training.adaptive_defaults.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        body += "  adaptive defaults:\n";
+        values.chunks(3).for_each(|line| body += &format!("    {}\n", line.join("  ")));
+    }
     if losses.len() > 1 {
         body += &format!("  {}\n", plot::sparkline(&losses, (style.width - 4).min(60), style));
     }

@@ -84,7 +84,8 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
         crate::validate::search::check(&expanded.job, &dataset_plan)?;
         expanded.warnings.iter().for_each(|warning| driver.warn(warning));
     }
-    let job = expanded.as_ref().map_or(job, |expanded| &expanded.job);
+    let written_job = expanded.as_ref().map_or(job, |expanded| &expanded.job);
+    let job: &Job = &Box::new(written_job.with_adaptive_defaults(dataset.rows()));
     // Columns that are only written need not be valid features.
     if job.train.is_none() && job.write.features.is_none() && job.all_steps().next().is_none() {
         report.recipe = Some(describe_recipe(job));
@@ -97,9 +98,11 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     // Check the favorable class now, so that a wrong name fails before training.
     model_analysis::is_favorable_class_positive(job, &pipeline.schema.classes)?;
     let (search_job, mut job, mut members) = (job, job.clone(), Vec::new());
+    let mut learner = 0;
     // After a hyperparameter search, continue with the best candidate, and refit the features if they differ.
     if let Some(tuning) = Box::pin(tune::run(driver, search_job, evaluation_data, pipeline.target.as_ref())).await? {
         job = search_job.with_candidate(&tuning.winner)?;
+        learner = tuning.winner.learner;
         job.split = job.split.map(|split| if search_job.refits() { split.merge_validation_into_train() } else { split });
         let raw_columns = |job: &Job| job.train.as_ref().map(|train| list_raw_columns(&train.params));
         let has_other_features = job.features != search_job.features || raw_columns(&job) != raw_columns(search_job);
@@ -130,7 +133,8 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
         let params = final_params(job, train, report.folds.as_ref());
         let early_stopping = stops_early(train) && params.contains_key(EARLY_STOPPING);
         let trained = train_model(driver, job, (train, params), &pipeline, &dataset, warm_start_model.as_ref()).await?;
-        report.training = Some(trained.summary(train, early_stopping));
+        let adaptive_defaults = written_job.choose_adaptive_defaults(learner, dataset.rows());
+        report.training = Some(trained.summary(train, early_stopping, adaptive_defaults));
         report.regression_summary = trained.regression_summary;
         let model = job.restore_target_unit(trained.fitted.model);
         let mut artifact = ModelArtifact::new(pipeline.for_scoring(), model);
@@ -271,7 +275,7 @@ impl TrainingOutcome {
     }
 
     /// Returns the training summary for the job result.
-    fn summary(&self, train: &TrainSpec, early_stopping: bool) -> TrainingSummary {
+    fn summary(&self, train: &TrainSpec, early_stopping: bool, adaptive_defaults: BTreeMap<String, Value>) -> TrainingSummary {
         let FitResult { iterations, converged, .. } = self.fitted;
         // Trees and epochs are counted up to a limit; such learners have no convergence criterion.
         let budget_parameter =
@@ -282,6 +286,7 @@ impl TrainingOutcome {
             converged,
             unit: unit.map(str::to_owned),
             early_stopping: unit.map(|_| early_stopping),
+            adaptive_defaults,
             loss: self.losses.iter().copied().map(Some).collect(),
             validation_loss: self.validation_losses.iter().copied().map(Some).collect(),
         }

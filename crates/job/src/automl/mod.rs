@@ -3,6 +3,7 @@
 //! The expansion is a pure function of the job, the columns and their profile. The model's record stores the expanded job,
 //! so that later changes to the portfolio do not affect its reproduction.
 
+mod boosting_defaults;
 mod portfolio;
 mod preprocessing;
 

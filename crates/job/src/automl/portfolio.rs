@@ -7,6 +7,7 @@ use sheaf_learn::registry;
 use sheaf_learn::search::{SearchCandidate, SearchDimension, SearchDomain, SearchInterval};
 use sheaf_model_spec::task::PredictionTask;
 
+use super::boosting_defaults::suits_category_statistics;
 use super::preprocessing::ColumnGroups;
 use crate::{Job, TrainSpec, TuneSpec};
 
@@ -36,12 +37,15 @@ pub(super) fn fill(
     };
     let boosting_space = vec![
         ("learning_rate", [0.02, 0.3], json!([0.08, 0.12, 0.06])),
-        ("max_leaves", [2.0, 255.0], json!([15, 4, 63])),
-        ("min_samples_leaf", [2.0, 200.0], json!([10, 5, 20])),
-        ("l2", [0.01, 100.0], json!([1.0, 1.0, 3.0])),
+        ("max_leaves", [2.0, 255.0], json!([31, 4, 63])),
+        ("min_samples_leaf", [2.0, 200.0], json!([5, 5, 20])),
+        ("l2", [0.01, 100.0], json!([3.0, 1.0, 3.0])),
         ("colsample_bynode", [0.2, 1.0], json!([0.5, 0.8, 0.3])),
     ];
-    let boosting_params = json!({"trees": 2000, "subsample": 0.8, "early_stopping": {"rounds": 20}});
+    let boosting_params = json!({
+        "trees": 2000, "early_stopping": {"rounds": 20}, "random_thresholds": 0.6, "noise_penalty": 1,
+        "category_statistics": suits_category_statistics(job),
+    });
     // The number of leaves bounds the size of a forest.
     let forest_params = json!({"trees": 100, "max_leaves": (2048 / outputs.max(1)).max(128)});
     let (dense, factor_space) =

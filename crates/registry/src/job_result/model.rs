@@ -4,6 +4,8 @@
 //! Field names are stable JSON keys, and doc comments are the descriptions in the published schema. The key `recipe`
 //! means the training configuration, and `rival` the incumbent version that a new model is compared with.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_numeric::target_transform::TargetTransform;
@@ -78,6 +80,9 @@ result_structs! {
         /// Whether early stopping chose that number. It is present together with `unit`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub early_stopping: Option<bool>,
+        /// The parameters that were chosen from the size of the table.
+        #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+        pub adaptive_defaults: BTreeMap<String, Value>,
         /// The training loss after each iteration.
         pub loss: Vec<Option<f64>>,
         /// The validation loss after each iteration.
