@@ -4,15 +4,18 @@
 use serde_json::json;
 use sheaf_dataflow::custom_metrics::CustomMetricPlan;
 use sheaf_dataflow::encoding::AuxiliaryColumn;
+use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::{ExplanationSpec, Job};
 use sheaf_learn::explain::dependence::{self, PartialDependence, partial_dependence};
+use sheaf_learn::explain::feature_group::FeatureGroup;
 use sheaf_learn::explain::sample::{self, RowSample};
 use sheaf_learn::metrics::MetricDefinition;
 use sheaf_learn::metrics::intervals::mean_and_std_dev;
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, AssessmentSpec, CaseMetrics};
-use sheaf_learn_core::shard::{DataSplit, EncodedSchema};
+use sheaf_learn::model::Model;
+use sheaf_learn_core::shard::DataSplit;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_registry::job_result::{ModelExplanation, PermutationImportance};
 
@@ -27,16 +30,27 @@ const SAMPLE_ROW_RANGE: (usize, usize) = (256, 2_000);
 /// The number of features that get a partial dependence curve if the job names none.
 const DEFAULT_DEPENDENCE_FEATURES: usize = 6;
 
-/// Returns the indices of the features listed in `evaluate.explain.dependence`.
-pub fn resolve_dependence_features(job: &Job, schema: &EncodedSchema) -> Result<Vec<usize>, JobError> {
-    let feature_index = |name: &String| {
-        schema.features.iter().position(|feature| feature.name == *name && !feature.kind.is_sparse()).ok_or_else(|| {
-            let names = schema.features.iter().filter(|feature| !feature.kind.is_sparse()).map(|feature| feature.name.as_str());
+/// Returns what an explanation varies. The members of an ensemble have their own features, so it varies their inputs.
+fn list_groups(pipeline: &FeaturePipeline, is_ensemble: bool) -> Vec<FeatureGroup> {
+    if is_ensemble { pipeline.group_features_by_input() } else { FeatureGroup::for_each_feature(&pipeline.schema) }
+}
+
+/// Returns the features listed in `evaluate.explain.dependence`.
+pub fn resolve_dependence_features(
+    job: &Job,
+    pipeline: &FeaturePipeline,
+    is_ensemble: bool,
+) -> Result<Vec<FeatureGroup>, JobError> {
+    let Some(options) = &job.evaluate.explain else { return Ok(Vec::new()) };
+    let mut groups = list_groups(pipeline, is_ensemble);
+    groups.retain(|group| !group.list_axes(&pipeline.schema).is_empty());
+    let find_group = |name: &String| {
+        groups.iter().find(|group| group.name == *name).cloned().ok_or_else(|| {
             JobError::at("evaluate.explain.dependence", format!("`{name}` is not a numeric or categorical feature of the model"))
-                .hint(suggest_name(name, names, "available features:"))
+                .hint(suggest_name(name, groups.iter().map(|group| group.name.as_str()), "available features:"))
         })
     };
-    job.evaluate.explain.iter().flat_map(|options| &options.dependence).map(feature_index).collect()
+    options.dependence.iter().map(find_group).collect()
 }
 
 /// Computes the explanation on a data split, if the job requests one.
@@ -68,6 +82,8 @@ async fn explain(
     split: DataSplit,
 ) -> Result<ModelExplanation, ExecutionError> {
     let (task, schema) = (evaluated_model.model.task(), &evaluated_model.pipeline.schema);
+    let is_ensemble = matches!(evaluated_model.model.base_model(), Model::Ensemble(_));
+    let groups = list_groups(evaluated_model.pipeline, is_ensemble);
     let metric = MetricDefinition::parse(task, options.metric.as_ref().unwrap_or(&job.evaluate.metric_names(task)[0]))?;
     let mut request = evaluated_model.assessment_request(split, vec![metric.name.to_owned()], &CustomMetricPlan::default());
     // Add a column with a per-row sampling key, which makes the permutations reproducible.
@@ -81,6 +97,7 @@ async fn explain(
     request.assessment = AssessmentSpec {
         sampling_key_column: row_key_column,
         seed: job.seed,
+        shuffled_groups: groups.iter().map(|group| group.features.clone()).collect(),
         repeats: options.repeats,
         donors: sampled_rows,
         ..request.assessment
@@ -102,15 +119,19 @@ async fn explain(
     let importance = importances
         .iter()
         .map(|(feature_index, (mean, std))| PermutationImportance {
-            feature: schema.features[*feature_index].name.clone(),
+            feature: groups[*feature_index].name.clone(),
             mean: Some(*mean),
             std: Some(*std),
         })
         .collect();
 
-    let mut curve_features = resolve_dependence_features(job, schema)?;
+    let mut curve_features = resolve_dependence_features(job, evaluated_model.pipeline, is_ensemble)?;
     if curve_features.is_empty() {
-        curve_features = importances.iter().map(|(feature_index, _)| *feature_index).take(DEFAULT_DEPENDENCE_FEATURES).collect();
+        curve_features = importances
+            .iter()
+            .map(|(feature_index, _)| groups[*feature_index].clone())
+            .take(DEFAULT_DEPENDENCE_FEATURES)
+            .collect();
     }
     let classes = (task == PredictionTask::Multiclass).then(|| schema.classes.clone());
     let curves = if evaluated_model.model.kind().uses_python() {
@@ -126,7 +147,7 @@ async fn explain(
 async fn compute_dependence(
     evaluated_model: EvaluatedModel<'_>,
     background: &RowSample,
-    curve_features: Vec<usize>,
+    curve_features: Vec<FeatureGroup>,
 ) -> Result<Vec<PartialDependence>, ExecutionError> {
     let schema = &evaluated_model.pipeline.schema;
     let background = background.to_shard(schema);
@@ -135,7 +156,7 @@ async fn compute_dependence(
     let curves = move || {
         curve_features
             .into_iter()
-            .filter_map(|feature_index| partial_dependence(&*model, outputs, &schema, &background, feature_index))
+            .filter_map(|group| partial_dependence(&*model, outputs, &schema, &background, &group))
             .collect()
     };
     tokio::task::spawn_blocking(curves).await.map_err(|e| ExecutionError::internal(format!("compute partial dependence: {e}")))

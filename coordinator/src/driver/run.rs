@@ -115,7 +115,10 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     let job = &job;
     report.recipe = Some(describe_recipe(job));
     // Validate the features to explain now, so that a wrong name fails before training.
-    explain::resolve_dependence_features(job, &pipeline.schema)?;
+    // Those of an ensemble are known only once all its members are fitted.
+    if members.is_empty() {
+        explain::resolve_dependence_features(job, &pipeline, /* is_ensemble */ false)?;
+    }
     for warning in profile_warnings(&pipeline, &json!(report.profile.moments))? {
         driver.warn(warning);
     }

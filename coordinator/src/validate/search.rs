@@ -35,7 +35,6 @@ fn check_stacking(job: &Job) -> Option<JobError> {
     }
     let conflicts = [
         ("publish.export", job.publish.as_ref().is_some_and(|publish| !publish.export.is_empty())),
-        ("evaluate.explain", job.evaluate.explain.is_some()),
         ("write.features", job.write.features.is_some()),
         ("predict", job.predict.as_ref().is_some_and(|section| section.details != PredictionDetails::default())),
     ];

@@ -13,6 +13,7 @@ use sheaf_numeric::partial::MergeablePartial;
 use sheaf_statistics::compensated::CompensatedSum;
 use sheaf_statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 
+use super::feature_group::FeatureGroup;
 use super::sample::RowSample;
 use crate::model::Model;
 
@@ -34,36 +35,41 @@ pub struct PartialDependence {
     pub means: Vec<Vec<Option<f64>>>,
 }
 
-/// Computes the partial dependence of each of the model's outputs on the feature at index `feature`. `rows` must match
-/// `schema`. Returns `None` for a sparse feature.
+/// Computes the partial dependence of each of the model's outputs on a group of features. `rows` must match
+/// `schema`. Returns `None` if the group has no axis.
 pub fn partial_dependence(
     model: &dyn ModelScorer,
     output_count: usize,
     schema: &EncodedSchema,
     rows: &EncodedShard,
-    feature: usize,
+    group: &FeatureGroup,
 ) -> Option<PartialDependence> {
-    let grid: Vec<(Value, EncodedColumn)> = match (&schema.features[feature].kind, &rows.columns[feature]) {
-        (FeatureKind::Numeric { .. }, column) => numeric_grid(column, rows.rows)
-            .into_iter()
-            .map(|x| (x.into(), EncodedColumn::F64(vec![x; rows.rows].into())))
-            .collect(),
+    // Prefer a feature that is neither encoded as a number nor imputed.
+    let count_numbers =
+        |feature: &usize| (0..rows.rows).filter_map(|row| rows.columns[*feature].number(row)).filter(|x| !x.is_nan()).count();
+    let axis = group.list_axes(schema).into_iter().min_by_key(count_numbers)?;
+    // Each value comes with a row that has it, which supplies all features of the group.
+    let grid: Vec<(Value, usize)> = match (&schema.features[axis].kind, &rows.columns[axis]) {
+        (FeatureKind::Numeric { .. }, column) => {
+            let grid_point = |x: f64| Some((Value::from(x), (0..rows.rows).find(|row| column.number(*row) == Some(x))?));
+            numeric_grid(column, rows.rows).into_iter().filter_map(grid_point).collect()
+        }
         // A categorical feature, whose codes are indices into `names`.
         (FeatureKind::Categorical { names }, EncodedColumn::Code(codes)) => {
-            let grid_point =
-                |code: u32| Some((names.get(code as usize)?.as_str().into(), EncodedColumn::Code(vec![code; rows.rows].into())));
+            let grid_point = |code: u32| {
+                Some((Value::from(names.get(code as usize)?.as_str()), codes.iter().position(|other| *other == code)?))
+            };
             codes_by_frequency(codes).into_iter().filter_map(grid_point).take(MAX_GRID_POINTS).collect()
         }
         _ => return None,
     };
-    let mut dependence = PartialDependence {
-        feature: schema.features[feature].name.clone(),
-        values: Vec::new(),
-        means: vec![Vec::new(); output_count],
-    };
+    let mut dependence =
+        PartialDependence { feature: group.name.clone(), values: Vec::new(), means: vec![Vec::new(); output_count] };
     let mut modified_rows = rows.clone();
-    for (value, column) in grid {
-        modified_rows.columns[feature] = column;
+    for (value, row) in grid {
+        for &feature in &group.features {
+            modified_rows.columns[feature] = rows.columns[feature].take_rows(&vec![row; rows.rows]);
+        }
         let predictions = model.predict(&modified_rows, 0..rows.rows);
         dependence.values.push(value);
         for (output, means) in dependence.means.iter_mut().enumerate() {
@@ -99,8 +105,8 @@ fn codes_by_frequency(codes: &[u32]) -> Vec<u32> {
 struct DependenceParams {
     model: Model,
     sample: RowSample,
-    /// The indices of the features that get a curve.
-    features: Vec<usize>,
+    /// The features that get a curve.
+    features: Vec<FeatureGroup>,
 }
 
 /// Computes the curves on the worker that has the first shard, because the coordinator runs no user code.
@@ -131,7 +137,7 @@ impl SinglePass for DependencePass {
     fn compute_partial(&self, shard: &EncodedShard) -> Option<EncodedCurves> {
         let rows = (shard.index == 0).then(|| self.params.sample.to_shard(&self.schema))?;
         let outputs = self.params.model.output_count(&self.schema);
-        let compute_curve = |feature: &usize| partial_dependence(self.scorer.as_ref(), outputs, &self.schema, &rows, *feature);
+        let compute_curve = |group: &FeatureGroup| partial_dependence(self.scorer.as_ref(), outputs, &self.schema, &rows, group);
         let curves = self.params.features.iter().filter_map(compute_curve);
         Some(EncodedCurves(curves.map(|curve| serde_json::json!(curve).to_string()).collect()))
     }

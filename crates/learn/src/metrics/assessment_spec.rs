@@ -48,7 +48,10 @@ pub struct AssessmentSpec {
     pub seed: u64,
     /// The number of bootstrap replicates.
     pub replicates: u32,
-    /// The number of times that each feature is shuffled.
+    /// The groups of features that are shuffled together.
+    #[serde(default)]
+    pub shuffled_groups: Vec<Vec<usize>>,
+    /// The number of times that each group is shuffled.
     pub repeats: u32,
     /// The donor rows: a sample of the entire split that supplies the shuffled values. Shuffling within a shard would
     /// not suffice, because its rows may be similar.
@@ -73,6 +76,7 @@ impl AssessmentSpec {
             sampling_key_column: None,
             seed: 0,
             replicates: 0,
+            shuffled_groups: Vec::new(),
             repeats: 0,
             donors,
         }

@@ -254,7 +254,7 @@ impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> Di
             models: empty_metrics(self.evaluators.len()),
             slices: vec![Vec::new(); spec.slices.len()],
             replicates: empty_metrics(spec.replicates as usize),
-            shuffled: vec![empty_metrics(spec.repeats as usize); if spec.repeats > 0 { spec.feature_count } else { 0 }],
+            shuffled: vec![empty_metrics(spec.repeats as usize); spec.shuffled_groups.len()],
         };
         Ok(CaseBatchState { pending_cases: Vec::new(), batch: Vec::new(), result, capacity: ShuffleCapacity::default() })
     }

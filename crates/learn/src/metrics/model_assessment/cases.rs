@@ -31,7 +31,7 @@ pub(super) enum AssessmentCase {
     Slice(usize, SliceValues),
     /// The bootstrap replicate with this index.
     Replicate(u32),
-    /// All rows, with the values of one feature shuffled for permutation importance.
+    /// All rows, with the values of one group of features shuffled for permutation importance.
     Shuffled { feature: usize, repeat: u32 },
 }
 
@@ -124,7 +124,7 @@ impl CaseBuilder {
     /// Returns all cases except the slices, which depend on the data.
     pub fn non_slice_cases(&self) -> impl Iterator<Item = AssessmentCase> {
         let repeats = if self.donors.rows > 0 { self.spec.repeats } else { 0 };
-        let shuffled = (0..self.spec.feature_count)
+        let shuffled = (0..self.spec.shuffled_groups.len())
             .flat_map(move |feature| (0..repeats).map(move |repeat| AssessmentCase::Shuffled { feature, repeat }));
         (0..self.thresholds.len())
             .map(AssessmentCase::Model)
@@ -212,12 +212,15 @@ impl CaseBuilder {
         )
     }
 
-    /// Returns the feature columns, with the values of `feature` replaced by those of random donor rows.
+    /// Returns the feature columns, with the values of the group `feature` replaced by those of random donor rows.
     fn shuffle_feature(&self, rows: &EncodedShard, feature: usize, repeat: u32) -> EncodedShard {
         let stream = RandomStream::new(self.spec.seed, "shuffle", feature as u64, u64::from(repeat));
         let donor = |row: usize| (stream.bits(self.sampling_key(rows, row)) % self.donors.rows as u64) as usize;
         let mut features = self.select_features(rows);
-        features.columns[feature] = self.donors.columns[feature].take_rows(&(0..rows.rows).map(donor).collect::<Vec<_>>());
+        let donors: Vec<usize> = (0..rows.rows).map(donor).collect();
+        for &column in &self.spec.shuffled_groups[feature] {
+            features.columns[column] = self.donors.columns[column].take_rows(&donors);
+        }
         features
     }
 
