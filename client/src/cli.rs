@@ -14,6 +14,7 @@ mod predict;
 mod production;
 mod python;
 mod query;
+mod spark;
 mod target;
 mod triggers;
 mod ui;
@@ -51,6 +52,7 @@ pub use python::PythonArgs;
 pub use query::{
     CsvArgs, DataCommand, DataSchemaArgs, HeadArgs, PreviewArgs, PreviewStage, PreviewStageArgs, ProfileArgs, RowFormat, SqlArgs,
 };
+pub use spark::SparkSubmitArgs;
 pub use target::TargetArgs;
 pub use triggers::{AddTriggerArgs, TriggerArgs, TriggersCommand};
 pub use ui::{UiArgs, UiHttpsArgs};
@@ -173,6 +175,9 @@ pub enum CliCommand {
              joined.parquet < query.sql\n\nTimes are UTC. Ctrl-C cancels the statement on the cluster."
     )]
     Sql(Box<SqlArgs>),
+    /// Runs a Python script for Spark, without a JVM
+    #[command(after_help = spark::HELP)]
+    SparkSubmit(SparkSubmitArgs),
     /// Previews and profiles data, shows its schema, and generates demo datasets
     #[command(
         subcommand,

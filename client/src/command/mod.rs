@@ -46,6 +46,7 @@ mod scoring_input;
 mod serve;
 mod setup;
 mod shell;
+mod spark_submit;
 mod sql;
 mod sql_catalog;
 mod sql_models;
@@ -142,6 +143,7 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Completions { shell } => shell::completions(shell),
         CliCommand::Man { dir } => shell::man(dir.as_deref()),
         CliCommand::Sql(args) => block_on(sql::sql(*args)),
+        CliCommand::SparkSubmit(args) => spark_submit::spark_submit(&args),
         CliCommand::Data(DataCommand::Generate(args)) => generate::generate(&args),
         CliCommand::Data(DataCommand::Head(args)) => block_on(data::head(args)),
         CliCommand::Data(DataCommand::Schema(args)) => block_on(data::schema(args)),

@@ -1,0 +1,26 @@
+//! Arguments of `sheaf spark-submit`. The launcher in the Python package parses them.
+
+use std::ffi::OsString;
+
+use clap::Args;
+
+pub(super) const HELP: &str = "\
+Options before the script:
+  --workers N, --memory SIZE, --threads N      the size of the local cluster
+  --context NAME, --addr HOST:PORT             a running cluster instead, with --api-token-file, --tls-ca and --namespace
+  --conf KEY=VALUE, --name NAME, --py-files F  as in Spark; --master and the sizes of drivers and executors are ignored
+
+The interpreter needs `pip install 'sheaf-ml[spark]'`. It is PYSPARK_DRIVER_PYTHON or PYSPARK_PYTHON, or else the python3
+beside this program or on PATH.
+
+Examples:
+  sheaf spark-submit train.py data/
+  sheaf spark-submit --context team train.py s3://lake/orders";
+
+/// Arguments of `sheaf spark-submit`.
+#[derive(Debug, Args)]
+pub struct SparkSubmitArgs {
+    /// Options, the Python script, and its arguments
+    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "SCRIPT")]
+    pub arguments: Vec<OsString>,
+}
