@@ -29,6 +29,8 @@ PACKAGES = {
     ),
     # The tests of the web UI, which also need Chromium.
     "browser": "playwright jsonschema pandas pyarrow",
+    # The tests of the providers. The mock of AWS uses the internals of this version of moto.
+    "cloud": "moto[ec2,s3,ssm]==5.2.7 flask flask-cors pyyaml requests",
 }
 IMPORT_NAMES = {
     "grpcio-status": "grpc_status",
@@ -41,7 +43,7 @@ IMPORT_NAMES = {
 
 def has_packages(python, packages):
     script = "import sys, importlib.util as u; sys.exit(any(u.find_spec(name) is None for name in sys.argv[1:]))"
-    modules = [IMPORT_NAMES.get(package, package) for package in packages]
+    modules = [IMPORT_NAMES.get(package, package.partition("[")[0].replace("-", "_")) for package in packages]
     return subprocess.run([python, "-c", script, *modules], stdout=sys.stderr).returncode == 0
 
 

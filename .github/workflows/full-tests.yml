@@ -24,7 +24,9 @@ jobs:
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       # The network partition tests drop packets with nftables.
       - run: sudo apt-get update && sudo apt-get install -y nftables
-      # The tests of output commits install SeaweedFS from conda-forge.
+      # The examples of the provider `command` run against Slurm and an SSH server.
+      - run: sudo apt-get install -y slurmctld slurmd slurm-client openssh-server
+      # Other tests install SeaweedFS and Kubernetes from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
       # Workers install the lock files of jobs with uv.
       - run: pip install uv

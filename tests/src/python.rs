@@ -53,6 +53,15 @@ pub fn browser_python() -> &'static Path {
     PYTHON.get_or_init(|| ensure_environment("browser"))
 }
 
+/// Like [`reference_python`], but the interpreter has moto.
+///
+/// # Panics
+/// If the packages are missing and cannot be installed.
+pub fn cloud_python() -> &'static Path {
+    static PYTHON: OnceLock<PathBuf> = OnceLock::new();
+    PYTHON.get_or_init(|| ensure_environment("cloud"))
+}
+
 /// Returns the interpreter of the named environment, and creates the environment if it is missing or out of date.
 fn ensure_environment(name: &str) -> PathBuf {
     let exe = std::env::current_exe().unwrap();

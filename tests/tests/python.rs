@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use sheaf_tests::python::{browser_python, notebook_python, spark_python};
+use sheaf_tests::python::{browser_python, cloud_python, notebook_python, spark_python};
 
 /// Returns the directories of the product's tests and of the package's tests.
 fn list_directories() -> [PathBuf; 2] {
@@ -624,6 +624,29 @@ fn web_ui_api_matches_its_description() {
 #[ignore = "full tier"]
 fn web_ui_works_in_a_browser() {
     passes_with(browser_python(), "test_ui_full");
+}
+
+#[test]
+fn provider_local_from_up_to_down() {
+    passes("test_cluster_up");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn provider_command_from_up_to_down() {
+    passes_with(cloud_python(), "test_command_provider_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn provider_kubernetes_from_up_to_down() {
+    passes_with(cloud_python(), "test_kubernetes_provider_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn provider_aws_from_up_to_down() {
+    passes_with(cloud_python(), "test_aws_provider_full");
 }
 
 #[test]

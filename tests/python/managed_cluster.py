@@ -1,0 +1,95 @@
+"""A base class for tests of `sheaf cluster up`, whose commands see none of the user's configuration or credentials."""
+
+import json
+import os
+import subprocess
+import tempfile
+import time
+import unittest
+from pathlib import Path
+
+import yaml
+
+PROGRAM = os.environ["SHEAF_PROGRAM"]
+ROOT = Path(__file__).resolve().parents[2]
+EXAMPLES = ROOT / "deploy/providers"
+ROWS = "x,y\n" + "".join(f"{row % 17},{row % 17 * 2 + row % 5}\n" for row in range(100))
+# A busy machine must not cause elections.
+PATIENT_COORDINATORS = {"arguments": ["--election-timeout=8s"]}
+SMALL_WORKERS = {"max": 2, "idle": "2s", "boot_time": "2s", "threads": 1, "memory": "256MiB"}
+
+
+def wait_for(condition, seconds=400):
+    """Returns the first true result of a function."""
+    deadline = time.monotonic() + seconds
+    while not (result := condition()):
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.3)
+    return result
+
+
+def read_example(name):
+    return yaml.safe_load((EXAMPLES / f"{name}.yaml").read_text())
+
+
+def write_script(path, text):
+    path.write_text(f"#!/bin/sh\n{text}\n")
+    path.chmod(0o755)
+
+
+class ManagedClusterCase(unittest.TestCase):
+    def setUp(self):
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory())).resolve()
+        self.environment = {"PATH": os.environ["PATH"], "HOME": str(self.folder)}
+        self.home = self.folder / ".config/sheaf/clusters/default"
+        self.data = self.folder / "shared/data"
+        self.data.mkdir(parents=True)
+        (self.data / "rows.csv").write_text(ROWS)
+
+    def run_program(self, *command, codes=(0,), **options):
+        options = options or {"stdin": subprocess.DEVNULL}
+        done = subprocess.run(
+            command, cwd=self.folder, env=self.environment, capture_output=True, text=True, timeout=600, **options
+        )
+        if done.returncode not in codes:
+            logs = "".join(f"\n{log}:\n{log.read_text()[-1500:]}" for log in self.folder.rglob("*.log"))
+            self.fail(f"{command} exited with {done.returncode}: {done.stderr}{logs}")
+        return done
+
+    def start_server(self, *command):
+        with (self.folder / f"{Path(command[0]).name}.log").open("w") as log:
+            server = subprocess.Popen(command, cwd=self.folder, env=self.environment, stdout=log, stderr=log)
+        self.enterContext(server)
+        self.addCleanup(server.kill)
+        return server
+
+    def sheaf(self, line, **options):
+        return self.run_program(PROGRAM, *line.split(), **options)
+
+    def ask(self, line):
+        return json.loads(self.sheaf(f"{line} -o json").stdout)
+
+    def up(self, file, flags="", timeout="8m", **options):
+        (self.folder / "cluster.yaml").write_text(file if isinstance(file, str) else yaml.safe_dump(file))
+        self.addCleanup(lambda: self.home.exists() and self.sheaf("cluster down default --yes", codes=(0, 3)))
+        return self.sheaf(f"cluster up cluster.yaml --timeout {timeout} {flags}", **options)
+
+    def down(self):
+        self.sheaf("cluster down --yes")
+        self.assertEqual(list(self.home.parent.iterdir()), [])
+
+    def wait_for_workers(self, count):
+        wait_for(lambda: len(self.ask("cluster status")["workers"]) == count)
+
+    def write_job(self, table):
+        job = {"version": 1, "name": "line", "tables": {"rows": table}, "columns": {"target": "y"}}
+        job |= {"train": {"algorithm": "linear_regression"}, "publish": {"model": "line"}}
+        (self.folder / "job.yaml").write_text(json.dumps(job))
+
+    def check_job(self, table=None):
+        """Asserts that the cluster trains the same model as `sheaf run`."""
+        self.write_job(str(self.data / "rows.csv"))
+        expected = self.ask("run job.yaml --workers 1 --store reference")["model"]["sha256"]
+        if table:
+            self.write_job(table)
+        self.assertEqual(self.ask("submit job.yaml --wait --timeout 8m")["model"]["sha256"], expected)

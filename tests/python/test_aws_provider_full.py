@@ -1,0 +1,190 @@
+"""The provider `aws` against moto, with real coordinators and workers that start from their user data."""
+
+import collections
+import itertools
+import json
+
+from managed_cluster import (
+    PATIENT_COORDINATORS,
+    PROGRAM,
+    ROWS,
+    SMALL_WORKERS,
+    ManagedClusterCase,
+    read_example,
+    wait_for,
+    write_script,
+)
+from mock_aws import SECRET, MockAws, error_response
+from simulated_hosts import isolate_this_process, repeating
+from werkzeug import Response
+
+setUpModule = isolate_this_process
+
+
+class AwsProvider(ManagedClusterCase):
+    def setUp(self):
+        super().setUp()
+        self.aws = MockAws(self.folder)
+        self.addCleanup(self.aws.close)
+        self.environment |= {"AWS_ACCESS_KEY_ID": "operator", "AWS_SECRET_ACCESS_KEY": SECRET, "AWS_ALLOW_HTTP": "true"}
+        self.environment |= {"AWS_ENDPOINT_URL": self.aws.url, "AWS_METADATA_ENDPOINT": self.aws.url}
+        self.ec2, self.iam, self.s3, self.ssm = map(self.aws.client, ["ec2", "iam", "s3", "ssm"])
+        self.s3.create_bucket(Bucket="lake")
+        self.s3.put_object(Bucket="lake", Key="data/rows.csv", Body=ROWS)
+        self.image = next(iter(self.aws.backend.amis))
+        # A development build is too large to copy to every instance.
+        write_script(self.folder / "program", f'exec {PROGRAM} "$@"')
+        self.file = read_example("aws")
+        self.file["workers"] |= SMALL_WORKERS | {"idle": "15s"}
+        self.file["coordinators"] |= PATIENT_COORDINATORS
+        self.file["aws"] |= {"endpoint": self.aws.url, "metadata_url": self.aws.url}
+        self.file["aws"] |= {"image": self.image, "program": "program"}
+
+    def list_workers(self):
+        return self.aws.list_instances("sheaf-launch")
+
+    def count_resources(self):
+        owned = {"Filters": [{"Name": "tag-key", "Values": ["sheaf-cluster"]}]}
+        resources = {
+            "instances": self.aws.list_instances("sheaf-cluster"),
+            "volumes": self.ec2.describe_volumes(**owned)["Volumes"],
+            "interfaces": self.ec2.describe_network_interfaces(**owned)["NetworkInterfaces"],
+            "addresses": self.ec2.describe_addresses()["Addresses"],
+            "groups": self.ec2.describe_security_groups()["SecurityGroups"],
+            "roles": self.iam.list_roles()["Roles"],
+            "profiles": self.iam.list_instance_profiles()["InstanceProfiles"],
+            "parameters": [item for item in self.ssm.describe_parameters()["Parameters"] if "sheaf" in item["Name"]],
+            "bundles": self.s3.list_objects_v2(Bucket="lake", Prefix="sheaf/clusters/").get("Contents", []),
+        }
+        return collections.Counter({kind: len(items) for kind, items in resources.items()})
+
+    def test_a_job_starts_a_worker_and_down_leaves_nothing(self):
+        tags = [{"Key": "sheaf-cluster", "Value": "another"}, {"Key": "sheaf-launch", "Value": "w-1"}]
+        tagging = [{"ResourceType": "instance", "Tags": tags}]
+        self.ec2.run_instances(ImageId=self.image, MinCount=1, MaxCount=1, TagSpecifications=tagging)
+        foreign = self.list_workers()
+        before = self.count_resources()
+        attempts = []
+
+        def refuse_all_but_one_pool(action, parameters, execute):
+            if action == "RunInstances" and "SubnetId" in parameters:
+                attempts.append((parameters["InstanceType"], "InstanceMarketOptions" in parameters))
+                if attempts[-1] != ("m6a.2xlarge", False):
+                    return error_response(500, "InsufficientInstanceCapacity")
+            return execute()
+
+        self.aws.intercept = refuse_all_but_one_pool
+        self.file["aws"]["subnets"] = [subnet["SubnetId"] for subnet in self.ec2.describe_subnets()["Subnets"][:2]]
+        self.enterContext(repeating(self.aws.update_hosts))
+        self.up(self.file)
+        self.assertEqual(self.list_workers(), foreign)
+        self.check_job("s3://lake/data/rows.csv")
+        wait_for(lambda: self.list_workers() == foreign)
+        types = self.file["workers"]["types"]
+        self.assertEqual(attempts[:6], [(name, is_spot) for is_spot in (True, True, False) for name in types])
+
+        role = next(role["RoleName"] for role in self.iam.list_roles()["Roles"] if "coordinator" in role["RoleName"])
+        policy = json.dumps(self.iam.get_role_policy(RoleName=role, PolicyName="sheaf")["PolicyDocument"])
+        self.assertIn("ec2:RunInstances", self.aws.role_actions)
+        self.assertEqual([action for action in self.aws.role_actions if f'"{action}"' not in policy], [])
+        self.down()
+        self.assertEqual(self.count_resources(), before)
+        self.assertEqual(self.list_workers(), foreign)
+        self.assertGreater(self.s3.list_objects_v2(Bucket="lake", Prefix="sheaf/models/")["KeyCount"], 0)
+
+    def test_a_worker_with_a_spot_notice_is_replaced(self):
+        self.file["coordinators"]["count"] = 1
+        self.file["workers"]["min"] = 1
+        self.file["aws"]["private"] = True
+        self.enterContext(repeating(self.aws.update_hosts))
+        self.up(self.file)
+        self.wait_for_workers(1)
+        [first] = self.list_workers()
+        self.aws.has_spot_notice = True
+        wait_for(lambda: "draining" in (self.folder / first.id / "sheaf-spot-watch.service.log").read_text())
+        self.aws.has_spot_notice = False
+        wait_for(lambda: first not in self.list_workers())
+        self.wait_for_workers(1)
+
+        # Without a coordinator to terminate it, a machine whose worker has exited powers off.
+        [second] = self.list_workers()
+        wait_for((self.folder / second.id / "sheaf-health-watch.service.pid").exists)
+        self.aws.terminate(*self.aws.list_instances("sheaf-settings"))
+        self.aws.has_spot_notice = True
+        wait_for((self.folder / second.id / "powered-off").exists)
+
+    def test_up_and_down_continue_after_each_interruption(self):
+        before = self.count_resources()
+        seen = set()
+
+        def fail_after_each_new_change(action, parameters, execute):
+            response = execute()
+            if action in seen or action.startswith(("Describe", "Get")):
+                return response
+            seen.add(action)
+            return error_response(403, "UnauthorizedOperation")
+
+        self.aws.intercept = fail_after_each_new_change
+        # The header of an x86-64 executable selects the default image. Nothing boots, so a complete `up` exits with 5.
+        (self.folder / "program").write_bytes(b"\x7fELF".ljust(18, b"\0") + b"\x3e\0")
+        del self.file["aws"]["image"]
+        self.file["coordinators"]["count"] = 1
+        while (done := self.up(self.file, timeout="1ms", codes=(2, 5))).returncode == 2:
+            self.assertIn("UnauthorizedOperation: injected", done.stderr)
+        self.assertEqual(self.count_resources() - before, dict.fromkeys(before, 1) | {"roles": 2, "profiles": 2})
+
+        seen.add("RevokeSecurityGroupIngress")
+        self.file["aws"]["clients"] = ["198.51.100.0/24"]
+        self.up(self.file, timeout="1ms", codes=(5,))
+        groups = json.dumps(self.ec2.describe_security_groups()["SecurityGroups"])
+        self.assertTrue("198.51.100.0/24" in groups and "203.0.113.7" not in groups)
+        self.file["workers"]["max"] += 1
+        self.assertIn("only `aws.clients` can change", self.up(self.file, codes=(2,)).stderr)
+
+        self.aws.intercept = lambda action, parameters, execute: Response(execute().text.replace("123456", "654321"))
+        self.assertIn("switch back", self.sheaf("cluster down --yes", codes=(2,)).stderr)
+        self.aws.intercept = fail_after_each_new_change
+        while (done := self.sheaf("cluster down --yes", codes=(0, 2))).returncode == 2:
+            self.assertIn("UnauthorizedOperation: injected", done.stderr)
+        self.assertEqual(self.count_resources(), before)
+
+    def start_coordinator(self, workers):
+        """Starts a coordinator with `--autoscale` on the test's own host."""
+        aws = self.file["aws"] | {"bundle": "s3://lake/bundle", "bundle_sha256": "0", "instance_profile": "workers"}
+        aws["subnets"] = [self.ec2.describe_subnets()["Subnets"][0]["SubnetId"]]
+        aws["security_groups"] = [self.ec2.describe_security_groups()["SecurityGroups"][0]["GroupId"]]
+        file = {"provider": "aws", "id": "fifty", "workers": self.file["workers"] | workers, "aws": aws}
+        (self.folder / "autoscale.yaml").write_text(json.dumps(file))
+        flags = "--state state --store store --autoscale autoscale.yaml --pki pki --tls-ca ca.pem --tls-cert c.pem"
+        return self.start_server(PROGRAM, "coordinator", *flags.split(), "--tls-key", "c.key")
+
+    def test_fifty_launches_with_throttling_lost_replies_and_a_killed_leader(self):
+        self.iam.create_instance_profile(InstanceProfileName="workers")
+        self.sheaf("pki init")
+        self.sheaf("pki issue --role coordinator --name c --host 127.0.0.1")
+        faults = itertools.cycle(["none", "throttle", "none", "lose", "none"])
+        sizes = [0]
+
+        def disturb(action, parameters, execute):
+            fault = next(faults)
+            if fault == "throttle":
+                return error_response(503, "RequestLimitExceeded")
+            response = execute()
+            sizes.append(len(self.list_workers()))
+            if sizes[-1] == 20:
+                first_leader.kill()
+            return Response(status=504) if fault == "lose" else response
+
+        self.aws.intercept = disturb
+        first_leader = self.start_coordinator({"min": 50, "max": 50})
+        first_leader.wait(400)
+        second_leader = self.start_coordinator({"min": 50, "max": 50})
+        wait_for(lambda: sizes[-1] == 50)
+        second_leader.kill()
+        second_leader.wait()
+        # No instance boots, so all of them miss the join timeout.
+        self.start_coordinator({"max": 50, "join_timeout": "3s"})
+        wait_for(lambda: sizes[-1] == 0)
+        self.assertEqual(max(sizes), 50)
+        tags = [json.dumps(parameters["TagSpecifications"]) for parameters, _ in self.aws.launches.values()]
+        self.assertEqual(len(set(tags)), len(tags))
