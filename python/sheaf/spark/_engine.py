@@ -27,7 +27,7 @@ from .._yaml import literal as escape_parameters
 from ._errors import AnalysisError
 from ._frame import Column, Frame, SortKey
 from ._steps import Query, Step, new_id, new_name, render
-from ._types import from_arrow_type, type_sql
+from ._types import from_arrow_type, parse_type, type_sql
 from ._worker import find_arrow_type
 
 _MAX_CONCURRENT_QUERIES = 8
@@ -116,7 +116,7 @@ class Engine:
         arrays = {key.sql: pa.array(range(len(table)), pa.int64())}
         items = {key.sql: key.sql}
         for column, field, array in zip(columns, schema, table.columns, strict=True):
-            array = _convert(array, find_arrow_type(field.dataType))
+            array = _convert(array, find_arrow_type(_to_stored_type(field.dataType)))
             arrays[column.sql] = array.cast(pa.int64()) if _is_stored_as_integer(field.dataType) else array
             items[column.sql] = _decode(column.sql, field.dataType)
         file = self.folder / f"{new_name('rows')}.arrow"
@@ -248,7 +248,16 @@ def _is_stored_as_integer(kind: t.DataType) -> bool:
     return isinstance(kind, t.NullType | t.DayTimeIntervalType)
 
 
+def _to_stored_type(kind: t.DataType) -> t.DataType:
+    """Widens the first field of a vector, because the engine would read Spark's own struct as a dense array."""
+    if kind.simpleString() != "vector":
+        return kind
+    return parse_type("struct<type: smallint, size: int, indices: array<int>, values: array<double>>")
+
+
 def _encode(sql: str, kind: t.DataType) -> str:
+    if (stored := _to_stored_type(kind)) is not kind:
+        return f"CAST({sql} AS {type_sql(stored)})"
     if not _is_stored_as_integer(kind):
         return sql
     return "0" if kind == t.NullType() else f"{sql} DIV INTERVAL 1 MICROSECOND"

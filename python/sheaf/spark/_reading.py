@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+import pyarrow.parquet as pq
 from pyspark.sql import types as t
 
 from ._engine import Engine, scan
@@ -38,7 +39,7 @@ def read(engine: Engine, form: str, paths: Sequence[str], schema: t.StructType |
     elif form == "text":
         frame = _read_text(engine, tables, is_whole=options.flag("wholetext"))
     elif form in ("parquet", "orc", "avro", "delta"):
-        frame = _concatenate([_open(engine, table) for table in tables])
+        frame = _concatenate([_restore_vectors(_open(engine, table), table) for table in tables])
         frame = frame.select([_conform(frame, field) for field in schema]) if schema else frame
     else:
         raise UnsupportedError(f"the format {form}", "use parquet, csv, json, text, orc, avro, delta or libsvm")
@@ -59,6 +60,20 @@ def _open(engine: Engine, table: Mapping[str, Any]) -> Frame:
     schema = engine.describe(f"SELECT * FROM {probe.sources[0]}", probe)
     columns = tuple(Column(field.name, new_id(), from_arrow_type(field.type)) for field in schema)
     return _scan_columns(table, columns)
+
+
+def _restore_vectors(frame: Frame, table: Mapping[str, str]) -> Frame:
+    """The engine reads Spark's vectors as dense arrays. The schema of a local Parquet file shows which they are."""
+    arrays = [column for column in frame.columns if column.type == t.ArrayType(t.DoubleType())]
+    if not arrays or table["format"] not in ("parquet", "delta"):
+        return frame
+    paths = [*glob.glob(table["path"]), *glob.glob(f"{table['path']}/**/part-*.parquet", recursive=True)]
+    file = min((path for path in paths if path.endswith(".parquet") and os.path.isfile(path)), default=None)
+    structs = {field.name: field.type for field in (pq.read_schema(file) if file else ()) if field.type.num_fields > 1}
+    vectors = [column for column in arrays if column.name in structs]
+    return frame.with_columns(
+        *(Column(c.name, f"ml_dense({c.sql})", from_arrow_type(structs[c.name])) for c in vectors)
+    )
 
 
 def _scan_columns(table: Mapping[str, Any], columns: tuple[Column, ...]) -> Frame:
