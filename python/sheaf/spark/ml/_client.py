@@ -1,0 +1,38 @@
+"""Corrections to PySpark's client, which runs in the same process as this server."""
+
+from __future__ import annotations
+
+import atexit
+import functools
+import inspect
+from collections.abc import Callable
+from typing import Any
+
+from pyspark.ml import clustering, feature, recommendation, regression, util
+
+_RELATION_METHODS = {
+    clustering.LDAModel: "describeTopics",
+    feature._LSHModel: "approxNearestNeighbors approxSimilarityJoin",
+    feature.Word2VecModel: "findSynonyms",
+    recommendation.ALSModel: "recommendForAllUsers recommendForAllItems recommendForUserSubset recommendForItemSubset",
+    regression.GeneralizedLinearRegressionSummary: "residuals",
+}
+"""Over Spark Connect, these methods silently drop their keyword arguments."""
+
+
+def _pass_positionally(method: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(method)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return method(*inspect.signature(method).bind(*args, **kwargs).args)
+
+    return call
+
+
+@functools.cache
+def patch_client() -> None:
+    """Applies the corrections, once."""
+    for owner, names in _RELATION_METHODS.items():
+        for name in names.split():
+            setattr(owner, name, _pass_positionally(getattr(owner, name)))
+    # A model's finalizer sends a request, which would wait forever once the interpreter has stopped the server.
+    atexit.register(setattr, util, "del_remote_cache", lambda reference: None)

@@ -1,0 +1,126 @@
+"""Saving and loading of operators and models.
+
+The directory has Spark's `metadata`, which the client reads to load a pipeline. A model also has its fields in
+`data/model.json` and, if a job trained it, a portable copy of the trained model in `data/model.sheaf`.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import re
+import shutil
+import tempfile
+from pathlib import Path
+from typing import Any
+
+import pyspark
+from pyspark.ml.linalg import DenseVector, Vector
+
+from ..._model import Model as StoredModel
+from ..._model import _import_file
+from ..._program import NotFound
+from ..._registry import select_registry
+from .._errors import AnalysisError, SparkError, UnsupportedError
+from ._operator import MODELS, Model, Operator
+from ._training import Input, Trained
+
+_FORMAT = 1
+
+
+def name_model_class(op: Operator) -> str:
+    """Returns the Java class of an estimator's models."""
+    if op.name == "LDA":
+        return op.java_class.replace("LDA", "DistributedLDAModel" if op["optimizer"] == "em" else "LocalLDAModel")
+    return op.java_class.replace("Classifier", "Classification").replace("Regressor", "Regression") + "Model"
+
+
+def _to_local(location: str) -> Path:
+    path = re.sub("^file:(//)?", "", location)
+    if re.match(r"\w+:/", path):
+        raise UnsupportedError(f"saved models at {location}", "use a local path, or sheaf.spark.ml.publish")
+    return Path(path).absolute()
+
+
+def remove_saved(location: str) -> None:
+    """Removes a saved operator or model, but no other files."""
+    path = _to_local(location)
+    if not path.exists():
+        return
+    if not path.is_dir() or (any(path.iterdir()) and not any(path.glob("metadata/part-*"))):
+        raise SparkError(f"{location} is not a saved model, so it is not overwritten; remove it or choose another path")
+    shutil.rmtree(path)
+
+
+def _encode_parameter(value: Any) -> Any:
+    if not isinstance(value, Vector):
+        raise UnsupportedError(f"saving a parameter of the type {type(value).__name__}")
+    return {"type": 1, "values": value.toArray().tolist()}
+
+
+def _write_model(folder: Path, op: Operator, model: Model) -> None:
+    folder.mkdir()
+    fields = {field.name: getattr(model, field.name) for field in dataclasses.fields(model)}
+    if trained := fields.get("trained"):
+        (folder / "model.sheaf").write_bytes(trained.stored._exported())
+        fields["trained"] = {"inputs": trained.inputs, "size": trained.size, "training": trained.training}
+    content = {"estimator": op.java_class, "kind": type(model).__name__, "fields": fields}
+    (folder / "model.json").write_text(json.dumps(content))
+
+
+def save(location: str, op: Operator, model: Model | None, overwrite: bool) -> None:
+    """Writes a directory under a temporary name, and then renames it."""
+    path = _to_local(location)
+    if path.exists() and not overwrite:
+        raise SparkError(f"Path {location} already exists. To overwrite it, use write().overwrite().save(path).")
+    java_class = name_model_class(op) if model else op.java_class
+    metadata = {"class": java_class, "uid": op.uid, "paramMap": op.params, "defaultParamMap": {}}
+    versions = {"sparkVersion": pyspark.__version__, "sheafFormat": _FORMAT}
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix=".sheaf-", dir=path.parent) as scratch:
+        staged = Path(scratch) / "saved"
+        (staged / "metadata").mkdir(parents=True)
+        (staged / "metadata/part-00000").write_text(json.dumps(metadata | versions, default=_encode_parameter) + "\n")
+        if model:
+            _write_model(staged / "data", op, model)
+        if overwrite:
+            remove_saved(location)
+        staged.rename(path)
+
+
+def _find_or_import(op: Operator, exported: bytes) -> StoredModel:
+    """Returns the model from the job that trained it. Where that job is unknown, the model is imported."""
+    record = json.loads(exported)["record"]
+    cluster = op.session.engine.cluster
+    stored = StoredModel(record["job_id"], on=cluster)
+    try:
+        is_present = stored.record["sha256"] == record["sha256"]
+    except NotFound:
+        is_present = False
+    return (
+        stored if is_present else _import_file(exported, select_registry(cluster), f"pyspark-{record['sha256'][:16]}")
+    )
+
+
+def load(location: str, wanted: Operator, is_model: bool) -> tuple[Operator, Model | None]:
+    """Reads what `save` has written, which must be of the class of `wanted`."""
+    path = _to_local(location)
+    files = sorted(path.glob("metadata/part-*"))
+    if not files:
+        raise AnalysisError(f"[PATH_NOT_FOUND] Path does not exist: {path / 'metadata'}.")
+    metadata = json.loads(files[0].read_text("utf-8"))
+    wanted.check(metadata["class"] == wanted.java_class, f"{location} holds a {metadata['class']}")
+    if metadata.get("sheafFormat") != _FORMAT:
+        raise UnsupportedError(f"loading {location}, which Spark or a later release has saved", "fit the model again")
+    params = {name: DenseVector(x["values"]) if isinstance(x, dict) else x for name, x in metadata["paramMap"].items()}
+    op = dataclasses.replace(wanted, uid=metadata["uid"], params=params)
+    if not is_model:
+        return op, None
+    content = json.loads((path / "data/model.json").read_text())
+    fields = content["fields"]
+    if saved := fields.get("trained"):
+        stored = _find_or_import(op, (path / "data/model.sheaf").read_bytes())
+        fields["trained"] = Trained(
+            stored, [Input(*column) for column in saved["inputs"]], saved["size"], saved["training"]
+        )
+    return dataclasses.replace(op, java_class=content["estimator"]), MODELS[content["kind"]](**fields)

@@ -1,0 +1,120 @@
+"""Publishing of a fitted pipeline: its feature stages become the `prepare` query of its trained model."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from pyspark.ml import Transformer
+from pyspark.ml.util import invoke_helper_attr
+from pyspark.sql import DataFrame
+from pyspark.sql.types import ArrayType, DataType, DecimalType
+
+from ..._model import _import_file
+from ..._registry import select_registry
+from .._errors import UnsupportedError
+from .._frame import Frame, SortKey
+from .._steps import Step, new_id, render
+from .._text import quote
+from ._classifier import Classifier
+from ._clustering import Clusters
+from ._operator import TRANSFORMERS, Model, Operator
+from ._regression import Regressor, SurvivalRegressor
+from ._training import TrainedModel, read_features, select_list
+
+PUBLISH_METHOD = "sheafPublish"
+_TABLE = "input"
+_TYPE_NAMES = {"byte": "int8", "short": "int16", "integer": "int32", "long": "int64", "float": "float32"}
+_TYPE_NAMES |= {"double": "float64", "string": "utf8", "boolean": "bool", "date": "date", "binary": "binary"}
+_TYPE_NAMES |= {"timestamp": "timestamp_us_utc", "timestamp_ntz": "timestamp_us"}
+
+
+def publish(model: Transformer, name: str, rows: DataFrame) -> str:
+    """Adds a fitted pipeline to the registry of the session's cluster, and returns its reference, such as `churn@3`.
+
+    Parameters
+    ----------
+    model
+        A fitted pipeline or search whose last stage is a classifier, a regressor or a clustering model.
+    name
+        The name of the model in the registry.
+    rows
+        A DataFrame with the pipeline's input columns, including the label, such as the one that it was fitted on.
+    """
+    return str(invoke_helper_attr(PUBLISH_METHOD, name, rows, model.transform(rows)))
+
+
+def _name_type(column: str, kind: DataType) -> str:
+    if isinstance(kind, ArrayType):
+        return f"list({_name_type(column, kind.elementType)})"
+    if isinstance(kind, DecimalType):
+        return f"decimal({kind.precision}, {kind.scale})"
+    if kind.typeName() not in _TYPE_NAMES:
+        feature = f"publishing a pipeline whose input {column} has the type {kind.simpleString()}"
+        raise UnsupportedError(feature, "include the stages that compute it")
+    return _TYPE_NAMES[kind.typeName()]
+
+
+def _scan_input(op: Operator, rows: Frame) -> Frame:
+    """Returns a scan of the table that will be scored, which has the columns of `rows`."""
+    typed = zip(rows.columns, op.session.engine.types(rows), strict=True)
+    columns = [replace(c, sql=new_id(), type=kind, nullable=True, parts=(), layout=None) for c, kind in typed]
+    key = new_id()
+    step = Step((), {column.sql: quote(column.name) for column in columns} | {key: "0L"}, (_TABLE,))
+    return Frame(step, tuple(columns), (SortKey(key),))
+
+
+def _renumber(sql: str) -> str:
+    """Numbers the generated names from zero, so that publishing the same pipeline again adds no version."""
+    numbers: dict[str, int] = {}
+
+    def rename(match: re.Match[str]) -> str:
+        return f"{match[1]}{numbers.setdefault(match[0], len(numbers))}" if match[1] else match[0]
+
+    return re.sub(r"'(?:\\.|[^'\\])*'|`[^`]*`|\b(__c|__step_)\d+\b", rename, sql)
+
+
+def _write_query(op: Operator, model: TrainedModel, frame: Frame) -> str:
+    vector = read_features(op, frame, model.trained.size)
+    values = model.trained.encode(vector)
+    if not isinstance(model, Clusters):
+        values["label"] = (
+            f"{'bigint' if isinstance(model, Classifier) else 'double'}({frame.column(op['labelCol']).sql})"
+        )
+    if op.get("weightCol"):
+        values["row_weight"] = op.double(frame, op["weightCol"])
+    if op.get("offsetCol"):
+        values["row_offset"] = op.double(frame, op["offsetCol"])
+    query = render(f"SELECT {select_list(values)} FROM {vector.frame.step.name}", [vector.frame.step])
+    needs_session = any(name in query.sql for name in (frame.key[0].sql, *op.session.engine.functions))
+    if query.tables or needs_session:
+        raise UnsupportedError("publishing a pipeline that needs another table, a UDF, or the order of the rows")
+    if len(query.sql.encode()) > 2**20:
+        raise UnsupportedError("publishing a pipeline of more than 1 MiB of SQL", "use fewer labels or terms")
+    return _renumber(query.sql)
+
+
+def publish_stages(name: str, rows: Frame, stages: Sequence[tuple[Operator, Model | None]]) -> str:
+    """Imports a copy of the trained model in which the stages replace the query that it was trained on."""
+    op, model = stages[-1]
+    if not isinstance(model, Classifier | Regressor | Clusters) or isinstance(model, SurvivalRegressor):
+        raise UnsupportedError(f"publishing a pipeline that ends with {op.name}", "end it with the learner")
+    op.reject("threshold", "thresholds")
+    frame = source = _scan_input(op, rows)
+    for stage, fitted in stages[:-1]:
+        if isinstance(fitted, TrainedModel):
+            raise UnsupportedError(f"publishing a pipeline with {stage.name} before its last stage")
+        transform = fitted.transform if fitted else TRANSFORMERS[stage.name]
+        frame = transform(replace(stage, is_rowwise=True), frame)
+    sql = _write_query(op, model, frame)
+    used = [column for column in source.columns if f"{quote(column.name)} AS __c" in sql]
+    columns = [{"name": column.name, "type": _name_type(column.name, column.type)} for column in used if column.type]
+    packed: dict[str, Any] = json.loads(model.trained.stored._exported())
+    table: dict[str, Any] = {"name": _TABLE, "path": _TABLE, "sql": None, "format": None, "schema": {}, "rules": 2}
+    table["csv"] = {"header": True, "null": None}
+    packed["record"]["job"] |= {"name": name, "prepare": f"SET dialect = spark; {sql}", "tables": [table]}
+    packed["record"]["tables"] = [{"name": _TABLE, "reading": 2, "format": "parquet", "columns": columns}]
+    return _import_file(json.dumps(packed).encode(), select_registry(op.session.engine.cluster), name).reference

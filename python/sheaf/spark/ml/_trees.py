@@ -1,0 +1,231 @@
+"""Decision trees, random forests and gradient-boosted trees."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+from pyspark.sql.types import DoubleType
+
+from .._frame import Column, Frame
+from ._classifier import Classifier, inspect_labels, train_classifier
+from ._linear import to_sparse
+from ._lookup import look_up
+from ._operator import ESTIMATORS, Attributes, Model, Operator, register
+from ._regression import Regressor, train_regressor
+from ._sql import constant_array
+from ._training import Floats, Trained, TrainedModel, read_features
+from ._vectors import dense_column
+
+
+def _normalize(values: Floats) -> Floats:
+    return values / (float(values.sum()) or 1.0)
+
+
+@dataclass
+class Tree(Model):
+    """One tree of a model. Sheaf stores a multiclass tree as one copy per class, with that class's leaf values."""
+
+    trained: Trained
+    position: int
+
+    @property
+    def copies(self) -> list[dict[str, Any]]:
+        """The stored trees."""
+        count = len(self.trained.parameters["base"])
+        return list(self.trained.parameters["trees"][self.position * count : (self.position + 1) * count])
+
+    def walk(self) -> Iterator[tuple[int, int, str]]:
+        """Yields each node in preorder with its depth and the condition that leads to it. Leaf `n` is `~n`."""
+        tree = self.copies[0]
+        pending = [(0 if tree["feature"] else -1, 0, "")]
+        while pending:
+            node, depth, condition = pending.pop()
+            yield node, depth, condition
+            if node >= 0:
+                index, names = self.trained.features[tree["feature"][node]]
+                left, right = f"<= {tree['threshold'][node]}", f"> {tree['threshold'][node]}"
+                if tree["categorical"][node]:
+                    left = f"in {{{','.join(str(float(names[slot])) for slot in tree['slots'][node])}}}"
+                    right = f"not {left}"
+                pending.append((tree["right"][node], depth + 1, f"Else (feature {index} {right})"))
+                pending.append((tree["left"][node], depth + 1, f"If (feature {index} {left})"))
+
+    def _predict(self, op: Operator, leaf: int) -> float:
+        model = self.trained.parameters
+        values = np.array([tree["value"][leaf] for tree in self.copies])
+        if op.name.startswith("GBT"):
+            margin = values[0] + (0 if self.position else model["base"][0])
+            return float(margin / _list_weights(op)[self.position] / (2 if model["task"] == "binary" else 1))
+        scores = model["base"] + values * (len(model["trees"]) // len(values))
+        if model["task"] == "multiclass":
+            return float(self.trained.artifact["pipeline"]["schema"]["classes"][scores.argmax()])
+        return float(scores[0] > 0.5 if model["task"] == "binary" else scores[0])
+
+    def describe(self, op: Operator, indent: int) -> str:
+        """Returns the rules in the format of `toDebugString`."""
+        text = ""
+        for node, depth, condition in self.walk():
+            text += f"{' ' * (indent + depth - 1)}{condition}\n" if condition else ""
+            text += f"{' ' * (indent + depth)}Predict: {self._predict(op, ~node)}\n" if node < 0 else ""
+        return text
+
+    def sum_gains(self) -> Floats:
+        """Returns the total gain of each feature."""
+        gains = np.zeros(self.trained.size)
+        for tree in self.copies:
+            for feature, gain in zip(tree["feature"], tree["gain"], strict=True):
+                gains[self.trained.features[feature][0]] += gain
+        return gains
+
+    def attributes(self, op: Operator) -> Attributes:
+        return {
+            "numFeatures": self.trained.size,
+            "numNodes": 2 * len(self.copies[0]["feature"]) + 1,
+            "depth": lambda: max(depth for _, depth, _ in self.walk()),
+            "featureImportances": lambda: to_sparse(_normalize(self.sum_gains())),
+            "rules": lambda: self.describe(op, 2),
+        }
+
+
+def _list_weights(op: Operator) -> list[float]:
+    return [1.0] + [op["stepSize"]] * (op["maxIter"] - 1) if op.name.startswith("GBT") else [1.0] * int(op["numTrees"])
+
+
+def _list_trees(trained: Trained) -> list[Tree]:
+    return [Tree(trained, i) for i in range(len(trained.parameters["trees"]) // len(trained.parameters["base"]))]
+
+
+def _describe_trees(model: TrainedModel, op: Operator) -> Attributes:
+    trees = _list_trees(model.trained)
+    attributes: Attributes = {"predictLeaf": lambda features: model.predict_one(op, "leafCol", features)}
+    if op.name.startswith("DecisionTree"):
+        return attributes | trees[0].attributes(op)
+    weights = _list_weights(op)[: len(trees)]
+
+    def compute_importances() -> Any:
+        gains = (tree.sum_gains() if op.name.startswith("GBT") else _normalize(tree.sum_gains()) for tree in trees)
+        return to_sparse(_normalize(sum(gains, np.zeros(model.trained.size))))
+
+    return attributes | {
+        "trees": [(op, tree) for tree in trees],
+        "getNumTrees": len(trees),
+        "treeWeights": weights,
+        "totalNumNodes": sum(tree.attributes(op)["numNodes"] for tree in trees),
+        "featureImportances": compute_importances,
+        "rules": lambda: "".join(
+            f"  Tree {i} (weight {w}):\n{trees[i].describe(op, 4)}" for i, w in enumerate(weights)
+        ),
+    }
+
+
+def _append_leaves(trained: Trained, op: Operator, frame: Frame) -> Frame:
+    """Adds `leafCol`, for which Spark numbers the leaves from left to right."""
+    if not op["leafCol"]:
+        return frame
+    frame, (leaves,) = trained.call(op, frame, "predict_leaves")
+    numbers = []
+    for tree in _list_trees(trained):
+        ranks = np.argsort([~node for node, _, _ in tree.walk() if node < 0])
+        numbers.append(f"get({constant_array(ranks)}, {leaves}[{tree.position * len(tree.copies)}])")
+    is_single = op.name.startswith("DecisionTree")
+    name = op["leafCol"]
+    return op.append(frame, Column(name, numbers[0], DoubleType()) if is_single else dense_column(name, numbers))
+
+
+@dataclass
+class TreeClassifier(Classifier):
+    """A classifier of one or more trees."""
+
+    def raw_scores(self, op: Operator, frame: Frame, probabilities: Sequence[str]) -> tuple[Frame, list[str]]:
+        if op.name == "GBTClassifier":
+            frame, margins = super().raw_scores(op, frame, probabilities)
+            return frame, [f"{margin} / 2" for margin in margins]
+        if op.name == "RandomForestClassifier":
+            return frame, [f"{probability} * {op['numTrees']}" for probability in probabilities]
+        frame, (leaves,) = self.trained.call(op, frame, "predict_leaves")
+        covers = dict(enumerate(self.trained.parameters["trees"][0]["leaf_cover"]))
+        frame, cover = look_up(op, frame, covers, f"{leaves}[0]")
+        counts = [f"{probability} * {cover}" for probability in probabilities]
+        return frame, counts if op.get("weightCol") else [f"rint({count})" for count in counts]
+
+    def transform(self, op: Operator, frame: Frame) -> Frame:
+        return _append_leaves(self.trained, op, super().transform(op, frame))
+
+    def attributes(self, op: Operator) -> Attributes:
+        return super().attributes(op) | _describe_trees(self, op)
+
+
+@dataclass
+class TreeRegressor(Regressor):
+    """A regression model of one or more trees."""
+
+    def transform(self, op: Operator, frame: Frame) -> Frame:
+        op.reject("varianceCol")
+        return _append_leaves(self.trained, op, super().transform(op, frame))
+
+    def attributes(self, op: Operator) -> Attributes:
+        return super().attributes(op) | _describe_trees(self, op)
+
+
+def _choose_feature_share(op: Operator, size: int) -> float:
+    strategy = op["featureSubsetStrategy"].lower()
+    if strategy == "auto":
+        is_forest = (op.get("numTrees") or 1) > 1
+        strategy = ("sqrt" if op.name.endswith("Classifier") else "onethird") if is_forest else "all"
+    counts = {"all": size, "sqrt": math.sqrt(size), "log2": math.log2(size), "onethird": size / 3}
+    if re.fullmatch(r"\d*\.?\d+", strategy):
+        counts[strategy] = int(strategy) if strategy.isdigit() else float(strategy) * size
+    op.check(strategy in counts, f"featureSubsetStrategy must be auto, {', '.join(counts)} or a number")
+    return min(max(math.ceil(counts[strategy]), 1), size) / size
+
+
+def _choose_learner(op: Operator, frame: Frame, task: str) -> dict[str, Any]:
+    op.reject("validationIndicatorCol")
+    op.ignore("impurity", "minInfoGain", reason="Sheaf takes every split that lowers the Gini impurity or the loss")
+    learner = {"task": task, "max_depth": op["maxDepth"], "max_bins": min(op["maxBins"], 255)}
+    learner |= {"min_samples_leaf": op["minInstancesPerNode"], "min_data_per_group": 1, "cat_smooth": 1}
+    if share := op["minWeightFractionPerNode"]:
+        (rows,) = op.aggregate(frame, ["count(*)"])
+        learner["min_samples_leaf"] = max(op["minInstancesPerNode"], math.ceil(share * rows))
+    if op.name.startswith("DecisionTree"):
+        return learner | {"algorithm": "decision_tree"}
+    learner["colsample_bynode"] = _choose_feature_share(op, read_features(op, frame).size)
+    if op.name.startswith("RandomForest"):
+        op.ignore("subsamplingRate", "bootstrap", reason="Sheaf grows each tree on a full bootstrap sample")
+        return learner | {"algorithm": "random_forest", "trees": op["numTrees"]}
+    learner |= {"algorithm": "gradient_boosting", "growth": "depth_wise", "trees": op["maxIter"], "l2": 0}
+    learner |= {"subsample": op["subsamplingRate"], "colsample_bytree": 1, "early_stopping": False}
+    # Spark's losses are twice the usual ones, and so are its steps.
+    return learner | {"learning_rate": min(2 * op["stepSize"], 1)}
+
+
+@register(ESTIMATORS, "DecisionTreeClassifier", "RandomForestClassifier", "GBTClassifier")
+def _fit_classifier(op: Operator, frame: Frame) -> Model:
+    labels = inspect_labels(op, frame, is_binary=op.name == "GBTClassifier")
+    learner = _choose_learner(op, frame, labels.task)
+    if op.name == "GBTClassifier":
+        learner["max_delta_step"] = 4  # Spark's gradient steps have this bound.
+    return TreeClassifier(train_classifier(op, frame, "tree", learner), labels.classes)
+
+
+@register(ESTIMATORS, "DecisionTreeRegressor", "RandomForestRegressor")
+def _fit_regressor(op: Operator, frame: Frame) -> Model:
+    return TreeRegressor(train_regressor(op, frame, "tree", _choose_learner(op, frame, "regression")))
+
+
+@register(ESTIMATORS, "GBTRegressor")
+def _fit_boosted_regressor(op: Operator, frame: Frame) -> Model:
+    learner = _choose_learner(op, frame, "regression")
+    if op.choice("lossType", "squared", "absolute") == "absolute":
+        learner["objective"] = "absolute"
+    # Spark does not shrink its first tree. Without that, its few default iterations would underfit.
+    trained = train_regressor(op, frame, "tree", learner | {"trees": 1, "learning_rate": 1})
+    if op["maxIter"] > 1:
+        remaining = {"trees": op["maxIter"] - 1, "warm_start": trained.stored.reference}
+        trained = train_regressor(op, frame, "tree", learner | remaining)
+    return TreeRegressor(trained)
