@@ -46,6 +46,8 @@ def prepare(name: str, directory: Path, scale: float) -> Job:
     workload.dataset.generate(directory, scale)
     file, table = directory / f"{name}.json", directory / workload.dataset.file_name(scale)
     job = Job(name, file, table, file, table)
+    if workload.is_pyspark:
+        return job
     if workload.calls:
         return replace(job, calls=math.ceil(workload.calls.count * scale))
     columns: dict[str, Any] = {"target": "label", **workload.roles} if workload.supervised else {}

@@ -53,11 +53,12 @@ def parse_arguments() -> argparse.Namespace:
     if arguments.baseline:
         # By default, the baseline is taken to be CHECKOUT/target/PROFILE/sheaf.
         arguments.baseline_python = arguments.baseline_python or arguments.baseline.resolve().parent / "../../python"
-        needs_package = any(WORKLOADS[name].calls for name in arguments.workloads or WORKLOADS)
+        selected = [WORKLOADS[name] for name in arguments.workloads or WORKLOADS]
+        needs_package = any(workload.calls or workload.is_pyspark for workload in selected)
         if needs_package and not (arguments.baseline_python / "sheaf/__init__.py").is_file():
             parser.error(
                 f"{arguments.baseline_python.resolve()} does not contain the baseline's Python package; "
-                "set --baseline-python to the directory `python` of its checkout, or leave out the workloads python-*"
+                "set --baseline-python to the directory `python` of its checkout, or leave out the workloads py*"
             )
     if not arguments.program and not (arguments.results and arguments.results.exists()):
         parser.error("give a program to measure, or an existing --results file to render")

@@ -49,7 +49,7 @@ def run_peer(peer: str, job: Job, threads: int, *paths: Path) -> Round:
     arguments, environment = [peer, job.name, threads, *paths], dict.fromkeys(THREAD_VARIABLES, str(threads))
     if job.calls:
         return run_script("run_calls.py", [*arguments, job.calls], environment)
-    return run_script("run_peer.py", arguments, environment)
+    return run_script("run_pyspark.py" if WORKLOADS[job.name].is_pyspark else "run_peer.py", arguments, environment)
 
 
 def train_once(system: Build | str, job: Job) -> Path:
@@ -76,9 +76,11 @@ def evaluate_output(job: Job, output: Path) -> float:
 
 def measure_sheaf(build: Build, job: Job, store: Path) -> Round:
     workload = WORKLOADS[job.name]
-    if job.calls:
+    if job.calls or workload.is_pyspark:
         search_path = os.pathsep.join(filter(None, [str(build.python), os.environ.get("PYTHONPATH")]))
         environment = {"PYTHONPATH": search_path, "SHEAF_PROGRAM": str(build.program), "SHEAF_STORE": str(store)}
+        if workload.is_pyspark:
+            return run_script("run_pyspark.py", [SHEAF, job.name, CORES, job.input], environment)
         return run_script("run_calls.py", [SHEAF, job.name, CORES, job.input, job.calls], environment)
     if workload.predict:
         shutil.copytree(train_once(build, job), store)

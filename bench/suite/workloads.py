@@ -34,6 +34,8 @@ class Workload:
     tune: dict[str, Any] | None = None
     # If set, these calls are timed instead of a job.
     calls: Calls | None = None
+    # Whether `pyspark_program.py` is timed instead of a job.
+    is_pyspark: bool = False
 
     @property
     def multiclass(self) -> bool:
@@ -342,6 +344,13 @@ WORKLOADS = {
         ("sklearn-dual", "sklearn-newton-cg"),
         features="hashed",
         steps=({"hash": {"columns": list(datasets.CLICK_CATEGORIES), "size": 2**18}},),
+    ),
+    "pyspark": Workload(
+        "An unchanged PySpark program: join, one-hot encoding and logistic regression, 10,000,000 × 1,308",
+        Dataset(datasets.orders, 10_000_000, lookup=datasets.customers),
+        {"algorithm": "logistic_regression", "l2": 0.001},
+        ("spark",),
+        is_pyspark=True,
     ),
     "python-boosting": Workload(
         "Python, 10 fits of 100 trees, 1,000 × 20", SAMPLE, LEAF_WISE_BOOSTING, LEAF_WISE_PEERS, calls=Calls("fit", 10)
