@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Sequence
 from dataclasses import replace
 
 from pyspark.sql.connect import proto
+from pyspark.sql.types import BooleanType, NumericType
 
 from ._context import Context
 from ._errors import AnalysisError
@@ -61,20 +63,30 @@ def pivot(
 ) -> Frame:
     """Returns a column for each label and aggregate. Without labels, it finds the distinct values of `column`."""
     id_ = scope.compute(column.sql)
+    # Spark has two plans. For numbers, a cell without rows is null. Otherwise it aggregates nulls for the other rows.
+    types = scope.context.engine.types(scope.expose(), values)
+    is_numeric = all(isinstance(kind, NumericType | BooleanType) for kind in types)
     cells = []
     for label in labels or _find_labels(scope, replace(column, sql=id_)):
         condition = f"{id_} <=> {label.sql}"
         prefix = "null" if label.nullable else label.name
         for value in values:
-            tokens = tokenize(value.sql)
-            for level, at in walk(tokens):
-                if AGGREGATES.fullmatch(level[at].word) and word_at(level, at + 1) == "(":
-                    level.insert(at + 2, Token(f"FILTER (WHERE {condition})"))
-            # A cell without rows is null, even for a count, but Spark keeps an empty list.
-            sql = to_text(tokens)
-            sql = sql if sql.startswith("collect_") else f"CASE WHEN count_if({condition}) > 0 THEN {sql} END"
+            sql = _filter_aggregates(value.sql, condition, skips_nulls=not is_numeric)
+            sql = f"CASE WHEN count_if({condition}) > 0 THEN {sql} END" if is_numeric else sql
             cells.append(Column(f"{prefix}_{value.name}" if values[1:] else prefix, sql))
     return scope.expose().aggregate(groups, cells)
+
+
+def _filter_aggregates(sql: str, condition: str, *, skips_nulls: bool) -> str:
+    tokens = tokenize(sql)
+    for level, at in walk(tokens):
+        if AGGREGATES.fullmatch(level[at].word) and word_at(level, at + 1) == "(":
+            tests = [condition]
+            if skips_nulls and level[at].word.startswith(("first", "last")):
+                value = itertools.takewhile(lambda token: token.word not in (",", "order"), level[at + 1].children)
+                tests.append(f"({to_text(list(value))}) IS NOT NULL")
+            level.insert(at + 2, Token(f"FILTER (WHERE {' AND '.join(tests)})"))
+    return to_text(tokens)
 
 
 def _find_labels(scope: Translator, column: Column) -> list[Column]:

@@ -22,7 +22,7 @@ from pyspark.sql import types as t
 from .._cluster import Cluster, session
 from .._frames import read_stream
 from .._job import Run, _folders, _local_paths
-from .._program import InvalidJob, call, call_json
+from .._program import InvalidJob, SheafError, call, call_json
 from .._yaml import literal as escape_parameters
 from ._errors import AnalysisError
 from ._frame import Column, Frame, SortKey
@@ -32,6 +32,9 @@ from ._worker import find_arrow_type
 
 _MAX_CONCURRENT_QUERIES = 8
 """Half of what a coordinator accepts."""
+
+_NO_ROWS = "ORDER BY true LIMIT 0"
+"""The dialect rejects a LIMIT without ORDER BY over a sorted subquery."""
 
 _MAX_SUSPECTS = 50
 """The number of expressions that are planned one by one, to find the cause of an error."""
@@ -62,7 +65,7 @@ class Engine:
 
     def describe(self, statement: str, *steps: Step) -> pa.Schema:
         """Returns the schema of a statement, without reading rows."""
-        return read_stream(self._run_query(render(f"SELECT * FROM ({statement}) LIMIT 0", steps))).schema
+        return read_stream(self._run_query(render(f"SELECT * FROM ({statement}) {_NO_ROWS}", steps))).schema
 
     def types(self, frame: Frame, columns: Sequence[Column] | None = None) -> list[t.DataType]:
         """Returns the types of a frame's columns, or of expressions over it."""
@@ -137,15 +140,24 @@ class Engine:
             types = dict(zip(ids, self.types(frame, [Column("", id_) for id_ in ids]), strict=True))
             items = ", ".join(f"{_encode(id_, kind)} AS {id_[2:]}" for id_, kind in types.items())
             statement = f"SELECT {items} FROM {frame.step.name}"
-            table: dict[str, Any] = {}
-            if scratch := self.find_scratch():
-                table["path"] = f"{scratch.rstrip('/')}/frame-{uuid.uuid4().hex}"
-                self.run_job(statement, [frame], write={"prepared": escape_parameters(table["path"])})
+            scratch = self.find_scratch()
+            table: dict[str, Any] = {"path": f"{(scratch or '').rstrip('/')}/frame-{uuid.uuid4().hex}"}
+            if scratch and self.write(statement, frame, {"prepared": table["path"]}):
                 table["schema"] = {id_[2:]: "binary" for id_, kind in types.items() if kind == t.BinaryType()}
             else:
                 table["path"] = str(self.download(statement, frame))
             frame.step.stored = scan(table, {id_: _decode(id_[2:], kind) for id_, kind in types.items()})
         return replace(frame, step=frame.step.stored, dropped=(), join_keys=())
+
+    def write(self, statement: str, frame: Frame, output: dict[str, Any]) -> bool:
+        """Runs a job with a `write` section. Returns false if there are no rows, for which a job writes nothing."""
+        try:
+            self.run_job(statement, [frame], write=_escape(output))
+        except SheafError as error:
+            if str(error).startswith("`prepare` returns no rows"):
+                return False
+            raise
+        return True
 
     def run_job(self, statement: str, frames: Sequence[Frame], **sections: Any) -> Run:
         """Runs a job whose `prepare` is a SELECT over the steps of frames."""
@@ -155,6 +167,8 @@ class Engine:
             for frame in frames:
                 self.store(frame)
             query = self._prepare(statement, frames)
+        if not query.tables:
+            query = self._add_file(query)
         with self._locate_errors(query), self._open_job(query, prepare=query.sql, **sections) as (arguments, env):
             result = call_json(["submit", *arguments, "--watch"], env=env, is_notice=_is_error, use_server=True)
         return Run(result["job"], self.cluster, result)
@@ -164,6 +178,13 @@ class Engine:
         """The locations that the user's namespaces can access on a remote cluster."""
         namespaces = call_json(["namespaces", "list"], env=self.cluster.env())
         return [root for namespace in namespaces for root in namespace["allowed_locations"]]
+
+    def _add_file(self, query: Query) -> Query:
+        """Joins generated rows, such as a range, with a file of one row, because a job must read a table."""
+        file = self.from_arrow(pa.table({"one": [1]})).step
+        source = query.steps[0].sources[0]
+        sql = query.sql.replace(f" FROM {source}", f" FROM {file.sources[0]} CROSS JOIN {source}", 1)
+        return replace(query, sql=sql, tables=dict(file.tables))
 
     def _prepare(self, statement: str, frames: Sequence[Frame]) -> Query:
         """Renders the statement of an action, after storing the cached frames that it reads."""
@@ -210,9 +231,9 @@ class Engine:
             suspects = [(s, sql) for s in query.steps for sql in list(self.origins.get(s, ())) if sql in query.sql]
             for step, sql in suspects[:_MAX_SUSPECTS]:
                 try:
-                    self._run_query(replace(render(f"SELECT {sql} FROM {step.name} LIMIT 0", [step]), steps=[]))
+                    self._run_query(replace(render(f"SELECT {sql} FROM {step.name} {_NO_ROWS}", [step]), steps=[]))
                 except InvalidJob as cause:
-                    if str(cause).splitlines()[0].removeprefix("sql: ") in str(error):
+                    if re.sub(r"^sql\S*: ", "", str(cause)).splitlines()[0] in str(error):
                         raise AnalysisError(f"{cause}\n  in {self.origins[step][sql]}") from error
             raise
 

@@ -205,7 +205,7 @@ class Translator(Scope):
             raise AnalysisError(f"the UDF `{udf.name}` is not an aggregate, so it cannot have a window")
         labels = [""] * (len(arguments) - len(named)) + [f"{item.key} => " for item in named]
         names = ", ".join(label + argument.name for label, argument in zip(labels, arguments, strict=True))
-        sql = f"{udf.declare([item.key for item in named])}({', '.join(['0', *values])})"
+        sql = f"{udf.declare([item.key for item in named])}({', '.join([self.make_barrier(), *values])})"
         return Column(f"{udf.name}({names})", sql, udf.returns)
 
     def _cast(self, cast: Expression.Cast) -> Column:
@@ -245,9 +245,7 @@ class Translator(Scope):
         text = function.expression_string.expression
         name = function.unresolved_function.function_name or text.partition("(")[0].strip().lower()
         if not name and not function.HasField("common_inline_user_defined_function"):
-            raise AnalysisError(
-                "[UNSUPPORTED_EXPR_FOR_WINDOW] Call over() directly on an aggregate or window function."
-            )
+            raise AnalysisError("[UNSUPPORTED_EXPR_FOR_WINDOW] Call over() directly on the function.")
 
         def call(over: str) -> Column:
             if not text:

@@ -30,6 +30,7 @@ _SYNTAX = {
 }
 _NAMES = {
     "~": "~{}",
+    "mean": "avg({})",
     "dateadd": "date_add({}, {})",
     "like": "{} LIKE {}",
     "extract": "extract({} FROM {})",

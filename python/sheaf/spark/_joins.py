@@ -40,6 +40,7 @@ def join(context: Context, node: proto.Join) -> Frame:
     else:
         both = replace(left.join(right, "true"), plans=plans)
         scope = Translator(context, both)
+        scope.is_join = True
         condition = scope.value(node.join_condition).sql if node.HasField("join_condition") else "true"
         if scope.frame is not both:
             raise UnsupportedError("random numbers and subqueries in a join condition", "compute them as columns first")

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import glob
+import itertools
 import os
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+import pyarrow as pa
 import pyarrow.parquet as pq
 from pyspark.sql import types as t
 
@@ -39,12 +42,27 @@ def read(engine: Engine, form: str, paths: Sequence[str], schema: t.StructType |
     elif form == "text":
         frame = _read_text(engine, tables, is_whole=options.flag("wholetext"))
     elif form in ("parquet", "orc", "avro", "delta"):
-        frame = _concatenate([_restore_vectors(_open(engine, table), table) for table in tables])
+        frame = _concatenate([_open_typed(engine, table) for table in tables])
         frame = frame.select([_conform(frame, field) for field in schema]) if schema else frame
     else:
         raise UnsupportedError(f"the format {form}", "use parquet, csv, json, text, orc, avro, delta or libsvm")
     options.reject_unused(form)
+    if schema is None and form != "delta" and not os.path.isfile(tables[0]["path"]):
+        frame = _narrow_partitions(engine, frame, tables)
     return replace(frame, dropped=())
+
+
+def _narrow_partitions(engine: Engine, frame: Frame, tables: list[dict[str, str]]) -> Frame:
+    """Gives 32 bits to the partition columns whose values fit. This only lists the files."""
+    longs = {column.name for column in frame.columns if column.type == t.LongType()}
+    if not longs:
+        return frame
+    files = _concatenate([_open(engine, table | {"format": "files"}) for table in tables])
+    keys = [column for column in files.columns[3:] if column.name in longs]
+    tests = [Column(key.name, f"every(try_cast({key.sql} AS int) <=> {key.sql})") for key in keys]
+    fits = engine.collect(files.aggregate([], tests)).to_pylist()[0] if tests else {}
+    narrow = (column for column in frame.columns if fits.get(column.name))
+    return frame.with_columns(*(Column(c.name, f"CAST({c.sql} AS int)", t.IntegerType()) for c in narrow))
 
 
 def _find(engine: Engine, path: str) -> str:
@@ -52,6 +70,11 @@ def _find(engine: Engine, path: str) -> str:
     if engine.cluster.is_local and "://" not in location and not (os.path.exists(location) or glob.glob(location)):
         raise AnalysisError(f"[PATH_NOT_FOUND] Path does not exist: {location}.")
     return location
+
+
+def _is_directory(location: str) -> bool:
+    """On a cluster or in an object store, a name without an extension is taken for a directory."""
+    return os.path.isdir(location) if os.path.exists(location) else not set(".*") & set(os.path.basename(location))
 
 
 def _open(engine: Engine, table: Mapping[str, Any]) -> Frame:
@@ -62,18 +85,17 @@ def _open(engine: Engine, table: Mapping[str, Any]) -> Frame:
     return _scan_columns(table, columns)
 
 
-def _restore_vectors(frame: Frame, table: Mapping[str, str]) -> Frame:
-    """The engine reads Spark's vectors as dense arrays. The schema of a local Parquet file shows which they are."""
+def _open_typed(engine: Engine, table: Mapping[str, str]) -> Frame:
+    """The engine reads vectors as dense arrays, and guesses which bytes are text. A local file shows their types."""
+    paths = itertools.chain(glob.iglob(table["path"]), glob.iglob(f"{table['path']}/**/*.parquet", recursive=True))
+    files = (path for path in paths if path.endswith(".parquet") and "_delta_log" not in path and os.path.isfile(path))
+    file = min(files, default=None) if table["format"] in ("parquet", "delta") else None
+    types = {field.name: field.type for field in (pq.read_schema(file) if file else ())}
+    binary = {name: "binary" for name, kind in types.items() if kind == pa.binary() and table["format"] == "parquet"}
+    frame = _open(engine, {**table, "schema": binary})
     arrays = [column for column in frame.columns if column.type == t.ArrayType(t.DoubleType())]
-    if not arrays or table["format"] not in ("parquet", "delta"):
-        return frame
-    paths = [*glob.glob(table["path"]), *glob.glob(f"{table['path']}/**/part-*.parquet", recursive=True)]
-    file = min((path for path in paths if path.endswith(".parquet") and os.path.isfile(path)), default=None)
-    structs = {field.name: field.type for field in (pq.read_schema(file) if file else ()) if field.type.num_fields > 1}
-    vectors = [column for column in arrays if column.name in structs]
-    return frame.with_columns(
-        *(Column(c.name, f"ml_dense({c.sql})", from_arrow_type(structs[c.name])) for c in vectors)
-    )
+    vectors = [column for column in arrays if isinstance(types.get(column.name), pa.StructType)]
+    return frame.with_columns(*(Column(c.name, f"ml_dense({c.sql})", from_arrow_type(types[c.name])) for c in vectors))
 
 
 def _scan_columns(table: Mapping[str, Any], columns: tuple[Column, ...]) -> Frame:
@@ -100,6 +122,11 @@ def _conform(frame: Frame, field: t.StructField) -> Column:
 
 def _read_text(engine: Engine, tables: list[dict[str, str]], *, is_whole: bool) -> Frame:
     """Returns a row for each line or file, with the text first and then the partition columns."""
+    if not is_whole:
+        # In a directory, the engine would leave out the files whose extension is that of another format.
+        tables = [
+            {"path": f"{table['path'].rstrip('/')}/**/*"} if _is_directory(table["path"]) else table for table in tables
+        ]
     frame = _concatenate([_open(engine, table | {"format": "files" if is_whole else "text"}) for table in tables])
     if not is_whole:
         return frame
@@ -131,7 +158,17 @@ def _read_csv(engine: Engine, tables: list[dict[str, str]], schema: t.StructType
         "null": options.get("nullValue"),
     }
     dialect = {name: value for name, value in dialect.items() if value != ""}
-    frame = _concatenate([_open_as_strings(engine, {**table, "csv": dialect}) for table in tables])
+    is_file = os.path.isfile(tables[0]["path"])
+    keys = [] if is_file else [column.name for column in _open(engine, tables[0] | {"format": "files"}).columns[3:]]
+    frame = _concatenate([_open_as_strings(engine, {**table, "csv": dialect}, keys) for table in tables])
+    declared = {field.name: field for field in schema or ()}
+    partitions = [_conform(frame, declared[key]) if key in declared else frame.column(key) for key in keys]
+    frame = frame.select([column for column in frame.columns if column.name not in keys])
+    frame = _convert_csv(engine, frame, schema and t.StructType([f for f in schema if f.name not in keys]), options)
+    return frame.with_columns(*partitions)
+
+
+def _convert_csv(engine: Engine, frame: Frame, schema: t.StructType | None, options: Options) -> Frame:
     for option, function in (("ignoreLeadingWhiteSpace", "ltrim"), ("ignoreTrailingWhiteSpace", "rtrim")):
         if options.flag(option):
             strip = str.lstrip if function == "ltrim" else str.rstrip
@@ -156,13 +193,22 @@ def _read_csv(engine: Engine, tables: list[dict[str, str]], schema: t.StructType
     return frame.select(columns)
 
 
-def _open_as_strings(engine: Engine, table: dict[str, Any]) -> Frame:
-    columns = tuple(replace(column, type=t.StringType()) for column in _open(engine, table).columns)
-    frame = _scan_columns(table | {"schema": {column.name: "utf8" for column in columns}}, columns)
-    # The engine and Spark give different names to columns without one.
-    return frame.select(
-        [replace(c, name=f"_c{at}") if c.name == f"column_{at + 1}" else c for at, c in enumerate(columns)]
-    )
+def _open_as_strings(engine: Engine, table: dict[str, Any], partition_keys: list[str]) -> Frame:
+    columns = _open(engine, table).columns
+    fields = [replace(column, type=t.StringType()) for column in columns if column.name not in partition_keys]
+    partitions = [column for column in columns if column.name in partition_keys]
+    frame = _scan_columns(table | {"schema": {field.name: "utf8" for field in fields}}, (*fields, *partitions))
+    header = _read_header(engine, table, len(fields)) if table["csv"]["header"] else [""] * len(fields)
+    counts = Counter(name.lower() for name in header)
+    names = [name if name and counts[name.lower()] == 1 else f"{name or '_c'}{at}" for at, name in enumerate(header)]
+    return frame.select([replace(field, name=name) for field, name in zip(fields, names, strict=True)] + partitions)
+
+
+def _read_header(engine: Engine, table: dict[str, Any], width: int) -> list[str]:
+    """Reads the first line as a row, because the engine has other rules for padded, empty and repeated names."""
+    columns = tuple(Column(f"column_{at + 1}", new_id()) for at in range(width))
+    options = {"csv": table["csv"] | {"header": False}, "schema": {column.name: "utf8" for column in columns}}
+    return [values[0].as_py() or "" for values in engine.collect(_scan_columns(table | options, columns), 1).columns]
 
 
 def _parse(text: str, kind: t.DataType, options: Options) -> str:

@@ -25,6 +25,7 @@ class Scope:
         self.aliases: list[Column] = []
         """The earlier items of the select list."""
         self.has_aggregate = False
+        self.is_join = False
         self.window_order: list[SortKey] = []
         self._sees_dropped = sees_dropped
 
@@ -40,6 +41,14 @@ class Scope:
             return sql
         self.frame, [id_] = self.expose().compute([sql])
         return id_
+
+    def make_barrier(self) -> str:
+        """Returns a constant that the optimizer cannot move a condition below, so that other filters run first."""
+        if self.has_aggregate or self.is_join or not (self.frame.filters or self._sees_dropped):
+            return "0"
+        frame, _, constant = self.frame.explode("array(0)")
+        self.frame = replace(self.frame, step=frame.step)
+        return constant
 
     def type_of(self, column: Column) -> t.DataType:
         """Returns the type of an expression."""

@@ -229,6 +229,8 @@ def _describe(error: Exception, session: Session | None) -> str:
     frames = list(session.frames.values()) if session else []
     names = {column.sql: column.name for frame in frames for column in frame.columns}
     message = re.sub(r"^(sql|query|prepare)(\[\d+:\d+\])?: |tables\.table_\d+: ", "", str(error))
+    # The job file is generated too.
+    message = re.sub(r"\n *--> \S+\.json:.*(\n[ \d]*\|.*)*", "", message)
     return COLUMN_ID.sub(lambda found: names.get(found[0], found[0]), message)
 
 

@@ -20,7 +20,6 @@ import pyarrow.parquet as pq
 from pyspark.sql import types as t
 
 from .._program import InvalidJob, NotFound
-from .._yaml import literal as escape_parameters
 from ._engine import Engine, scan
 from ._errors import AnalysisError, UnsupportedError
 from ._frame import Column, Frame, SortKey
@@ -61,16 +60,19 @@ def write(engine: Engine, frame: Frame, target: Target) -> None:
             return
         raise AnalysisError(f"[PATH_ALREADY_EXISTS] Path {target.location} already exists. Use mode('overwrite').")
     if is_remote or target.form == "delta":
-        _write_by_job(engine, frame, target)
+        if not _write_by_job(engine, frame, target) and target.mode != "append":
+            raise UnsupportedError(f"writing a frame without rows to {target.location}", "check isEmpty() first")
         return
     with tempfile.TemporaryDirectory(dir=engine.folder) as folder:
         staged = Path(folder, "output")
         if not is_binary:
             _write_lines(engine, frame, target, staged)
-        elif engine.cluster.is_local:
-            _write_by_job(engine, frame, replace(target, location=str(staged), mode="error"))
-        else:
+        elif not engine.cluster.is_local:
             _download_parquet(engine, frame, target, staged)
+        elif not _write_by_job(engine, frame, replace(target, location=str(staged), mode="error")):
+            staged.mkdir(exist_ok=True)
+            if not target.partition_by:
+                pq.write_table(engine.collect(frame, 0), staged / "part-00000.parquet")
         _publish(staged, Path(target.location), is_append=target.mode == "append")
 
 
@@ -84,7 +86,7 @@ def _has_files(engine: Engine, target: Target) -> bool:
     try:
         engine.describe(f"SELECT path FROM {step.sources[0]}", step)
     except (NotFound, InvalidJob) as error:
-        if isinstance(error, NotFound) or re.search("does not exist|no files", str(error)):
+        if isinstance(error, NotFound) or "no data files found" in str(error):
             return False
         raise
     return True
@@ -95,16 +97,17 @@ def _select(frame: Frame, columns: Sequence[Column]) -> str:
     return f"SELECT {items} FROM {frame.step.name} {frame.order_by()}"
 
 
-def _write_by_job(engine: Engine, frame: Frame, target: Target) -> None:
-    output: dict[str, Any] = {"prepared": escape_parameters(target.location), "format": target.form, "ordered": True}
+def _write_by_job(engine: Engine, frame: Frame, target: Target) -> bool:
+    """Returns whether there were rows to write."""
+    output: dict[str, Any] = {"prepared": target.location, "format": target.form, "ordered": True}
     if target.partition_by:
-        output["partition_by"] = [escape_parameters(frame.column(name).name) for name in target.partition_by]
+        output["partition_by"] = [frame.column(name).name for name in target.partition_by]
     if target.mode == "append" or (target.mode, target.form) == ("overwrite", "delta"):
         output["mode"] = target.mode
     if engine.cluster.is_local and "://" not in target.location:
         Path(target.location).parent.mkdir(parents=True, exist_ok=True)
         engine.cluster.env([Path(target.location).parent])
-    engine.run_job(_select(frame, frame.columns), [frame], write=output)
+    return engine.write(_select(frame, frame.columns), frame, output)
 
 
 def _publish(staged: Path, directory: Path, *, is_append: bool) -> None:
