@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use sheaf_tests::python::{browser_python, cloud_python, notebook_python, spark_python};
+use sheaf_tests::python::{browser_python, cloud_python, connect_python, notebook_python, spark_python};
 
 /// Returns the directories of the product's tests and of the package's tests.
 fn list_directories() -> [PathBuf; 2] {
@@ -191,6 +191,17 @@ fn spark_dialect_matches_recorded_answers() {
 #[ignore = "full tier"]
 fn spark_dialect_matches_a_running_spark() {
     passes_with(spark_python(), "test_spark_dialect_full");
+}
+
+#[test]
+fn pyspark_programs_run_unchanged() {
+    passes_with(connect_python(), "test_pyspark");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn pyspark_programs_match_spark_and_its_docstrings() {
+    passes_with(spark_python(), "test_pyspark_full");
 }
 
 #[test]

@@ -1,0 +1,117 @@
+"""PySpark's DataFrames on Sheaf: row identity, errors, the token, and `sheaf spark-submit` on two clusters."""
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+import grpc
+import pyarrow as pa
+import pyarrow.parquet as pq
+from program import PROGRAM
+from pyspark.errors import AnalysisException, UnsupportedOperationException
+from pyspark.sql import functions as F
+from pyspark.sql.connect import proto
+from pyspark.sql.connect.proto.base_pb2_grpc import SparkConnectServiceStub
+from pyspark_case import SessionCase
+from pyspark_programs import list_cases
+from standing_cluster import StandingCluster
+
+
+class DataFrames(SessionCase):
+    def test_a_sample_of_the_cases_gives_the_answers_of_spark(self):
+        self.assert_answers_of_spark([case for case in list_cases() if "lambda" not in case][::4])
+
+    def test_splits_of_duplicate_rows_are_disjoint_and_stable(self):
+        pq.write_table(pa.table({"x": [1] * 250}), "equal.parquet")
+        rows = self.spark.read.parquet("equal.parquet")
+        rows = rows.union(rows).select(F.explode(F.array("x", "x")))
+        rows = rows.withColumn("id", F.monotonically_increasing_id())
+        train, test = rows.randomSplit([0.5, 0.5], seed=1)
+        train_ids, test_ids = ([row.id for row in part.collect()] for part in (train, test))
+        self.assertEqual(sorted(train_ids + test_ids), list(range(1000)))
+        self.assertAlmostEqual(len(train_ids), 500, delta=80)
+        self.assertEqual(train.drop("id").count(), len(train_ids))
+        self.assertEqual([row.id for row in train.cache().collect()], train_ids)
+        # The same seed must divide a part again, as cross-validation does.
+        self.assertAlmostEqual(train.filter(F.rand(1) < 0.5).count(), 250, delta=70)
+
+    def test_a_cached_frame_does_not_read_its_source_again(self):
+        pq.write_table(pa.table({"x": [3, 1, 2]}), "source.parquet")
+        rows = self.spark.read.parquet("source.parquet").cache()
+        self.assertEqual(rows.count(), 3)
+        os.remove("source.parquet")
+        self.assertEqual(rows.filter("x > 1").collect(), [(3,), (2,)])
+
+    def test_an_error_names_the_expression_and_its_line(self):
+        rows = self.spark.range(1).withColumn("wrong", F.array("id") + 1).filter("id = 0")
+        with self.assertRaisesRegex(AnalysisException, r"(?s)in `wrong`.*test_pyspark.py:\d+") as caught:
+            rows.show()
+        self.assertNotIn("__", str(caught.exception))
+
+    def test_what_would_change_a_result_is_rejected_by_name(self):
+        Path("a.csv").write_text("1\n")
+        for name, action in {
+            "timeZone": lambda: self.spark.conf.set("spark.sql.session.timeZone", "Asia/Tokyo"),
+            "nanValue": self.spark.read.csv("a.csv", nanValue="1").collect,
+            "nondeterministic": self.spark.range(1).select(F.udf(str).asNondeterministic()("id")).collect,
+        }.items():
+            with self.assertRaisesRegex(UnsupportedOperationException, name):
+                action()
+
+    def test_the_server_requires_its_token(self):
+        port = re.search(r":(\d+)/", os.environ["SPARK_REMOTE"])[1]
+        with grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
+            for metadata in ([], [("authorization", "Bearer wrong")]):
+                with self.assertRaises(grpc.RpcError) as caught:
+                    SparkConnectServiceStub(channel).Config(proto.ConfigRequest(), metadata=metadata)
+                self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAUTHENTICATED)
+
+
+SCRIPT = """
+import atexit
+import sys
+from pyspark import SparkConf, SparkContext
+from pyspark.sql import SparkSession, SQLContext, functions as F
+
+sc = SparkContext(conf=SparkConf().setMaster("local[2]"))
+spark = SparkSession.builder.master("yarn").getOrCreate()
+atexit.register(spark.stop)
+names = SQLContext(sc).createDataFrame(sc.parallelize("abc").zipWithIndex(), ["name", "k"])
+suffix = sc.broadcast("!")
+names = names.withColumn("name", F.udf(lambda name: name + suffix.value)("name")).localCheckpoint()
+sample = spark.read.parquet("rows").join(names, "k").sample(fraction=0.5, seed=3)
+sample.groupBy("name").agg(F.sum(sample.x * F.randn(4)), F.first("x")).write.parquet(sys.argv[2])
+print(spark.read.parquet(sys.argv[2]).rdd.map(tuple).collect())
+sys.exit(42)
+"""
+
+
+class Submit(unittest.TestCase):
+    def submit(self, *arguments, **variables):
+        env = os.environ | {"PYSPARK_DRIVER_PYTHON": sys.executable} | variables
+        command = [PROGRAM, "spark-submit", *map(str, arguments)]
+        done = subprocess.run(command, cwd=self.laptop, env=env, capture_output=True, text=True, timeout=600)
+        self.assertEqual(done.returncode, 42, done.stderr)
+        return done.stdout
+
+    def test_an_old_script_gives_the_same_bits_locally_and_on_three_workers_with_a_token(self):
+        self.laptop, lake = (Path(self.enterContext(tempfile.TemporaryDirectory())).resolve() for _ in range(2))
+        (self.laptop / "old.py").write_text(SCRIPT)
+        (self.laptop / "rows").mkdir()
+        for part in range(3):
+            rows = pa.table({"k": [0, 1, 2] * 100, "x": [(part + n % 50) / 7 for n in range(300)]})
+            pq.write_table(rows, self.laptop / f"rows/{part}.parquet")
+        local = self.submit("--master", "local", "--workers", 1, "old.py", "--help", "out")
+        self.assertEqual(re.findall("'(.*?)'", local), ["a!", "b!", "c!"])
+        with StandingCluster(lake) as cluster:
+            for _ in range(3):
+                cluster.add_worker("--allow-python=red")
+            cluster.run(f"namespaces create red --allow {lake} --allow-python=true")
+            cluster.run("roles grant rita editor --namespace red")
+            token = cluster.ask("tokens create --user rita")["token"]
+            options = ["--addr", cluster.addresses[0], "--namespace", "red"]
+            self.assertEqual(self.submit(*options, "old.py", "--to", lake / "out", SHEAF_API_TOKEN=token), local)
