@@ -23,6 +23,7 @@ use datafusion::physical_plan::{
 use futures::{Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
 
+use sheaf_sql::scan::row_positions::RowPositionExec;
 use sheaf_sql::unary;
 
 /// Time for which a stream may run before it yields to other tasks.
@@ -43,6 +44,13 @@ pub(crate) fn make_cancellable(writer: Arc<dyn ExecutionPlan>, token: &Cancellat
     let wrap_input = |input| Arc::new(CancellableExec { input, token: token.clone() }) as Arc<dyn ExecutionPlan>;
     let mut operator_count = 0_usize;
     let mut wrap = |node: Arc<dyn ExecutionPlan>| {
+        // This operator reads the configuration of its scan, so the wrapper of the scan moves above it.
+        if let Some(positions) = node.downcast_ref::<RowPositionExec>()
+            && let Some(wrapper) = positions.children()[0].downcast_ref::<CancellableExec>()
+        {
+            let scan: Arc<dyn ExecutionPlan> = Arc::new(RowPositionExec::new(Arc::clone(&wrapper.input), positions.column()));
+            return Ok(Transformed::yes(wrap_input(scan)));
+        }
         operator_count += 1;
         let needs_wrapper = node.children().is_empty()
             || operator_count.is_multiple_of(OPERATORS_PER_WRAPPER)
