@@ -72,7 +72,8 @@ class FitQuality(Case):
         self.check_every_learner("multiclass")
 
     def test_boosting_of_a_rare_class_does_not_diverge_whatever_the_unit_of_the_weights(self):
-        rows, train = generate(71, "binary", 20_000, -7), {"algorithm": "gradient_boosting", "task": "binary"}
+        rows = generate(71, "binary", 20_000, -7)
+        train = {"algorithm": "gradient_boosting", "task": "binary", "trees": 100}
         peer = compute_loss(HistGradientBoostingClassifier(l2_regularization=10, early_stopping=False), rows, "binary")
         result = self.fit(rows, train)
         self.assertLess(result["metrics"]["test"]["log_loss"], 1.05 * peer)

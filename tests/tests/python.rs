@@ -145,6 +145,11 @@ fn models_beat_a_constant_or_say_that_they_do_not() {
 }
 
 #[test]
+fn boosting_adapts_to_the_table_and_ensembles_are_explained() {
+    passes("test_boosting_defaults");
+}
+
+#[test]
 fn untidy_workbooks_and_old_parquet_files() {
     passes("test_real_files");
 }

@@ -1,0 +1,141 @@
+"""Adaptive defaults of boosting, target statistics of categories, and explanations of ensembles."""
+
+import json
+
+import lightgbm
+import numpy as np
+import onnxruntime
+import pandas as pd
+import pyarrow as pa
+from numpy.testing import assert_allclose
+from program import Case, stream
+
+BOOSTING = {"algorithm": "gradient_boosting", "task": "regression"}
+ENCODED = BOOSTING | {"trees": 12, "learning_rate": 0.3, "max_leaves": 8, "category_statistics": True}
+
+
+def generate(size=2400):
+    """Returns six training rows for each shop. The variances of the shop, `x` and the noise are 4, 1 and 0.25."""
+    random = np.random.default_rng(72)
+    shop, x = np.arange(size) // 8, random.integers(-6, 7, size) / 4
+    y = random.normal(0, 2, size)[shop] + x + random.normal(0, 0.5, size)
+    part = np.where(np.arange(size) % 4 == 0, "test", "train")
+    return pd.DataFrame({"shop": [f"s{number}" for number in shop], "x": x, "y": y, "part": part})
+
+
+ROWS = generate()
+NEW = pd.concat([ROWS[::16], pd.DataFrame({"shop": [None, "new"], "x": 0.5})], ignore_index=True)[["shop", "x"]]
+
+
+class Fits(Case):
+    def fit(self, name, rows, train, **sections):
+        sections = {"columns": {"target": "y"}, "split": {"by": "column", "column": "part"}} | sections
+        return self.train(name, rows, train=train, **sections)
+
+    def predict(self, name, rows, flags=""):
+        output = self.sheaf(f"predict {name}@latest --input - --to - {flags}", given=stream(rows)).stdout
+        return pa.ipc.open_stream(output).read_pandas()
+
+
+class CategoryStatistics(Fits):
+    def run_onnx(self, name):
+        self.sheaf(f"models export {name}@latest --format onnx --out {name}.onnx")
+        session = onnxruntime.InferenceSession(self.folder / f"{name}.onnx")
+        shops = json.loads(session.get_modelmeta().custom_metadata_map["sheaf.features"])[0]["values"]
+        features = NEW.assign(shop=NEW["shop"].map({shop: code for code, shop in enumerate(shops)}))
+        return session.run(None, {"features": features.to_numpy(np.float32)})[-1]
+
+    def test_rare_categories_are_learned_identically_on_one_and_three_workers(self):
+        train = ENCODED | {"random_thresholds": 0.3, "noise_penalty": 1, "relative_l2": 3}
+        result = self.fit("shops", ROWS, train, shard_rows=512)
+        # The best possible RMSE is 0.5, and 2 without the shop.
+        self.assertLess(result["metrics"]["test"]["rmse"], 0.85)
+        self.assertEqual(result["warnings"], [])
+        self.assertEqual([name for name, _ in result["features"]["largest"]], ["shop", "x"])
+        self.assertEqual(self.ask("run shops.yaml --workers 3")["model"]["sha256"], result["model"]["sha256"])
+
+    def test_a_rows_own_target_does_not_leak(self):
+        rows = ROWS.assign(
+            shop=[f"s{row // 2}" for row in ROWS.index], y=ROWS["y"].sample(frac=1, random_state=1).values
+        )
+        losses = self.fit("noise", rows, ENCODED)["training"]["loss"]
+        # Means that include the row would explain two thirds of the variance.
+        self.assertGreater(losses[-1], 0.85 * losses[0])
+
+    def test_warm_starts_can_be_explained_and_exported(self):
+        rows = ROWS.assign(part=ROWS["part"].replace("test", "validation"))
+        self.fit("warm", rows, ENCODED | {"trees": 2})
+        self.fit("warm", rows, BOOSTING | {"trees": 1, "cat_smooth": 1, "warm_start": "warm@1"})
+        result = self.fit("warm", rows[800:], ENCODED | {"warm_start": "warm@2"})
+        # The loss comes from the bins of training, and the metric from the stored model.
+        assert_allclose(2 * result["training"]["validation_loss"][-1], result["metrics"]["validation"]["rmse"] ** 2)
+        scored = self.predict("warm", NEW, "--explain")
+        assert_allclose(scored[["contribution_shop", "contribution_x", "base_value"]].sum(axis=1), scored["prediction"])
+        self.assertGreater(scored["contribution_shop"].std(), scored["contribution_x"].std())
+        assert_allclose(self.run_onnx("warm")[:, 0], scored["prediction"], atol=1e-5)
+
+    def test_every_class_gets_a_statistic_whatever_the_unit_of_the_weights(self):
+        rows = ROWS.assign(y=ROWS.index // 8 % 3)
+        train = ENCODED | {"task": "multiclass", "trees": 3, "relative_l2": 3}
+        self.assertEqual(self.fit("classes", rows, train)["metrics"]["test"]["accuracy"], 1)
+        self.fit("weighted", rows.assign(w=1024.0), train, columns={"target": "y", "weight": "w"})
+        assert_allclose(self.run_onnx("classes"), self.predict("weighted", NEW).filter(like="probability_"), atol=1e-5)
+
+
+class AdaptiveDefaults(Fits):
+    def test_the_planned_defaults_are_used_and_beat_lightgbm_on_a_noisy_table(self):
+        random = np.random.default_rng(3)
+        rows = pd.DataFrame(random.normal(size=(1200, 4))).add_prefix("x")
+        y = rows["x0"] + random.normal(0, 2, 1200)
+        result = self.fit("noisy", rows.assign(y=y, part=np.repeat(["train", "test"], 600)), BOOSTING)
+        peer = lightgbm.LGBMRegressor(verbose=-1, n_jobs=1).fit(rows[:600], y[:600]).predict(rows[600:])
+        self.assertLess(result["metrics"]["test"]["rmse"] ** 2, np.mean((peer - y[600:]) ** 2))
+        chosen = result["training"]["adaptive_defaults"]
+        self.assertEqual(self.ask("plan noisy.yaml")["adaptive_defaults"], chosen)
+        self.assertEqual(result["training"]["iterations"], chosen["trees"])
+        self.assertEqual(self.ask("models show noisy@1")["parameters"], chosen | {"task": "regression"})
+
+    def test_written_and_searched_parameters_take_precedence(self):
+        ROWS.to_parquet(self.folder / "rows.parquet")
+
+        def plan(params, **sections):
+            sections = {"columns": {"target": "y"}, "split": {"validation": 0.2}} | sections
+            self.write("plan", tables={"rows": "rows.parquet"}, train=BOOSTING | params, **sections)
+            return set(self.ask("plan plan.yaml").get("adaptive_defaults", {}))
+
+        for params in ({"n_estimators": 100}, {"learning_rate": 0.1}, {"objective": "huber"}, {"boosting": "dart"}):
+            self.assertEqual(plan(params), set(), params)
+        self.assertEqual(plan({}, tune={"space": {"train.learning_rate": [0.1, 0.2]}}), set())
+        names = plan({})
+        self.assertEqual(names - plan({"l2": 1, "max_leaves": 255}), {"relative_l2", "max_leaves", "max_depth"})
+        self.assertEqual(names - plan({}, columns={"target": "y", "group": "shop"}), {"category_statistics"})
+
+
+class EnsembleExplanations(Fits):
+    def test_a_column_changes_in_all_members_together(self):
+        rows = ROWS[:160].assign(z=np.random.default_rng(4).normal(size=160))
+        rows = rows.assign(y=rows["y"] + 2 * rows["z"])
+        steps = [[{"drop": "z"}, {"one_hot": "shop"}], [{"drop": "shop"}, {"standardize": "x"}]]
+        result = self.fit(
+            "stack",
+            rows,
+            [{"algorithm": "linear_regression", "l2": 0.001, "features": features} for features in steps],
+            split={"by": "column", "column": "part", "folds": 2},
+            tune={"stack": True, "metric": "rmse"},
+            evaluate={"explain": {"metric": "mse", "repeats": 20, "dependence": ["x", "shop"]}},
+        )
+        self.assertTrue(result["tune"]["ensemble"]["selected"])
+        test = rows[rows["part"] == "test"]
+
+        def predict_with(column, values):
+            changed = pd.concat([test.assign(**{column: value}) for value in values], ignore_index=True)
+            return self.predict("stack", changed)["prediction"].to_numpy().reshape(len(values), -1)
+
+        explanation = result["explanation"]
+        self.assertEqual([curve["feature"] for curve in explanation["dependence"]], ["x", "shop"])
+        for curve in explanation["dependence"]:
+            assert_allclose(curve["means"][0], predict_with(curve["feature"], curve["values"]).mean(axis=1), atol=1e-5)
+        self.assertEqual({entry["feature"] for entry in explanation["importance"]}, {"shop", "x", "z"})
+        for entry in explanation["importance"]:
+            errors = (predict_with(entry["feature"], test[entry["feature"]]) - test["y"].to_numpy()) ** 2
+            assert_allclose(entry["mean"], errors.mean() - errors.diagonal().mean(), atol=3 * entry["std"] / 20**0.5)
