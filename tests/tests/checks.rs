@@ -76,12 +76,12 @@ fn look_ahead_check_names_the_leaking_features() {
 fn examples_without_a_leak_raise_no_alarm() {
     let seeds: u64 = std::env::var("SHEAF_SEEDS").map_or(1, |seeds| seeds.parse().unwrap());
     let churn = ("churn", "100", include_str!("../../examples/churn/job.yaml"), "");
-    let demand = ("demand", "4", include_str!("../../examples/demand/job.yaml"), "\n  - no_look_ahead");
+    let demand = ("demand", "4", include_str!("../../examples/demand/job.yaml"), "\ntrain: {algorithm: linear_regression}");
     for seed in (0..seeds).map(|seed| seed.to_string()) {
         for (name, rows, job, more) in [churn, demand] {
             let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
             sheaf.run(&["data", "generate", name, "--rows", rows, "--seed", &seed, "--out", "data", "--quiet"]).succeeded();
-            // Cut the job off after its checks, because no training is needed.
+            // Cut the job off after its checks, because only a forecast needs a learner.
             sheaf.write("job.yaml", &format!("{}{more}\n", job.split_once("\nsplit:").unwrap().0));
             let result = sheaf.run_job("job.yaml", "store", &["--workers", "1"]).json();
             let check = result["checks"].as_array().unwrap().iter().find(|check| check["name"] == "no_look_ahead").unwrap();
