@@ -94,7 +94,7 @@ impl PreviewRequest {
                 report.warnings = info.warnings;
             }
             (PreviewSubject::Prepared(job), Some(count)) => {
-                let job = job.expand_model_calls().map_err(DataError::from)?;
+                let job = job.expand_sql().map_err(DataError::from)?;
                 report.rows = Some(runner.prepared_rows(job.sql(), self.now_ns, Some(u64::from(count))).await?);
             }
             (PreviewSubject::Prepared(job), None) => {

@@ -172,7 +172,7 @@ impl DataProfiler<'_> {
 
     /// Starts a pass over the prepared rows, with the scalar columns that are derived from nested ones.
     async fn read_rows(&self) -> Result<QueryRows, DataError> {
-        nested_columns::expand(self.runner.prepared_rows(self.job.expand_model_calls()?.sql(), self.now_ns, None).await?)
+        nested_columns::expand(self.runner.prepared_rows(self.job.expand_sql()?.sql(), self.now_ns, None).await?)
     }
 
     /// Returns the number of rows and their schema.

@@ -53,7 +53,7 @@ pub fn plan<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> B
             let series = plan(&series_job, execution, now_ns).await?;
             crate::forecast::check_series_columns(forecast, &series.schema)?;
         }
-        let expanded = job.expand_model_calls()?;
+        let expanded = job.expand_sql()?;
         let job: &Job = &expanded;
         let mut result = plan_once(job, execution, now_ns, /* shuffled */ false).await;
         if result.as_ref().is_ok_and(|result| needs_shuffle(job, result)) {
@@ -86,7 +86,7 @@ pub fn replan<'a>(
     previous: DatasetPlan,
 ) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
     Box::pin(async move {
-        let expanded = job.expand_model_calls()?;
+        let expanded = job.expand_sql()?;
         if let DatasetSource::Query(tables) = &previous.with_all_tables().dataset.source
             && let Ok(inputs) = QueryInputs::open(&expanded, execution, previous.now_ns).await
             && distributed_query::query_tables(inputs.open_tables, |name| tables.iter().any(|table| table.name == *name))

@@ -132,11 +132,7 @@ impl FeaturePreview {
         }
         // Read one extra row to find out whether the dataset has more than `limit` rows.
         let query_rows = runner
-            .prepared_rows(
-                job.expand_model_calls().map_err(DataError::from)?.sql(),
-                now_ns,
-                limit.map(|limit| limit.saturating_add(1)),
-            )
+            .prepared_rows(job.expand_sql().map_err(DataError::from)?.sql(), now_ns, limit.map(|limit| limit.saturating_add(1)))
             .await?;
         let mut warnings = query_rows.warnings.clone();
         let (batch, has_more_rows) = collect_rows(query_rows, limit).await?;

@@ -235,7 +235,7 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
     let sql_tables = [SqlTable { name: table.name.clone(), schema: Arc::clone(&table_schema), provider: None }];
     let session = &sql::with_python_functions(session, &job.functions)?;
     let source = session.copied_config().get_extension::<ModelSource>().unwrap_or_default();
-    let (session, expanded) = (&with_model_functions(session, &job.sql_models, &source)?, job.expand_model_calls()?);
+    let (session, expanded) = (&with_model_functions(session, &job.sql_models, &source)?, job.expand_sql()?);
     let job: &Job = &expanded;
     let mut job_query = JobQuery::new(job.sql())?;
     // Ignore the warnings, which apply only to JSON files.

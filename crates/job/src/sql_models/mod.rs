@@ -38,7 +38,7 @@ impl Job {
     }
 
     /// Returns the job with the model calls of `prepare` and its views expanded, and with the query of its forecast.
-    pub fn expand_model_calls(&self) -> Result<Cow<'_, Self>, JobError> {
+    pub fn expand_sql(&self) -> Result<Cow<'_, Self>, JobError> {
         if self.sql_models.is_empty() && self.forecast.is_none() {
             return Ok(Cow::Borrowed(self));
         }
