@@ -293,6 +293,17 @@ fn all_entry_points_score_the_same_inputs() {
 }
 
 #[test]
+fn forecasts_use_only_the_past() {
+    passes("test_forecast");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn forecasts_work_with_searches_and_calendars() {
+    passes("test_forecast_full");
+}
+
+#[test]
 fn target_transforms_match_scikit_learn() {
     passes("test_target_transform");
 }
