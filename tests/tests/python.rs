@@ -210,6 +210,17 @@ fn pyspark_programs_match_spark_and_its_docstrings() {
 }
 
 #[test]
+fn pyspark_ml_pipelines_are_fitted_saved_and_served() {
+    passes_with(connect_python(), "test_pyspark_ml");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn pyspark_ml_matches_spark_and_runs_its_examples() {
+    passes_with(spark_python(), "test_pyspark_ml_full");
+}
+
+#[test]
 fn spark_dialect_supports_scoring_and_pruning() {
     passes("test_spark_translation");
 }

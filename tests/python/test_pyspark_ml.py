@@ -1,0 +1,100 @@
+"""`pyspark.ml` on Sheaf: Spark's recorded results, saved and published pipelines, and errors."""
+
+import contextlib
+import json
+import os
+import urllib.request
+from unittest import mock
+
+import numpy as np
+import program
+import pyspark_ml_cases as cases
+from pyspark.errors import IllegalArgumentException, PySparkException, UnsupportedOperationException
+from pyspark.ml import Pipeline, PipelineModel
+from pyspark.ml.classification import GBTClassifier, LogisticRegression
+from pyspark.ml.clustering import KMeans
+from pyspark.ml.feature import StandardScaler, StringIndexerModel, VectorAssembler
+from pyspark.ml.linalg import Vectors
+
+import sheaf.spark.ml
+
+DEFAULT_TIER = ("logistic_elastic_net", "tree", "invalid_values", "text")
+
+
+@contextlib.contextmanager
+def open_session(folder, store=".sheaf", workers=1):
+    environment = mock.patch.dict(os.environ, SHEAF_STORE=str(folder / store))
+    with (
+        contextlib.chdir(folder),
+        environment,
+        sheaf.cluster(workers=workers, threads=1),
+        sheaf.spark.session() as spark,
+    ):
+        yield spark
+
+
+class SessionCase(program.Case):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.spark = cls.enterClassContext(open_session(cls.folder))
+        cls.raw = cases.make_rows(cls.spark)
+        cls.rows = cases.apply(cls.raw, *cases.encoders())
+
+    def compare_with_spark(self, names):
+        recorded = cases.read_recorded()
+        for name in names:
+            with self.subTest(name):
+                actual = cases.to_plain(cases.CASES[name](self.rows))
+                self.assertEqual(cases.list_differences(actual, recorded[name]), [])
+
+
+class Operators(SessionCase):
+    def test_main_operators_match_spark(self):
+        self.compare_with_spark(DEFAULT_TIER)
+
+    def test_saved_pipeline_is_published_served_and_monitored(self):
+        fitted = Pipeline(stages=[*cases.encoders(), LogisticRegression(regParam=0.1)]).fit(self.raw)
+        fitted.save("pipeline")
+        self.assertEqual(sheaf.spark.ml.publish(PipelineModel.load("pipeline"), "towns", self.raw), "towns@1")
+        self.assertEqual(sheaf.spark.ml.publish(fitted, "towns", self.raw), "towns@1")
+        scored = fitted.transform(self.raw).collect()
+        records = [{"a": row.a, "b": row.b, "town": row.town} for row in scored]
+        body = json.dumps({"dataframe_records": records}).encode()
+        with self.served("towns") as url:
+            request = urllib.request.Request(f"{url}/invocations", body, {"Content-Type": "application/json"})
+            with urllib.request.urlopen(request) as response:
+                served = json.load(response)["predictions"]
+        self.assertEqual([row["probability"] for row in served], [row.probability[1] for row in scored])
+        self.raw.write.parquet("new")
+        self.assertIn("hot", self.sheaf("monitor towns --table input=new").stdout.decode())
+
+    def test_sparse_vectors_survive_caching_and_files(self):
+        vectors = [Vectors.sparse(9, {4: 2}), Vectors.dense(range(9)), None]
+        rows = self.spark.createDataFrame([(vector,) for vector in vectors], ["v"]).cache()
+        self.assertEqual(repr([row.v for row in rows.collect()]), repr(vectors))
+        rows.dropna().write.parquet("vectors")
+        model = StandardScaler(inputCol="v").fit(self.spark.read.parquet("vectors"))
+        np.testing.assert_allclose(model.mean, (vectors[0].toArray() + vectors[1].toArray()) / 2)
+
+    def test_errors_name_their_cause(self):
+        with self.assertRaisesRegex(PySparkException, "Unseen label in town: York"):
+            known = [town for town in cases.TOWNS if town != "York"]
+            StringIndexerModel.from_labels(known, "town", "i").transform(self.raw).collect()
+        with self.assertRaisesRegex(PySparkException, "gap contains NULL"):
+            KMeans().fit(VectorAssembler(inputCols=["gap"], outputCol="features").transform(self.raw))
+        with self.assertRaisesRegex(IllegalArgumentException, "from 0 to 1, but one is 2"):
+            GBTClassifier(labelCol="kind").fit(self.rows)
+        with self.assertRaisesRegex(UnsupportedOperationException, "distanceMeasure"):
+            KMeans(distanceMeasure="cosine").fit(self.rows)
+        with self.assertRaisesRegex(PySparkException, "out of bounds for a vector of size 2"):
+            self.spark.sql("SELECT ml_sparse(2, array(2), array(1))").collect()
+
+    def test_overwrite_removes_only_saved_models(self):
+        (self.folder / "notes").mkdir()
+        (self.folder / "notes/important.txt").touch()
+        with self.assertRaisesRegex(PySparkException, "not a saved model"):
+            Pipeline(stages=[]).write().overwrite().save("notes")
+        KMeans(k=3).save("learner")
+        KMeans(k=4).write().overwrite().save("learner")
+        self.assertEqual(KMeans.load("learner").getK(), 4)
