@@ -17,6 +17,9 @@ class ElasticCluster(StandingCluster):
     def __init__(self, directory, coordinators=1, **settings):
         (directory / "autoscale.yaml").write_text(json.dumps(settings))
         options = f"--autoscale {directory}/autoscale.yaml"
+        if coordinators > 1:
+            # Many workers that start at once can starve the Raft heartbeats on a small machine.
+            options += " --election-timeout 5s"
         super().__init__(directory, coordinators=coordinators, options=options)
         # The first and the last time at which each worker process was seen.
         self.lifetimes = {}
@@ -46,7 +49,7 @@ class ElasticCluster(StandingCluster):
         self.wait_until(lambda: len(self.ask("cluster status")["workers"]) == count, f"{count} workers")
 
     def restart_leader(self):
-        node = self.ask("cluster members list")["leader"]
+        node = self.wait_until(lambda: self.ask("cluster members list")["leader"], "a leader")
         self.kill(self.coordinators[node])
         self.start_coordinator(node)
 

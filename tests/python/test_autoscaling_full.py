@@ -3,6 +3,8 @@
 import os
 import signal
 
+import pyarrow.csv
+import pyarrow.parquet
 from elastic_cluster import ElasticCase, ElasticCluster
 from program import PROGRAM
 
@@ -26,11 +28,15 @@ TERMINATE = '[ ! -e "machines/$SHEAF_LAUNCH_ID" ] || kill "$(cat "machines/$SHEA
 
 class AutoscalingFaultTest(ElasticCase):
     def test_reclaimed_workers_and_a_restart_change_neither_the_model_nor_the_total_usage(self):
-        self.write_job("large", 850_000)
+        self.write_job("large", 850_000, tables={"rows": "large.parquet"})
+        rows = pyarrow.csv.read_csv(self.directory / "large.csv")
+        pyarrow.parquet.write_table(rows, self.directory / "large.parquet", row_group_size=65_536)
         with ElasticCluster(self.directory, provider="local", workers=WORKERS | {"max": 4, "idle": "20s"}) as cluster:
             expected = cluster.ask("run large.yaml --workers 1")["model"]["sha256"]
             with cluster.held_job("large.yaml") as job:
                 cluster.wait_for_workers(4)
+                before_start = (cluster.root / "log").read_text().split("phase started")[0]
+                self.assertEqual(before_start.count("worker joined"), 4)
                 for pid in cluster.list_launched()[:2]:
                     os.kill(pid, signal.SIGKILL)
             self.assertEqual(cluster.finish(job)["result"]["model"]["sha256"], expected)

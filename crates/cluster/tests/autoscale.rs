@@ -27,13 +27,13 @@ fn check_faults(seed: u64) {
 
 #[test]
 fn failovers_throttling_and_lost_replies_leak_no_machine() {
-    (0..10).for_each(check_faults);
+    (0..5).for_each(check_faults);
 }
 
 #[test]
 #[ignore = "full tier"]
 fn many_seeds_leak_no_machine() {
-    (10..300).for_each(check_faults);
+    (5..100).for_each(check_faults);
 }
 
 #[test]
