@@ -18,7 +18,7 @@ class ElasticCluster(StandingCluster):
         (directory / "autoscale.yaml").write_text(json.dumps(settings))
         options = f"--autoscale {directory}/autoscale.yaml"
         if coordinators > 1:
-            # Many workers that start at once can starve the Raft heartbeats on a small machine.
+            # Many launches at once can starve the Raft heartbeats on a small machine.
             options += " --election-timeout 5s"
         super().__init__(directory, coordinators=coordinators, options=options)
         # The first and the last time at which each worker process was seen.

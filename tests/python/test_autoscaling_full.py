@@ -6,7 +6,6 @@ import signal
 import pyarrow.csv
 import pyarrow.parquet
 from elastic_cluster import ElasticCase, ElasticCluster
-from program import PROGRAM
 
 WORKERS = {"threads": 1, "memory": "1GiB"}
 
@@ -50,8 +49,11 @@ class AutoscalingFaultTest(ElasticCase):
 
     def test_killing_leaders_during_50_launches_leaks_no_machine(self):
         (self.directory / "machines").mkdir()
+        # Fifty real workers would starve a small machine, so `sh worker` stands for a machine that is still booting.
+        os.mkfifo(self.directory / "boot")
+        (self.directory / "worker").write_text("read line < boot\n")
         command = {
-            "launch": ["sh", "-c", LAUNCH, PROGRAM],
+            "launch": ["sh", "-c", LAUNCH, "sh"],
             "list": ["ls", "machines"],
             "terminate": ["sh", "-c", TERMINATE],
         }
@@ -62,7 +64,7 @@ class AutoscalingFaultTest(ElasticCase):
             for count in (5, 25):
                 cluster.wait_until(lambda count=count: cluster.peak >= count, f"{count} machines")
                 cluster.restart_leader()
-            cluster.wait_for_workers(50)
+            cluster.wait_until(lambda: cluster.peak >= 50, "50 machines")
             settings = self.directory / "autoscale.yaml"
             settings.write_text(settings.read_text().replace('"min": 50', '"min": 0'))
             for process in cluster.list_processes():
