@@ -99,6 +99,11 @@ fn decisions_slices_and_intervals_match_scikit_learn_fairlearn_and_scipy() {
 }
 
 #[test]
+fn prediction_intervals_cover_known_noise() {
+    passes("test_prediction_intervals");
+}
+
+#[test]
 fn alerts_reach_a_webhook_in_each_format() {
     passes("test_alerts");
 }
