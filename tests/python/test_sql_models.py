@@ -74,6 +74,8 @@ class SqlModels(Case):
         scored = self.sql("SELECT *, predict_proba('buys', *) AS p FROM ML.PREDICT(MODEL `buys`, TABLE t) ORDER BY id")
         self.assertEqual(list(scored["predicted_label"]), list(peer.predict(x)))
         assert_allclose(scored["p"], probabilities[:, 1], atol=1e-5)
+        margins = self.sql("SELECT predict_margins('buys', *)[1] AS m FROM t ORDER BY id")
+        assert_allclose(margins["m"], peer.decision_function(x), atol=1e-4)
         by_class = pd.DataFrame([{e["label"]: e["prob"] for e in row} for row in scored["predicted_label_probs"]])
         assert_allclose(by_class[["no", "yes"]], probabilities, atol=1e-5)
         evaluated = self.sql(
@@ -82,6 +84,25 @@ class SqlModels(Case):
         )
         assert_allclose(evaluated["log_loss"], [metrics.log_loss(y[200:], probabilities[200:])] * 2, atol=1e-5)
         assert_allclose(evaluated["f1_score"], metrics.f1_score(y[200:], peer.predict(x[200:]), pos_label="yes"))
+
+    def test_a_script_trains_and_explains_a_model(self):
+        script = f"""#standardSQL
+            CREATE OR REPLACE VIEW `shop.input` AS SELECT id, "B c", y FROM t WHERE MOD(id, 10) < 8;
+            CREATE MODEL `shop.explained` {LINEAR} AS SELECT * FROM `shop.input`;
+            SELECT * FROM ML.EXPLAIN_PREDICT(MODEL `shop.explained`, TABLE `shop.input`, STRUCT(1 AS top_k_features))
+            ORDER BY id"""
+        rows = self.rows[self.rows["id"] % 10 < 8]
+        x = rows[["B c", "id"]]
+        peer = LinearRegression().fit(x, rows["y"])
+        contributions = (x - x.mean()) * peer.coef_
+        explained = self.sql(script)
+        assert_allclose(explained["prediction_value"], peer.predict(x), atol=1e-4)
+        top_features = [entry["feature"] for (entry,) in explained["top_feature_attributions"]]
+        self.assertEqual(top_features, list(contributions.abs().idxmax(axis=1)))
+        overall = self.sql("SELECT * FROM ML.GLOBAL_EXPLAIN(MODEL `shop.explained`) ORDER BY feature")
+        assert_allclose(overall["attribution"], contributions.abs().mean(), atol=1e-4)
+        weights = self.sql("SELECT * FROM ML.WEIGHTS(MODEL `shop.explained`)").set_index("processed_input")["weight"]
+        assert_allclose(weights[["B c", "id", "__INTERCEPT__"]], [*peer.coef_, peer.intercept_], atol=1e-4)
 
     def test_ml_predict_scores_each_row_once(self):
         self.sql("CREATE MODEL once OPTIONS (model_type = 'logistic_reg') AS SELECT a, label FROM t")

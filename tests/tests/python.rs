@@ -74,6 +74,16 @@ fn commands_and_the_package_work_against_a_remote_cluster() {
 }
 
 #[test]
+fn scripts_and_subqueries_match_duckdb() {
+    passes("test_sql_scripts");
+}
+
+#[test]
+fn row_positions_and_ordered_and_partitioned_output() {
+    passes("test_row_order");
+}
+
+#[test]
 fn models_in_sql_match_scikit_learn() {
     passes("test_sql_models");
 }

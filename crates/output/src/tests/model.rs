@@ -156,7 +156,8 @@ impl CommitWorkload {
         let layout = output.plan_layout(batch(0).schema()).await?;
         let (staging, mut files) = (output.staging_directory(), Vec::new());
         for index in 0..run.files {
-            let (rows, name) = (batch(100 * run.number + index), format!("part-{index:05}.parquet"));
+            let partition = if index == 2 && layout.is_none() { "p=1/" } else { "" };
+            let (rows, name) = (batch(100 * run.number + index), format!("{partition}part-{index:05}.parquet"));
             let file = tempfile::NamedTempFile::new_in(self.folder.path()).unwrap();
             let mut writer = ArrowWriter::try_new(file.as_file(), rows.schema(), None).unwrap();
             writer.write(&rows).unwrap();
