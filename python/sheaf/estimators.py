@@ -947,8 +947,9 @@ class GradientBoostingClassifier(Classifier):
     lambdarank_norm
         Whether ranking objectives normalize the gradients of each query (default: true).
     trees
-        Number of boosting rounds; for multiclass, each round adds one tree per class (default: 100; aliases:
-        `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
+        Number of boosting rounds; for multiclass, each round adds one tree per class. If neither this nor
+        `learning_rate` is set, both and the regularization adapt to the table, as `sheaf plan` shows (default: 100;
+        aliases: `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
     learning_rate
         Shrinkage factor applied to the leaf values of each tree (default: 0.1; aliases: `eta`, `step_size`,
         `shrinkage`).
@@ -970,12 +971,21 @@ class GradientBoostingClassifier(Classifier):
     l2
         L2 regularization of the leaf values (default: 0; for a class with less than 5% of the weight, it rises to 10 as
         the class gets rarer; aliases: `reg_lambda`, `lambda_l2`, `l2_regularization`, `lambda`).
+    relative_l2
+        Additional L2 regularization in units of the mean row weight; if it is set, `l2` defaults to 0 for all classes
+        (default: 0).
     max_delta_step
         Maximum absolute leaf value before the learning rate is applied; 0 means no limit (default: 10 for `binary` and
         `multiclass`, otherwise 0; aliases: `max_leaf_output`).
     min_split_gain
         A node is split only if the loss reduction is greater than this value (default: 0; aliases: `gamma`,
         `min_gain_to_split`).
+    noise_penalty
+        A split must gain this multiple of the estimated noise for each level below the root, so noisy targets get
+        smaller trees (default: 0).
+    random_thresholds
+        Fraction of the trees that try one random threshold per numeric feature, which gives smoother predictions
+        (default: 0).
     subsample
         Fraction of the training rows sampled for each tree (default: 1; aliases: `bagging_fraction`,
         `subsampling_rate`, `sample_rate`).
@@ -986,6 +996,9 @@ class GradientBoostingClassifier(Classifier):
     max_bins
         Maximum number of histogram bins per feature; missing values get an additional bin (default: 255; aliases:
         `max_bin`).
+    category_statistics
+        Whether columns with more than 64 categories are split by the cross-fitted mean target and count of each
+        category (default: false).
     cat_smooth
         Smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be
         considered (default: 10).
@@ -1096,12 +1109,16 @@ class GradientBoostingClassifier(Classifier):
         min_child_weight: float | None = None,
         l1: float | None = None,
         l2: float | None = None,
+        relative_l2: float | None = None,
         max_delta_step: float | None = None,
         min_split_gain: float | None = None,
+        noise_penalty: float | None = None,
+        random_thresholds: float | None = None,
         subsample: float | None = None,
         colsample_bytree: float | None = None,
         colsample_bynode: float | None = None,
         max_bins: int | None = None,
+        category_statistics: bool | None = None,
         cat_smooth: float | None = None,
         cat_l2: float | None = None,
         max_cat_threshold: int | None = None,
@@ -1137,12 +1154,16 @@ class GradientBoostingClassifier(Classifier):
         self.min_child_weight = min_child_weight
         self.l1 = l1
         self.l2 = l2
+        self.relative_l2 = relative_l2
         self.max_delta_step = max_delta_step
         self.min_split_gain = min_split_gain
+        self.noise_penalty = noise_penalty
+        self.random_thresholds = random_thresholds
         self.subsample = subsample
         self.colsample_bytree = colsample_bytree
         self.colsample_bynode = colsample_bynode
         self.max_bins = max_bins
+        self.category_statistics = category_statistics
         self.cat_smooth = cat_smooth
         self.cat_l2 = cat_l2
         self.max_cat_threshold = max_cat_threshold
@@ -1184,8 +1205,9 @@ class GradientBoostingRegressor(Regressor):
     lambdarank_norm
         Whether ranking objectives normalize the gradients of each query (default: true).
     trees
-        Number of boosting rounds; for multiclass, each round adds one tree per class (default: 100; aliases:
-        `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
+        Number of boosting rounds; for multiclass, each round adds one tree per class. If neither this nor
+        `learning_rate` is set, both and the regularization adapt to the table, as `sheaf plan` shows (default: 100;
+        aliases: `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
     learning_rate
         Shrinkage factor applied to the leaf values of each tree (default: 0.1; aliases: `eta`, `step_size`,
         `shrinkage`).
@@ -1207,12 +1229,21 @@ class GradientBoostingRegressor(Regressor):
     l2
         L2 regularization of the leaf values (default: 0; for a class with less than 5% of the weight, it rises to 10 as
         the class gets rarer; aliases: `reg_lambda`, `lambda_l2`, `l2_regularization`, `lambda`).
+    relative_l2
+        Additional L2 regularization in units of the mean row weight; if it is set, `l2` defaults to 0 for all classes
+        (default: 0).
     max_delta_step
         Maximum absolute leaf value before the learning rate is applied; 0 means no limit (default: 10 for `binary` and
         `multiclass`, otherwise 0; aliases: `max_leaf_output`).
     min_split_gain
         A node is split only if the loss reduction is greater than this value (default: 0; aliases: `gamma`,
         `min_gain_to_split`).
+    noise_penalty
+        A split must gain this multiple of the estimated noise for each level below the root, so noisy targets get
+        smaller trees (default: 0).
+    random_thresholds
+        Fraction of the trees that try one random threshold per numeric feature, which gives smoother predictions
+        (default: 0).
     subsample
         Fraction of the training rows sampled for each tree (default: 1; aliases: `bagging_fraction`,
         `subsampling_rate`, `sample_rate`).
@@ -1223,6 +1254,9 @@ class GradientBoostingRegressor(Regressor):
     max_bins
         Maximum number of histogram bins per feature; missing values get an additional bin (default: 255; aliases:
         `max_bin`).
+    category_statistics
+        Whether columns with more than 64 categories are split by the cross-fitted mean target and count of each
+        category (default: false).
     cat_smooth
         Smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be
         considered (default: 10).
@@ -1333,12 +1367,16 @@ class GradientBoostingRegressor(Regressor):
         min_child_weight: float | None = None,
         l1: float | None = None,
         l2: float | None = None,
+        relative_l2: float | None = None,
         max_delta_step: float | None = None,
         min_split_gain: float | None = None,
+        noise_penalty: float | None = None,
+        random_thresholds: float | None = None,
         subsample: float | None = None,
         colsample_bytree: float | None = None,
         colsample_bynode: float | None = None,
         max_bins: int | None = None,
+        category_statistics: bool | None = None,
         cat_smooth: float | None = None,
         cat_l2: float | None = None,
         max_cat_threshold: int | None = None,
@@ -1374,12 +1412,16 @@ class GradientBoostingRegressor(Regressor):
         self.min_child_weight = min_child_weight
         self.l1 = l1
         self.l2 = l2
+        self.relative_l2 = relative_l2
         self.max_delta_step = max_delta_step
         self.min_split_gain = min_split_gain
+        self.noise_penalty = noise_penalty
+        self.random_thresholds = random_thresholds
         self.subsample = subsample
         self.colsample_bytree = colsample_bytree
         self.colsample_bynode = colsample_bynode
         self.max_bins = max_bins
+        self.category_statistics = category_statistics
         self.cat_smooth = cat_smooth
         self.cat_l2 = cat_l2
         self.max_cat_threshold = max_cat_threshold
