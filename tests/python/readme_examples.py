@@ -11,8 +11,9 @@ import sheaf
 ROOT = Path(__file__).parents[2]
 
 
-def find_block(language):
-    (block,) = re.findall(rf"^```{language}\n(.*?)^```", (ROOT / "README.md").read_text(), re.M | re.S)
+def find_block(language, uses_pyspark=False):
+    blocks = re.findall(rf"^```{language}\n(.*?)^```", (ROOT / "README.md").read_text(), re.M | re.S)
+    (block,) = (block for block in blocks if ("pyspark" in block) == uses_pyspark)
     return block
 
 

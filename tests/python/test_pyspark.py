@@ -1,7 +1,11 @@
 """PySpark's DataFrames on Sheaf: row identity, errors, the token, and `sheaf spark-submit` on two clusters."""
 
+import contextlib
+import io
+import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -18,12 +22,21 @@ from pyspark.sql.connect import proto
 from pyspark.sql.connect.proto.base_pb2_grpc import SparkConnectServiceStub
 from pyspark_case import SessionCase
 from pyspark_programs import list_cases
+from readme_examples import ROOT, find_block
 from standing_cluster import StandingCluster
 
 
 class DataFrames(SessionCase):
     def test_a_sample_of_the_cases_gives_the_answers_of_spark(self):
         self.assert_answers_of_spark([case for case in list_cases() if "lambda" not in case][::4])
+
+    def test_the_program_of_the_readme(self):
+        shutil.copytree(ROOT / "examples/breast-cancer", "examples/breast-cancer")
+        with contextlib.redirect_stdout(io.StringIO()) as output:
+            exec(find_block("python", uses_pyspark=True), {})
+        # scikit-learn's LogisticRegression without a penalty, with newton-cholesky and tol=1e-12.
+        for found, expected in zip(json.loads(output.getvalue()), [-0.02055638, 0.026793], strict=True):
+            self.assertAlmostEqual(found, expected, 5)
 
     def test_splits_of_duplicate_rows_are_disjoint_and_stable(self):
         pq.write_table(pa.table({"x": [1] * 250}), "equal.parquet")
