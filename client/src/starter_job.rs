@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 
 use serde_json::json;
-use sheaf_table_spec::{CsvOptions, ExcelOptions};
+use sheaf_table_spec::{CsvOptions, ExcelOptions, quote_identifier};
 
 use crate::render::escape::is_unprintable;
 
@@ -463,10 +463,6 @@ fn quote_yaml(text: &str) -> String {
         }
     }
     out
-}
-
-fn quote_identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use sheaf_job::{CheckSpec, Job};
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_statistics::counts::CountsOutput;
 use sheaf_statistics::duplicates::DuplicatesOutput;
-use sheaf_table_spec::{ColumnRoles, PREPARED, TableSpec};
+use sheaf_table_spec::{ColumnRoles, PREPARED, TableSpec, quote_identifier};
 
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::{FeatureType, FitError, expression};
@@ -86,7 +86,7 @@ impl CheckSource {
             }
             CheckSource::Query(sql) => {
                 // Expose the prepared rows to the query as a view, unless the job has a table of that name.
-                let last_table_sql = tables.last().map(|table| format!("SELECT * FROM \"{}\"", table.name.replace('"', "\"\"")));
+                let last_table_sql = tables.last().map(|table| format!("SELECT * FROM {}", quote_identifier(&table.name)));
                 let prepared_sql = job.prepare.clone().or(last_table_sql).unwrap_or_default();
                 if tables.iter().all(|table| table.name != PREPARED) {
                     tables.push(TableSpec::view(PREPARED, prepared_sql));

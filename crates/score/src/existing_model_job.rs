@@ -8,7 +8,7 @@ use sheaf_job::{EvaluateSpec, Job, WriteSpec};
 use sheaf_registry::models::{ModelId, ModelRecord};
 use sheaf_requests::job_request::PREPARED_VIEW;
 use sheaf_table_spec::forecast::ExampleSelection;
-use sheaf_table_spec::{ColumnRoles, LabelUse, TableSpec};
+use sheaf_table_spec::{ColumnRoles, LabelUse, TableSpec, quote_identifier};
 
 /// A job that uses an existing model. The model is resolved when the job is accepted, because aliases may change
 /// afterward.
@@ -71,7 +71,6 @@ impl ExistingModelJob {
     /// conflicting labels are dropped. `prepared_columns` lists the columns of the monitored rows.
     pub fn labeled_rows_job(&self, prepared_columns: &[&str]) -> Result<Option<Job>, JobError> {
         let (Some(monitor), Some(target)) = (&self.job.monitor, &self.job.columns.target) else { return Ok(None) };
-        let quote_identifier = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
         let mut job =
             Job { checks: Vec::new(), evaluate: monitor.extend_evaluation(self.job.evaluate.clone()), ..self.job.clone() };
         if let (Some(input), None) = (&mut job.scoring, &monitor.labels) {

@@ -6,7 +6,7 @@ use serde_json::{Number, Value, json};
 use sheaf_model_spec::user_code::{ComputeDevice, PythonEnvironment};
 use sheaf_table_spec::duration::JobDuration;
 use sheaf_table_spec::python::{DEFAULT_MAX_GROUP_ROWS, PythonCall, PythonTable};
-use sheaf_table_spec::{SqlDialect, TableSpec};
+use sheaf_table_spec::{SqlDialect, TableSpec, quote_identifier};
 
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::sections::sql_names::{read_type_name, validate_sql_name};
@@ -159,7 +159,7 @@ pub fn read_table(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &st
     }
     let mut function = read_call(reader, &fields, "python", returns)?;
     let max_error_fraction = read_error_fraction(reader, &fields, &mut function.returns);
-    table.sql = Some(format!("SELECT * FROM \"{}\"", from?.replace('"', "\"\"")));
+    table.sql = Some(format!("SELECT * FROM {}", quote_identifier(&from?)));
     table.python = Some(Box::new(PythonTable { function, by, order, max_group_rows, max_error_fraction }));
     Some(())
 }
