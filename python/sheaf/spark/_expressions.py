@@ -30,7 +30,7 @@ from ._types import parse_type, type_sql
 from ._udfs import Udf
 from ._windows import Window, format_bounds
 
-_ML_FUNCTIONS = ("vector_to_array", "array_to_vector", "aggregate_metrics")
+_ML_FUNCTIONS = ("vector_to_array", "array_to_vector", "aggregate_metrics", "unwrap_udt", "array_binary_search")
 _ASSOCIATIVE_GROUPS = ({"+", "-"}, {"*", "/"}, {"and"}, {"or"})
 """Operators that associate to the left with each other."""
 

@@ -9,6 +9,8 @@ from collections.abc import Callable
 from typing import Any
 
 from pyspark.ml import clustering, feature, recommendation, regression, util
+from pyspark.sql import Column, functions
+from pyspark.sql.internal import InternalFunction
 
 _RELATION_METHODS = {
     clustering.LDAModel: "describeTopics",
@@ -28,11 +30,18 @@ def _pass_positionally(method: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
+def _find_argmax(arr: Column) -> Column:
+    """Replaces a fold of `OneVsRest` whose state changes its field names, which the engine rejects."""
+    numbers = functions.filter(arr, lambda score: ~score.isNaN())
+    return functions.coalesce(functions.array_position(arr, functions.array_max(numbers)), functions.lit(0)) - 1
+
+
 @functools.cache
 def patch_client() -> None:
     """Applies the corrections, once."""
     for owner, names in _RELATION_METHODS.items():
         for name in names.split():
             setattr(owner, name, _pass_positionally(getattr(owner, name)))
+    InternalFunction.array_argmax = _find_argmax  # type: ignore[method-assign]
     # A model's finalizer sends a request, which would wait forever once the interpreter has stopped the server.
     atexit.register(setattr, util, "del_remote_cache", lambda reference: None)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from pyspark.ml.linalg import VectorUDT
-from pyspark.sql.types import ArrayType, DoubleType, FloatType, LongType, StructField, StructType
+from pyspark.sql.types import ArrayType, DoubleType, FloatType, LongType, StructField, StructType, UserDefinedType
 
 from .._frame import Column, Frame
 from ._operator import Operator
@@ -41,6 +41,20 @@ def _array_to_vector(op: Operator, frame: Frame, values: Column) -> Column:
     return vector_column(f"array_to_vector({values.name})", f"ml_dense({values.sql})", None)
 
 
+def _unwrap_udt(op: Operator, frame: Frame, value: Column) -> Column:
+    kind = value.type or op.session.engine.types(frame, [value])[0]
+    op.check(isinstance(kind, UserDefinedType), f"{value.name} is not of a user-defined type")
+    assert isinstance(kind, UserDefinedType)
+    return Column(f"unwrap_udt({value.name})", value.sql, kind.sqlType())
+
+
+def _search_sorted(op: Operator, frame: Frame, values: Column, wanted: Column) -> Column:
+    """Returns what Java's `Arrays.binarySearch` does. `OneVsRest` reads sparse vectors with it."""
+    below = f"size(filter({values.sql}, __item -> __item < {wanted.sql}))"
+    sql = f"if(array_contains({values.sql}, {wanted.sql}), {below}, -1 - {below})"
+    return Column(f"array_binary_search({values.name}, {wanted.name})", sql)
+
+
 def _summarize(op: Operator, frame: Frame, metrics: Column, vector: Column, weight: Column) -> Column:
     names = re.findall(r"'([^']*)'", metrics.sql)
     size = measure_size(op, frame, vector)
@@ -63,9 +77,14 @@ def _summarize(op: Operator, frame: Frame, metrics: Column, vector: Column, weig
 
 def call_function(op: Operator, frame: Frame, args: list[Column]) -> Column:
     """Translates a call of the function that the operator names."""
-    if op.name == "aggregate_metrics":
-        return _summarize(op, frame, *args)
-    return _vector_to_array(op, frame, *args) if op.name == "vector_to_array" else _array_to_vector(op, frame, *args)
+    functions: dict[str, Callable[..., Column]] = {
+        "aggregate_metrics": _summarize,
+        "array_binary_search": _search_sorted,
+        "array_to_vector": _array_to_vector,
+        "unwrap_udt": _unwrap_udt,
+        "vector_to_array": _vector_to_array,
+    }
+    return functions[op.name](op, frame, *args)
 
 
 def parse_libsvm(op: Operator, lines: Frame, options: Mapping[str, str]) -> Frame:

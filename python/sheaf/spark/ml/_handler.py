@@ -112,7 +112,7 @@ class MlHandler:
         return transform(op, self._session.plan(relation.transform.input))
 
     def function(self, name: str, args: list[Column], frame: Frame) -> Column:
-        """Translates `vector_to_array`, `array_to_vector` or `aggregate_metrics`."""
+        """Translates a call of a function such as `vector_to_array`."""
         return call_function(Operator(self._session, name), frame, args)
 
     def read_libsvm(self, lines: Frame, options: Mapping[str, str]) -> Frame:
