@@ -5,10 +5,12 @@
 //! and `--nocapture` shows the duration of each.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod full_tier;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use sheaf_tests::python::{browser_python, cloud_python, connect_python, notebook_python, spark_python};
+use sheaf_tests::python::{connect_python, notebook_python};
 
 /// Returns the directories of the product's tests and of the package's tests.
 fn list_directories() -> [PathBuf; 2] {
@@ -139,12 +141,6 @@ fn drift_of_rare_values_matches_scipy() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn estimators_pass_check_estimator() {
-    passes("test_estimator_checks");
-}
-
-#[test]
 fn encoders_and_folds_match_scikit_learn() {
     passes("test_features_and_folds");
 }
@@ -180,26 +176,8 @@ fn nested_data_matches_duckdb_and_scikit_learn() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn nested_columns_pass_through_every_operator() {
-    passes("test_nested_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn sql_trains_and_calls_every_model_type() {
-    passes("test_sql_models_full");
-}
-
-#[test]
 fn orc_files_match_pyarrow() {
     passes("test_orc");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn orc_files_from_spark_and_damaged_ones() {
-    passes_with(spark_python(), "test_orc_full");
 }
 
 #[test]
@@ -208,20 +186,8 @@ fn spark_dialect_matches_recorded_answers() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn spark_dialect_matches_a_running_spark() {
-    passes_with(spark_python(), "test_spark_dialect_full");
-}
-
-#[test]
 fn pyspark_programs_run_unchanged() {
     passes_with(connect_python(), "test_pyspark");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn pyspark_programs_match_spark_and_its_docstrings() {
-    passes_with(spark_python(), "test_pyspark_full");
 }
 
 #[test]
@@ -230,20 +196,8 @@ fn pyspark_ml_pipelines_are_fitted_saved_and_served() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn pyspark_ml_matches_spark_and_runs_its_examples() {
-    passes_with(spark_python(), "test_pyspark_ml_full");
-}
-
-#[test]
 fn spark_dialect_supports_scoring_and_pruning() {
     passes("test_spark_translation");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn generated_queries_match_a_running_spark() {
-    passes_with(spark_python(), "test_spark_translation_full");
 }
 
 #[test]
@@ -264,18 +218,6 @@ fn runtime_filters_and_stage_reuse_match_duckdb() {
 #[test]
 fn join_strategy_is_chosen_per_join() {
     passes("test_join_strategy");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn generated_joins_of_mixed_strategies_match_duckdb() {
-    passes("test_join_strategy_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn tpcds_matches_duckdb() {
-    passes("test_tpcds_full");
 }
 
 #[test]
@@ -324,12 +266,6 @@ fn forecasts_use_only_the_past() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn forecasts_work_with_searches_and_calendars() {
-    passes("test_forecast_full");
-}
-
-#[test]
 fn target_transforms_match_scikit_learn() {
     passes("test_target_transform");
 }
@@ -342,12 +278,6 @@ fn transform_jobs_match_scikit_learn() {
 #[test]
 fn sql_operators_match_duckdb() {
     passes("test_sql_operators");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn edge_cases_of_sql_operators_match_duckdb() {
-    passes("test_sql_operators_full");
 }
 
 #[test]
@@ -376,18 +306,6 @@ fn tables_of_many_files_take_few_requests() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn networks_with_replicas_match_synchronous_training() {
-    passes("test_networks");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn queries_run_within_their_memory() {
-    passes("test_query_memory");
-}
-
-#[test]
 fn workers_merge_large_partials() {
     passes("test_reduce_scatter");
 }
@@ -398,79 +316,13 @@ fn trees_spill_their_state() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn random_delta_histories_match_deltalake() {
-    passes("test_delta_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn workers_infer_the_schemas_of_all_text_formats() {
-    passes("test_schema_inference_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn sparse_trees_match_dense_ones_in_bounded_memory() {
-    passes("test_sparse_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn ranks_of_millions_of_rows_take_few_passes() {
-    passes("test_ranks_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn all_estimators_pass_check_estimator() {
-    passes("test_estimator_checks_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn many_random_histories_match_polars() {
-    passes("test_history_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn the_grid_of_imported_models_matches_their_libraries() {
-    passes("test_imports_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn planning_time_is_linear_in_columns() {
-    passes("test_input_limits_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn the_full_matrix_of_scoring_inputs() {
-    passes("test_scoring_full");
-}
-
-#[test]
 fn generalized_linear_models_match_statsmodels() {
     passes("test_glm");
 }
 
 #[test]
-#[ignore = "full tier"]
-fn the_grid_of_generalized_linear_models_matches_statsmodels() {
-    passes("test_glm_full");
-}
-
-#[test]
 fn recommenders_train_and_recommend() {
     passes("test_recommender");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn recommenders_match_spark_and_implicit() {
-    passes_with(spark_python(), "test_recommender_full");
 }
 
 #[test]
@@ -484,20 +336,8 @@ fn messages_suggest_the_next_step() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn automl_handles_many_kinds_of_tables() {
-    passes("test_automl_full");
-}
-
-#[test]
 fn supervised_learners_match_their_peers() {
     passes("test_more_learners");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn supervised_learners_match_their_peers_on_public_data() {
-    passes_with(spark_python(), "test_more_learners_full");
 }
 
 #[test]
@@ -506,26 +346,8 @@ fn survival_models_match_lifelines() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn survival_models_match_lifelines_on_public_data() {
-    passes("test_survival_full");
-}
-
-#[test]
 fn unsupervised_learners_match_their_peers() {
     passes("test_unsupervised");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn unsupervised_learners_match_scikit_learn_on_public_data() {
-    passes_with(spark_python(), "test_unsupervised_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn unsupervised_learners_match_spark() {
-    passes_with(spark_python(), "test_unsupervised_spark_full");
 }
 
 #[test]
@@ -534,55 +356,13 @@ fn similarity_joins_find_close_pairs() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn similarity_joins_match_spark() {
-    passes_with(spark_python(), "test_similarity_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn spark_feature_examples_match() {
-    passes_with(spark_python(), "test_spark_examples_features_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn spark_supervised_examples_match() {
-    passes_with(spark_python(), "test_spark_examples_supervised_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn spark_unsupervised_examples_match() {
-    passes_with(spark_python(), "test_spark_examples_unsupervised_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn every_spark_example_has_a_test() {
-    passes_with(spark_python(), "test_spark_examples_index_full");
-}
-
-#[test]
 fn autoscaling_usage_and_budgets() {
     passes("test_autoscaling");
 }
 
 #[test]
-#[ignore = "full tier"]
-fn autoscaling_through_faults() {
-    passes("test_autoscaling_full");
-}
-
-#[test]
 fn python_code_on_a_standing_cluster() {
     passes("test_python_cluster");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn python_sql_functions_give_one_model_through_faults() {
-    passes("test_python_cluster_full");
 }
 
 #[test]
@@ -601,20 +381,8 @@ fn notebooks_ship_functions_and_classes() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn python_environments_from_lock_files() {
-    passes("test_user_code_full");
-}
-
-#[test]
 fn code_is_shipped_with_jobs_and_models() {
     passes("test_shipped_code");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn code_is_shipped_with_jobs_and_models_full() {
-    passes("test_shipped_code_full");
 }
 
 #[test]
@@ -623,20 +391,8 @@ fn embedding_steps() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn embeddings_match_pretrained_references() {
-    passes("test_embeddings_full");
-}
-
-#[test]
 fn python_functions_and_groups_in_sql() {
     passes("test_python_sql");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn python_functions_and_groups_in_sql_full() {
-    passes("test_python_sql_full");
 }
 
 #[test]
@@ -645,67 +401,13 @@ fn torch_jobs_are_validated() {
 }
 
 #[test]
-#[ignore = "full tier"]
-fn torch_training_matches_pytorch() {
-    passes("test_torch_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn torch_recipes_follow_lightning() {
-    passes("test_torch_recipes_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn torch_modules_give_one_model_through_faults() {
-    passes("test_torch_cluster_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn keras_training() {
-    passes("test_keras_full");
-}
-
-#[test]
 fn web_ui_api_matches_its_description() {
     passes("test_ui");
 }
 
 #[test]
-#[ignore = "full tier"]
-fn web_ui_works_in_a_browser() {
-    passes_with(browser_python(), "test_ui_full");
-}
-
-#[test]
 fn provider_local_from_up_to_down() {
     passes("test_cluster_up");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn provider_command_from_up_to_down() {
-    passes_with(cloud_python(), "test_command_provider_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn provider_kubernetes_from_up_to_down() {
-    passes_with(cloud_python(), "test_kubernetes_provider_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn provider_aws_from_up_to_down() {
-    passes_with(cloud_python(), "test_aws_provider_full");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn successful_jobs_survive_a_power_failure() {
-    passes("test_power_failure_full");
 }
 
 #[test]
@@ -727,7 +429,10 @@ fn every_python_test_module_is_run() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         if let Some(module) = name.strip_suffix(".py").filter(|module| module.starts_with("test_")) {
             let argument = format!("\"{module}\");");
-            assert!(include_str!("python.rs").contains(&argument), "add a test that runs {module}");
+            assert!(
+                concat!(include_str!("python.rs"), include_str!("python/full_tier.rs")).contains(&argument),
+                "add a test that runs {module}"
+            );
         }
     }
 }
