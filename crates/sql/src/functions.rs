@@ -12,7 +12,6 @@ pub(crate) mod arithmetic;
 pub(crate) mod as_trained;
 pub mod catalog;
 mod dates;
-pub(crate) mod forecast;
 pub(crate) mod from_text;
 mod hash_random;
 mod history;

@@ -8,6 +8,7 @@ mod column_references;
 pub mod conditional_calls;
 pub mod deadline;
 pub mod execution_context;
+mod forecast;
 pub mod functions;
 pub mod inlining_barrier;
 mod lambda_syntax;

@@ -56,7 +56,7 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
         context.register_udf(function);
     }
     context.register_udwf(sheaf_spark::operators::range_value());
-    context.register_udwf(functions::forecast::forecast_examples());
+    context.register_udwf(crate::forecast::forecast_examples());
     context.register_udf(sort_key::tie_breaker());
     context.register_udf(normalize_bundle());
     let custom_aggregates =
