@@ -31,12 +31,16 @@ _IGNORED_OPTIONS = (
 )
 
 
+def _export_address(server: Server) -> None:
+    os.environ |= {"SPARK_REMOTE": server.url, "SPARK_CONNECT_MODE_ENABLED": "1"}
+
+
 @functools.cache
 def _start_server() -> Server:
     if not pyspark.__version__.startswith(_PYSPARK_VERSION):
         raise ImportError(f"sheaf.spark needs PySpark {_PYSPARK_VERSION}x, but {pyspark.__version__} is installed")
     server = Server()
-    os.environ |= {"SPARK_REMOTE": server.url, "SPARK_CONNECT_MODE_ENABLED": "1"}
+    _export_address(server)
     install_classic_api()
     return server
 
@@ -44,6 +48,8 @@ def _start_server() -> Server:
 def connect(on: Cluster | None) -> SparkSession:
     """Starts the server if necessary, and returns the active session or a new one."""
     server = _start_server()
+    # The caller may have restored the environment since the first session.
+    _export_address(server)
     if SparkSession.getActiveSession() is None:
         server.cluster = on
     elif on is not None and on is not server.cluster:
