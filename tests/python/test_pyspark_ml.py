@@ -18,7 +18,7 @@ from pyspark.ml.linalg import Vectors
 
 import sheaf.spark.ml
 
-DEFAULT_TIER = ("logistic_elastic_net", "tree", "invalid_values", "text")
+DEFAULT_TIER = ("logistic_elastic_net", "tree", "invalid_values", "text", "statistics")
 
 
 @contextlib.contextmanager

@@ -59,7 +59,7 @@ def compute_covariance(op: Operator, vector: Vector, weight: str = "1D") -> tupl
     averages = [f"if(min({x}) = max({x}), min({x}), sum({weight} * {x}) / sum({weight}))" for x in elements]
     total, *means = op.aggregate(frame, [f"sum({weight})", *averages])
     frame, centered = frame.compute(f"{x} - {number(mean)}" for x, mean in zip(elements, means, strict=True))
-    products = [f"sum({weight} * {x} * {y})" for row, x in enumerate(centered) for y in centered[: row + 1]]
+    products = [f"sum({weight} * {x} * {y})" for row, x in enumerate(centered) for y in centered[row:]]
     return np.array(means), _to_symmetric(np.array(op.aggregate(frame, products)) / total, vector.size)
 
 
@@ -84,11 +84,11 @@ def read_gaussians(trained: Trained) -> list[tuple[Floats, Floats]]:
     ]
 
 
-def _to_symmetric(lower_triangle: Floats, size: int) -> Floats:
-    """Returns a symmetric matrix from the rows of its lower triangle."""
+def _to_symmetric(upper_triangle: Floats, size: int) -> Floats:
+    """Returns a symmetric matrix from the rows of its upper triangle."""
     matrix = np.zeros((size, size))
-    matrix[np.tril_indices(size)] = lower_triangle
-    return matrix + np.tril(matrix, -1).T
+    matrix[np.triu_indices(size)] = upper_triangle
+    return matrix + np.triu(matrix, 1).T
 
 
 def invert(values: Floats | list[float]) -> Floats:

@@ -115,7 +115,7 @@ class Selection(Model):
     indices: list[int]
 
     def transform(self, op: Operator, frame: Frame) -> Frame:
-        return select_elements(op, read_vector(op, frame, op["featuresCol"], self.size), self.indices)
+        return select_elements(op, read_vector(op, frame, op["featuresCol"], self.size), sorted(self.indices))
 
     def attributes(self, op: Operator) -> Attributes:
         return {"selectedFeatures": self.indices}
@@ -124,24 +124,25 @@ class Selection(Model):
 _DEFAULT_THRESHOLDS = {"numTopFeatures": 50, "percentile": 0.1, "fpr": 0.05, "fdr": 0.05, "fwe": 0.05}
 
 
-def _select(p_values: list[float], mode: str, threshold: Any) -> Model:
+def _select(p_values: list[float], mode: str, threshold: Any) -> list[int]:
+    """Returns the selected indices in Spark's order, which is that of the p-values if the mode ranks them."""
     size = len(p_values)
     # Spark subtracts the distribution function from 1, so the smallest p-values are tied at 0.
-    order = np.argsort(1 - (1 - np.array(p_values)), kind="stable").tolist()
+    order: list[int] = np.argsort(1 - (1 - np.array(p_values)), kind="stable").tolist()
     if mode in ("numTopFeatures", "percentile"):
         count = int(threshold * (size if mode == "percentile" else 1))
     elif mode == "fdr":
         count = max((rank for rank, i in enumerate(order, 1) if p_values[i] <= threshold * rank / size), default=0)
     else:
-        count = sum(p < threshold / (size if mode == "fwe" else 1) for p in p_values)
-    return Selection(size, sorted(order[:count]))
+        return [i for i, p in enumerate(p_values) if p < threshold / (size if mode == "fwe" else 1)]
+    return order[:count]
 
 
 @register(ESTIMATORS, "ChiSqSelector")
 def _select_by_chi_squared(op: Operator, frame: Frame) -> Model:
     mode = op.choice("selectorType", *_DEFAULT_THRESHOLDS)
     results = _test_independence(op, read_vector(op, frame, op["featuresCol"]), op.present(frame, "labelCol"))
-    return _select([result[0] for result in results], mode, op[mode])
+    return Selection(len(results), sorted(_select([result[0] for result in results], mode, op[mode])))
 
 
 @register(ESTIMATORS, "UnivariateFeatureSelector")
@@ -155,7 +156,8 @@ def _select_univariate(op: Operator, frame: Frame) -> Model:
         p_values = [result[0] for result in _test_independence(op, vector, label)]
     else:
         p_values = _test_variance(op, vector, label, has_classes)
-    return _select(p_values, mode, op.params.get("selectionThreshold", _DEFAULT_THRESHOLDS[mode]))
+    threshold = op.params.get("selectionThreshold", _DEFAULT_THRESHOLDS[mode])
+    return Selection(vector.size, _select(p_values, mode, threshold))
 
 
 @register(ESTIMATORS, "VarianceThresholdSelector")
