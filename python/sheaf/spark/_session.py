@@ -32,8 +32,11 @@ from ._writing import Target, write
 if TYPE_CHECKING:
     from .ml import MlHandler
 
-_MAX_SCANS = 48
-"""A frame with more table references is stored, so that a join of two stays below the engine's limit of 100."""
+_MAX_SCANS = 24
+"""A frame with more table references is stored, so that a join of two stays below the engine's limit of 100.
+
+Storing generated rows joins each reference with a file, which doubles the count.
+"""
 
 _MODES = {
     proto.WriteOperation.SAVE_MODE_APPEND: "append",
