@@ -1,6 +1,6 @@
 """A stand-in for the kubelet, which runs the pods of a real API server on simulated hosts.
 
-As a program, it stands in for `kubectl port-forward`, which needs a real kubelet.
+When run as a script, it mocks `kubectl port-forward`, which needs a real kubelet.
 """
 
 import base64

@@ -13,7 +13,7 @@ use super::setup;
 use crate::cli::{CsvArgs, JobFileArgs, SqlArgs};
 use crate::error::CommandError;
 
-/// What a statement can refer to.
+/// The tables, parameters and functions that are available to a statement.
 pub struct QueryCatalog {
     /// A job that has only tables, parameters and functions.
     pub job: Job,

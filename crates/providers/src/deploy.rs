@@ -23,7 +23,7 @@ use plan::ClusterPlan;
 pub struct ManagedCluster {
     plan: ClusterPlan,
     deployer: &'static dyn ClusterDeployer,
-    /// What the last `up` has saved.
+    /// The record that the last `up` saved.
     record: Option<ClusterRecord>,
 }
 

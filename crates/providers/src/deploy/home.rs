@@ -20,7 +20,7 @@ const RECORD_FILE: &str = "cluster.json";
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 
-/// What `down` needs in order to find a cluster's resources.
+/// The saved settings with which `down` finds a cluster's resources.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ClusterRecord {
     pub(super) scope: String,
