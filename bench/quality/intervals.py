@@ -20,7 +20,7 @@ from mapie.conformity_scores import ResidualNormalisedScore
 from mapie.regression import ConformalizedQuantileRegressor, SplitConformalRegressor
 from splits import Floats, Split, load_split
 from systems import Sheaf
-from tables import TABLES
+from tables import SECOND_SET, TABLES
 
 LEVEL = 0.9
 MIN_TEST_ROWS = 2000
@@ -96,7 +96,8 @@ def measure(bounds: Floats, labels: Floats) -> dict[str, float]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=Path, help="Sheaf's executable")
-    parser.add_argument("--tables", default=",".join(name for name in TABLES if TABLES[name].task == "regression"))
+    names = [name for name, table in TABLES.items() if table.task == "regression" and name not in SECOND_SET]
+    parser.add_argument("--tables", default=",".join(names))
     parser.add_argument("--data", type=Path, default=Path(__file__).with_name(".work"), help="the download directory")
     arguments = parser.parse_args()
     logging.disable(logging.INFO)

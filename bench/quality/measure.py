@@ -15,7 +15,7 @@ import report
 from sources import SourceError
 from splits import Split, load_split
 from systems import PEER_PACKAGES, Outcome, Peer, RunError, Sheaf, measure
-from tables import DEVELOPMENT, HELD_OUT, TABLES
+from tables import DEVELOPMENT, HELD_OUT, HELD_OUT_SET_OF, TABLES
 
 ALGORITHMS = {"sheaf": "gradient_boosting", "auto": "auto"}
 SYSTEMS = [*ALGORITHMS, *PEER_PACKAGES]
@@ -36,7 +36,7 @@ def parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("program", nargs="?", type=parse_program, help="Sheaf's executable; not needed to run only peers")
     add("--tables", type=parse_names, help=f"default: {', '.join(DEVELOPMENT)}")
-    add("--held-out", action="store_true", help="uses the held-out tables instead; only for final figures")
+    add("--held-out", choices=HELD_OUT, help="uses a set of held-out tables instead; only for final figures")
     add("--max-rows", type=int, default=sys.maxsize, help="skips larger tables")
     add("--systems", type=parse_names, default="sheaf,catboost,lightgbm,xgboost", help=f"of {', '.join(SYSTEMS)}")
     add("--set", action="append", default=[], help="overrides a job setting of PROGRAM, such as train.l2=10")
@@ -46,11 +46,13 @@ def parse_arguments() -> argparse.Namespace:
     add("--list", action="store_true", help="downloads, loads and describes all tables, without training")
     arguments = parser.parse_args()
 
-    allowed = HELD_OUT if arguments.held_out else DEVELOPMENT
+    allowed = HELD_OUT[arguments.held_out] if arguments.held_out else DEVELOPMENT
     arguments.tables = arguments.tables or allowed
     for name in set(arguments.tables) - set(allowed):
-        if name in HELD_OUT:
-            parser.error(f'the table "{name}" is held out; add --held-out only to measure final figures')
+        if name in HELD_OUT_SET_OF:
+            parser.error(
+                f'the table "{name}" is held out; add --held-out {HELD_OUT_SET_OF[name]} only for final figures'
+            )
         parser.error(f'invalid table "{name}"; choose from {", ".join(allowed)}')
     for name in arguments.systems:
         if name not in SYSTEMS:

@@ -8,7 +8,7 @@ import numpy as np
 import pandas as pd
 from splits import Split
 from systems import Outcome
-from tables import HELD_OUT, KINDS, TABLES
+from tables import HELD_OUT, HELD_OUT_SET_OF, KINDS, TABLES
 
 # The outcomes by table and system. A system that failed has none.
 Results = dict[str, dict[str, Outcome]]
@@ -120,7 +120,7 @@ def render_targets(results: Results) -> str:
     rows = []
 
     def add(target: str, found: dict[str, Comparison], measured: str, met: bool) -> None:
-        scope = "" if set(found) == set(HELD_OUT) else " (indicative: not the complete held-out set)"
+        scope = "" if set(found) in map(set, HELD_OUT.values()) else " (indicative: not a complete held-out set)"
         rows.append([target, measured, ("yes" if met else "no") + scope])
 
     if found := compare_tables(results, "sheaf", "lightgbm"):
@@ -160,5 +160,5 @@ def render_catalog(splits: dict[str, Split]) -> str:
         target = "regression" if split.task == "regression" else f"{len(shares)} classes, rarest {shares.min():.2%}"
         categories = max(frame[split.categorical].nunique(), default=0)
         size = f"{len(frame):,} × {frame.shape[1] - 1}"
-        rows.append([name, "yes" if name in HELD_OUT else "", size, target, f"{categories:,}", TABLES[name].credit])
+        rows.append([name, HELD_OUT_SET_OF.get(name, ""), size, target, f"{categories:,}", TABLES[name].credit])
     return format_table(["Table", "Held out", "Size", "Target", "Most categories", "Credit"], rows)

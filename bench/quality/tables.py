@@ -1,6 +1,6 @@
 """The public tables of the benchmark, and the rule that holds out a third of them.
 
-The list was fixed before any system ran on it. Do not change it in response to a result. Adding or renaming a table
+Each list was fixed before any system ran on it. Do not change it in response to a result. Adding or renaming a table
 can change which tables are held out.
 """
 
@@ -276,6 +276,36 @@ KINDS = {
     },
 }
 
+# The second held-out set, which was added because results on the first had led to a change of the defaults.
+SECOND_SET = {
+    "spam": Table(RDataset("openintro", "email"), "spam", "binary", "D. Diez, OpenIntro", drop="time"),
+    "defects": Table(common_dataset("classification/kc1/kc1.arff.txt"), "c21", "binary", "NASA; PROMISE"),
+    "tips": Table(RDataset("modeldata", "taxi"), "tip", "binary", "City of Chicago"),
+    "mortality": Table(
+        RDataset("survival", "flchain"), "death", "binary", "Dispenzieri et al. (2012)", drop="futime chapter"
+    ),
+    "methods": Table(
+        common_dataset("classification/contraceptive/contraceptive.dat"),
+        "c9",
+        "multiclass",
+        "National Indonesia Contraceptive Prevalence Survey 1987; KEEL",
+    ),
+    "pitches": Table(
+        RDataset("Stat2Data", "Kershaw"),
+        "Class",
+        "multiclass",
+        "Major League Baseball",
+        drop="Outcome Result Swing Time Count ABEvent",
+    ),
+    "prices": Table(RDataset("Ecdat", "Computers"), "price", "regression", "T. Stengos and E. Zacharias"),
+    "emissions": Table(RDataset("robustbase", "NOxEmissions"), "LNOx", "regression", "R. Locher"),
+    "weather": Table(common_dataset("regression/wizmir/wizmir.dat"), "c9", "regression", "Weather of Izmir; KEEL"),
+    "pupils": Table(
+        RDataset("mlmRev", "egsingle"), "math", "regression", "US Sustaining Effects Study", codes="schoolid childid"
+    ),
+    "proteins": Table(common_dataset("regression/casp/CASP.csv", header=True), "RMSD", "regression", "P. Rana; UCI"),
+}
+
 
 def choose_held_out(tables: dict[str, Table]) -> list[str]:
     """Returns a third of the names: first those that were not used before, in the order of their SHA-256."""
@@ -283,6 +313,10 @@ def choose_held_out(tables: dict[str, Table]) -> list[str]:
     return names[: len(names) // 3]
 
 
-TABLES = {name: table for tables in KINDS.values() for name, table in tables.items()}
-HELD_OUT = [name for tables in KINDS.values() for name in choose_held_out(tables)]
-DEVELOPMENT = [name for name in TABLES if name not in HELD_OUT]
+TABLES = {name: table for tables in KINDS.values() for name, table in tables.items()} | SECOND_SET
+HELD_OUT = {
+    "first": [name for tables in KINDS.values() for name in choose_held_out(tables)],
+    "second": list(SECOND_SET),
+}
+HELD_OUT_SET_OF = {name: held_out for held_out, names in HELD_OUT.items() for name in names}
+DEVELOPMENT = [name for name in TABLES if name not in HELD_OUT_SET_OF]
