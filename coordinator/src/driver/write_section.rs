@@ -31,7 +31,8 @@ pub async fn write_prepared(
         phase: "write prepared",
         detail: "",
     };
-    report.outputs.push(write_output::write(driver, dataset, OutputRows::Prepared, &destination).await?.path);
+    let rows = job.write.text.clone().map_or(OutputRows::Prepared, OutputRows::Text);
+    report.outputs.push(write_output::write(driver, dataset, rows, &destination).await?.path);
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Checks at planning time that the Delta tables to which a job writes accept its output columns.
+//! Checks at planning time that a job's Delta tables, partitions and text files accept its output columns.
 //!
 //! Some columns are known only after fitting: the features, and the probabilities of a multiclass model. The job driver
 //! checks those before it writes the first row.
@@ -9,6 +9,7 @@ use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::encoding::list_prediction_fields;
 use sheaf_errors::{ExecutionError, JobError};
+use sheaf_formats::text_output::check_line_column;
 use sheaf_job::{Job, PredictSection, PredictionDetails};
 use sheaf_learn::model::conformal::BOUND_COLUMNS;
 use sheaf_output::OutputTarget;
@@ -55,6 +56,12 @@ pub async fn check(
         }
     }
     let mut errors = Vec::new();
+    if let (Some(to), Some(_)) = (&job.write.prepared, &job.write.text) {
+        errors.extend(check_line_column(&plan.prepared_schema, &job.write.partition_by).err());
+        if output_target(to, "prepared").is_delta_table(&sources.execution.stores).await? {
+            errors.push(JobError::at("write.text", format!("{to} is a Delta table")).hint("choose another directory"));
+        }
+    }
     for (path, target, (columns, is_complete)) in outputs {
         match target.check_columns(&sources.execution.stores, columns, is_complete).await {
             Ok(()) => {}

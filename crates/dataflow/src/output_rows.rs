@@ -8,6 +8,7 @@ use sheaf_errors::JobError;
 use sheaf_formats::delta::DeltaLayout;
 use sheaf_learn::model::Model;
 use sheaf_statistics::drift::DriftCounts;
+use sheaf_table_spec::TextOutput;
 
 use crate::features::FitError;
 use crate::matrix::{CompiledMatrix, FeatureMatrixSpec};
@@ -21,6 +22,8 @@ use crate::score::{CompiledScorer, ScorerSpec};
 pub enum OutputRows {
     /// All prepared columns.
     Prepared,
+    /// All prepared columns, for text files.
+    Text(TextOutput),
     /// The feature matrix.
     Features(Box<FeatureMatrixSpec>),
     /// Predictions.
@@ -42,7 +45,7 @@ impl OutputRows {
     /// Returns the prepared columns that are read, sorted by name, or `None` for all columns.
     pub fn inputs(&self) -> Option<Vec<String>> {
         match self {
-            OutputRows::Prepared => None,
+            OutputRows::Prepared | OutputRows::Text(_) => None,
             OutputRows::Features(matrix) => Some(matrix.inputs()),
             OutputRows::Scores(scorer) => Some(scorer.inputs()),
             OutputRows::InMicroseconds(rows) | OutputRows::Partitioned(rows, _) | OutputRows::Delta { rows, .. } => rows.inputs(),
@@ -52,7 +55,7 @@ impl OutputRows {
     /// Returns the model that scores the rows, if there is one.
     pub fn model(&self) -> Option<&Model> {
         match self {
-            OutputRows::Prepared | OutputRows::Features(_) => None,
+            OutputRows::Prepared | OutputRows::Text(_) | OutputRows::Features(_) => None,
             OutputRows::Scores(scorer) => Some(&scorer.model),
             OutputRows::InMicroseconds(rows) | OutputRows::Partitioned(rows, _) | OutputRows::Delta { rows, .. } => rows.model(),
         }
@@ -62,6 +65,7 @@ impl OutputRows {
     pub fn compile(&self, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledRows, FitError> {
         Ok(match self {
             OutputRows::Prepared => CompiledRows::Prepared(prepared),
+            OutputRows::Text(text) => CompiledRows::Text(prepared, text.clone()),
             OutputRows::Features(matrix) => CompiledRows::Features(Box::new(matrix.compile(prepared, session)?)),
             OutputRows::Scores(scorer) => CompiledRows::Scores(Box::new(scorer.compile(prepared, session)?)),
             OutputRows::InMicroseconds(rows) => CompiledRows::InMicroseconds(Box::new(rows.compile(prepared, session)?)),
@@ -77,6 +81,8 @@ impl OutputRows {
 pub enum CompiledRows {
     /// All columns.
     Prepared(SchemaRef),
+    /// All columns, for text files.
+    Text(SchemaRef, TextOutput),
     /// The feature matrix.
     Features(Box<CompiledMatrix>),
     /// Predictions.
@@ -111,7 +117,9 @@ impl CompiledRows {
     /// Returns the output schema.
     pub fn schema(&self) -> SchemaRef {
         match self {
-            CompiledRows::Prepared(schema) | CompiledRows::Delta { schema, .. } => SchemaRef::clone(schema),
+            CompiledRows::Prepared(schema) | CompiledRows::Text(schema, _) | CompiledRows::Delta { schema, .. } => {
+                SchemaRef::clone(schema)
+            }
             CompiledRows::Features(matrix) => matrix.schema(),
             CompiledRows::Scores(scorer) => scorer.schema(),
             CompiledRows::Partitioned(rows, _) => rows.schema(),
@@ -122,7 +130,7 @@ impl CompiledRows {
     /// Returns the recommended number of rows per batch. The output does not depend on the batch size.
     pub fn batch_rows(&self) -> usize {
         match self {
-            CompiledRows::Prepared(_) | CompiledRows::Features(_) => usize::MAX,
+            CompiledRows::Prepared(_) | CompiledRows::Text(..) | CompiledRows::Features(_) => usize::MAX,
             CompiledRows::Scores(scorer) => scorer.batch_rows(),
             CompiledRows::InMicroseconds(rows) | CompiledRows::Partitioned(rows, _) | CompiledRows::Delta { rows, .. } => {
                 rows.batch_rows()
@@ -133,7 +141,7 @@ impl CompiledRows {
     /// Returns the working memory for a batch of that size, in addition to the shard itself.
     pub fn batch_bytes(&self) -> usize {
         match self {
-            CompiledRows::Prepared(_) | CompiledRows::Features(_) => 0,
+            CompiledRows::Prepared(_) | CompiledRows::Text(..) | CompiledRows::Features(_) => 0,
             CompiledRows::Scores(scorer) => scorer.batch_bytes(),
             CompiledRows::InMicroseconds(rows) | CompiledRows::Partitioned(rows, _) | CompiledRows::Delta { rows, .. } => {
                 rows.batch_bytes()
@@ -144,7 +152,7 @@ impl CompiledRows {
     /// Returns empty histogram counts for drift monitoring, or `None` if the output is not monitored.
     pub fn empty_drift_counts(&self) -> Option<DriftCounts> {
         match self {
-            CompiledRows::Prepared(_) | CompiledRows::Features(_) => None,
+            CompiledRows::Prepared(_) | CompiledRows::Text(..) | CompiledRows::Features(_) => None,
             CompiledRows::Scores(scorer) => scorer.empty_drift_counts(),
             CompiledRows::InMicroseconds(rows) | CompiledRows::Partitioned(rows, _) | CompiledRows::Delta { rows, .. } => {
                 rows.empty_drift_counts()
@@ -177,7 +185,7 @@ impl CompiledRows {
     /// Computes the output rows of a shard, preserving its row order.
     pub fn transform(&self, shard: &PreparedShard) -> Result<RecordBatch, FitError> {
         match self {
-            CompiledRows::Prepared(_) => Ok(shard.batch.clone()),
+            CompiledRows::Prepared(_) | CompiledRows::Text(..) => Ok(shard.batch.clone()),
             CompiledRows::Features(matrix) => matrix.transform(shard),
             CompiledRows::Scores(scorer) => scorer.score(&shard.batch),
             CompiledRows::Partitioned(rows, _) => rows.transform(shard),

@@ -23,5 +23,6 @@ pub mod table;
 pub mod table_logs;
 pub mod task_dispatch;
 pub mod text;
+pub mod text_output;
 pub mod types;
 pub mod vectors;

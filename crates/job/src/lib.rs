@@ -28,7 +28,7 @@ use serde_json::Value;
 use sheaf_learn::algorithms::warm_start;
 use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::sql_models::SqlModels;
-use sheaf_table_spec::{ColumnRoles, JobParam, JobSql, ScoringInput, TableFormat, TableSpec, WriteMode};
+use sheaf_table_spec::{ColumnRoles, JobParam, JobSql, ScoringInput, TableFormat, TableSpec, TextOutput, WriteMode};
 
 pub use evaluate::{
     BaselineModel, ConfidenceSpec, EvaluateSpec, ExplanationSpec, FOLDS, FairnessSpec, MetricThreshold, PromotionRule,
@@ -330,6 +330,9 @@ pub struct WriteSpec {
     /// The columns by which the prepared rows are partitioned.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub partition_by: Vec<String>,
+    /// If set, the prepared rows are written as lines of text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub text: Option<TextOutput>,
 }
 
 impl Job {

@@ -1,4 +1,4 @@
-//! Writes a *chunk* of a job's output as Parquet files.
+//! Writes a *chunk* of a job's output as Parquet or text files.
 //!
 //! A job's input rows are divided into *shards* of fixed size, and a chunk is the range of consecutive shards that one
 //! task writes. Predictions, prepared rows and feature matrices are all written this way, on workers and in a single
@@ -109,7 +109,11 @@ pub async fn write_chunk(
 ) -> Result<(Vec<StagedFile>, ChunkSummary), ExecutionError> {
     let layout = if let CompiledRows::Delta { layout, .. } = transform { Some(layout.as_ref()) } else { None };
     let buffer = match transform {
-        CompiledRows::Partitioned(_, columns) => Some(PartitionBuffer::for_directories(columns.clone())),
+        CompiledRows::Partitioned(rows, columns) => {
+            let buffer = PartitionBuffer::for_directories(columns.clone());
+            Some(if let CompiledRows::Text(_, text) = rows.as_ref() { buffer.with_text(text) } else { buffer })
+        }
+        CompiledRows::Text(_, text) => Some(PartitionBuffer::for_directories(Vec::new()).with_text(text)),
         _ => layout.and_then(PartitionBuffer::new),
     };
     if let Some(buffer) = buffer {

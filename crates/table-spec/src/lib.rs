@@ -21,6 +21,7 @@ mod sql_dialect;
 pub mod sql_models;
 pub mod sql_tokens;
 mod table;
+mod text_output;
 pub mod time_zone;
 
 pub use column_roles::ColumnRoles;
@@ -32,3 +33,4 @@ pub use job_sql::{JobSql, PREPARED};
 pub use scoring::{LabelUse, ScoringInput, TrainingTable};
 pub use sql_dialect::{SqlDialect, quote_identifier, quote_literal};
 pub use table::{TableSpec, WriteMode};
+pub use text_output::TextOutput;

@@ -11,12 +11,14 @@ use arrow::datatypes::DataType;
 use bytes::Bytes;
 use parquet::arrow::ArrowWriter;
 use parquet::errors::ParquetError;
+use sheaf_table_spec::TextOutput;
 
 use super::layout::DeltaLayout;
 use super::statistics::{FileDescription, NanColumns};
 use crate::batches::BATCH_ROWS;
 use crate::encoding;
 use crate::hive_paths::format_partition_segment;
+use crate::text_output::encode_lines;
 
 /// The position of a row in a [`PartitionBuffer`], as (batch index, row index within the batch).
 type RowPosition = (usize, usize);
@@ -25,12 +27,12 @@ type RowPosition = (usize, usize);
 /// additional memory.
 const BUFFER_BYTES: usize = 32 << 20;
 
-/// The rows of one partition as a Parquet file.
+/// The rows of one partition as a file.
 #[derive(Debug)]
 pub struct PartitionFile {
     /// The number of rows.
     pub rows: u64,
-    /// The encoded Parquet file.
+    /// The encoded file.
     pub bytes: Bytes,
     /// The file's metadata for the log of a Delta table.
     pub description: Option<FileDescription>,
@@ -43,6 +45,7 @@ pub struct PartitionFile {
 #[derive(Debug)]
 pub struct PartitionBuffer<'l> {
     layout: Option<&'l DeltaLayout>,
+    text: Option<&'l TextOutput>,
     /// The physical names of the partition columns.
     columns: Vec<String>,
     batches: Vec<RecordBatch>,
@@ -61,7 +64,17 @@ impl<'l> PartitionBuffer<'l> {
 
     /// Returns an empty buffer for Hive-style directories of these columns.
     pub fn for_directories(columns: Vec<String>) -> Self {
-        Self { layout: None, columns, batches: Vec::new(), partitions: BTreeMap::new(), buffered_bytes: 0 }
+        Self { layout: None, text: None, columns, batches: Vec::new(), partitions: BTreeMap::new(), buffered_bytes: 0 }
+    }
+
+    /// Returns the buffer with text files in place of Parquet files.
+    pub fn with_text(self, text: &'l TextOutput) -> Self {
+        Self { text: Some(text), ..self }
+    }
+
+    /// Returns the extension of the files.
+    pub fn extension(&self) -> &str {
+        self.text.map_or("parquet", |text| text.extension.as_str())
     }
 
     /// Adds rows that have the layout's file schema.
@@ -106,6 +119,14 @@ impl<'l> PartitionBuffer<'l> {
             return Ok(None);
         };
         let batches: Vec<&RecordBatch> = self.batches.iter().collect();
+        let in_directories = |bytes: Vec<u8>| {
+            let directories = self.columns.iter().zip(&key).map(|(name, value)| format_partition_segment(name, value)).collect();
+            PartitionFile { rows: rows.len() as u64, bytes: bytes.into(), description: None, directories }
+        };
+        if let Some(text) = self.text {
+            let lines = rows.chunks(BATCH_ROWS).map(|positions| interleave_record_batch(&batches, positions));
+            return Ok(Some(in_directories(encode_lines(text, lines)?)));
+        }
         let (head, tail) = rows.split_at(rows.len().min(BATCH_ROWS));
         // The first batch determines the column encodings.
         let first = interleave_record_batch(&batches, head)?;
@@ -119,10 +140,7 @@ impl<'l> PartitionBuffer<'l> {
             nan_columns.observe(&batch);
         }
         let footer = writer.close()?;
-        let Some(layout) = self.layout else {
-            let directories = self.columns.iter().zip(&key).map(|(name, value)| format_partition_segment(name, value)).collect();
-            return Ok(Some(PartitionFile { rows: rows.len() as u64, bytes: bytes.into(), description: None, directories }));
-        };
+        let Some(layout) = self.layout else { return Ok(Some(in_directories(bytes))) };
         let mut description = layout.describe_file(first.schema_ref(), &footer, &nan_columns, bytes.len() as u64)?;
         let values = key.into_iter().map(|text| (!text.is_empty()).then_some(text));
         description.partition_values = self.columns.iter().cloned().zip(values).collect();

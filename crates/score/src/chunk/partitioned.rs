@@ -1,4 +1,4 @@
-//! Writes one task's output into a partitioned Delta table, or into Hive-style directories.
+//! Writes one task's output into a partitioned Delta table, into Hive-style directories, or as text files.
 //!
 //! The task covers a *chunk*, which is a range of consecutive shards (fixed ranges of input rows). Its output rows are
 //! buffered by partition. Whenever the buffer is full, and at the end, one file is written per partition.
@@ -55,7 +55,7 @@ async fn flush(
 ) -> Result<(), ExecutionError> {
     let mut uploads = FuturesOrdered::new();
     while let Some(file) = buffer.pop_file().map_err(encoding_error)? {
-        let name = format!("part-{chunk_index:05}-{:05}.parquet", files.len() + uploads.len());
+        let name = format!("part-{chunk_index:05}-{:05}.{}", files.len() + uploads.len(), buffer.extension());
         uploads.push_back(stage_file(destination, name, file));
         if uploads.len() >= CONCURRENT_UPLOADS {
             files.extend(uploads.try_next().await?);

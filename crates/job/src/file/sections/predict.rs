@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use sheaf_learn::recommender::top_k::MAX_TOP;
 use sheaf_model_spec::matrix_side::MatrixSide;
-use sheaf_table_spec::{TableFormat, WriteMode};
+use sheaf_table_spec::{TableFormat, TextOutput, WriteMode};
 
 use super::tables;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
@@ -61,7 +61,7 @@ const PREDICT: MapGrammar = MapGrammar {
 
 const WRITE: MapGrammar = MapGrammar {
     description: "`write`",
-    keys: &["prepared", "features", "mode", "format", "ordered", "partition_by"],
+    keys: &["prepared", "features", "mode", "format", "ordered", "partition_by", "text"],
     hidden: &[],
     reserved: &[],
     migration_hints: &[
@@ -75,6 +75,9 @@ const WRITE: MapGrammar = MapGrammar {
         ("order_by", "end `prepare` with ORDER BY, and write `ordered: true`"),
     ],
 };
+
+const TEXT: MapGrammar =
+    MapGrammar { description: "`text`", keys: &["extension", "header"], hidden: &[], reserved: &[], migration_hints: &[] };
 
 /// Pattern of a model reference: `name`, `name@version`, `name@alias`, `name@latest` or a job ID.
 const MODEL_PATTERN: &str = "^[A-Za-z0-9._-]+(@[a-z0-9._-]+)?$";
@@ -173,6 +176,12 @@ pub fn read_write(reader: &mut JobFileReader<'_>, node: &YamlNode) -> WriteSpec 
             .error(fields.span, "write", "`ordered` and `partition_by` apply only to `prepared`")
             .set_hint("write the features in another job");
     }
+    let text = fields.get("text").and_then(|node| read_text_output(reader, node));
+    if text.is_some() && (features.is_some() || fields.get("format").is_some()) {
+        reader
+            .error(fields.span, "write", "`text` cannot be combined with `features` or `format`")
+            .set_hint("remove one of them");
+    }
     let write = WriteSpec {
         prepared,
         features,
@@ -180,6 +189,7 @@ pub fn read_write(reader: &mut JobFileReader<'_>, node: &YamlNode) -> WriteSpec 
         format: read_format(reader, &fields),
         ordered,
         partition_by,
+        text,
     };
     if fields.get("prepared").is_none() && fields.get("features").is_none() && !fields.has_rejected_key {
         reader
@@ -187,6 +197,14 @@ pub fn read_write(reader: &mut JobFileReader<'_>, node: &YamlNode) -> WriteSpec 
             .set_hint("write `prepared: DIR`, `features: DIR` or both");
     }
     write
+}
+
+fn read_text_output(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<TextOutput> {
+    let fields = reader.fields(node, "write.text", &TEXT)?;
+    let extensions = TextOutput::EXTENSIONS;
+    let extension = fields.get("extension").and_then(|node| reader.keyword(node, "write.text.extension", &extensions, &[]));
+    let header = fields.get("header").and_then(|node| reader.text(node, "write.text.header"));
+    Some(TextOutput { extension: extension.unwrap_or(extensions[0]).to_owned(), header })
 }
 
 /// Reads the model reference in the top-level key `model`.
@@ -376,7 +394,12 @@ pub fn write_schema() -> Value {
             "mode": mode_schema(),
             "format": {"enum": OUTPUT_FORMATS.map(TableFormat::name)},
             "ordered": {"type": "boolean", "description": "Whether the rows keep the ORDER BY of prepare"},
-            "partition_by": super::columns_schema()
+            "partition_by": super::columns_schema(),
+            "text": {
+                "type": "object",
+                "additionalProperties": false,
+                "properties": {"extension": {"enum": TextOutput::EXTENSIONS}, "header": {"type": "string"}}
+            }
         }
     })
 }
