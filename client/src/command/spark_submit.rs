@@ -26,7 +26,14 @@ pub fn spark_submit(args: &SparkSubmitArgs) -> Result<ExitReason, CommandError> 
     let program = std::env::current_exe()
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to locate the sheaf executable: {e}")))?;
     let python = find_interpreter(&program);
-    let error = Command::new(&python).args(["-c", BOOTSTRAP]).args(&args.arguments).env("SHEAF_PROGRAM", &program).exec();
+    // PySpark's default seeds are hashes of class names. Spark's own launcher fixes them in the same way.
+    let hash_seed = std::env::var_os("PYTHONHASHSEED").unwrap_or_else(|| "0".into());
+    let error = Command::new(&python)
+        .args(["-c", BOOTSTRAP])
+        .args(&args.arguments)
+        .env("SHEAF_PROGRAM", &program)
+        .env("PYTHONHASHSEED", hash_seed)
+        .exec();
     let message = format!("failed to start {}: {error}; set PYSPARK_PYTHON to a Python interpreter", python.display());
     Err(CommandError::new(ExitReason::NotFound, message))
 }
