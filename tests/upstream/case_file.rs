@@ -5,7 +5,7 @@
 //!
 //! | Key | Meaning |
 //! |---|---|
-//! | `case:` | The name by which the manual refers to the case. It comes first. |
+//! | `case:` | The name of the case. It comes first. |
 //! | `workaround:` | The code that can be removed once the defect is fixed. |
 //! | `engine:` | `datafusion` (the default), `proto` or `ballista`; see [`QueryEngine`]. |
 //! | `tables:` | A directory below tests/regressions whose tables replace those of `cases/tables.sql`. |

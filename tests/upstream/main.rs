@@ -1,7 +1,7 @@
 //! Reproductions of the DataFusion and Ballista defects that Sheaf works around.
 //!
 //! Each test asserts the *faulty* behaviour of the unmodified library, so it fails when an upgrade fixes the defect.
-//! The failure names the workaround to remove. docs/internals/upstream-workarounds.md lists all of them.
+//! The failure names the workaround to remove. docs/internals/upstream-workarounds.md has the upgrade procedure.
 //!
 //! The defects that SQL can show are in `cases/`, in the format that [`case_file`] describes. The others are in
 //! [`library_api`].

@@ -46,7 +46,7 @@ fn find_changed_cases(file: &str) -> Result<Vec<String>> {
         changes.push(if matches_result(&result, correct) {
             format!(
                 "`{name}` is fixed upstream. Remove its workaround in {workaround}, unless another case still needs it. \
-                 Then delete the case and its entry in docs/internals/upstream-workarounds.md."
+                 Then delete the case; see docs/internals/upstream-workarounds.md."
             )
         } else {
             format!(

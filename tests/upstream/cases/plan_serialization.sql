@@ -3,6 +3,7 @@
 
 -- case: serialized_ignore_nulls
 -- A window function loses IGNORE NULLS.
+-- Upstream: no report found
 -- workaround: crates/sql/src/workarounds/window_ignore_nulls.rs
 -- engine: proto
 -- actual: 1; 3; NULL
@@ -11,6 +12,7 @@ SELECT last_value(nullif(k, 2)) IGNORE NULLS OVER (ORDER BY k) FROM items;
 
 -- case: serialized_reversed_window
 -- A window function that the optimizer reversed loses its direction.
+-- Upstream: no report found
 -- workaround: crates/sql/src/workarounds/window_ignore_nulls.rs
 -- engine: proto
 -- actual: 1, 2, 2; 2, 3, 3; 3, NULL, NULL
@@ -19,6 +21,7 @@ SELECT k, lag(k) OVER (ORDER BY k) AS a, lag(k) OVER (ORDER BY k DESC) AS b FROM
 
 -- case: serialized_window_filter
 -- A window aggregate loses its FILTER.
+-- Upstream: no report found
 -- workaround: crates/sql/src/sql/rules/windows.rs
 -- engine: proto
 -- actual: 3; 3; 3
@@ -28,6 +31,7 @@ SELECT count(*) FILTER (WHERE k > 2) OVER () FROM items;
 -- case: serialized_range_frame
 -- A RANGE frame whose offset was still a string is planned differently after serialization.
 -- Only the decoded frame is known not to look ahead. Its maximum is then taken to be sorted, and the sort does nothing.
+-- Upstream: no report found
 -- workaround: crates/sql/src/sql/rules/windows.rs
 -- engine: proto
 -- ordered
@@ -37,6 +41,7 @@ SELECT max(k) OVER (ORDER BY k RANGE BETWEEN 2 PRECEDING AND 1 PRECEDING) AS m F
 
 -- case: serialized_empty_grouping_sets
 -- Grouping sets that are all empty return no rows after serialization.
+-- Upstream: no report found
 -- workaround: crates/sql/src/workarounds/empty_grouping_sets.rs
 -- engine: proto
 -- actual: no rows
@@ -45,6 +50,7 @@ SELECT sum(k) FROM items GROUP BY GROUPING SETS ((), ());
 
 -- case: serialized_deep_plan
 -- A deeply nested plan exceeds protobuf's recursion limit.
+-- Upstream: apache/datafusion#18602
 -- workaround: crates/query/src/workarounds/deep_plans.rs
 -- engine: proto
 -- actual: error: recursion limit reached

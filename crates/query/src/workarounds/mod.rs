@@ -1,7 +1,7 @@
 //! Workarounds for defects in Ballista and in DataFusion's plan serialization.
 //!
-//! docs/internals/upstream-workarounds.md lists each defect with its upstream issue, and with the test in
-//! `tests/upstream` that fails once it has been fixed.
+//! Most defects have a case in `tests/upstream`, which names the upstream issue and fails once that is fixed.
+//! docs/internals/upstream-workarounds.md lists the others.
 
 pub(crate) mod cancellable_exec;
 pub(crate) mod deep_plans;

@@ -1,7 +1,7 @@
 //! Workarounds for defects in DataFusion.
 //!
-//! docs/internals/upstream-workarounds.md lists each defect with its upstream issue, and with the test in
-//! `tests/upstream` that fails once DataFusion has fixed it.
+//! Most defects have a case in `tests/upstream`, which names the upstream issue and fails once that is fixed.
+//! docs/internals/upstream-workarounds.md lists the others.
 
 pub(crate) mod aggregate_name_collisions;
 pub(crate) mod array_has;
