@@ -52,7 +52,10 @@ class Stacking(AutoMLCase):
     def test_unsupported_settings_are_rejected_before_training(self):
         cases = {
             "does not support `publish.export`": {"publish": {"export": ["onnx"]}},
-            "does not support the optional outputs": {"predict": {"to": "scored", "explain": True}},
+            "does not support the optional outputs": {
+                "train": [{"algorithm": name, "task": "binary"} for name in ("decision_tree", "extra_trees")],
+                "predict": {"to": "scored", "leaves": True},
+            },
             "write.features": {"write": {"features": "matrix"}},
             "folds": {"split": {"test": 0.2}},
             "runs its own search": {"train": {"algorithm": "auto"}},

@@ -183,16 +183,22 @@ async fn train_ensemble(
     data: &EvaluationData<'_>,
 ) -> Result<ModelArtifact, ExecutionError> {
     let mut fitted = Vec::new();
+    let mut mean_contributions: Vec<f64> = Vec::new();
     for member in members {
         let job = job.with_candidate(&member.candidate)?;
         let train = job.train.as_ref().ok_or_else(|| ExecutionError::internal("a member of the ensemble has no learner"))?;
         let pipeline = fit_features(driver, "fit features again", &job, (data.plan, data.dataset), None).await?;
         let params = final_params(&job, train, Some(&member.folds));
-        let model = train_model(driver, &job, (train, params), &pipeline, data.dataset, None).await?.fitted.model;
-        fitted.push((pipeline.for_scoring(), job.restore_target_unit(model)));
+        let mut fit = train_model(driver, &job, (train, params), &pipeline, data.dataset, None).await?.fitted;
+        // Only linear models have means. The other members get zeros, so that each member's position is known.
+        fit.mean_contributions.resize(fit.model.output_count(&pipeline.schema) * pipeline.schema.features.len(), 0.0);
+        mean_contributions.extend(fit.mean_contributions);
+        fitted.push((pipeline.for_scoring(), job.restore_target_unit(fit.model)));
     }
     let (pipeline, ensemble) = stacking::combine(members, fitted);
-    Ok(ModelArtifact::new(pipeline, Model::Ensemble(ensemble)))
+    let mut artifact = ModelArtifact::new(pipeline, Model::Ensemble(ensemble));
+    artifact.mean_contributions = mean_contributions;
+    Ok(artifact)
 }
 
 /// Describes the tables, the split and the feature steps for the job result. It omits paths, because reports are often

@@ -33,13 +33,15 @@ fn check_stacking(job: &Job) -> Option<JobError> {
             JobError::at("tune.stack", "stacking needs regression or classification over features").hint("remove `stack`"),
         );
     }
+    let is_supported =
+        |details: &PredictionDetails| *details == PredictionDetails { explain: details.explain, ..PredictionDetails::default() };
     let conflicts = [
         ("publish.export", job.publish.as_ref().is_some_and(|publish| !publish.export.is_empty())),
         ("write.features", job.write.features.is_some()),
-        ("predict", job.predict.as_ref().is_some_and(|section| section.details != PredictionDetails::default())),
+        ("predict", job.predict.as_ref().is_some_and(|section| !is_supported(&section.details))),
     ];
     let (path, _) = conflicts.into_iter().find(|(_, is_set)| *is_set)?;
-    let subject = if path == "predict" { "the optional outputs of " } else { "" };
+    let subject = if path == "predict" { "the optional outputs, other than `explain`, of " } else { "" };
     Some(
         JobError::at(path, format!("a stacked ensemble does not support {subject}`{path}`"))
             .hint("set `stack: false` to get a single model"),

@@ -118,7 +118,7 @@ impl PredictionDetailError {
 pub fn requires_tree_model(key: &str, model_kind: &str) -> PredictionDetailError {
     let (other_models, hint) = match key {
         "explain" => (
-            " and linear models",
+            ", factorization machines and linear models",
             "remove it; `evaluate: {explain: true}` computes feature importance for any model with features",
         ),
         _ => ("", "remove it"),

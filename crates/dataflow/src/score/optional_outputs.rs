@@ -7,15 +7,15 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Float64Array, Int32Array, ListArray, StringArray, StructArray};
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
-use sheaf_job::{ContributionOutput, PredictionDetails, requires_tree_model};
-use sheaf_learn::explain::linear;
+use sheaf_job::{ContributionOutput, PredictionDetailError, PredictionDetails, requires_tree_model};
+use sheaf_learn::explain::contributions;
+use sheaf_learn::explain::feature_group::FeatureGroup;
 use sheaf_learn::model::Model;
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
 use sheaf_model_spec::task::TaskOption;
 use sheaf_numeric::target_transform::TargetTransform;
 use sheaf_trees::model::TreeModel;
-use sheaf_trees::shap::contributions;
 
 use super::ScorerSpec;
 use crate::features::FitError;
@@ -33,6 +33,9 @@ pub(super) struct DetailColumns {
     /// The target transform, which is inverted in staged predictions. Contributions stay on the transformed scale,
     /// where they add up.
     transform: Option<TargetTransform>,
+    /// The prepared columns of an ensemble, to which the contributions of its members' features are added.
+    input_groups: Option<Vec<FeatureGroup>>,
+    /// The names of the features, or of the input groups.
     feature_names: Vec<String>,
     /// Column name suffix of each model output: empty for a single output, otherwise `_<class>`.
     output_suffixes: Vec<String>,
@@ -46,7 +49,7 @@ impl DetailColumns {
     /// Validates the requested outputs, or returns `None` if there are none. The model must already be checked against
     /// `schema`.
     pub fn new(
-        ScorerSpec { details, model, mean_contributions, .. }: &ScorerSpec,
+        ScorerSpec { details, pipeline, model, mean_contributions, .. }: &ScorerSpec,
         schema: &EncodedSchema,
     ) -> Result<Option<Self>, FitError> {
         if details.requested_keys().is_empty() && !details.margins {
@@ -56,25 +59,15 @@ impl DetailColumns {
             return Err(FitError::Data(format!("{}; {}", error.message, error.hint)));
         }
         let unsupported = |message: String, hint: String| FitError::Data(format!("{message}; {hint}"));
-        // Apart from margins, optional outputs need a tree model. The exception is `explain`, which linear models
-        // support too.
-        let tree_count = match (
-            model.base_model(),
-            details.requested_keys().into_iter().find(|key| *key != "explain" || !linear::is_linear(model)),
-        ) {
-            (Model::Trees(tree_count), _) => tree_count.trees.len(),
-            (_, None) => 0,
-            (_, Some(key)) => {
-                let rejection = requires_tree_model(key, "another kind");
-                return Err(unsupported(rejection.message, rejection.hint));
-            }
+        check_model_kind(details, model, schema).map_err(|rejection| unsupported(rejection.message, rejection.hint))?;
+        let tree_count = if let Model::Trees(trees) = model.base_model() { trees.trees.len() } else { 0 };
+        let input_groups = matches!(model.base_model(), Model::Ensemble(_)).then(|| pipeline.group_features_by_input());
+        let feature_names: Vec<String> = match &input_groups {
+            Some(groups) => groups.iter().map(|group| group.name.clone()).collect(),
+            None => schema.features.iter().map(|feature| feature.name.clone()).collect(),
         };
-        if details.explain.is_some() && schema.is_sparse() && matches!(model.base_model(), Model::Trees(_)) {
-            let message = "contributions are not available for trees over sparse features";
-            return Err(unsupported(message.into(), "remove `explain`, and use the model's importances instead".into()));
-        }
         let output_count = model.output_count(schema);
-        if let Some(error) = details.column_count_error(schema.features.len() * output_count) {
+        if let Some(error) = details.column_count_error(feature_names.len() * output_count) {
             return Err(unsupported(error.message, error.hint.unwrap_or_default()));
         }
         if let Some((_, rejection)) = details.list_length_error(tree_count, tree_count / output_count) {
@@ -84,9 +77,8 @@ impl DetailColumns {
             1 => vec![String::new()],
             _ => schema.classes.iter().map(|class| format!("_{class}")).collect(),
         };
-        let feature_names: Vec<String> = schema.features.iter().map(|feature| feature.name.clone()).collect();
         // Estimate the working memory per row from the number of values in each requested output.
-        let contribution_count = details.explain.map_or(0, |_| output_suffixes.len() * (feature_names.len() + 1));
+        let contribution_count = details.explain.map_or(0, |_| output_suffixes.len() * (schema.features.len() + 1));
         let values_per_tree = usize::from(details.leaves) + 4 * usize::from(details.staged.is_some());
         let row_bytes = 16 * contribution_count
             + 8 * values_per_tree * (tree_count + output_suffixes.len())
@@ -96,6 +88,7 @@ impl DetailColumns {
             details: details.clone(),
             mean_contributions: mean_contributions.clone(),
             transform: model.target_transform(),
+            input_groups,
             feature_names,
             output_suffixes,
             row_bytes: row_bytes.max(1),
@@ -156,10 +149,10 @@ impl DetailColumns {
             }
         }
         if let Some(explain) = self.details.explain {
-            let all_contributions = match model {
-                Model::Trees(trees) => contributions(trees, schema, shard, 0..shard.rows),
-                _ => linear::contributions(model, schema, &self.mean_contributions, shard),
-            };
+            let mut all_contributions = contributions::compute(model, schema, &self.mean_contributions, shard);
+            if let Some(groups) = &self.input_groups {
+                all_contributions = contributions::sum_by_group(&all_contributions, schema.features.len(), groups);
+            }
             for output in 0..self.output_suffixes.len() {
                 let output_values = OutputContributions {
                     values: &all_contributions,
@@ -252,6 +245,27 @@ impl DetailColumns {
         };
         (0..outputs).map(list_for_output).collect()
     }
+}
+
+/// Checks that this kind of model has the requested outputs.
+fn check_model_kind(details: &PredictionDetails, model: &Model, schema: &EncodedSchema) -> Result<(), PredictionDetailError> {
+    let is_missing = |key: &&str| match *key {
+        "explain" => !contributions::is_supported(model, schema),
+        _ => !matches!(model.base_model(), Model::Trees(_)),
+    };
+    let Some(key) = details.requested_keys().into_iter().find(is_missing) else { return Ok(()) };
+    let (message, hint) = match model.base_model() {
+        Model::Trees(_) => (
+            "contributions are not available for trees over sparse features",
+            "remove `explain`, and use the model's importances instead",
+        ),
+        Model::Ensemble(_) if key == "explain" => (
+            "a member of this ensemble has no contributions",
+            "remove `explain`, or stack only linear models, factorization machines and trees over dense features",
+        ),
+        _ => return Err(requires_tree_model(key, "another kind")),
+    };
+    Err(PredictionDetailError { message: message.into(), hint: hint.into() })
 }
 
 /// The feature contributions to one model output.

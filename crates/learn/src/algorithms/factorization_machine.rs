@@ -44,6 +44,7 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     build,
     check: |params| check_by_building(build, params),
     budget: Some("epochs"),
+    extra_outputs: &["explain"],
     ..RegistryEntry::LEARNER
 };
 

@@ -12,16 +12,8 @@ fn linear_functions(model: &Model) -> Vec<(f64, &[f64])> {
     match model.base_model() {
         Model::Linear(model) => vec![(model.intercept, &model.coefficients)],
         Model::Softmax(model) => model.intercepts.iter().copied().zip(model.coefficients.iter().map(Vec::as_slice)).collect(),
-        Model::OneVsRest(model) => {
-            model.linear_members().into_iter().flatten().map(|model| (model.intercept, &model.coefficients[..])).collect()
-        }
         _ => Vec::new(),
     }
-}
-
-/// Returns true if the model is linear, so that this module can explain it.
-pub fn is_linear(model: &Model) -> bool {
-    !linear_functions(model).is_empty()
 }
 
 /// Returns the mean contribution of each feature, output by output. `means` holds the mean of each encoded column
@@ -43,7 +35,7 @@ pub fn expected_contributions(model: &Model, schema: &EncodedSchema, means: &[f6
 /// row's offset. Together they sum to the score before the link function.
 ///
 /// If `expected` (see [`expected_contributions`]) is empty, the baseline is the row whose encoded values are all 0.
-pub fn contributions(model: &Model, schema: &EncodedSchema, expected: &[f64], shard: &EncodedShard) -> Vec<f64> {
+pub(super) fn contributions(model: &Model, schema: &EncodedSchema, expected: &[f64], shard: &EncodedShard) -> Vec<f64> {
     let (functions, features) = (linear_functions(model), schema.features.len());
     let stride = functions.len() * (features + 1);
     let mut out = vec![0.0; shard.rows * stride];

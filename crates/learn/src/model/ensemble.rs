@@ -28,7 +28,7 @@ pub struct EnsembleMember {
 }
 
 impl EnsembleMember {
-    fn select_schema(&self, schema: &EncodedSchema) -> Option<EncodedSchema> {
+    pub(crate) fn select_schema(&self, schema: &EncodedSchema) -> Option<EncodedSchema> {
         Some(EncodedSchema { features: schema.features.get(self.columns.clone())?.to_vec(), classes: schema.classes.clone() })
     }
 }

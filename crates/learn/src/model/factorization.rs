@@ -41,6 +41,32 @@ impl FactorizationModel {
     pub(crate) fn compute_squared_norms(&self) -> Vec<f64> {
         self.weights[1..].chunks_exact(self.rank + 1).map(|weights| dot(&weights[1..], &weights[1..])).collect()
     }
+
+    fn create_reader(&self, schema: &EncodedSchema) -> FeatureRowReader {
+        let mut reader = FeatureRowReader::new(schema);
+        reader.transform = self.create_transform();
+        reader
+    }
+
+    /// Returns each row's Shapley values, followed by the base value. The baseline is the row whose standardized values
+    /// are all 0, so a feature gets its linear term and half of each of its interactions.
+    pub(crate) fn compute_contributions(&self, schema: &EncodedSchema, shard: &EncodedShard) -> Vec<f64> {
+        let features = schema.features.len();
+        let owners: Vec<usize> =
+            (0..features).flat_map(|index| std::iter::repeat_n(index, schema.features[index].kind.width())).collect();
+        let squared_norms = self.compute_squared_norms();
+        let mut totals = vec![0.0; self.rank];
+        self.create_reader(schema).map_rows(shard, 0..shard.rows, features + 1, |entries, out| {
+            score_interactions(&self.weights, &squared_norms, entries, &mut totals);
+            out.fill(0.0);
+            out[features] = self.origin + self.unit * self.weights[0];
+            for &(j, x) in entries {
+                let weights = &self.weights[1 + j * (self.rank + 1)..][..=self.rank];
+                let interactions = dot(&weights[1..], &totals) - x * squared_norms[j];
+                out[owners[j]] += self.unit * x * (weights[0] + 0.5 * interactions);
+            }
+        })
+    }
 }
 
 /// Returns the score of a row, and leaves Σ v_j·x_j in `totals`.
@@ -93,8 +119,7 @@ impl ModelKind for FactorizationModel {
     }
 
     fn create_scorer(&self, _: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
-        let mut reader = FeatureRowReader::new(schema);
-        reader.transform = self.create_transform();
+        let reader = self.create_reader(schema);
         Box::new(FactorizationScorer { model: self.clone(), squared_norms: self.compute_squared_norms(), reader })
     }
 
