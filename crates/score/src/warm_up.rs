@@ -21,7 +21,7 @@ pub(crate) fn load_functions(job: &Job, runner: &UserCodeRunner) -> Result<(), U
             handler: "functions.map_rows",
             label: name,
             arguments: &json!({"call": function.call, "arguments": function.arguments}),
-            bundles: &[],
+            bundles: function.files.as_slice(),
             input: &input,
             output: input.schema(),
             is_memoized: false,
