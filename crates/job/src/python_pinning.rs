@@ -37,10 +37,20 @@ impl PythonPins {
 
     fn pin_steps(&self, steps: &mut [FeatureStep]) {
         for step in steps.iter_mut().filter(|step| step.runs_python()) {
-            let entries = self.list_entries(Some(PretrainedSource::Step(step.clone())));
+            let entries = self.list_entries(step.pretrained_source().map(|(_, source)| source));
             if let Value::Object(args) = &mut step.args {
                 args.extend(entries);
             }
+        }
+    }
+}
+
+impl FeatureStep {
+    /// Returns the step's pretrained model, after the name of the argument that has it.
+    fn pretrained_source(&self) -> Option<(&'static str, PretrainedSource)> {
+        match self.pretrained_weights() {
+            Some(location) => Some((PRETRAINED_KEY, PretrainedSource::Weights(location.to_owned()))),
+            None => self.is_embedding().then(|| ("model", PretrainedSource::Step(self.clone()))),
         }
     }
 }
@@ -110,8 +120,10 @@ impl Job {
     /// Returns the distinct uses of pretrained models, each with its key path in the job file.
     pub fn pretrained_sources(&self) -> Vec<(String, PretrainedSource)> {
         let of_steps = self.step_lists().flat_map(|(path, steps)| {
-            let steps = steps.iter().enumerate().filter(|(_, step)| step.has_pretrained_model());
-            steps.map(move |(index, step)| (format!("{path}[{index}].{}.model", step.name), PretrainedSource::Step(step.clone())))
+            steps.iter().enumerate().filter_map(move |(index, step)| {
+                let (key, source) = step.pretrained_source()?;
+                Some((format!("{path}[{index}].{}.{key}", step.name), source))
+            })
         });
         let of_learners = self.all_learners().filter_map(TrainSpec::pretrained_source);
         let functions = self.functions.iter().map(|(name, call)| (format!("functions.{name}"), call));

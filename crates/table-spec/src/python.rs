@@ -8,6 +8,8 @@ use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment};
 
 /// The default of [`PythonTable::max_group_rows`].
 pub const DEFAULT_MAX_GROUP_ROWS: u64 = 1_000_000;
+/// The limit of [`PythonCall::batch_size`].
+pub const MAX_BATCH_SIZE: u32 = 1 << 20;
 
 /// A Python function or class, with everything that is needed to call it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

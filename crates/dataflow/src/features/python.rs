@@ -46,7 +46,7 @@ impl PythonTransform {
     pub(crate) fn new(op: PythonOp, input_types: &[FeatureType], runner: UserCodeRunner) -> Self {
         let embedding = Field::new("embedding", DataType::new_list(DataType::Float32, true), true);
         let (handler, arguments, fields): (_, _, Vec<Field>) = match &op.function {
-            PythonFunction::Call { call, arguments } => {
+            PythonFunction::Call { call, arguments, .. } => {
                 let fields = op.outputs.iter().map(|(name, ty)| Field::new(name, ty.to_arrow(), true));
                 ("functions.map_rows", json!({"call": call, "arguments": arguments}), fields.collect())
             }
@@ -55,8 +55,11 @@ impl PythonTransform {
                 ("embed_image.embed", json!(settings), vec![embedding, Field::new("problem", DataType::Utf8, true)])
             }
         };
-        let is_light = matches!(op.function, PythonFunction::Call { .. }) && !input_types.contains(&FeatureType::Binary);
-        let batch_rows = if is_light { BATCH_ROWS } else { SMALL_BATCH_ROWS };
+        let batch_rows = match &op.function {
+            PythonFunction::Call { batch_size: Some(rows), .. } => rows.get() as usize,
+            PythonFunction::Call { files: None, .. } if !input_types.contains(&FeatureType::Binary) => BATCH_ROWS,
+            _ => SMALL_BATCH_ROWS,
+        };
         Self { op, runner, handler, arguments, reply_schema: Arc::new(Schema::new(fields)), batch_rows }
     }
 

@@ -26,7 +26,7 @@ impl PythonFunction {
     /// Returns the files of the pretrained model, if there is one.
     pub fn bundles(&self) -> &[FileBundle] {
         match self {
-            Self::Call { .. } => &[],
+            Self::Call { files, .. } => files.as_slice(),
             Self::TextModel { files, .. } | Self::ImageModel { files, .. } => std::slice::from_ref(files),
         }
     }
@@ -34,7 +34,7 @@ impl PythonFunction {
     /// Returns an upper bound for the default number of rows per shard, if this is a pretrained model.
     pub fn max_shard_rows(&self) -> Option<u32> {
         match self {
-            Self::Call { .. } => None,
+            Self::Call { files, .. } => files.is_some().then_some(TEXT_SHARD_ROWS),
             Self::TextModel { .. } => Some(TEXT_SHARD_ROWS),
             Self::ImageModel { .. } => Some(IMAGE_SHARD_ROWS),
         }
@@ -44,12 +44,22 @@ impl PythonFunction {
 impl FeatureStep {
     /// Returns whether the step runs in Python, and so has the argument `environment` once the job is pinned.
     pub fn runs_python(&self) -> bool {
-        self.name == python::STEP.name || self.has_pretrained_model()
+        self.name == python::STEP.name || self.is_embedding()
     }
 
     /// Returns whether the step has the argument `model`, which pinning resolves to `files` and `settings`.
-    pub fn has_pretrained_model(&self) -> bool {
+    pub(crate) fn is_embedding(&self) -> bool {
         self.name == embed_text::STEP.name || self.name == embed_image::STEP.name
+    }
+
+    /// Returns the path or hub name of the weights that a `python` step loads.
+    pub(crate) fn pretrained_weights(&self) -> Option<&str> {
+        self.args[python::PRETRAINED.name].as_str().filter(|_| self.name == python::STEP.name)
+    }
+
+    /// Returns whether the step runs a pretrained model.
+    pub fn has_pretrained_model(&self) -> bool {
+        self.is_embedding() || self.pretrained_weights().is_some()
     }
 }
 
@@ -61,5 +71,6 @@ pub fn max_shard_rows(job: &Job) -> Option<u32> {
         name if name == python::STEP.name => Some(SHARD_ELEMENTS / python::find_longest_vector(&step.args)?.next_power_of_two()),
         _ => None,
     };
-    job.all_steps().filter_map(limit).min()
+    let has_weights = job.all_steps().any(|step| step.pretrained_weights().is_some());
+    job.all_steps().filter_map(limit).chain(has_weights.then_some(TEXT_SHARD_ROWS)).min()
 }

@@ -4,6 +4,7 @@
 //! into features, so that the cache key of a feature does not grow with the length of the vector.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -36,6 +37,12 @@ pub enum PythonFunction {
         call: String,
         /// Keyword arguments.
         arguments: BTreeMap<String, Value>,
+        /// The number of rows in one call.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        batch_size: Option<NonZeroU32>,
+        /// The pretrained weights that it loads.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        files: Option<FileBundle>,
     },
     /// A pretrained text encoder.
     TextModel {

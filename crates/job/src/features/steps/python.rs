@@ -1,12 +1,14 @@
 //! The `python` step: computes columns with the user's row-wise Python function.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use serde::Deserialize;
 use serde_json::Value;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use sheaf_model_spec::user_code::PythonEnvironment;
+use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment};
 use sheaf_table_spec::feature_type::FeatureType;
+use sheaf_table_spec::python::MAX_BATCH_SIZE;
 
 use super::sql::put_output_column;
 use crate::features::op::FeatureOp;
@@ -29,6 +31,14 @@ pub const RETURNS: ParameterSpec = define_parameter(
     "the output columns; the type `vector(N)` gives the features `<name>_1` to `<name>_N`",
 );
 
+/// The `pretrained` parameter, which pinning resolves to `files`.
+pub const PRETRAINED: ParameterSpec = define_parameter(
+    "pretrained",
+    ParameterRange::Text("a path or a hub name"),
+    ParameterDefault::Depends("none"),
+    "weights that are stored with the model; the keyword argument `pretrained` is their folder",
+);
+
 pub const STEP: StepDefinition = StepDefinition {
     name: "python",
     doc: "creates or replaces columns with a row-wise Python function",
@@ -47,6 +57,13 @@ pub const STEP: StepDefinition = StepDefinition {
                 ParameterRange::Other("a map", r#"{"type": "object"}"#),
                 ParameterDefault::Depends("none"),
                 "keyword arguments of the function, or of the class's constructor",
+            ),
+            PRETRAINED,
+            define_parameter(
+                "batch_size",
+                ParameterRange::Integer(1, MAX_BATCH_SIZE as u64),
+                ParameterDefault::Depends("8192, or 64 with `pretrained` or a binary input"),
+                "the largest number of rows in one call",
             ),
         ],
         validate,
@@ -97,13 +114,15 @@ pub(crate) fn find_longest_vector(args: &Value) -> Option<u32> {
     args[RETURNS.name].as_array()?.iter().filter_map(|pair| parse_type(pair[1].as_str()?)?.1).max()
 }
 
+/// Pinning has resolved `pretrained` to `files`.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct PythonStep {
     columns: Vec<String>,
     call: String,
     returns: Vec<(String, String)>,
     arguments: Option<BTreeMap<String, Value>>,
+    batch_size: Option<NonZeroU32>,
+    files: Option<FileBundle>,
     #[serde(default)]
     environment: PythonEnvironment,
 }
@@ -132,7 +151,12 @@ impl StepArguments for PythonStep {
             outputs.push((name.clone(), ty));
             vectors.extend(length.map(|length| (name, length)));
         }
-        let function = PythonFunction::Call { call: self.call, arguments: self.arguments.unwrap_or_default() };
+        let function = PythonFunction::Call {
+            call: self.call,
+            arguments: self.arguments.unwrap_or_default(),
+            batch_size: self.batch_size,
+            files: self.files,
+        };
         let mut ops = vec![FeatureOp::Python(Box::new(PythonOp { environment: self.environment, function, columns, outputs }))];
         for (name, length) in vectors {
             ops.extend(split_vector(planner, name, name, length));

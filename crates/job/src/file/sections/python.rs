@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Number, Value, json};
 use sheaf_model_spec::user_code::{ComputeDevice, PythonEnvironment};
 use sheaf_table_spec::duration::JobDuration;
-use sheaf_table_spec::python::{DEFAULT_MAX_GROUP_ROWS, PythonCall, PythonTable};
+use sheaf_table_spec::python::{DEFAULT_MAX_GROUP_ROWS, MAX_BATCH_SIZE, PythonCall, PythonTable};
 use sheaf_table_spec::{SqlDialect, TableSpec, quote_identifier};
 
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
@@ -22,7 +22,6 @@ const RETURN_TYPES: &[&str] =
 /// The beginnings of the other return types. The rest is parsed when the query is planned.
 const RETURN_TYPE_PREFIXES: [&str; 5] = ["list(", "map(", "struct(", "decimal(", "timestamp_"];
 
-const MAX_BATCH_SIZE: u32 = 1 << 20;
 /// The column that `max_error_fraction` adds to a table.
 const ERROR_COLUMN: &str = "error";
 
@@ -265,8 +264,8 @@ pub fn validate_job(reader: &mut JobFileReader<'_>, job: &Job) {
     for dimension in job.tune.iter().flat_map(|tune| &tune.space) {
         let is_pinned = match dimension.path.split('.').collect::<Vec<_>>()[..] {
             ["train", key, ..] => [PRETRAINED_KEY, "text_columns", "binary_columns"].contains(&key) || PINNED_KEYS.contains(&key),
-            ["features", id, "model" | "output" | "dimensions"] => {
-                job.features.iter().any(|step| step.id == id && step.has_pretrained_model())
+            ["features", id, "model" | "output" | "dimensions" | PRETRAINED_KEY] => {
+                job.features.iter().any(|step| step.id == id && step.runs_python())
             }
             _ => false,
         };
