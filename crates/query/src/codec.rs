@@ -69,8 +69,8 @@ enum EncodedOperator {
     RowFormatScan(TableFormat),
     /// Combines the columns of a wide table into fewer columns, or expands them again ([`BundleExec`]).
     Bundle(BatchLayout),
-    /// A [`GroupKeyExec`] with its key columns.
-    GroupKey(Vec<String>),
+    /// A [`GroupKeyExec`] with its key columns and its number of buckets.
+    GroupKey(Vec<String>, u32),
     /// A [`PythonTableExec`].
     PythonTable(Box<PythonTableSpec>),
     /// A [`RowPositionExec`] with the index of its column.
@@ -189,7 +189,7 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::Bucket(buckets) => Arc::new(BucketExec::try_new(input, buckets)?),
             EncodedOperator::Shards(options) => Arc::new(ShardsExec::new(input, options)),
             EncodedOperator::Bundle(layout) => Arc::new(BundleExec::try_new(input, layout)?),
-            EncodedOperator::GroupKey(by) => Arc::new(GroupKeyExec::new(input, by)),
+            EncodedOperator::GroupKey(by, buckets) => Arc::new(GroupKeyExec::new(input, by, buckets)),
             EncodedOperator::PythonTable(spec) => Arc::new(PythonTableExec::try_new(input, *spec, self.host.clone())?),
             EncodedOperator::ReadFiles(spec) => Arc::new(ReadFilesExec::try_new(input, spec)?),
             EncodedOperator::RowPosition(column) => Arc::new(RowPositionExec::new(input, column)),
@@ -215,7 +215,7 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
         } else if let Some(bundle) = node.downcast_ref::<BundleExec>() {
             EncodedOperator::Bundle(bundle.layout().clone())
         } else if let Some(keys) = node.downcast_ref::<GroupKeyExec>() {
-            EncodedOperator::GroupKey(keys.by().to_vec())
+            EncodedOperator::GroupKey(keys.by().to_vec(), keys.buckets())
         } else if let Some(table) = node.downcast_ref::<PythonTableExec>() {
             EncodedOperator::PythonTable(Box::new(table.spec().clone()))
         } else if let Some(files) = node.downcast_ref::<ReadFilesExec>() {

@@ -8,6 +8,8 @@ use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment};
 
 /// The default of [`PythonTable::max_group_rows`].
 pub const DEFAULT_MAX_GROUP_ROWS: u64 = 1_000_000;
+/// The default of [`PythonTable::buckets`].
+pub const DEFAULT_BUCKETS: u32 = 64;
 /// The limit of [`PythonCall::batch_size`].
 pub const MAX_BATCH_SIZE: u32 = 1 << 20;
 
@@ -48,6 +50,9 @@ pub struct PythonTable {
     pub order: Vec<String>,
     /// The largest group that the function may receive.
     pub max_group_rows: u64,
+    /// The number of hash buckets of a table without `by`. No batch spans two buckets, so this affects results.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub buckets: Option<u32>,
     /// The largest fraction of failed rows. If it is set, the last result column receives their error messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_error_fraction: Option<Number>,

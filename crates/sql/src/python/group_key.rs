@@ -1,7 +1,7 @@
 //! Shuffle and sort keys for the input of a Python table.
 //!
 //! Each row gets a 128-bit hash of its `by` columns, or of all columns if there are none, and a bucket, which is a
-//! prefix of that hash. Rows are shuffled by bucket and sorted by hash, so groups and buckets are contiguous.
+//! range of such hashes. Rows are shuffled by bucket and sorted by hash, so groups and buckets are contiguous.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,20 +24,19 @@ use crate::unary::unknown_partitioning;
 
 /// The number of columns that are appended: the bucket, and then the hash.
 pub(super) const KEY_COLUMNS: usize = 2;
-/// The number of hash bits in the bucket of a table without `by`. No batch spans two buckets, so this affects results.
-const BATCH_BUCKET_BITS: u32 = 6;
 
 /// An operator that canonicalizes values, and appends the bucket and the hash of each row.
 #[derive(Debug)]
 pub struct GroupKeyExec {
     input: Arc<dyn ExecutionPlan>,
     by: Vec<String>,
+    buckets: u32,
     properties: Arc<PlanProperties>,
 }
 
 impl GroupKeyExec {
-    /// Creates the operator for groups with equal values in the columns `by`.
-    pub fn new(input: Arc<dyn ExecutionPlan>, by: Vec<String>) -> Self {
+    /// Creates the operator for groups with equal values in the columns `by` or, without any, for `buckets` buckets.
+    pub fn new(input: Arc<dyn ExecutionPlan>, by: Vec<String>, buckets: u32) -> Self {
         let to_plain_field = |field: &Arc<Field>| {
             Field::new(field.name(), types::source_type(field.data_type()).unwrap_or_else(|| field.data_type().clone()), true)
         };
@@ -50,7 +49,7 @@ impl GroupKeyExec {
             input.properties().emission_type,
             input.properties().boundedness,
         ));
-        Self { input, by, properties }
+        Self { input, by, buckets, properties }
     }
 
     /// Returns the columns that identify a group.
@@ -58,8 +57,13 @@ impl GroupKeyExec {
         &self.by
     }
 
+    /// Returns the number of buckets if there are no groups.
+    pub fn buckets(&self) -> u32 {
+        self.buckets
+    }
+
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
-        Ok(Self::new(input, self.by.clone()))
+        Ok(Self::new(input, self.by.clone(), self.buckets))
     }
 }
 
@@ -78,12 +82,13 @@ impl ExecutionPlan for GroupKeyExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let (schema, by) = (self.schema(), self.by.clone());
-        let rows = self.input.execute(partition, context)?.map(move |batch| append_keys(&batch?, &by, &schema));
+        let buckets = if by.is_empty() { u128::from(self.buckets) } else { 1_u128 << u32::BITS };
+        let rows = self.input.execute(partition, context)?.map(move |batch| append_keys(&batch?, &by, buckets, &schema));
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
     }
 }
 
-fn append_keys(batch: &RecordBatch, by: &[String], schema: &SchemaRef) -> Result<RecordBatch> {
+fn append_keys(batch: &RecordBatch, by: &[String], buckets: u128, schema: &SchemaRef) -> Result<RecordBatch> {
     let (mut columns, mut hashed_columns) = (Vec::<ArrayRef>::new(), Vec::<ArrayRef>::new());
     for (column, field) in batch.columns().iter().zip(schema.fields()) {
         let is_key = by.contains(field.name());
@@ -97,8 +102,8 @@ fn append_keys(batch: &RecordBatch, by: &[String], schema: &SchemaRef) -> Result
         columns.push(column);
     }
     let hashes = RowValues::new(&hashed_columns).map_err(|e| DataFusionError::External(Box::new(e)))?.hash_rows(batch.num_rows());
-    let shift = u128::BITS - if by.is_empty() { BATCH_BUCKET_BITS } else { u32::BITS };
-    columns.push(Arc::new(UInt32Array::from_iter_values(hashes.iter().map(|hash| (hash >> shift) as u32))));
+    let find_bucket = |hash: &u128| (((*hash >> u64::BITS) * buckets) >> u64::BITS) as u32;
+    columns.push(Arc::new(UInt32Array::from_iter_values(hashes.iter().map(find_bucket))));
     // Big-endian bytes sort like the numbers.
     columns.push(rowid::to_array(&hashes.into_iter().map(u128::swap_bytes).collect::<Vec<_>>())?);
     Ok(RecordBatch::try_new(Arc::clone(schema), columns)?)

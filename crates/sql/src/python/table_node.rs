@@ -13,7 +13,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use sheaf_errors::JobError;
 use sheaf_formats::batches::prepared_schema;
-use sheaf_table_spec::python::PythonTable;
+use sheaf_table_spec::python::{DEFAULT_BUCKETS, PythonTable};
 
 use super::{GroupKeyExec, PythonTableExec, PythonTableSpec, find_user_code, output_schema};
 
@@ -103,7 +103,8 @@ impl ExtensionPlanner for PythonTablePlanner {
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
         let (Some(node), [input]) = (node.as_any().downcast_ref::<PythonTableNode>(), physical_inputs) else { return Ok(None) };
         let runner = find_user_code(session.config());
-        let keyed = Arc::new(GroupKeyExec::new(Arc::clone(input), node.table.by.clone()));
+        let buckets = node.table.buckets.unwrap_or(DEFAULT_BUCKETS);
+        let keyed = Arc::new(GroupKeyExec::new(Arc::clone(input), node.table.by.clone(), buckets));
         let spec = PythonTableSpec { name: node.name.clone(), table: node.table.clone(), scope: runner.scope.as_ref().clone() };
         let plan: Arc<dyn ExecutionPlan> = Arc::new(PythonTableExec::try_new(keyed, spec, runner.host)?);
         Ok(Some(plan))

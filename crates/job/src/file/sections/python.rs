@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Number, Value, json};
 use sheaf_model_spec::user_code::{ComputeDevice, PythonEnvironment};
 use sheaf_table_spec::duration::JobDuration;
-use sheaf_table_spec::python::{DEFAULT_MAX_GROUP_ROWS, MAX_BATCH_SIZE, PythonCall, PythonTable};
+use sheaf_table_spec::python::{DEFAULT_BUCKETS, DEFAULT_MAX_GROUP_ROWS, MAX_BATCH_SIZE, PythonCall, PythonTable};
 use sheaf_table_spec::{SqlDialect, TableSpec, quote_identifier};
 
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
@@ -22,6 +22,7 @@ const RETURN_TYPES: &[&str] =
 /// The beginnings of the other return types. The rest is parsed when the query is planned.
 const RETURN_TYPE_PREFIXES: [&str; 5] = ["list(", "map(", "struct(", "decimal(", "timestamp_"];
 
+const MAX_BUCKETS: u32 = 1 << 16;
 /// The column that `max_error_fraction` adds to a table.
 const ERROR_COLUMN: &str = "error";
 
@@ -63,6 +64,7 @@ const TABLE: MapGrammar = MapGrammar {
         "arguments",
         "max_group_rows",
         "batch_size",
+        "buckets",
         "pretrained",
         "max_error_fraction",
         "time",
@@ -149,17 +151,18 @@ pub fn read_table(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &st
         }
     }
     table.time = fields.get("time").and_then(|n| reader.name(n, &fields.path_of("time")));
-    for key in ["batch_size", "max_error_fraction"] {
+    for key in ["batch_size", "buckets", "max_error_fraction"] {
         if fields.get(key).is_some() && !by.is_empty() {
             reader
                 .error_at(&fields.path_of(key), format!("`{key}` applies to batches, not to groups"))
                 .set_hint("remove it, or `by`");
         }
     }
+    let buckets = read_count(reader, &fields, "buckets", MAX_BUCKETS);
     let mut function = read_call(reader, &fields, "python", returns)?;
     let max_error_fraction = read_error_fraction(reader, &fields, &mut function.returns);
     table.sql = Some(format!("SELECT * FROM {}", quote_identifier(&from?)));
-    table.python = Some(Box::new(PythonTable { function, by, order, max_group_rows, max_error_fraction }));
+    table.python = Some(Box::new(PythonTable { function, by, order, max_group_rows, buckets, max_error_fraction }));
     Some(())
 }
 
@@ -237,12 +240,13 @@ fn read_call(
         reader.error_at(&key_path, format!("`{}` does not name a Python function or class", shorten(&call))).set_hint(hint);
         return None;
     }
-    let batch_size = fields
-        .get("batch_size")
-        .and_then(|n| reader.integer(n, &fields.path_of("batch_size"), 1, MAX_BATCH_SIZE.into()))
-        .map(|rows| rows as u32);
+    let batch_size = read_count(reader, fields, "batch_size", MAX_BATCH_SIZE);
     let pretrained = fields.get(PRETRAINED_KEY).and_then(|n| reader.name(n, &fields.path_of(PRETRAINED_KEY)));
     Some(PythonCall { call, arguments, returns: returns?, batch_size, pretrained, ..PythonCall::default() })
+}
+
+fn read_count(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &str, max: u32) -> Option<u32> {
+    reader.integer(fields.get(key)?, &fields.path_of(key), 1, max.into()).map(|count| count as u32)
 }
 
 fn require_key<'n>(reader: &mut JobFileReader<'_>, fields: &MapFields<'n>, key: &str, hint: &str) -> Option<&'n YamlNode> {
@@ -337,6 +341,7 @@ pub fn table_schema() -> Value {
             "arguments": {"type": "object", "description": "Keyword arguments"},
             "batch_size": {"type": "integer", "minimum": 1, "maximum": MAX_BATCH_SIZE},
             "pretrained": {"type": "string", "description": "Weights: a file, a folder or a hub name"},
+            "buckets": {"type": "integer", "minimum": 1, "maximum": MAX_BUCKETS, "default": DEFAULT_BUCKETS},
             "max_error_fraction": {"type": "number", "minimum": 0, "maximum": 1},
             "max_group_rows": {"type": "integer", "minimum": 1, "default": DEFAULT_MAX_GROUP_ROWS},
             "time": {"type": "string", "description": "The column that holds the time at which each row became known"}
