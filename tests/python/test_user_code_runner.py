@@ -136,6 +136,39 @@ class Functions(unittest.TestCase):
         result = self.runner.submit(source, {"a": [5, 7], "b": [1, 2]}, {"y": "int64"}).receive()
         self.assertEqual(result["y"].to_pylist(), [4, 5])
 
+    def test_an_iterator_function_loads_its_model_once(self):
+        source = """
+            loads = []
+            def f(batches: 'Iterator[pd.DataFrame]', factor=10):
+                loads.append(factor)
+                for rows in batches:
+                    yield {'y': rows.x * sum(loads)}
+        """
+        self.assertEqual(self.apply(source), [10, 20, 30, 40])
+        self.assertEqual(self.apply(source, by=[], offsets=[0, 1, 3, 4]), [10, 20, 30, 40])
+
+    def test_an_iterator_function_neither_loses_rows_nor_mixes_batches(self):
+        loop = "def f(batches: 'Iterator[dict]'):\n total = 0\n for rows in batches:\n  total += rows['x'].sum()\n"
+        self.assertEqual(self.apply(loop + " yield {'y': total}", by=[], offsets=[0, 2, 4]), [3, 7])
+        self.assertEqual(self.apply(loop + "  yield {'y': total}", by=["x"], offsets=[0, 1, 2]), [1, 2])
+        with self.assertRaisesRegex(RunnerError, "keep no state"):
+            self.apply(loop + "  yield {'y': total}", by=[], offsets=[0, 2, 4])
+
+    def test_an_iterator_function_starts_again_after_a_failed_row(self):
+        source = """
+            def f(batches: 'Iterator[dict]', weights):
+                weight = int(weights)
+                for rows in batches:
+                    for x in rows['x'].tolist():
+                        yield {'y': weight // x}
+        """
+        call = (source, {"x": [1, 0, 3]}, {"y": "int64", "error": "string"})
+        options = {"by": [], "offsets": [0, 3], "keeps_errors": True}
+        result = self.runner.submit(*call, arguments={"weights": "6"}, **options).receive()
+        self.assertEqual(result["y"].to_pylist(), [6, None, 2])
+        with self.assertRaisesRegex(RunnerError, "invalid literal"):
+            self.runner.submit(*call, arguments={"weights": "corrupt"}, **options).receive()
+
     def test_failed_rows_keep_their_inputs_and_errors(self):
         source = """
             def f(rows: pd.DataFrame):

@@ -9,13 +9,14 @@ import json
 import random
 import sys
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 
 from .arrow_io import read_table, write_table
+from .batch_loop import BatchLoop, is_batch_loop
 from .failed_rows import isolate_failed_rows
 from .inputs import (
     TABLE_KINDS,
@@ -61,7 +62,9 @@ class _UserFunction:
             if parameter.kind < parameter.KEYWORD_ONLY and parameter.name not in arguments
         ]
         self.call = functools.partial(target, **arguments) if arguments else target
-        self._takes_iterator = bool(self._parameters) and is_iterator(self._parameters[-1])
+        self._takes_iterator = any(map(is_iterator, self._parameters))
+        has_loop = any(is_iterator(first) and is_batch_loop(target, first.name) for first in self._parameters[:1])
+        self._loop = BatchLoop(self.call) if has_loop else None
         self.probed_rows = {False: 0, True: 0}
         """The size of the largest batch that passed the probe, by whether the probe was exact."""
         self.probed_nulls: set[tuple[int, ...]] = set()
@@ -72,20 +75,37 @@ class _UserFunction:
         """Returns the result of a row function for one batch."""
         if not self._takes_iterator:
             return self.call(*columns)
-        results = list(self.call(iter([columns[0] if len(columns) == 1 else tuple(columns)])))
+        results: list[Any] = []
+        self.start_loop()
+        self.call_with_batch(columns[0] if len(columns) == 1 else tuple(columns), results.append)
         if len(results) != 1:
             raise UserError(f"the function yielded {len(results)} results for one batch; yield exactly one")
         return results[0]
 
-    def call_with_group(self, keys: list[Any], rows: Any) -> Iterator[Any]:
-        """Returns the parts of a table function's result."""
+    def start_loop(self) -> None:
+        """Runs an iterator function up to its loop over the batches, unless it is already waiting there."""
+        if self._loop and not self._loop.is_running:
+            _seed_generators(self._reference)
+            self._loop.start()
+
+    def call_with_batch(self, rows: Any, consume: Callable[[Any], None]) -> None:
+        """Passes each part of the result for a batch to `consume`. `start_loop` must be called first."""
+        if self._loop:
+            self._loop.process(rows, consume)
+        else:
+            self.call_with_group([], rows, consume)
+
+    def call_with_group(self, keys: list[Any], rows: Any, consume: Callable[[Any], None]) -> None:
+        """Calls the function anew, and passes each part of its result to `consume`."""
         result = self.call(*keys, iter([rows]) if self._takes_iterator else rows)
-        return result if isinstance(result, Iterator) else iter([result])
+        for part in result if isinstance(result, Iterator) else [result]:
+            consume(part)
 
     def find_row_kinds(self, columns: int) -> list[InputKind]:
         """Returns the form of each argument of a call with this number of columns."""
         if columns not in self._row_kinds:
-            kinds = [find_input_kind(parameter, InputKind.ARRAY) for parameter in self._parameters[:columns]]
+            parameters = self._parameters[: 1 if self._takes_iterator else columns]
+            kinds = [find_input_kind(parameter, InputKind.ARRAY) for parameter in parameters]
             count = 1 if kinds and kinds[0] in TABLE_KINDS else columns
             _check_call(self._reference, self._signature, 1 if self._takes_iterator else count, self._arguments)
             # If there are more columns than parameters, the last parameter is `*columns`.
@@ -145,6 +165,7 @@ def _read_request(request: Request) -> tuple[_UserFunction, pa.Table, pa.Schema]
 def map_rows(request: Request) -> Reply:
     """Computes one output row for each input row."""
     function, rows, schema = _read_request(request)
+    function.start_loop()
     if not len(rows):
         return Reply(payloads=[write_table(schema.empty_table())])
     apply = functools.partial(_apply_to_rows, function, schema)
@@ -199,9 +220,20 @@ def map_groups(request: Request) -> Reply:
         else:
             group = frame.iloc[start:end].reset_index(drop=True)
         key = tuple(scalar.as_py() for scalar in scalars.values())
-        _seed_generators(repr(key or rows.slice(start, 1).to_pylist()))
-        parts = function.call_with_group([key] if takes_key else [], group)
-        tables = [table for part in parts if (table := _convert_group_result(part, scalars, declared)) is not None]
+        tables: list[pa.Table] = []
+
+        def collect(part: Any) -> None:
+            if (table := _convert_group_result(part, scalars, declared)) is not None:
+                tables.append(table)
+
+        identity = repr(key or rows.slice(start, 1).to_pylist())
+        if by or takes_key:
+            _seed_generators(identity)
+            function.call_with_group([key] if takes_key else [], group, collect)
+        else:
+            function.start_loop()
+            _seed_generators(identity)
+            function.call_with_batch(group, collect)
         return pa.concat_tables(tables) if tables else None
 
     def apply(start: int, end: int, scalars: dict[str, pa.Scalar]) -> pa.Table | None:
@@ -209,6 +241,9 @@ def map_groups(request: Request) -> Reply:
             return isolate_failed_rows(functools.partial(compute, scalars=scalars), rows, schema, start, end)
         return compute(start, end, scalars)
 
+    if not by:
+        # A model that cannot be loaded is not the fault of a row.
+        function.start_loop()
     results = [schema.empty_table()]
     for start, end in itertools.pairwise(request.arguments["offsets"]):
         if start == end:
