@@ -41,6 +41,8 @@ const MIN_WINDOW: usize = 48;
 const MAX_WINDOW: usize = 256;
 const SHORT_TREND_PERIODS: usize = 12;
 const AVERAGED_CYCLES: usize = 4;
+/// The age marks only new series. Beyond that it would act as a date, from which a model memorizes past shocks.
+const MAX_AGE: usize = 8;
 /// The bound on a scaled deviation, which keeps outliers from dominating a linear model.
 const MAX_DEVIATION: f64 = 20.0;
 
@@ -117,7 +119,7 @@ impl<'a> ForecastOrigin<'a> {
             self.average_over_smoothers(&SMOOTHING_RATES),
             scale / (scale + baseline.abs()),
             (self.error / scale).min(MAX_DEVIATION),
-            length.min(MIN_WINDOW) as f64,
+            length.min(MAX_AGE) as f64,
             step as f64,
         ];
         let mut values = [0.0; FEATURE_NAMES.len()];
