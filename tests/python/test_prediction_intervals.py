@@ -97,7 +97,8 @@ class Calibration(package_case.Case):
 
     def test_few_rows_give_the_split_conformal_quantile(self):
         rows = ROWS[:150]
-        found = run(rows)
+        found = run(rows, publish={"export": "onnx"})
+        self.assertIn("ONNX file has no prediction intervals", str(found.result.warnings))
         rows = rows.join(found.model.predict(rows)).query("part == 'validation'")
         expected = np.sort(abs(rows["y"] - rows["prediction"]))[math.ceil(0.9 * (len(rows) + 1)) - 1]
         self.assertTrue((rows[BOUNDS[1]] - rows["prediction"]).between(expected, expected * 1.001).all())
@@ -191,6 +192,9 @@ class Commands(program.Case):
         slices = {found["values"][0]: found["metrics"] for found in self.result["slices"]["test"]["region"]}
         for name, rows in self.scored.query("part == 'test'").groupby("region"):
             assert_metrics(slices[name], measure(rows, rows["weight"]))
+
+    def test_an_onnx_export_warns_that_it_has_no_bounds(self):
+        self.assertIn(b"no prediction intervals", self.sheaf("models export m@1 --format onnx --out m.onnx").stderr)
 
     def test_three_workers_reproduce_the_model(self):
         self.sheaf("models reproduce m@1 --workers 3")

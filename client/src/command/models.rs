@@ -17,7 +17,7 @@ use sheaf_registry::models::{ModelRecord, model_name};
 use sheaf_registry::profile::TrainingProfile;
 
 use super::target::CommandTarget;
-use super::{print, print_json, print_raw};
+use super::{print, print_json, print_raw, print_warning};
 use crate::cli::{CardArgs, ExportArgs, ListArgs, OutputFormat, ShowArgs};
 use crate::error::CommandError;
 use crate::render::{OutputStyle, model_card, models_table};
@@ -158,7 +158,14 @@ pub async fn export(args: ExportArgs) -> Result<ExitReason, CommandError> {
     let bytes = match args.format.as_str() {
         "sheaf" => portable::pack(&record, &target.fetch_documents(&record, record.document_hashes()).await?.documents()).await?,
         "safetensors" => read_weights(&target, &record).await?,
-        _ => onnx::export(&target.load_artifact(&record).await?).map_err(ExecutionError::from)?,
+        _ => {
+            let artifact = target.load_artifact(&record).await?;
+            let bytes = onnx::export(&artifact).map_err(ExecutionError::from)?;
+            if let Some(warning) = onnx::describe_omitted_outputs(&artifact.model) {
+                print_warning(warning);
+            }
+            bytes
+        }
     };
     write_atomically(&args.out, &bytes).map_err(|e| {
         CommandError::new(

@@ -16,6 +16,7 @@ use sheaf_learn::conformal::scores::{self, ConformityScores, ScoreSpec};
 use sheaf_learn::model::Model;
 use sheaf_learn::model::conformal::ConformalIntervals;
 use sheaf_learn_core::shard::{DataSplit, EncodedSchema};
+use sheaf_model_interop::onnx;
 use sheaf_numeric::partial::MergeablePartial as _;
 use sheaf_registry::job_result::PredictionIntervalSummary;
 use sheaf_trees::model::TreeModel;
@@ -62,6 +63,10 @@ pub async fn run(
     let split = folds.map_or(DataSplit::Validation.name(), FoldResults::split_name).to_owned();
     let summary = PredictionIntervalSummary { level, split, calibration_rows, adaptive: intervals.scale.is_some() };
     artifact.model = artifact.model.clone().with_intervals(intervals);
+    let is_exported = job.publish.as_ref().is_some_and(|publish| !publish.export.is_empty());
+    if is_exported && let Some(warning) = onnx::describe_omitted_outputs(&artifact.model) {
+        driver.warn(warning);
+    }
     Ok(Some(summary))
 }
 

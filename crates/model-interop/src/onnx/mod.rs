@@ -108,6 +108,12 @@ fn exporter_for(model: &Model) -> Option<&dyn OnnxExport> {
     }
 }
 
+/// Returns a warning if the model has outputs that its ONNX file lacks.
+pub fn describe_omitted_outputs(model: &Model) -> Option<&'static str> {
+    let warning = "the ONNX file has no prediction intervals; `sheaf predict` and `sheaf serve` return their bounds";
+    model.interval_level().map(|_| warning)
+}
+
 /// Serializes a model as an ONNX file.
 ///
 /// # Errors
