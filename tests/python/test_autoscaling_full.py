@@ -56,6 +56,7 @@ class AutoscalingFaultTest(ElasticCase):
             "launch": ["sh", "-c", LAUNCH, "sh"],
             "list": ["ls", "machines"],
             "terminate": ["sh", "-c", TERMINATE],
+            "timeout": "30s",
         }
         workers = WORKERS | {"min": 50, "max": 50, "idle": "1s", "boot_time": "5s"}
         with ElasticCluster(

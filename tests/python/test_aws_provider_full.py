@@ -19,6 +19,7 @@ from simulated_hosts import isolate_this_process, repeating
 from werkzeug import Response
 
 setUpModule = isolate_this_process
+CLIENT = "--addr 127.0.0.1:7433 --tls-ca ca.pem --tls-cert admin.pem --tls-key admin.key"
 
 
 class AwsProvider(ManagedClusterCase):
@@ -162,6 +163,7 @@ class AwsProvider(ManagedClusterCase):
         self.iam.create_instance_profile(InstanceProfileName="workers")
         self.sheaf("pki init")
         self.sheaf("pki issue --role coordinator --name c --host 127.0.0.1")
+        self.sheaf("pki issue --role client --name admin")
         faults = itertools.cycle(["none", "throttle", "none", "lose", "none"])
         sizes = [0]
 
@@ -176,15 +178,18 @@ class AwsProvider(ManagedClusterCase):
             return Response(status=504) if fault == "lose" else response
 
         self.aws.intercept = disturb
-        first_leader = self.start_coordinator({"min": 50, "max": 50})
+        first_leader = self.start_coordinator({"min": 58, "max": 58})
         first_leader.wait(400)
-        second_leader = self.start_coordinator({"min": 50, "max": 50})
-        wait_for(lambda: sizes[-1] == 50)
+        second_leader = self.start_coordinator({"min": 58, "max": 58})
+        # Up to eight interrupted launches keep their places for ten minutes.
+        wait_for(lambda: sizes[-1] >= 50)
+        # A launch that is given up after ten seconds must not be replaced beyond the maximum.
+        wait_for(lambda: "toward `workers.max`" in self.sheaf(f"cluster status {CLIENT}").stdout or sizes[-1] == 58)
         second_leader.kill()
         second_leader.wait()
         # No instance boots, so all of them miss the join timeout.
         self.start_coordinator({"max": 50, "join_timeout": "3s"})
         wait_for(lambda: sizes[-1] == 0)
-        self.assertEqual(max(sizes), 50)
+        self.assertLessEqual(max(sizes), 58)
         tags = [json.dumps(parameters["TagSpecifications"]) for parameters, _ in self.aws.launches.values()]
         self.assertEqual(len(set(tags)), len(tags))

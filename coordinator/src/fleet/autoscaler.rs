@@ -71,7 +71,7 @@ impl FleetAutoscaler {
 
     /// Returns the machines that exist, by launch ID.
     pub fn list_machines(&self) -> BTreeMap<String, MeteredMachine> {
-        let live = self.state.launches().filter(|(_, record)| record.state != LaunchState::Ended);
+        let live = self.state.billable_launches();
         live.filter_map(|(id, record)| {
             Some((id.clone(), MeteredMachine { worker: None, since: record.created?, price_per_hour: self.find_price(record) }))
         })

@@ -49,6 +49,7 @@ impl AutoscaleOptions {
             idle: to_millis(pool.idle),
             boot_time: to_millis(self.file.boot_time()),
             join_timeout: to_millis(pool.join_timeout),
+            max_listing_delay: to_millis(self.provider.max_listing_delay()),
             size: pool.threads.zip(pool.memory).map(|(threads, memory_bytes)| WorkerSize { threads, memory_bytes }),
         }
     }

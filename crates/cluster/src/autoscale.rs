@@ -46,6 +46,8 @@ pub struct AutoscalePolicy {
     pub boot_time: Millis,
     /// The time after which a machine whose worker has not joined is terminated.
     pub join_timeout: Millis,
+    /// The longest time from the end of a launch call, or from the loss of its leader, until its machine is listed.
+    pub max_listing_delay: Millis,
     /// The size of a worker, if it is configured. Otherwise it is that of the last one that joined.
     pub size: Option<WorkerSize>,
 }
@@ -132,6 +134,11 @@ impl AutoscalerStateMachine {
         self.launches.iter().map(|(id, launch)| (id, &launch.record))
     }
 
+    /// Returns the launches whose machines may be running, and so cost money.
+    pub fn billable_launches(&self) -> impl Iterator<Item = (&String, &LaunchRecord)> {
+        self.launches.iter().filter(|(_, launch)| !launch.has_stopped()).map(|(id, launch)| (id, &launch.record))
+    }
+
     /// Returns the number of launches that have not gone beyond `state`.
     pub fn count_up_to(&self, state: LaunchState) -> usize {
         self.launches().filter(|(_, record)| record.state <= state).count()
@@ -141,8 +148,14 @@ impl AutoscalerStateMachine {
     pub fn problem(&self) -> Option<&str> {
         match &self.last_listing {
             Some(Err(error)) => Some(error.as_str()),
-            _ => self.backoff.problem.as_deref(),
+            _ => self.backoff.problem.as_deref().or_else(|| self.describe_reserved_places()),
         }
+    }
+
+    fn describe_reserved_places(&self) -> Option<&'static str> {
+        let is_full = self.count_up_to(LaunchState::Terminating) >= self.policy.max;
+        (is_full && self.launches.values().any(TrackedLaunch::is_in_doubt))
+            .then_some("an interrupted launch counts toward `workers.max` for as long as its machine may still appear")
     }
 
     /// Advances the launches, and moves their number toward the demand.

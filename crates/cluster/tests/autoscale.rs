@@ -13,7 +13,14 @@ fn work_for(workers: u32) -> [WorkloadDemand; 1] {
 
 fn check_faults(seed: u64) {
     let mut cloud = SimulatedCloud::new(AutoscalePolicy { max: 50, size: Some(SIZE), ..POLICY }, seed);
-    cloud.faults = CloudFaults { throttling: 0.2, lost_reply: 0.2, no_capacity: 0.1, broken_machine: 0.05, leader_crash: 0.02 };
+    cloud.faults = CloudFaults {
+        throttling: 0.2,
+        lost_reply: 0.2,
+        late_machine: 0.1,
+        no_capacity: 0.1,
+        broken_machine: 0.05,
+        leader_crash: 0.02,
+    };
     for workers in [80, 3, 80] {
         cloud.run(600, &work_for(workers));
         cloud.machines.retain(|_, _| cloud.random.chance(0.5));
@@ -34,6 +41,22 @@ fn failovers_throttling_and_lost_replies_leak_no_machine() {
 #[ignore = "full tier"]
 fn many_seeds_leak_no_machine() {
     (5..100).for_each(check_faults);
+}
+
+#[test]
+fn a_launch_in_doubt_is_replaced_only_below_the_maximum() {
+    for max in [1, 2] {
+        let mut cloud = SimulatedCloud::new(AutoscalePolicy { max, ..POLICY }, 0);
+        cloud.faults = CloudFaults { lost_reply: 1.0, late_machine: 1.0, ..CloudFaults::default() };
+        cloud.run(30, &work_for(1));
+        cloud.faults = CloudFaults::default();
+        cloud.fail_over();
+        cloud.run(200, &work_for(1));
+        assert_eq!(cloud.workers().len(), max - 1);
+        assert!(cloud.leader.problem().is_some_and(|problem| problem.contains("may still appear")));
+        cloud.run(300, &work_for(1));
+        assert_eq!((cloud.workers().len(), cloud.machines.len(), cloud.launch_calls), (1, 1, 2));
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! It calls `RunInstances`, because each worker has its own join token in its user data, for which `CreateFleet` would
 //! need a launch template version. A request whose outcome is unknown is repeated with the same client token. The next
-//! pool is tried only after EC2 has refused, so a launch never gets two instances.
+//! pool is tried only after EC2 has refused every attempt, so a launch never gets two instances.
 
 pub(crate) mod api;
 pub(crate) mod instances;
@@ -85,7 +85,8 @@ impl AwsProvider {
     }
 
     async fn build_request(&self, launch: &WorkerLaunch, pool: &CapacityPool) -> Result<AwsRequest, ProviderError> {
-        let image = self.image.get_or_try_init(|| instances::describe_image(&self.client, &self.file.aws)).await?;
+        let image = self.image.get_or_try_init(|| instances::describe_image(&self.client, &self.file.aws)).await;
+        let image = image.map_err(ProviderError::without_effect)?;
         let name = format!("{}-{}", self.cluster_id, launch.id);
         let tags = [(CLUSTER_TAG, self.cluster_id.as_str()), (LAUNCH_TAG, launch.id.as_str()), ("Name", name.as_str())];
         // A token has at most 64 characters, and must not be reused with other parameters.
@@ -148,6 +149,11 @@ impl WorkerProvider for AwsProvider {
     async fn list(&self) -> Result<Vec<String>, ProviderError> {
         let instances = list_instances(&self.client, &describe_instances(&self.cluster_id, &LIVE_STATES)).await?;
         Ok(instances.iter().filter_map(|instance| instance.tag(LAUNCH_TAG)).map(str::to_owned).collect())
+    }
+
+    /// EC2 states no limit. This allows five minutes for a delayed request, and five for eventual consistency.
+    fn max_listing_delay(&self) -> Duration {
+        Duration::from_secs(600)
     }
 
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError> {

@@ -86,6 +86,11 @@ impl WorkerProvider for CommandProvider {
         Ok(ids)
     }
 
+    /// The command of a killed coordinator keeps running.
+    fn max_listing_delay(&self) -> Duration {
+        self.settings.timeout.unwrap_or(DEFAULT_TIMEOUT)
+    }
+
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError> {
         let mut command = self.build_command(&self.settings.terminate);
         command.env("SHEAF_LAUNCH_ID", launch_id);

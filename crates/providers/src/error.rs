@@ -16,6 +16,19 @@ pub enum ProviderError {
     /// The request may succeed later. It may also have taken effect already.
     #[error("{0}")]
     Transient(String),
+    /// The request may succeed later, and has had no effect.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl ProviderError {
+    /// Marks the error of a request that is known to have had no effect.
+    pub(crate) fn without_effect(self) -> Self {
+        match self {
+            Self::Transient(message) => Self::Unavailable(message),
+            other => other,
+        }
+    }
 }
 
 impl From<PkiError> for ProviderError {

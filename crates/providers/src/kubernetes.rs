@@ -6,6 +6,7 @@ pub(crate) mod pod;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use reqwest::{Certificate, Client, Method, StatusCode};
@@ -155,6 +156,11 @@ impl WorkerProvider for KubernetesProvider {
             }
         }
         Ok(ids)
+    }
+
+    /// Listings are consistent, and this is twice the API server's default `--request-timeout`.
+    fn max_listing_delay(&self) -> Duration {
+        Duration::from_secs(120)
     }
 
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError> {

@@ -1,6 +1,7 @@
 //! Local provider: runs workers as processes on the coordinator's machine. They survive a restart of the coordinator.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use async_trait::async_trait;
 
@@ -39,6 +40,11 @@ impl WorkerProvider for LocalProvider {
 
     async fn list(&self) -> Result<Vec<String>, ProviderError> {
         self.processes.list()
+    }
+
+    /// The PID file is locked before the process starts.
+    fn max_listing_delay(&self) -> Duration {
+        Duration::ZERO
     }
 
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError> {

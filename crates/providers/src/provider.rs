@@ -1,6 +1,7 @@
 //! Worker provider interface: one launch is one machine with one worker process, which is never restarted.
 
 use std::fmt::Debug;
+use std::time::Duration;
 
 use async_trait::async_trait;
 
@@ -50,6 +51,9 @@ pub trait WorkerProvider: Debug + Send + Sync {
     /// Returns the launch IDs of the cluster's pending and running machines, whichever coordinator started them. A new
     /// machine may be missing for a while.
     async fn list(&self) -> Result<Vec<String>, ProviderError>;
+
+    /// Returns the longest time from the end of a launch call, or from the death of its caller, until its machine is listed.
+    fn max_listing_delay(&self) -> Duration;
 
     /// Terminates the machine of a launch, if there is one.
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError>;

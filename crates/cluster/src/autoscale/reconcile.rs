@@ -1,7 +1,8 @@
 //! Reconciliation of launch records with the provider's answers and the connected workers.
 //!
 //! Listings are eventually consistent, and a failed call may still create a machine. The absence of a machine therefore
-//! counts only once it has been listed, or a while after its launch was answered.
+//! counts only once it has been listed, or a while after its launch was answered. A launch without a machine is given up
+//! after the boot time, so that it can be replaced, but counts toward the maximum until its machine can no longer appear.
 
 use std::collections::BTreeSet;
 
@@ -58,10 +59,14 @@ pub(super) struct TrackedLaunch {
     pub record: LaunchRecord,
     /// The record in the log.
     pub logged: Option<LaunchRecord>,
-    /// The time from which a listing must show the machine if it exists. It is `None` until the launch is answered.
+    /// The time from which a listing is expected to show the machine. It is `None` until the launch is answered.
     visible_from: Option<Millis>,
-    /// Whether the last listing proves that the machine does not exist.
+    /// The time until which a machine that has never been seen may still appear.
+    may_appear_until: Option<Millis>,
+    /// Whether the last listing was expected to show the machine, and did not.
     is_absent: bool,
+    /// Whether that listing also followed a termination, and the machine can no longer appear.
+    is_gone: bool,
     /// The error of a launch call with an unknown outcome.
     call_error: Option<String>,
     last_connected: Millis,
@@ -79,8 +84,10 @@ impl TrackedLaunch {
 
     pub fn inherit(record: LaunchRecord, policy: &AutoscalePolicy, now: Millis) -> Self {
         // The previous leader's call may still be under way, unless the machine is known to have been created.
-        let visible_from = listing_deadline(policy, record.created.unwrap_or(now));
-        Self { logged: Some(record.clone()), record, visible_from, last_connected: now, ..Self::default() }
+        let answered = record.created.unwrap_or(now);
+        let visible_from = listing_deadline(policy, answered);
+        let may_appear_until = record.joined.is_none().then(|| answered.plus(policy.max_listing_delay));
+        Self { logged: Some(record.clone()), record, visible_from, may_appear_until, last_connected: now, ..Self::default() }
     }
 
     /// Tracks a machine without a record, as after a restore from a backup. It is kept if its worker connects.
@@ -94,6 +101,15 @@ impl TrackedLaunch {
         self.visible_from.is_none()
     }
 
+    pub fn has_stopped(&self) -> bool {
+        self.record.state == LaunchState::Ended || (self.record.state == LaunchState::Terminating && self.is_absent)
+    }
+
+    /// Returns whether the launch has been given up, but its machine may still appear.
+    pub fn is_in_doubt(&self) -> bool {
+        self.record.state == LaunchState::Terminating && self.is_absent && self.may_appear_until.is_some()
+    }
+
     /// Updates the state from the launch's worker, the last listing and the timeouts.
     pub fn advance(
         &mut self,
@@ -103,7 +119,7 @@ impl TrackedLaunch {
         now: Millis,
     ) {
         match (self.record.state, worker) {
-            (LaunchState::Terminating, _) if self.is_absent && self.last_terminated.is_some() => {
+            (LaunchState::Terminating, None) if self.is_gone => {
                 self.record.state = LaunchState::Ended;
                 self.record.ended = Some(now);
             }
@@ -120,6 +136,7 @@ impl TrackedLaunch {
 
     fn record_connection(&mut self, worker: &ObservedWorker, backoff: &mut LaunchBackoff, now: Millis) {
         self.last_connected = now;
+        self.may_appear_until = None;
         self.record.created.get_or_insert(now);
         self.record.joined.get_or_insert(now);
         self.record.size = Some(worker.size);
@@ -150,21 +167,22 @@ impl TrackedLaunch {
     }
 
     /// Returns the command that a launch which is being stopped needs now. Even an absent machine is terminated once, so
-    /// that the provider can remove what is left of it.
+    /// that the provider can remove what is left of it. A worker is drained even if the provider does not know it.
     pub fn request_stop(&mut self, id: &str, worker: Option<&ObservedWorker>, now: Millis) -> Option<AutoscaleCommand> {
-        let is_due = !self.is_unanswered() && self.last_terminated.is_none_or(|time| now.since(time) >= TERMINATE_INTERVAL);
+        let is_due = self.last_terminated.is_none_or(|time| !self.is_absent && now.since(time) >= TERMINATE_INTERVAL);
         match self.record.state {
-            LaunchState::Draining => worker.filter(|worker| !worker.is_draining).map(|worker| AutoscaleCommand::Drain(worker.id)),
-            LaunchState::Terminating if is_due => {
+            LaunchState::Starting | LaunchState::Running => None,
+            LaunchState::Terminating if is_due && !self.is_unanswered() => {
                 self.last_terminated = Some(now);
                 Some(AutoscaleCommand::Terminate(id.to_owned()))
             }
-            _ => None,
+            _ => worker.filter(|worker| !worker.is_draining).map(|worker| AutoscaleCommand::Drain(worker.id)),
         }
     }
 
     fn record_presence(&mut self, now: Millis) {
         self.visible_from = self.visible_from.map(|time| time.min(now));
+        self.may_appear_until = None;
         self.record.created.get_or_insert(now);
         if self.record.ended.take().is_some() {
             self.record.state = LaunchState::Terminating;
@@ -177,6 +195,7 @@ impl AutoscalerStateMachine {
     pub fn record_launch(&mut self, id: &str, outcome: LaunchOutcome, now: Millis) {
         let Some(launch) = self.launches.get_mut(id) else { return };
         launch.visible_from = listing_deadline(&self.policy, now);
+        launch.may_appear_until = launch.record.created.is_none().then(|| now.plus(self.policy.max_listing_delay));
         match outcome {
             LaunchOutcome::Created { machine, price_per_hour } => {
                 launch.record.machine = machine;
@@ -188,6 +207,7 @@ impl AutoscalerStateMachine {
             }
             LaunchOutcome::Refused(error) => {
                 launch.visible_from = Some(now);
+                launch.may_appear_until = None;
                 launch.record.stop(LaunchState::Terminating, &error);
                 self.backoff.record_failure(&error, now);
             }
@@ -208,6 +228,9 @@ impl AutoscalerStateMachine {
         }
         for (id, launch) in &mut self.launches {
             launch.is_absent = !listed.contains(id) && launch.visible_from.is_some_and(|time| time <= requested);
+            launch.may_appear_until = launch.may_appear_until.filter(|time| *time > requested);
+            let follows_termination = launch.last_terminated.is_some_and(|time| time <= requested);
+            launch.is_gone = launch.is_absent && follows_termination && launch.may_appear_until.is_none();
         }
     }
 }

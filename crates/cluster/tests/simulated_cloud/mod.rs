@@ -19,6 +19,7 @@ pub const POLICY: AutoscalePolicy = AutoscalePolicy {
     idle: Millis(300_000),
     boot_time: Millis(60_000),
     join_timeout: Millis(600_000),
+    max_listing_delay: Millis(300_000),
     size: None,
 };
 
@@ -50,6 +51,8 @@ impl SeededRandom {
 pub struct CloudFaults {
     pub throttling: f64,
     pub lost_reply: f64,
+    /// Of a machine that is listed, and boots, only just within the longest delay.
+    pub late_machine: f64,
     pub no_capacity: f64,
     pub broken_machine: f64,
     /// At each point before and after writing the log, and between two commands.
@@ -57,6 +60,7 @@ pub struct CloudFaults {
 }
 
 pub struct SimulatedMachine {
+    /// The start of its boot, before which the provider cannot find it.
     created: Millis,
     is_broken: bool,
     pub worker: ObservedWorker,
@@ -155,7 +159,9 @@ impl SimulatedCloud {
             AutoscaleCommand::Drain(worker) if is_awaited => {
                 self.machines.values_mut().for_each(|machine| machine.worker.is_draining |= machine.worker.id == worker);
             }
-            AutoscaleCommand::Terminate(id) if !is_throttled => drop(self.machines.remove(&id)),
+            AutoscaleCommand::Terminate(id) if !is_throttled => {
+                self.machines.retain(|name, machine| *name != id || machine.created > self.now);
+            }
             AutoscaleCommand::List if is_awaited => {
                 let visible = self.machines.iter().filter(|(_, machine)| self.now.since(machine.created) >= LISTING_DELAY);
                 let ids: BTreeSet<String> = visible.map(|(id, _)| id.clone()).collect();
@@ -184,7 +190,8 @@ impl SimulatedCloud {
             is_draining: false,
         };
         let is_broken = self.random.chance(self.faults.broken_machine);
-        self.machines.insert(id.to_owned(), SimulatedMachine { created: self.now, is_broken, worker });
+        let created = self.now.plus(Millis(if self.random.chance(self.faults.late_machine) { 270_000 } else { 0 }));
+        self.machines.insert(id.to_owned(), SimulatedMachine { created, is_broken, worker });
         match self.random.chance(self.faults.lost_reply) {
             true => LaunchOutcome::Unknown("timed out".to_owned()),
             false => LaunchOutcome::Created { machine: id.to_owned(), price_per_hour: None },

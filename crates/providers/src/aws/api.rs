@@ -239,11 +239,21 @@ impl AwsClient {
     /// Sends an idempotent request, and repeats it after transient errors.
     pub(crate) async fn call(&self, request: &AwsRequest) -> Result<String, AwsError> {
         let mut timer = RetryTimer::new(RETRY_PERIOD);
+        let mut is_in_doubt = false;
         loop {
-            match self.call_once(request).await {
-                Err(AwsError { error: ProviderError::Transient(_), .. }) if timer.has_time_left() => timer.pause().await,
+            let AwsError { code, error } = match self.call_once(request).await {
+                Err(failure) if matches!(failure.error, ProviderError::Transient(_)) => failure,
+                // A refusal does not prove that an earlier attempt has failed too.
+                Err(AwsError { code, error }) if is_in_doubt => {
+                    return Err(AwsError { code, error: ProviderError::Transient(error.to_string()) });
+                }
                 result => return result,
+            };
+            is_in_doubt |= !THROTTLING_CODES.contains(&code.as_str());
+            if !timer.has_time_left() {
+                return Err(AwsError { code, error: if is_in_doubt { error } else { error.without_effect() } });
             }
+            timer.pause().await;
         }
     }
 
