@@ -1,7 +1,8 @@
 //! Demand estimation: the number of workers that the running jobs and queries can put to good use.
 //!
 //! Most learners stop when they converge, so the remaining work is unknown. It is taken to be the larger of an estimate
-//! from the data and the work done so far: what has run for long is expected to run as long again.
+//! from the data and the work done so far: what has run for long is expected to run as long again. Work beyond the
+//! estimate counts several times, because it shows that the estimate is wrong.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,13 @@ pub const PYTHON_CPU_SECONDS_PER_ROW: f64 = 1e-3;
 
 /// The least work for which a worker is added, however fast it boots.
 const MIN_SECONDS_PER_WORKER: f64 = 2.0;
+
+/// The further work that is expected for each second beyond the estimate. A higher weight lets long jobs reach their size
+/// sooner, and launches more workers for jobs that end before those join; see `docs/decisions/0039-autoscaler.md`.
+const OVERRUN_WEIGHT: f64 = 3.0;
+
+/// The worker time that never counts as an overrun, because the estimate omits the fixed costs of a job.
+const FIXED_COST_SECONDS: f64 = 10.0;
 
 /// The share of a worker's memory that is planned for encoded rows.
 const CACHE_SHARE: f64 = 0.75;
@@ -62,6 +70,15 @@ pub struct WorkloadDemand {
     pub lacks_capable_worker: bool,
 }
 
+impl WorkloadDemand {
+    /// Returns the remaining CPU seconds, given the threads of a worker.
+    fn estimate_remaining(&self, threads: f64) -> f64 {
+        let used = self.used_worker_seconds * threads;
+        let overrun = used - self.estimated_cpu_seconds.max(FIXED_COST_SECONDS * threads);
+        self.estimated_cpu_seconds.max(used) + OVERRUN_WEIGHT * overrun.max(0.0)
+    }
+}
+
 /// Returns the number of workers of `size` that are needed besides the `fixed` ones, and the reason.
 ///
 /// Each worker must have work for as long as a machine takes to boot. No worker is therefore added for work that the
@@ -81,7 +98,7 @@ pub(super) fn count_needed_workers(
     let threads = f64::from(size.threads.max(1));
     let seconds_per_worker = (boot_time.0 as f64 / 1e3).max(MIN_SECONDS_PER_WORKER);
     let count_useful_threads = |workload: &WorkloadDemand| {
-        let cpu_seconds = workload.estimated_cpu_seconds.max(workload.used_worker_seconds * threads);
+        let cpu_seconds = workload.estimate_remaining(threads);
         let ParallelismLimit { tasks, workers } = workload.parallelism;
         (cpu_seconds * (1.0 + workload.successors) / seconds_per_worker).min(f64::from(tasks)).min(f64::from(workers) * threads)
     };
@@ -122,7 +139,9 @@ mod tests {
     fn each_worker_gets_a_boot_time_of_work() {
         // A worker does 480 CPU seconds while another one boots.
         assert_eq!([1.0, 900.0, 4_800.0].map(|seconds| count(&[job(seconds, 1_000)], &[])), [1, 1, 10]);
-        assert_eq!(count(&[WorkloadDemand { used_worker_seconds: 300.0, ..job(1.0, 1_000) }], &[]), 5);
+        // Of 2,400 used CPU seconds, 0 or 480 are an overrun.
+        let running = |estimate| WorkloadDemand { used_worker_seconds: 300.0, ..job(estimate, 1_000) };
+        assert_eq!([2_400.0, 1_920.0].map(|estimate| count(&[running(estimate)], &[])), [5, 8]);
         assert_eq!(count(&[WorkloadDemand { successors: 9.0, ..job(240.0, 1_000) }], &[]), 5);
         assert_eq!([count(&[], &[]), count(&[job(1.0, 1); 4], &[])], [0, 1]);
     }
