@@ -96,6 +96,7 @@ impl FleetManager {
         let is_reserved = self.context.fleet.poll_reservations();
         if let Some(autoscaler) = &mut self.autoscaler {
             autoscaler.scale(&self.context, &load.workers, &workloads, is_reserved).await;
+            autoscaler.shut_down_if_idle(&self.context, is_reserved || !workloads.is_empty() || !load.jobs.is_empty()).await;
         }
         self.meter.save_periodically(&self.context).await;
     }

@@ -92,7 +92,8 @@ class ClusterUp(ManagedClusterCase):
             ("provider: local\nworkers: {max: 1, spot: true}", "applies only to `provider: aws`"),
             ("provider: command\nworkers: {max: 1}", "set `command.launch`"),
             (LOCAL + "name: My Team", "`name` is `My Team`"),
-            (LOCAL + "shutdown_after_idle: 1h", "not supported"),
+            (LOCAL + "shutdown_after_idle: 1m", "longer than `workers.idle`"),
+            ("provider: local\nworkers: {min: 1, max: 1}\nshutdown_after_idle: 1h", "requires `workers.min: 0`"),
             (LOCAL + "coordinators: {count: 3}", "must be 1"),
             (LOCAL + f"store: {self.home}/store", "a directory that `down` deletes"),
         ]:

@@ -119,8 +119,13 @@ fn open_autoscaler(
         return reject("each launched worker needs a join token; also pass --pki DIR, the directory of `sheaf pki init`");
     }
     let group = args.group.to_options();
+    let is_replicated = group.join_existing || group.peers.len() > 1;
+    if is_replicated && file.shutdown_after_idle.is_some() && matches!(file.provider, ProviderKind::Local | ProviderKind::Command)
+    {
+        return reject("this provider cannot stop replicated coordinators; remove `shutdown_after_idle`");
+    }
     if matches!(file.provider, ProviderKind::Local) {
-        if (group.join_existing || group.peers.len() > 1) && file.local.directory.is_none() {
+        if is_replicated && file.local.directory.is_none() {
             return reject("replicated coordinators must share their local workers; set the same `local.directory` for all");
         }
         file.workers.memory = file.workers.memory.or(Some(default_worker_memory(file.workers.max)));

@@ -20,6 +20,7 @@ use crate::context::CoordinatorContext;
 use crate::gc::{GcSummary, RetentionPolicy, collect_garbage};
 use crate::{driver, tenancy};
 pub use triggers::TriggerManager;
+pub(crate) use triggers::has_triggers;
 
 /// The time between two evaluations of the triggers.
 const TRIGGER_INTERVAL: Duration = Duration::from_secs(1);

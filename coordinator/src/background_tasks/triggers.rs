@@ -58,6 +58,11 @@ const MAX_FIRINGS: usize = 50;
 /// The maximum length of a message stored with a firing or a trigger, in characters.
 const MAX_MESSAGE_CHARS: usize = 500;
 
+/// Returns whether any namespace has a trigger.
+pub(crate) async fn has_triggers(context: &CoordinatorContext) -> Result<bool, ExecutionError> {
+    Ok(!key_value::scan_prefix::<TriggerState>(context, PREFIX).await?.is_empty())
+}
+
 /// The state of a trigger, as stored in the log.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct TriggerState {

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::autoscale::{
@@ -20,6 +21,7 @@ use tracing::{info, warn};
 use super::options::LaunchTemplate;
 use super::workloads::ActiveWorkload;
 use super::{commit, encode_change, send_note};
+use crate::background_tasks::has_triggers;
 use crate::background_tasks::key_value::scan_prefix;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
@@ -46,6 +48,7 @@ pub(super) struct FleetAutoscaler {
     /// The jobs that a launched worker could not run, for which no more are launched or kept.
     unsuitable_jobs: BTreeSet<JobId>,
     termination_error: Option<String>,
+    idle_since: Instant,
 }
 
 impl FleetAutoscaler {
@@ -63,8 +66,14 @@ impl FleetAutoscaler {
         // The end of a ULID is its random part.
         let prefix = format!("w{}", ulid::Ulid::new().to_string()[ulid::ULID_LEN - RANDOM_ID_CHARS..].to_lowercase());
         let state = AutoscalerStateMachine::new(template.options.to_policy(), prefix, records, now());
-        let autoscaler =
-            Self { state, template, calls: JoinSet::new(), unsuitable_jobs: BTreeSet::new(), termination_error: None };
+        let autoscaler = Self {
+            state,
+            template,
+            calls: JoinSet::new(),
+            unsuitable_jobs: BTreeSet::new(),
+            termination_error: None,
+            idle_since: Instant::now(),
+        };
         autoscaler.publish(context, 0);
         Ok(Some(autoscaler))
     }
@@ -117,6 +126,29 @@ impl FleetAutoscaler {
         }
         self.publish(context, decision.desired);
         context.fleet.lock().held_jobs.retain(|_, job| !self.state.should_begin(job.demand, &workers, now().since(job.since)));
+    }
+
+    /// Stops the coordinators once there has been no work for `shutdown_after_idle`, and no machine is left.
+    pub async fn shut_down_if_idle(&mut self, context: &CoordinatorContext, has_work: bool) {
+        let Some(period) = self.template.options.file.shutdown_after_idle else { return };
+        if has_work {
+            self.idle_since = Instant::now();
+        }
+        if self.idle_since.elapsed() < period || self.state.count_up_to(LaunchState::Terminating) > 0 {
+            return;
+        }
+        // If the cluster keeps running, the next attempt follows after another period.
+        self.idle_since = Instant::now();
+        match has_triggers(context).await {
+            Ok(true) => info!("the cluster is idle, but keeps running for its triggers"),
+            Ok(false) => {
+                warn!("stopping the coordinators after `shutdown_after_idle`; `sheaf cluster up` starts them again");
+                if let Err(error) = self.template.options.provider.stop_coordinators().await {
+                    warn!(%error, "could not stop the coordinators");
+                }
+            }
+            Err(error) => warn!(%error, "could not read the triggers, so the idle cluster keeps running"),
+        }
     }
 
     /// Returns the demands of the workloads that launched workers can advance.

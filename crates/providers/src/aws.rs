@@ -162,4 +162,11 @@ impl WorkerProvider for AwsProvider {
         let instances = list_instances(&self.client, &request).await?;
         terminate_instances(&self.client, &instances).await
     }
+
+    async fn stop_coordinators(&self) -> Result<(), ProviderError> {
+        let running = instances::list_coordinators(&self.client, &self.cluster_id, &["running"]).await?;
+        ensure(!running.is_empty(), "`shutdown_after_idle` stops only coordinators from `sheaf cluster up`")?;
+        self.client.call(&AwsRequest::ec2("StopInstances").with_list("InstanceId", running.as_slice())).await?;
+        Ok(())
+    }
 }

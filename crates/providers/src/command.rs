@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 
 use crate::error::{ProviderError, ensure};
 use crate::file::{ClusterFile, CommandSettings, WorkerPool, is_identifier};
-use crate::process::{isolated_command, run_to_end};
+use crate::process::{isolated_command, run_to_end, stop_this_process};
 use crate::provider::{LaunchedMachine, WorkerLaunch, WorkerProvider};
 
 /// The exit code with which a command reports that no machine is free: `EX_TEMPFAIL` of `sysexits.h`.
@@ -95,5 +95,9 @@ impl WorkerProvider for CommandProvider {
         let mut command = self.build_command(&self.settings.terminate);
         command.env("SHEAF_LAUNCH_ID", launch_id);
         self.run("terminate", command).await.map(drop)
+    }
+
+    async fn stop_coordinators(&self) -> Result<(), ProviderError> {
+        stop_this_process()
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sheaf_job::file::document::YamlDocument;
 
-use crate::error::{ProviderError, ensure, file_error, require};
+use crate::error::{ProviderError, file_error, require};
 pub use sections::{AwsSettings, CommandSettings, CoordinatorGroup, KubernetesSettings, LocalSettings, WorkerPool};
 pub(crate) use validate::is_identifier;
 
@@ -54,6 +54,9 @@ pub struct ClusterFile {
     pub join: Option<String>,
     /// The limits and the size of the workers.
     pub workers: WorkerPool,
+    /// The time without work after which the coordinators stop too.
+    #[serde(default, deserialize_with = "units::read_optional_duration", serialize_with = "units::write_duration")]
+    pub shutdown_after_idle: Option<Duration>,
     pub(crate) name: Option<String>,
     pub(crate) store: Option<String>,
     #[serde(default)]
@@ -87,11 +90,6 @@ impl ClusterFile {
             let lines: Vec<String> = errors.iter().map(|error| format!("line {}: {}", error.line, error.message)).collect();
             ProviderError::Invalid(lines.join("; "))
         })?;
-        ensure(
-            document.value.get("shutdown_after_idle").is_none(),
-            "`shutdown_after_idle` is not supported; workers stop after `workers.idle`, and coordinators run until `sheaf \
-             cluster down`",
-        )?;
         let file: Self = serde_path_to_error::deserialize(&document.value).map_err(|error| {
             let key = error.path().to_string();
             let location = document.find_line(&key).map(|line| format!("line {line}: `{key}`: "));

@@ -55,6 +55,8 @@ pub(crate) struct KubernetesProvider {
     file: ClusterFile,
     client: Client,
     pods_url: String,
+    /// The subresource `scale` of the coordinators' StatefulSet.
+    scale_url: String,
     token_file: PathBuf,
 }
 
@@ -70,11 +72,14 @@ impl KubernetesProvider {
         let authorities = Certificate::from_pem_bundle(&pem)
             .map_err(|error| ProviderError::Invalid(format!("{}: {error}", ca_file.display())))?;
         let builder = Client::builder().no_proxy().tls_built_in_root_certs(false);
+        let endpoint = endpoint.trim_end_matches('/');
+        let scale_url = format!("{endpoint}/apis/apps/v1/namespaces/{}/statefulsets/{cluster_id}/scale", settings.namespace);
         Ok(Self {
             cluster_id,
             file: file.clone(),
             client: build_client(authorities.into_iter().fold(builder, reqwest::ClientBuilder::add_root_certificate))?,
-            pods_url: format!("{}/api/v1/namespaces/{}/pods", endpoint.trim_end_matches('/'), settings.namespace),
+            pods_url: format!("{endpoint}/api/v1/namespaces/{}/pods", settings.namespace),
+            scale_url,
             token_file: credentials.join("token"),
         })
     }
@@ -83,22 +88,23 @@ impl KubernetesProvider {
         format!("{}-{launch_id}", self.cluster_id)
     }
 
-    /// Sends a request to the URL of the pods followed by `suffix`, and repeats it after transient errors.
-    async fn call(&self, method: Method, suffix: &str, body: &str) -> Result<String, ProviderError> {
+    /// Sends a request, and repeats it after transient errors.
+    async fn call(&self, method: Method, url: &str, body: &str) -> Result<String, ProviderError> {
         let mut timer = RetryTimer::new(RETRY_PERIOD);
         loop {
-            match self.call_once(&method, suffix, body).await {
+            match self.call_once(&method, url, body).await {
                 Err(ProviderError::Transient(_)) if timer.has_time_left() => timer.pause().await,
                 result => return result,
             }
         }
     }
 
-    async fn call_once(&self, method: &Method, suffix: &str, body: &str) -> Result<String, ProviderError> {
+    async fn call_once(&self, method: &Method, url: &str, body: &str) -> Result<String, ProviderError> {
         // The kubelet rotates the token.
         let token = std::fs::read_to_string(&self.token_file).map_err(file_error("read", &self.token_file))?;
-        let request = self.client.request(method.clone(), format!("{}{suffix}", self.pods_url)).bearer_auth(token.trim());
-        let request = request.header("content-type", "application/json").body(body.to_owned());
+        let request = self.client.request(method.clone(), url).bearer_auth(token.trim());
+        let content_type = if *method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let request = request.header("content-type", content_type).body(body.to_owned());
         let (status, text) = send(request).await.map_err(ProviderError::Transient)?;
         if status.is_success() {
             return Ok(text);
@@ -132,14 +138,14 @@ impl WorkerProvider for KubernetesProvider {
         let name = self.pod_name(&launch.id);
         let body = pod::build_worker_pod(&self.file, &name, launch)?.to_string();
         // By default, the server would drop a misspelled field of `kubernetes.pod`.
-        self.call(Method::POST, "?fieldValidation=Strict", &body).await?;
+        self.call(Method::POST, &format!("{}?fieldValidation=Strict", self.pods_url), &body).await?;
         Ok(LaunchedMachine { description: format!("pod {name}"), price_per_hour: self.file.workers.price_per_hour })
     }
 
     /// Also deletes the pods that have ended, which Kubernetes would keep.
     async fn list(&self) -> Result<Vec<String>, ProviderError> {
-        let query = format!("?labelSelector={CLUSTER_TAG}%3D{},{LAUNCH_TAG}", self.cluster_id);
-        let text = self.call(Method::GET, &query, "").await?;
+        let url = format!("{}?labelSelector={CLUSTER_TAG}%3D{},{LAUNCH_TAG}", self.pods_url, self.cluster_id);
+        let text = self.call(Method::GET, &url, "").await?;
         let pods: PodList = serde_json::from_str(&text)
             .map_err(|error| ProviderError::Transient(format!("Kubernetes returned an invalid list of pods: {error}")))?;
         let mut ids = Vec::new();
@@ -164,7 +170,11 @@ impl WorkerProvider for KubernetesProvider {
     }
 
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError> {
-        let path = format!("/{}", self.pod_name(launch_id));
-        self.call(Method::DELETE, &path, "").await.map(drop)
+        let url = format!("{}/{}", self.pods_url, self.pod_name(launch_id));
+        self.call(Method::DELETE, &url, "").await.map(drop)
+    }
+
+    async fn stop_coordinators(&self) -> Result<(), ProviderError> {
+        self.call(Method::PATCH, &self.scale_url, r#"{"spec": {"replicas": 0}}"#).await.map(drop)
     }
 }

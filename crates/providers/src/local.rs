@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use crate::error::{ProviderError, file_error};
 use crate::file::{ClusterFile, WorkerPool};
-use crate::process::{ProcessTable, background_command, current_program};
+use crate::process::{ProcessTable, background_command, current_program, stop_this_process};
 use crate::provider::{LaunchedMachine, WorkerLaunch, WorkerProvider};
 
 #[derive(Debug)]
@@ -49,5 +49,9 @@ impl WorkerProvider for LocalProvider {
 
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError> {
         self.processes.stop(launch_id).await
+    }
+
+    async fn stop_coordinators(&self) -> Result<(), ProviderError> {
+        stop_this_process()
     }
 }

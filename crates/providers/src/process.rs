@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 use tokio::process::Command;
 
 use crate::error::{ProviderError, file_error};
@@ -34,6 +34,11 @@ pub(crate) fn isolated_command(program: impl AsRef<OsStr>) -> Command {
 /// Returns the path of the running `sheaf` executable.
 pub(crate) fn current_program() -> Result<PathBuf, ProviderError> {
     std::env::current_exe().map_err(file_error("locate the executable", Path::new("sheaf")))
+}
+
+/// Starts the graceful shutdown of this process.
+pub(crate) fn stop_this_process() -> Result<(), ProviderError> {
+    kill_process(getpid(), Signal::TERM).map_err(|error| ProviderError::Invalid(format!("failed to stop this process: {error}")))
 }
 
 /// The result of a command, without surrounding white space.

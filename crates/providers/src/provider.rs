@@ -57,4 +57,7 @@ pub trait WorkerProvider: Debug + Send + Sync {
 
     /// Terminates the machine of a launch, if there is one.
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError>;
+
+    /// Stops the coordinators that `sheaf cluster up` has created, including the caller, and keeps their state.
+    async fn stop_coordinators(&self) -> Result<(), ProviderError>;
 }

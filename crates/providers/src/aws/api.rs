@@ -158,9 +158,9 @@ impl AwsError {
         Self { code: String::new(), error: ProviderError::Transient(format!("{action} failed: {reason}")) }
     }
 
-    /// Returns whether the error can mean that an earlier creation or deletion has not propagated yet.
+    /// Returns whether the error can mean that an earlier change has not propagated yet.
     fn may_be_stale(&self) -> bool {
-        let suffixes = [".NotFound", ".InUse", "NoSuchEntity", "DependencyViolation", "DeleteConflict"];
+        let suffixes = [".NotFound", ".InUse", "NoSuchEntity", "DependencyViolation", "DeleteConflict", "IncorrectInstanceState"];
         // These have the general code `InvalidParameterValue`.
         let phrases = ["Invalid IAM Instance Profile", "has no associated IAM Roles", "is currently in use"];
         suffixes.into_iter().any(|suffix| self.code.ends_with(suffix))

@@ -9,6 +9,8 @@ use crate::provider::CLUSTER_TAG;
 
 /// The states of an instance whose termination has not begun.
 pub(crate) const LIVE_STATES: [&str; 4] = ["pending", "running", "stopping", "stopped"];
+/// The tag with the hash of the settings that a coordinator was started with.
+pub(crate) const SETTINGS_TAG: &str = "sheaf-settings";
 const DEFAULT_DISK_GIB: u32 = 100;
 
 #[derive(Deserialize)]
@@ -88,6 +90,20 @@ pub(crate) async fn list_instances(client: &AwsClient, first_request: &AwsReques
         }
         request = first_request.clone().with("NextToken", page.next_token);
     }
+}
+
+/// Returns the instance IDs of a cluster's coordinators in the given states.
+pub(crate) async fn list_coordinators(
+    client: &AwsClient,
+    cluster_id: &str,
+    states: &[&str],
+) -> Result<Vec<String>, ProviderError> {
+    let instances = list_instances(client, &describe_instances(cluster_id, states)).await?;
+    Ok(instances
+        .into_iter()
+        .filter(|instance| instance.tag(SETTINGS_TAG).is_some())
+        .map(|instance| instance.instance_id)
+        .collect())
 }
 
 pub(crate) async fn terminate_instances(client: &AwsClient, instances: &[Ec2Instance]) -> Result<(), ProviderError> {

@@ -15,7 +15,7 @@ use sheaf_runtime::pki::{CA_CERTIFICATE, CA_KEY};
 use super::deployer::{ClusterDeployer, ProgressCallback};
 use super::plan::ClusterPlan;
 use crate::aws::api::{AwsClient, AwsRequest, open_bucket, split_s3_url};
-use crate::aws::instances::{LIVE_STATES, describe_instances, list_instances, terminate_instances};
+use crate::aws::instances::{LIVE_STATES, describe_instances, list_coordinators, list_instances, terminate_instances};
 use crate::aws::user_data::join_words;
 use crate::error::{ProviderError, ensure};
 use crate::http::RetryTimer;
@@ -115,6 +115,11 @@ impl ClusterDeployer for AwsDeployer {
         roles::create_roles(&client, plan).await?;
         store_authority(&client, plan).await?;
         let network = network::create_network(&client, plan, coordinators::instance_type(plan)).await?;
+        let stopped = list_coordinators(&client, &plan.id, &["stopping", "stopped"]).await?;
+        if !stopped.is_empty() {
+            progress("starting the stopped coordinators");
+            client.apply(&AwsRequest::ec2("StartInstances").with_list("InstanceId", stopped.as_slice()), &[]).await?;
+        }
         if !missing.is_empty() {
             progress("uploading the program");
             let bundle = bundle::upload_bundle(&bucket, plan).await?;

@@ -111,7 +111,8 @@ impl ClusterDeployer for KubernetesDeployer {
 
     async fn create(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<String, ProviderError> {
         let list = objects::build_object_list(plan)?.to_string();
-        kubectl(plan, &["apply", "--server-side", "--field-manager=sheaf", "--filename=-"], &list).await?;
+        // After an idle shutdown, the number of replicas belongs to another field manager.
+        kubectl(plan, &["apply", "--server-side", "--force-conflicts", "--field-manager=sheaf", "--filename=-"], &list).await?;
         let namespace = &plan.file.kubernetes.namespace;
         progress(&format!("waiting for the pods; see `kubectl -n {namespace} describe pods -l {CLUSTER_TAG}={}`", plan.id));
         kubectl(plan, &["rollout", "status", "statefulset", plan.id.as_str(), "--timeout=9m"], "").await?;

@@ -23,6 +23,10 @@ pub(super) fn check_file(file: &ClusterFile) -> Result<(), ProviderError> {
     check_workers(&file.workers)?;
     check_foreign_keys(file)?;
     ensure(file.boot_time() < file.workers.join_timeout, "`workers.join_timeout` must be longer than `workers.boot_time`")?;
+    if let Some(period) = file.shutdown_after_idle {
+        ensure(file.workers.min == 0, "`shutdown_after_idle` requires `workers.min: 0`")?;
+        ensure(period > file.workers.idle, "`shutdown_after_idle` must be longer than `workers.idle`")?;
+    }
     let prices = [file.workers.price_per_hour, file.workers.on_demand_price_per_hour, file.coordinators.price_per_hour];
     for price in prices.into_iter().flatten() {
         ensure(price >= 0.0, format!("the price {price} is negative"))?;

@@ -7,15 +7,12 @@ use super::bundle::UploadedBundle;
 use super::network::{ClusterNetwork, member_name};
 use super::roles::{authority_parameter, coordinator_role, worker_role};
 use crate::aws::api::{AwsClient, AwsRequest};
-use crate::aws::instances::{LIVE_STATES, build_run_request, describe_image, describe_instances, list_instances};
+use crate::aws::instances::{LIVE_STATES, SETTINGS_TAG, build_run_request, describe_image, describe_instances, list_instances};
 use crate::aws::user_data::{encode_user_data, join_words};
 use crate::deploy::plan::ClusterPlan;
 use crate::error::{ProviderError, ensure, require};
 use crate::file::ClusterFile;
 use crate::provider::CLUSTER_TAG;
-
-/// The tag with the hash of the settings that an instance was started with.
-const SETTINGS_TAG: &str = "sheaf-settings";
 
 pub(super) fn instance_type(plan: &ClusterPlan) -> &str {
     plan.file.coordinators.instance_type.as_deref().unwrap_or("m7i.large")

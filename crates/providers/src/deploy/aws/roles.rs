@@ -63,7 +63,7 @@ fn list_storage_statements(plan: &ClusterPlan) -> Result<Vec<Value>, ProviderErr
     Ok(vec![json!({"Action": "s3:ListBucket", "Resource": buckets}), json!({"Action": actions, "Resource": objects})])
 }
 
-/// Returns the rights to launch and terminate instances with this cluster's tag, and to read the certificate authority.
+/// Returns the rights to launch, stop and terminate instances with this cluster's tag, and to read the certificate authority.
 fn list_coordinator_statements(plan: &ClusterPlan, account: &str) -> Vec<Value> {
     let region = &plan.file.aws.region;
     let instances = format!("arn:aws:ec2:{region}:{account}:instance/*");
@@ -77,6 +77,7 @@ fn list_coordinator_statements(plan: &ClusterPlan, account: &str) -> Vec<Value> 
         allow_if("ec2:RunInstances", &instances, &format!("aws:RequestTag/{CLUSTER_TAG}"), &plan.id),
         allow_if("ec2:CreateTags", "*", "ec2:CreateAction", "RunInstances"),
         allow_if("ec2:TerminateInstances", &instances, &format!("aws:ResourceTag/{CLUSTER_TAG}"), &plan.id),
+        allow_if("ec2:StopInstances", &instances, &format!("aws:ResourceTag/{CLUSTER_TAG}"), &plan.id),
         allow_if("iam:PassRole", &role, "iam:PassedToService", "ec2.amazonaws.com"),
         // An account's first spot request creates this role.
         allow_if("iam:CreateServiceLinkedRole", "*", "iam:AWSServiceName", "spot.amazonaws.com"),

@@ -44,11 +44,10 @@ pub(super) fn build_object_list(plan: &ClusterPlan) -> Result<Value, ProviderErr
     if plan.file.kubernetes.service_account.is_none() {
         add("v1", "ServiceAccount", json!({}));
     }
-    add(
-        RBAC_VERSION,
-        "Role",
-        json!({"rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["create", "list", "delete"]}]}),
-    );
+    let pods = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["create", "list", "delete"]});
+    let scale =
+        json!({"apiGroups": ["apps"], "resources": ["statefulsets/scale"], "resourceNames": [plan.id], "verbs": ["patch"]});
+    add(RBAC_VERSION, "Role", json!({"rules": [pods, scale]}));
     let subject = json!({"kind": "ServiceAccount", "name": service_account(plan), "namespace": plan.file.kubernetes.namespace});
     let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": plan.id});
     add(RBAC_VERSION, "RoleBinding", json!({"subjects": [subject], "roleRef": role}));
