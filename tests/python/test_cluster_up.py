@@ -83,6 +83,10 @@ class ClusterUp(ManagedClusterCase):
             self.assertIn("no AWS credentials", self.up(file, codes=(2,)).stderr)
             self.assertEqual(requests, [])
 
+    def test_a_location_with_the_keys_causes_a_warning(self):
+        self.assertIn("contains the cluster's keys", self.up(LOCAL + "allow: [.]", "--dry-run").stderr)
+        self.assertEqual(self.up(LOCAL + "allow: [shared]", "--dry-run").stderr, "")
+
     def test_invalid_files_are_rejected(self):
         for text, message in [
             ("provider: gcp\n", "line 1: `provider`: unknown variant `gcp`"),
@@ -96,6 +100,7 @@ class ClusterUp(ManagedClusterCase):
             ("provider: local\nworkers: {min: 1, max: 1}\nshutdown_after_idle: 1h", "requires `workers.min: 0`"),
             (LOCAL + "coordinators: {count: 3}", "must be 1"),
             (LOCAL + f"store: {self.home}/store", "a directory that `down` deletes"),
+            (LOCAL + "store: shared/../.config/sheaf/clusters/default/store", "a directory that `down` deletes"),
         ]:
             with self.subTest(text):
                 self.assertIn(message, self.up(text, "--dry-run", codes=(2,)).stderr)

@@ -33,6 +33,11 @@ pub async fn up(args: UpArgs) -> Result<ExitReason, CommandError> {
         Ok(cost) => format!("highest hourly cost: ${cost:.2} for the machines, at the file's prices"),
         Err(keys) => format!("highest hourly cost: unknown; set `{}`", keys.join("`, `")),
     })?;
+    if let Some(location) = cluster.find_exposing_location() {
+        print_progress(&format!(
+            "warning: jobs may read {location}, which contains the cluster's keys; choose a narrower directory before you add users"
+        ));
+    }
     if args.dry_run {
         return Ok(ExitReason::Success);
     }

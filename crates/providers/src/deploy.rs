@@ -17,7 +17,7 @@ use crate::file::{ClusterFile, ProviderKind};
 use deployer::{ClusterDeployer, ProgressCallback};
 pub use home::ClusterHome;
 use home::ClusterRecord;
-use plan::ClusterPlan;
+use plan::{ClusterPlan, resolve_links};
 
 /// A cluster that `sheaf cluster up` has created, or would create.
 pub struct ManagedCluster {
@@ -65,6 +65,12 @@ impl ManagedCluster {
     /// Returns the location of the store.
     pub fn store(&self) -> &str {
         &self.plan.store
+    }
+
+    /// Returns a location through which jobs on this machine can read the key of the certificate authority.
+    pub fn find_exposing_location(&self) -> Option<String> {
+        let directory = resolve_links(&self.plan.home.directory);
+        self.plan.locations().into_iter().find(|location| directory.starts_with(resolve_links(Path::new(location))))
     }
 
     /// Returns one line for each kind of resource.

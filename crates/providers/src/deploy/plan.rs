@@ -1,10 +1,16 @@
 //! Deployment plan: a cluster file together with the cluster's identity.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::home::ClusterHome;
 use crate::error::{ProviderError, ensure, require};
 use crate::file::{ClusterFile, ProviderKind};
+
+/// Resolves the symbolic links and `..` in the part of a path that exists.
+pub(super) fn resolve_links(path: &Path) -> PathBuf {
+    let resolve = |ancestor: &Path| Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?));
+    path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
+}
 
 pub(super) struct ClusterPlan {
     pub(super) id: String,
@@ -17,7 +23,7 @@ impl ClusterPlan {
     pub(super) fn new(home: &ClusterHome, file: ClusterFile) -> Result<Self, ProviderError> {
         let store = require(&file.store, "store", "a location that all machines can reach, such as s3://lake/sheaf")?.clone();
         ensure(
-            !Path::new(&store).starts_with(&home.directory),
+            !resolve_links(Path::new(&store)).starts_with(resolve_links(&home.directory)),
             format!("the store {store} is in a directory that `down` deletes"),
         )?;
         let count = file.coordinators.count;
