@@ -16,8 +16,8 @@ case $action in
     ;;
   run) exec "${SHEAF_PROGRAM:-sheaf}" "$@" ;;
   list)
-    # In a pipeline, a failure of squeue would look like an empty list.
-    names=$(squeue --me --noheader --format=%j)
+    # In a pipeline, a failure of squeue would look like an empty list. --all includes hidden partitions.
+    names=$(squeue --me --all --noheader --format=%j)
     printf '%s\n' "$names" | sed -n "s/^$SHEAF_CLUSTER_ID\\.//p"
     ;;
   terminate) scancel --user="$(id -un)" --name="$SHEAF_CLUSTER_ID.$SHEAF_LAUNCH_ID" ;;
