@@ -175,7 +175,7 @@ async fn serve_query(context: CoordinatorContext, caller: Caller, query: Decoded
         () = context.closing.cancelled() => Err(context.step_down_status()),
         status = caller.revoked() => Err(status),
         () = registration.cancel.cancelled() => {
-            Err(Status::cancelled(format!("query {} was cancelled with `sheaf jobs cancel` or in `sheaf top`", registration.id)))
+            Err(Status::cancelled(format!("query {} was cancelled with `sheaf jobs cancel`, in `sheaf top` or in the web UI", registration.id)))
         }
         outcome = execute_query(&context, query, &stream) => match outcome {
             // Workers leave a deposed leader, which can fail the query before the term is closed.
