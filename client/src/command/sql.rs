@@ -20,7 +20,7 @@ use sheaf_runtime::connect::{ClusterChannel, split_addresses};
 use sheaf_runtime::leader::is_not_leader;
 use sheaf_sql::functions::catalog::SqlFunctionInfo;
 use sheaf_sql::session::list_functions;
-use sheaf_table_spec::SqlDialect;
+use sheaf_table_spec::{SqlDialect, SqlQuery};
 use tonic::{Status, Streaming};
 
 use super::remote::{RemoteCluster, UploadSources};
@@ -157,8 +157,9 @@ fn output_format(requested: Option<RowFormat>, output_path: Option<&Path>) -> Re
 /// Builds the gRPC request without its catalog. A limit or partition count of 0 means that none was given.
 fn build_request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryRequest, CommandError> {
     let default_limit = if format == RowFormat::Table { DEFAULT_TABLE_ROWS } else { 0 };
+    let dialect = SqlDialect::from_name(&args.dialect).unwrap_or_default();
     Ok(v1::RunQueryRequest {
-        sql: SqlDialect::from_name(&args.dialect).unwrap_or_default().mark(&read_statement(args.statement.as_deref())?),
+        sql: SqlQuery::from_input(&read_statement(args.statement.as_deref())?, dialect).encode(),
         max_rows: args.limit.unwrap_or(default_limit),
         max_bytes: args.max_bytes.unwrap_or(0),
         explain: args.explain,
@@ -211,7 +212,7 @@ async fn execute_query(
     writer: &mut ResultWriter,
     progress: &ProgressReporter,
 ) -> Result<QueryOutcome, CommandError> {
-    let script = parse_script(&request.sql).map_err(statement_error)?;
+    let script = parse_script(&SqlQuery::decode(&request.sql)).map_err(statement_error)?;
     check_results(args, &script)?;
     let QueryCatalog { mut job, code, roots, table_names } = Box::pin(QueryCatalog::load(args, &request.sql)).await?;
     let Some(workers) = args.workers else {

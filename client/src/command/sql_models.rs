@@ -14,7 +14,7 @@ use sheaf_proto::v1::run_query_response::Part;
 use sheaf_registry::job_result::JobResult;
 use sheaf_requests::job_request::JobRequest;
 use sheaf_table_spec::feature_type::FeatureType;
-use sheaf_table_spec::{SqlDialect, TableSpec};
+use sheaf_table_spec::{SqlDialect, SqlQuery, TableSpec};
 
 use super::print_warning;
 use super::python::check_remote_job;
@@ -29,6 +29,7 @@ use crate::watch::interrupted;
 /// A statement that runs jobs.
 pub struct ModelStatement {
     request: v1::RunQueryRequest,
+    sql: SqlQuery,
     /// A job that has only the statement's tables, parameters and functions.
     base: Job,
     creation: Option<CreateModel>,
@@ -48,10 +49,11 @@ impl ModelStatement {
         base.params = serde_json::from_str(&request.params).map_err(ExecutionError::internal)?;
         base.functions = serde_json::from_str(&request.functions).map_err(ExecutionError::internal)?;
         base.python = serde_json::from_str(&request.python).map_err(ExecutionError::internal)?;
-        let creation = CreateModel::parse(&request.sql, &base.params).map_err(statement_error)?;
+        let sql = SqlQuery::decode(&request.sql);
+        let creation = CreateModel::parse(&sql, &base.params).map_err(statement_error)?;
         if creation.is_none()
-            && EvaluateCall::find_last(&request.sql, &base.params).map_err(statement_error)?.is_none()
-            && InspectionCall::find_last(&request.sql, &base.params).map_err(statement_error)?.is_none()
+            && EvaluateCall::find_last(&sql, &base.params).map_err(statement_error)?.is_none()
+            && InspectionCall::find_last(&sql, &base.params).map_err(statement_error)?.is_none()
         {
             return Ok(None);
         }
@@ -62,7 +64,7 @@ impl ModelStatement {
         if request.now_ns.is_some() {
             return Err(CommandError::usage("--now does not apply to CREATE MODEL or ML.EVALUATE; pass the time with --set"));
         }
-        Ok(Some(Self { request: request.clone(), base, creation, quiet }))
+        Ok(Some(Self { request: request.clone(), sql, base, creation, quiet }))
     }
 
     /// Runs the jobs, and returns the query that produces the statement's result.
@@ -75,7 +77,7 @@ impl ModelStatement {
             }
             None => {
                 self.inspect_models(cluster).await?;
-                self.evaluate_models(cluster).await?
+                self.evaluate_models(cluster).await?.encode()
             }
         };
         // The query would warn about the tables that only the jobs have read.
@@ -85,7 +87,7 @@ impl ModelStatement {
 
     /// Replaces each `ML.WEIGHTS` and `ML.GLOBAL_EXPLAIN` of the statement by a view.
     async fn inspect_models(&mut self, cluster: &RemoteCluster) -> Result<(), CommandError> {
-        while let Some(call) = InspectionCall::find_last(&self.request.sql, &self.base.params).map_err(statement_error)? {
+        while let Some(call) = InspectionCall::find_last(&self.sql, &self.base.params).map_err(statement_error)? {
             let record = cluster.resolve_model(&call.reference).await?;
             let version = record.pinned_reference();
             let query = match (call.lists_weights, record.coefficients) {
@@ -93,7 +95,7 @@ impl ModelStatement {
                 (true, None) => return Err(CommandError::usage(format!("{version} has no weights; use ML.GLOBAL_EXPLAIN"))),
                 (false, _) => call.select_attributions(&version, record.job, &mut self.base),
             };
-            self.request.sql = call.replace(&self.request.sql, query, &mut self.base);
+            self.sql = call.replace(&self.sql, query, &mut self.base);
         }
         Ok(())
     }
@@ -133,7 +135,7 @@ impl ModelStatement {
         client: &QueryClient,
     ) -> Result<(SchemaRef, Vec<Value>), CommandError> {
         let mut tables = self.base.tables.clone();
-        tables.push(TableSpec::view(TRAINING_VIEW, &creation.query));
+        tables.push(TableSpec::view(TRAINING_VIEW, creation.query.encode()));
         let to_request = |sql: String| v1::RunQueryRequest {
             sql,
             tables: json!(tables).to_string(),
@@ -159,8 +161,8 @@ impl ModelStatement {
     }
 
     /// Returns the statement with each `ML.EVALUATE` replaced by its metrics.
-    async fn evaluate_models(&self, cluster: &RemoteCluster) -> Result<String, CommandError> {
-        let mut sql = self.request.sql.clone();
+    async fn evaluate_models(&self, cluster: &RemoteCluster) -> Result<SqlQuery, CommandError> {
+        let mut sql = self.sql.clone();
         while let Some(call) = EvaluateCall::find_last(&sql, &self.base.params).map_err(statement_error)? {
             let record = cluster.resolve_model(&call.reference).await?;
             let version = record.pinned_reference();

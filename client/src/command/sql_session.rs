@@ -8,7 +8,7 @@ use sheaf_job::sql_script::ScriptStatement;
 use sheaf_proto::v1;
 use sheaf_sql::sql::select_all_sql;
 use sheaf_sql::sql::spark::describe_type;
-use sheaf_table_spec::{SqlDialect, TableSpec, quote_literal};
+use sheaf_table_spec::{SqlDialect, SqlQuery, TableSpec, quote_literal};
 
 use super::print_warning;
 use super::sql_catalog::{add_to_request, mentions, select_mentioned};
@@ -20,6 +20,7 @@ use crate::error::CommandError;
 pub struct SqlSession {
     /// The request for the whole script.
     request: v1::RunQueryRequest,
+    script: SqlQuery,
     /// The tables, parameters and functions from the command line.
     catalog: Job,
     table_names: Vec<String>,
@@ -33,7 +34,7 @@ pub struct SqlSession {
 impl SqlSession {
     /// Starts a session without views.
     pub fn new(request: v1::RunQueryRequest, catalog: Job, table_names: Vec<String>, quiet: bool) -> Self {
-        Self { request, catalog, table_names, views: Vec::new(), qualifier: None, quiet }
+        Self { script: SqlQuery::decode(&request.sql), request, catalog, table_names, views: Vec::new(), qualifier: None, quiet }
     }
 
     /// Applies a statement, and returns the request for its result if it has one.
@@ -43,7 +44,7 @@ impl SqlSession {
         client: &QueryClient,
     ) -> Result<Option<v1::RunQueryRequest>, CommandError> {
         match statement {
-            ScriptStatement::Query(sql) | ScriptStatement::CreateModel(sql) => return Ok(Some(self.build_request(sql, None))),
+            ScriptStatement::Query(sql) | ScriptStatement::CreateModel(sql) => return Ok(Some(self.build_request(&sql, None))),
             ScriptStatement::Describe(sql) => return self.describe(sql, client).await.map(Some),
             ScriptStatement::ShowTables => return Ok(Some(self.list_tables())),
             ScriptStatement::CreateView { view, keeps_existing: true, .. } if self.exists(&view.name) => {}
@@ -65,12 +66,8 @@ impl SqlSession {
         Ok(None)
     }
 
-    fn dialect(&self) -> SqlDialect {
-        SqlDialect::split(&self.request.sql).0
-    }
-
     fn is_same_name(&self, left: &str, right: &str) -> bool {
-        left == right || (self.dialect() == SqlDialect::Spark && left.to_lowercase() == right.to_lowercase())
+        left == right || (self.script.dialect() == SqlDialect::Spark && left.to_lowercase() == right.to_lowercase())
     }
 
     fn exists(&self, name: &str) -> bool {
@@ -131,7 +128,7 @@ impl SqlSession {
         self.is_same_name(start, qualifier).then_some(rest)
     }
 
-    fn build_request(&self, sql: String, extra_view: Option<TableSpec>) -> v1::RunQueryRequest {
+    fn build_request(&self, sql: &SqlQuery, extra_view: Option<TableSpec>) -> v1::RunQueryRequest {
         let mut job = Job { tables: Vec::new(), ..self.catalog.clone() };
         for table in self.catalog.tables.iter().chain(&self.views).chain(&extra_view) {
             job.tables.push(table.clone());
@@ -139,10 +136,10 @@ impl SqlSession {
             job.tables.extend(short_name.map(|name| TableSpec { name: name.to_owned(), ..table.clone() }));
         }
         // A single query gets all tables, so that it can suggest their names and warn about unused ones.
-        if sql != self.request.sql {
-            job = select_mentioned(&job, &sql);
+        if *sql != self.script {
+            job = select_mentioned(&job, sql.text());
         }
-        let mut request = v1::RunQueryRequest { sql, ..self.request.clone() };
+        let mut request = v1::RunQueryRequest { sql: sql.encode(), ..self.request.clone() };
         add_to_request(&job, &mut request);
         request
     }
@@ -153,14 +150,15 @@ impl SqlSession {
         extra_view: Option<TableSpec>,
         client: &QueryClient,
     ) -> Result<SchemaRef, CommandError> {
-        let request = self.build_request(format!("{} LIMIT 0", select_all_sql(name)), extra_view);
+        let request = self.build_request(&SqlQuery::plain(format!("{} LIMIT 0", select_all_sql(name))), extra_view);
         Ok(collect_rows(client.clone(), v1::RunQueryRequest { explain: false, max_bytes: 0, ..request }).await?.0)
     }
 
-    async fn describe(&self, sql: String, client: &QueryClient) -> Result<v1::RunQueryRequest, CommandError> {
+    async fn describe(&self, sql: SqlQuery, client: &QueryClient) -> Result<v1::RunQueryRequest, CommandError> {
         const VIEW: &str = "described_query";
-        let schema = self.read_schema(VIEW, Some(TableSpec::view(VIEW, sql)), client).await?;
-        let rows = schema.fields().iter().map(|field| (field.name().clone(), describe_type(field.data_type(), self.dialect())));
+        let schema = self.read_schema(VIEW, Some(TableSpec::view(VIEW, sql.encode())), client).await?;
+        let rows =
+            schema.fields().iter().map(|field| (field.name().clone(), describe_type(field.data_type(), self.script.dialect())));
         Ok(self.select_pairs("a AS col_name, b AS data_type, CAST(NULL AS VARCHAR) AS comment", rows.collect()))
     }
 

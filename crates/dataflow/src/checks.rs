@@ -20,7 +20,7 @@ use sheaf_job::{CheckSpec, Job};
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_statistics::counts::CountsOutput;
 use sheaf_statistics::duplicates::DuplicatesOutput;
-use sheaf_table_spec::{ColumnRoles, PREPARED, TableSpec, quote_identifier};
+use sheaf_table_spec::{ColumnRoles, PREPARED, SqlQuery, TableSpec, quote_identifier};
 
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::{FeatureType, FitError, expression};
@@ -148,7 +148,7 @@ fn check_source(check: &CheckSpec) -> CheckSource {
 pub(crate) fn may_read(check: &CheckSpec, table: &str) -> bool {
     match check_source(check) {
         CheckSource::Table(name) => name == table,
-        CheckSource::Query(query) => sheaf_table_spec::SqlDialect::mentions(&query, table),
+        CheckSource::Query(query) => SqlQuery::decode(&query).mentions(table),
         CheckSource::Prepared | CheckSource::LookAhead(_) => false,
     }
 }

@@ -142,7 +142,7 @@ impl QueryInputs {
             file_tables.map(|table| sheaf_table_spec::TableSpec { removed_columns: removed.clone(), ..table.clone() }).collect();
         let file_tables: Vec<_> = file_tables.iter().collect();
         let pruning_query = PruningQuery {
-            sql: &query.text,
+            sql: &query.sql,
             views: &query.views,
             params: &job.params,
             functions: &job.functions,
@@ -186,9 +186,9 @@ async fn plan_once(job: &Job, execution: &ExecutionContext, now_ns: i64, shuffle
         input = QueryInputs::open_for(job, unfiltered, execution, now_ns).await?;
         adaptation = input.adapt_for_scoring(job, &session, now_ns).await?;
     }
-    let QueryInputs { query: JobQuery { path, text, views: view_definitions }, mut open_tables } = input;
+    let QueryInputs { query: JobQuery { path, sql: statement, views: view_definitions }, mut open_tables } = input;
     let sql_tables: Vec<_> = open_tables.iter().map(|(name, table)| to_sql_table(name, table)).collect();
-    let mut query = sql::plan(&session, &sql_tables, &view_definitions, &text, &job.params, now_ns, &path).await?;
+    let mut query = sql::plan(&session, &sql_tables, &view_definitions, &statement, &job.params, now_ns, &path).await?;
     if !job.write.ordered {
         query = query.without_ordering(&path);
     }
@@ -198,11 +198,12 @@ async fn plan_once(job: &Job, execution: &ExecutionContext, now_ns: i64, shuffle
     }
     let to_view = |view: SqlView| StoredView {
         name: view.name,
-        sql: view.sql,
+        sql: view.sql.encode(),
         replaces_existing: view.replaces_existing,
         python: view.python,
     };
-    let views: Vec<StoredView> = sql::view_dependencies(&view_definitions, &text).into_iter().map(to_view).collect();
+    let views: Vec<StoredView> = sql::view_dependencies(&view_definitions, &statement).into_iter().map(to_view).collect();
+    let text = statement.encode();
     let functions = find_mentioned_functions(job, &text, &views);
     let mut sql_models = job.sql_models.clone();
     sql_models.retain(|_, model| model.is_called_in(&text) || views.iter().any(|view| model.is_called_in(&view.sql)));

@@ -26,6 +26,7 @@ use sheaf_sql::sql::{self, SqlTable};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
+use sheaf_table_spec::SqlQuery;
 use tokio::sync::{OnceCell, mpsc};
 
 use crate::Dataset;
@@ -279,7 +280,9 @@ async fn compile_query(dataset: &Dataset, stores: &StoreRegistry, names: &[Strin
         }
     };
     let views = sql::to_sql_views(&dataset.views);
-    let query = sql::plan(&session, &sql_tables, &views, &text, &dataset.params, now_ns, &path).await?.without_ordering(&path);
+    let query = sql::plan(&session, &sql_tables, &views, &SqlQuery::decode(&text), &dataset.params, now_ns, &path)
+        .await?
+        .without_ordering(&path);
     if dataset.extras.lookup_tables.is_empty() {
         query.row_wise_table(&path)?;
         return RowwiseQuery::compile(&session, &query.plan, Some(names), &path);

@@ -5,20 +5,20 @@ use std::ops::Range;
 use sheaf_errors::JobError;
 use sheaf_table_spec::sql_models::STATEMENT_PATH;
 use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::{SqlDialect, TableSpec};
+use sheaf_table_spec::{SqlQuery, TableSpec};
 
 /// The maximum size of a script, which is that of one query.
 const MAX_SCRIPT_BYTES: usize = 1 << 20;
 /// The maximum number of statements.
 const MAX_STATEMENTS: usize = 1_000;
 
-/// One statement. Its SQL has the script's dialect marker.
+/// One statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ScriptStatement {
     /// A query, or anything else, which the planner rejects. It keeps its line and column in the script.
-    Query(String),
+    Query(SqlQuery),
     /// `CREATE MODEL`.
-    CreateModel(String),
+    CreateModel(SqlQuery),
     /// `CREATE VIEW`.
     CreateView {
         /// The name and the query.
@@ -33,7 +33,7 @@ pub enum ScriptStatement {
     /// `DROP VIEW`, with the name and whether it has `IF EXISTS`.
     DropView(String, bool),
     /// `DESCRIBE`, with the query whose columns it lists.
-    Describe(String),
+    Describe(SqlQuery),
     /// `SHOW TABLES`.
     ShowTables,
     /// `USE`, with the qualifier that later statements may omit.
@@ -48,24 +48,28 @@ impl ScriptStatement {
 }
 
 /// Returns the statements of a script, of which there is at least one.
-pub fn parse_script(sql: &str) -> Result<Vec<ScriptStatement>, JobError> {
+pub fn parse_script(sql: &SqlQuery) -> Result<Vec<ScriptStatement>, JobError> {
     let tokens = SqlTokens::new(sql);
     let ends = (0..tokens.count()).filter(|index| tokens.matches(*index, ";")).chain([tokens.count()]);
     let ranges = ends.scan(0, |start: &mut usize, end| Some(std::mem::replace(start, end + 1)..end));
     let ranges: Vec<Range<usize>> = ranges.filter(|range| range.start < range.end).collect();
     // The planner reports both.
-    if ranges.is_empty() || sql.len() > MAX_SCRIPT_BYTES {
-        return Ok(vec![ScriptStatement::Query(sql.to_owned())]);
+    if ranges.is_empty() || sql.text().len() > MAX_SCRIPT_BYTES {
+        return Ok(vec![ScriptStatement::Query(sql.clone())]);
     }
     if ranges.len() > MAX_STATEMENTS {
         return Err(
             JobError::at(STATEMENT_PATH, format!("the script has more than {MAX_STATEMENTS} statements")).hint("split it")
         );
     }
-    ranges.iter().map(|range| StatementParser { tokens: &tokens, rest: range.clone() }.parse(ranges.len() == 1)).collect()
+    ranges
+        .iter()
+        .map(|range| StatementParser { script: sql, tokens: &tokens, rest: range.clone() }.parse(ranges.len() == 1))
+        .collect()
 }
 
 struct StatementParser<'a> {
+    script: &'a SqlQuery,
     tokens: &'a SqlTokens<'a>,
     /// The tokens of the statement that have not been read.
     rest: Range<usize>,
@@ -104,16 +108,16 @@ impl StatementParser<'_> {
     }
 
     /// Returns the statement with white space in place of the text before it. A single statement keeps its comments.
-    fn isolate(&self, is_alone: bool) -> String {
+    fn isolate(&self, is_alone: bool) -> SqlQuery {
         let SqlTokens { sql, dialect, .. } = *self.tokens;
         let bytes = self.tokens.bytes(self.rest.clone());
-        let before = SqlDialect::split(&sql[..bytes.start]).1;
+        let before = &sql[..bytes.start];
         if is_alone && !before.contains('#') && !sql[bytes.end..].contains('#') {
-            return sql.to_owned();
+            return self.script.clone();
         }
         let lines = "\n".repeat(before.matches('\n').count());
         let columns = " ".repeat(before.chars().rev().take_while(|c| *c != '\n').count());
-        dialect.mark(&format!("{lines}{columns}{}", &sql[bytes]))
+        SqlQuery::new(dialect, format!("{lines}{columns}{}", &sql[bytes]))
     }
 
     fn eat(&mut self, words: &str) -> bool {
@@ -148,15 +152,15 @@ impl StatementParser<'_> {
         self.rest.start = end;
         let query = self.eat("as").then(|| self.take_rest())?;
         let query = if columns.is_empty() { query } else { format!("SELECT * FROM ({query}) AS renamed {columns}") };
-        Some(TableSpec::view(name, self.tokens.dialect.mark(&query)))
+        Some(TableSpec::view(name, SqlQuery::new(self.tokens.dialect, query).encode()))
     }
 
-    fn parse_description(&mut self) -> Option<String> {
+    fn parse_description(&mut self) -> Option<SqlQuery> {
         let dialect = self.tokens.dialect;
         if self.eat("query") || ["select", "with", "values", "("].iter().any(|word| self.tokens.matches(self.rest.start, word)) {
-            return Some(dialect.mark(&self.take_rest()));
+            return Some(SqlQuery::new(dialect, self.take_rest()));
         }
         self.eat("table");
-        Some(dialect.mark(&format!("SELECT * FROM {}", dialect.quote(&self.take_name()?))))
+        Some(SqlQuery::new(dialect, format!("SELECT * FROM {}", dialect.quote(&self.take_name()?))))
     }
 }

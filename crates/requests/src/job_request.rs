@@ -10,7 +10,7 @@ use sheaf_job::features::python::max_shard_rows;
 use sheaf_job::{EvaluateSpec, Job, PredictSection, WriteSpec};
 use sheaf_registry::models::ModelId;
 use sheaf_table_spec::forecast::ExampleSelection;
-use sheaf_table_spec::{ColumnRoles, JobParam, LabelUse, SqlDialect, TableSpec, WriteMode};
+use sheaf_table_spec::{ColumnRoles, JobParam, LabelUse, SqlQuery, TableSpec, WriteMode};
 
 pub use crate::predict_request::PredictRequest;
 
@@ -177,11 +177,12 @@ fn prediction_input_job(job: &Job, section: &PredictSection) -> Result<Job, JobE
         }
         (None, Some(_), None) => input_job.tables.last().map(|t| t.name.clone()).unwrap_or_default(),
     };
-    let (dialect, _) = SqlDialect::split(section.filter.as_deref().unwrap_or_default());
+    let filter = section.filter.as_deref().map(SqlQuery::decode);
+    let dialect = filter.as_ref().map(SqlQuery::dialect).unwrap_or_default();
     let select_all = format!("SELECT * FROM {}", dialect.quote(&source_table));
     // The predicate gets its own lines, so that a trailing SQL comment cannot hide the closing parenthesis.
-    input_job.prepare = Some(match &section.filter {
-        Some(predicate) => SqlDialect::enclose(&format!("{select_all} WHERE (\n"), predicate, "\n)"),
+    input_job.prepare = Some(match filter {
+        Some(predicate) => predicate.enclose(&format!("{select_all} WHERE (\n"), "\n)").encode(),
         None => select_all,
     });
     if let (Some(input), Some(_), Some(query)) = (&mut input_job.scoring, &section.from, &input_job.prepare) {

@@ -18,7 +18,7 @@ use datafusion::prelude::SessionContext;
 use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
-use sheaf_table_spec::JobParam;
+use sheaf_table_spec::{JobParam, SqlQuery};
 
 use crate::session::create_session;
 use crate::sql::{SqlTable, SqlView, message, plan_without_bundles};
@@ -70,7 +70,7 @@ impl LocalSqlSession {
     pub fn add_view(&mut self, name: &str, sql: &str) {
         self.views.push(SqlView {
             name: name.to_owned(),
-            sql: sql.to_owned(),
+            sql: SqlQuery::decode(sql),
             path: format!("tables.{name}.sql"),
             replaces_existing: false,
             python: None,
@@ -84,6 +84,7 @@ impl LocalSqlSession {
 
     /// Runs a query.
     pub async fn run(&self, sql: &str) -> Result<LocalQueryResult, DataError> {
+        let sql = &SqlQuery::decode(sql);
         let query = plan_without_bundles(&self.session, &self.tables, &self.views, sql, &self.params, self.now_ns, "sql").await?;
         let schema = Arc::clone(query.plan.schema().inner());
         let run = async {

@@ -5,7 +5,7 @@
 
 use sheaf_errors::JobError;
 use sheaf_spark::syntax::check_expression;
-use sheaf_table_spec::SqlDialect;
+use sheaf_table_spec::SqlQuery;
 
 use crate::nesting_limit::{self, MAX_SQL_BYTES};
 use crate::sql::{message, spark};
@@ -14,7 +14,7 @@ use crate::workarounds::distinct_from_precedence;
 /// Checks that `sql` is a single SQL expression. `path` is the job file key that errors point to. Column and function
 /// names are resolved later, when the query is planned.
 pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
-    if let Some(sql) = SqlDialect::Spark.text_of(sql) {
+    if let Some(sql) = SqlQuery::decode(sql).spark_text() {
         return check_expression(sql).map_err(|e| spark::to_job_error(e, path));
     }
     if sql.len() > MAX_SQL_BYTES {
@@ -46,7 +46,7 @@ mod tests {
             ["", "a >", "a > 1) OR (1 = 1", "a > 1; SELECT 2", "a > 1 UNION SELECT 2", "a > 1 AS b", "a /* b", "a ORDER BY b"]
         {
             assert!(check(bad, "p").is_err(), "{bad}");
-            assert!(check(&sheaf_table_spec::SqlDialect::Spark.mark(bad), "p").is_err(), "{bad}");
+            assert!(check(&SqlQuery::new(sheaf_table_spec::SqlDialect::Spark, bad).encode(), "p").is_err(), "{bad}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! SQL dialects. A query or expression in Spark's dialect starts with a marker, so its dialect is stored with its text.
+//! SQL dialects, and their quoting of identifiers and strings.
 
 /// The dialect of a query.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -19,18 +19,18 @@ impl SqlDialect {
         Self::NAMES.iter().position(|known| *known == name).map(|index| [Self::Sheaf, Self::Spark][index])
     }
 
-    /// Returns the query with the marker of this dialect, unless it already has a marker.
-    pub fn mark(self, sql: &str) -> String {
-        match (self, Self::split(sql).0) {
-            (Self::Spark, Self::Sheaf) => format!("SET dialect = spark; {sql}"),
-            _ => sql.to_owned(),
+    /// Returns the marker with which a stored query in this dialect starts.
+    pub(crate) fn marker(self) -> &'static str {
+        match self {
+            Self::Sheaf => "",
+            Self::Spark => "SET dialect = spark; ",
         }
     }
 
-    /// Returns the dialect of a query, and its text without the marker.
+    /// Returns the dialect of a stored query, and its text without the marker.
     ///
     /// One space after the semicolon belongs to the marker, so that positions in the query are those that the user wrote.
-    pub fn split(sql: &str) -> (Self, &str) {
+    pub(crate) fn split_marker(sql: &str) -> (Self, &str) {
         let mut rest = sql;
         for word in ["set", "dialect", "=", "spark", ";"] {
             match rest.trim_start().split_at_checked(word.len()) {
@@ -39,26 +39,6 @@ impl SqlDialect {
             }
         }
         (Self::Spark, rest.strip_prefix(' ').unwrap_or(rest))
-    }
-
-    /// Returns the text of a query without its marker, if the query is in this dialect.
-    pub fn text_of(self, sql: &str) -> Option<&str> {
-        let (dialect, text) = Self::split(sql);
-        (dialect == self).then_some(text)
-    }
-
-    /// Puts an expression between two pieces of SQL that are valid in its dialect. The marker stays at the start.
-    pub fn enclose(before: &str, expression: &str, after: &str) -> String {
-        let (dialect, text) = Self::split(expression);
-        dialect.mark(&format!("{before}{text}{after}"))
-    }
-
-    /// Returns whether all parts of a name occur anywhere in a query. Spark's dialect ignores case.
-    pub fn mentions(sql: &str, name: &str) -> bool {
-        name.split('.').all(|part| match Self::split(sql) {
-            (Self::Sheaf, text) => text.contains(part),
-            (Self::Spark, text) => text.to_lowercase().contains(&part.to_lowercase().replace('`', "``")),
-        })
     }
 
     /// Quotes an identifier.

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use crate::SqlDialect;
+use crate::{SqlDialect, SqlQuery};
 
 /// The kind of a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +28,7 @@ struct SqlToken {
     closer: Option<usize>,
 }
 
-/// The tokens of a query, without comments and the dialect marker. Methods accept indexes beyond the last token.
+/// The tokens of a query, without comments. Methods accept indexes beyond the last token.
 pub struct SqlTokens<'a> {
     /// The text of the query.
     pub sql: &'a str,
@@ -39,10 +39,11 @@ pub struct SqlTokens<'a> {
 
 impl<'a> SqlTokens<'a> {
     /// Splits a query into tokens.
-    pub fn new(sql: &'a str) -> Self {
-        let (dialect, query) = SqlDialect::split(sql);
+    pub fn new(query: &'a SqlQuery) -> Self {
+        let sql = query.text();
+        let dialect = query.dialect();
         let (mut tokens, mut openers) = (Vec::<SqlToken>::new(), Vec::new());
-        let mut start = sql.len() - query.len();
+        let mut start = 0;
         while let Some(first) = sql[start..].chars().next() {
             // BigQuery's `#` starts a comment between statements. Elsewhere it is an operator.
             if first == '#' && tokens.last().is_none_or(|last| &sql[last.bytes.clone()] == ";") {

@@ -12,7 +12,7 @@ use sheaf_job::Job;
 use sheaf_learn::metrics::formula::{CustomMetrics, MetricFormula};
 use sheaf_learn::model::Model;
 use sheaf_model_spec::task::{OutputColumn, OutputKind, PredictionTask};
-use sheaf_table_spec::SqlDialect;
+use sheaf_table_spec::SqlQuery;
 
 use crate::encoding::metric_term::{MetricTerm, TermInput};
 use crate::encoding::{AuxiliaryColumn, EncodingSpec};
@@ -52,7 +52,7 @@ impl CustomMetricPlan {
                 let planned_term =
                     expression::plan(&expression::planning_session(), &path, sql, &columns, &job.params).map_err(add_hint)?;
                 if !planned_term.ty.is_numeric_feature() {
-                    let sql = SqlDialect::split(sql).1;
+                    let sql = SqlQuery::decode(sql).text().to_owned();
                     return Err(JobError::at(
                         path,
                         format!("`{sql}` is {}, but a metric can only aggregate numbers", planned_term.ty.name()),

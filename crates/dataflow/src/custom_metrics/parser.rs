@@ -12,7 +12,7 @@ use sheaf_learn::metrics::formula::{FUNCTIONS, MetricFormula};
 use sheaf_sql::nesting_limit::MAX_SQL_DEPTH;
 use sheaf_sql::predicate;
 use sheaf_sql::sql::{message, spark};
-use sheaf_table_spec::{JobParam, SqlDialect};
+use sheaf_table_spec::{JobParam, SqlDialect, SqlQuery};
 
 const AGGREGATES: [&str; 6] = ["sum", "avg", "mean", "count", "min", "max"];
 /// Maximum nesting depth of a formula, which is serialized as JSON.
@@ -25,13 +25,13 @@ pub fn parse_formula(
     params: &BTreeMap<String, JobParam>,
     terms: &mut Vec<String>,
 ) -> Result<MetricFormula, JobError> {
-    let (dialect, sql) = SqlDialect::split(sql);
-    let quoted = (dialect == SqlDialect::Spark).then(|| spark::quote_metric_terms(sql, path)).transpose()?;
-    let sql = quoted.as_deref().unwrap_or(sql);
+    let formula = SqlQuery::decode(sql);
+    let quoted = formula.spark_text().map(|sql| spark::quote_metric_terms(sql, path)).transpose()?;
+    let sql = quoted.as_deref().unwrap_or(formula.text());
     predicate::check(sql, path).map_err(|error| error.hint("write one expression, as in `avg(abs(prediction - target))`"))?;
     let parser = DFParserBuilder::new(sql).with_recursion_limit(MAX_SQL_DEPTH).build();
     let parsed = parser.and_then(|mut parser| parser.parse_into_expr()).map_err(|e| JobError::at(path, message(&e)))?;
-    FormulaParser { dialect, path, params, terms }.parse(&parsed.expr, 0)
+    FormulaParser { dialect: formula.dialect(), path, params, terms }.parse(&parsed.expr, 0)
 }
 
 struct FormulaParser<'a> {
@@ -94,7 +94,10 @@ impl FormulaParser<'_> {
         if AGGREGATES.contains(&name.as_str()) {
             return Ok(match (&list.args[..], name.as_str()) {
                 ([FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Value(term)))], _) if self.dialect == SqlDialect::Spark => {
-                    term.value.clone().into_string().map(|term| self.aggregate(&name, &SqlDialect::Spark.mark(&term), None))
+                    term.value
+                        .clone()
+                        .into_string()
+                        .map(|term| self.aggregate(&name, &SqlQuery::new(SqlDialect::Spark, term).encode(), None))
                 }
                 ([FunctionArg::Unnamed(FunctionArgExpr::Wildcard)], "count") => Some(self.aggregate(&name, "1", filter)),
                 ([FunctionArg::Unnamed(FunctionArgExpr::Expr(inner))], "count") => {

@@ -9,7 +9,7 @@ use arrow::datatypes::{Field, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
-use sheaf_table_spec::{JobParam, SqlDialect};
+use sheaf_table_spec::{JobParam, SqlQuery};
 
 use crate::encoding::{EncodingSpec, ModelPredictor, column_reader};
 use crate::features::column_types::{cast_to, to_f64};
@@ -66,7 +66,7 @@ impl MetricTerm {
 
     pub(crate) fn compile(&self, prepared: &SchemaRef, session: &SessionContext) -> Result<CompiledTerm, FitError> {
         let columns: Vec<(String, FeatureType)> = self.reads.iter().map(|(name, ty, _)| (name.clone(), *ty)).collect();
-        let sql = SqlDialect::enclose("CAST((", &self.sql, ") AS DOUBLE)");
+        let sql = SqlQuery::decode(&self.sql).enclose("CAST((", ") AS DOUBLE)").encode();
         let compile_predictor =
             |scorer: &ScorerSpec| ModelPredictor::compile(&scorer.pipeline, &scorer.model, Arc::clone(prepared), session);
         Ok(CompiledTerm {

@@ -25,7 +25,7 @@ use sheaf_sql::session::create_session;
 use sheaf_sql::sql::plan_expression;
 use sheaf_sql::sql::spark::{self, BoundExpression};
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
-use sheaf_table_spec::{JobParam, SqlDialect};
+use sheaf_table_spec::{JobParam, SqlDialect, SqlQuery};
 
 use crate::features::FitError;
 use crate::features::column_types::{FeatureType, cast_to, type_name};
@@ -68,9 +68,10 @@ pub(crate) fn plan(
     params: &BTreeMap<String, JobParam>,
 ) -> Result<PlannedExpression, JobError> {
     let schema = schema_of(columns);
-    let (dialect, sql) = SqlDialect::split(sql);
+    let source = SqlQuery::decode(sql);
+    let sql = source.text();
     let BoundExpression { expr, params: used_params, named_columns: mut reads } =
-        bind(session, path, dialect, sql, &schema, params)?;
+        bind(session, path, source.dialect(), sql, &schema, params)?;
     expr.apply(|e| {
         if let Expr::Column(column) = e
             && !reads.contains(&column.name)
@@ -99,8 +100,9 @@ pub(crate) fn compile(
     ty: FeatureType,
 ) -> Result<CompiledExpression, FitError> {
     let schema = schema_of(columns);
-    let (dialect, sql) = SqlDialect::split(sql);
-    let expr = bind(session, path, dialect, sql, &schema, params)?.expr;
+    let source = SqlQuery::decode(sql);
+    let sql = source.text();
+    let expr = bind(session, path, source.dialect(), sql, &schema, params)?.expr;
     let physical = to_physical(session, expr, &schema).map_err(|e| planning_error(path, sql, &e, columns))?;
     Ok(CompiledExpression { text: sql.to_string(), schema, physical, ty })
 }

@@ -41,7 +41,7 @@ const ENGINE_KEYWORDS: [&str; 8] = ["GROUP", "OVER", "UNION", "DISTINCT", "LIMIT
 /// Guesses, before the tables are opened, whether a query will be read in place. The guess only decides whether it pays to
 /// keep the input that schema inference reads.
 pub(super) fn is_likely(job: &Job, query: &JobQuery) -> bool {
-    let statements = query.views.iter().map(|view| view.sql.as_str()).chain([query.text.as_str()]);
+    let statements = query.views.iter().map(|view| view.sql.text()).chain([query.sql.text()]);
     let mut words = statements.flat_map(|sql| sql.split(|c: char| !c.is_alphanumeric() && c != '_'));
     job.columns.query.is_none() && !words.any(|word| ENGINE_KEYWORDS.iter().any(|keyword| word.eq_ignore_ascii_case(keyword)))
 }

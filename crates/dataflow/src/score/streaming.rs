@@ -240,8 +240,8 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
     let mut job_query = JobQuery::new(job.sql())?;
     // Ignore the warnings, which apply only to JSON files.
     scoring::adapt(session, job.sql(), (&sql_tables, &[]), &mut job_query, now_ns).await;
-    let JobQuery { path, text, views } = job_query;
-    let query = sql::plan(session, &sql_tables, &views, &text, &job.params, now_ns, &path).await?.without_ordering(&path);
+    let JobQuery { path, sql: statement, views } = job_query;
+    let query = sql::plan(session, &sql_tables, &views, &statement, &job.params, now_ns, &path).await?.without_ordering(&path);
     Ok(PlannedTable { table_schema, query, path })
 }
 

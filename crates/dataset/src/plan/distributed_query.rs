@@ -18,9 +18,9 @@ use sheaf_sql::models::with_model_functions;
 use sheaf_sql::sql::{self, SqlTable, bundles, result_order};
 use sheaf_sql::{open_table, physical, scan};
 use sheaf_storage::error::DataError;
-use sheaf_table_spec::JobParam;
 use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::sql_models::SqlModels;
+use sheaf_table_spec::{JobParam, SqlQuery};
 
 use crate::plan::{DatasetPlan, SingleTaskPlan};
 use crate::{Dataset, sink};
@@ -90,7 +90,9 @@ impl DistributedQuery {
         let views = sql::to_sql_views(views);
         let session = sql::with_python_functions(session, &self.functions)?;
         let session = with_model_functions(&session, &self.sql_models, &execution.models)?;
-        let query = sql::plan(&session, &sql_tables, &views, &self.text, &self.params, self.now_ns, &self.path).await?;
+        let query =
+            sql::plan(&session, &sql_tables, &views, &SqlQuery::decode(&self.text), &self.params, self.now_ns, &self.path)
+                .await?;
         let plan = if self.is_ordered {
             result_order::number_rows(&query.plan, &self.path)?
         } else {

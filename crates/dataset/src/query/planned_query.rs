@@ -17,7 +17,7 @@ use sheaf_sql::open_table::{self, PruningQuery};
 use sheaf_sql::sql::{self, PlannedQuery, SqlTable, SqlView, bundles};
 use sheaf_sql::{deadline, scan};
 use sheaf_storage::error::DataError;
-use sheaf_table_spec::TableSpec;
+use sheaf_table_spec::{SqlQuery, TableSpec};
 
 use super::{QueryRequest, to_data_error};
 
@@ -66,11 +66,12 @@ impl AdhocQueryPlan {
         tables: &[TableSpec],
         path: &str,
     ) -> Result<Self, DataError> {
-        let (mentioned_tables, other_tables): (Vec<&TableSpec>, _) =
-            tables.iter().filter(|table| table.sql.is_none()).partition(|table| is_mentioned(&table.name, request));
+        let statement = SqlQuery::decode(&request.sql);
         let views: Vec<_> = tables.iter().filter_map(to_sql_view).collect();
+        let (mentioned_tables, other_tables): (Vec<&TableSpec>, _) =
+            tables.iter().filter(|table| table.sql.is_none()).partition(|table| is_mentioned(&table.name, &statement, &views));
         let pruning_query = PruningQuery {
-            sql: &request.sql,
+            sql: &statement,
             views: &views,
             params: &request.params,
             functions: &request.functions,
@@ -94,7 +95,7 @@ impl AdhocQueryPlan {
             provider: None,
         }));
         let query =
-            sql::plan_ad_hoc_query(session, &sql_tables, &views, &request.sql, &request.params, request.now_ns, path).await?;
+            sql::plan_ad_hoc_query(session, &sql_tables, &views, &statement, &request.params, request.now_ns, path).await?;
         let logical = deadline::optimize(session, &with_limit(&query, request.row_limit)?);
         let logical = logical.and_then(|plan| bundles::expand(plan, /* prepared */ false)).map_err(|e| to_data_error(&e))?;
         Ok(Self { tables: opened, query, logical })
@@ -133,15 +134,14 @@ impl AdhocQueryPlan {
 
 /// Returns whether `name` occurs anywhere in the text of the statement or its views. Other tables are not opened, but
 /// their paths must still be allowed.
-fn is_mentioned(name: &str, request: &QueryRequest) -> bool {
-    let views = request.tables.iter().filter_map(|table| table.sql.as_deref());
+fn is_mentioned(name: &str, statement: &SqlQuery, views: &[SqlView]) -> bool {
     // A quote in a name is doubled in SQL, so a substring search would miss it.
-    name.contains('"') || views.chain([request.sql.as_str()]).any(|text| sheaf_table_spec::SqlDialect::mentions(text, name))
+    name.contains('"') || statement.mentions(name) || views.iter().any(|view| view.sql.mentions(name))
 }
 
 /// Returns the table as a view, or `None` if it is not defined by SQL.
 fn to_sql_view(table: &TableSpec) -> Option<SqlView> {
-    let sql = table.sql.clone()?;
+    let sql = SqlQuery::decode(table.sql.as_deref()?);
     Some(SqlView {
         name: table.name.clone(),
         sql,

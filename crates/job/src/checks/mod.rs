@@ -27,7 +27,7 @@ use serde_json::Value;
 use sheaf_errors::JobError;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use sheaf_table_spec::feature_type::FeatureType;
-use sheaf_table_spec::{JobParam, quote_identifier, quote_literal};
+use sheaf_table_spec::{JobParam, SqlQuery, quote_identifier, quote_literal};
 
 pub(crate) use self::sql::is_query;
 use crate::features::SqlExpressionPlanner;
@@ -238,7 +238,7 @@ impl CheckPlanner<'_> {
         match self.sql.plan(&self.path, text, &self.schema.inputs(), self.params) {
             Ok(planned) if planned.ty == FeatureType::Bool => {}
             Ok(planned) => {
-                let text = sheaf_table_spec::SqlDialect::split(text).1;
+                let text = SqlQuery::decode(text).text().to_owned();
                 let message = format!("`{text}` has type {}, but a boolean condition is required", planned.ty.name());
                 self.error(message, "write a comparison, for example amount > 0");
             }

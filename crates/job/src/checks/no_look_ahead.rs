@@ -9,8 +9,8 @@ use serde_json::Value;
 use sheaf_errors::JobError;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 use sheaf_table_spec::feature_type::FeatureType;
-use sheaf_table_spec::history::{self, HistorySpec};
-use sheaf_table_spec::{PREPARED, TableSpec};
+use sheaf_table_spec::history;
+use sheaf_table_spec::{PREPARED, SqlQuery, TableSpec};
 
 use super::{
     CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, RowPredicate, plan_check,
@@ -135,7 +135,8 @@ impl LookAheadCheck {
         // In a `point_in_time` section, a date means the start of that day in the section's time zone.
         let has_dates = columns.iter().any(|(name, ty)| name == time && *ty == FeatureType::Date);
         let view = job.tables.iter().find(|table| table.name == history::NAME).and_then(|table| table.sql.as_deref());
-        let history_spec = view.filter(|_| has_dates).map(HistorySpec::from_view).transpose()?.flatten();
+        let history_view = view.filter(|_| has_dates).map(SqlQuery::decode);
+        let history_spec = history_view.as_ref().map(SqlQuery::point_in_time).transpose()?.flatten();
         let (group_by, time) = (group_by.join(", "), format!("CAST({} AS TIMESTAMP)", quote_identifier(time)));
         let select_rows = |view: &str, condition: String, is_as_of: bool| {
             let columns = features.iter().map(|name| format!(", {name}")).collect::<String>();
@@ -155,7 +156,7 @@ impl LookAheadCheck {
         let mut union_branches = vec![select_rows(PREPARED, up_to_newest_cutoff, /* is_as_of */ false)];
         // Go from the newest date to the oldest, because each cutoff filters the tables of the previous one.
         for (index, date) in dates.iter().enumerate() {
-            let cutoff = timestamp_sql(history_spec.as_ref().map_or(*date, |history_spec| history_spec.find_cutoff(*date)));
+            let cutoff = timestamp_sql(history_spec.map_or(*date, |history_spec| history_spec.find_cutoff(*date)));
             // Shadow each table: redefine the views, and filter the tables with a `time` column to the rows known at
             // the cutoff.
             for table in &job.tables {

@@ -6,7 +6,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
-use sheaf_table_spec::SqlDialect;
+use sheaf_table_spec::SqlQuery;
 
 use super::{
     CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, MAX, MIN, RowPredicate,
@@ -46,7 +46,8 @@ struct SqlCheckArgs {
 
 /// Returns whether `text` is a query rather than a predicate.
 pub(crate) fn is_query(text: &str) -> bool {
-    let trimmed = SqlDialect::split(text).1.trim_start_matches(|c: char| c.is_whitespace() || c == '(');
+    let sql = SqlQuery::decode(text);
+    let trimmed = sql.text().trim_start_matches(|c: char| c.is_whitespace() || c == '(');
     let first_word = trimmed.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
     ["select", "with", "values"].iter().any(|keyword| first_word.eq_ignore_ascii_case(keyword))
 }
@@ -69,8 +70,9 @@ impl CheckArguments for SqlCheckArgs {
         let SqlCheckArgs { text, min, max } = self;
         if !is_query(&text) {
             planner.validate_predicate(&text);
-            let condition = RowPredicate::Sql(SqlDialect::enclose("NOT (", &text, ")"));
-            let text = SqlDialect::split(&text).1.to_owned();
+            let predicate = SqlQuery::decode(&text);
+            let condition = RowPredicate::Sql(predicate.enclose("NOT (", ")").encode());
+            let text = predicate.text().to_owned();
             return CheckPlan::new(CheckCounts::Rows(vec![(String::new(), condition)]), move |counts| {
                 let violations = counts.violations.iter().sum();
                 CheckVerdict { violations, message: format!("`{text}` is false in {violations} of {} rows", counts.rows) }

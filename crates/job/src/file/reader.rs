@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use sheaf_errors::suggest::closest_name;
-use sheaf_table_spec::SqlDialect;
+use sheaf_table_spec::{SqlDialect, SqlQuery};
 
 use super::key_aliases::standard_key;
 use super::substitution::{ParamScope, is_url};
@@ -349,7 +349,7 @@ impl<'s> JobFileReader<'s> {
             self.report_expected(node, path, "a SQL string");
             return None;
         }
-        let sql = self.dialect.mark(text.trim());
+        let sql = SqlQuery::from_input(text.trim(), self.dialect).encode();
         for (name, message, hint) in self.params.placeholder_errors(&sql) {
             let span = self.locate(node, &name).unwrap_or_else(|| self.span_of(path, node));
             self.error(span, path, message).set_hint(hint);

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::{JobParam, SqlDialect};
+use sheaf_table_spec::{JobParam, SqlDialect, SqlQuery};
 
 use super::suggest::did_you_mean;
 use super::yaml::{YamlScalar, shorten};
@@ -43,8 +43,9 @@ impl ParamScope {
     /// Finds undeclared or malformed placeholders in SQL. Returns the text of each, with a message and a hint.
     pub fn placeholder_errors(&self, sql: &str) -> Vec<(String, String, String)> {
         let mut errors = Vec::new();
-        let is_spark = SqlDialect::split(sql).0 == SqlDialect::Spark;
-        let names = if is_spark { SqlTokens::new(sql).list_parameters() } else { placeholders(sql) };
+        let query = SqlQuery::decode(sql);
+        let is_spark = query.dialect() == SqlDialect::Spark;
+        let names = if is_spark { SqlTokens::new(&query).list_parameters() } else { placeholders(sql) };
         for name in names {
             if let Some(identifier) = name.strip_prefix('{') {
                 let message = format!("`${{{identifier}}}` is not valid in SQL");

@@ -9,7 +9,7 @@ use sheaf_errors::JobError;
 use sheaf_table_spec::sql_models::STATEMENT_PATH;
 use sheaf_table_spec::sql_models::calls::parse_reference;
 use sheaf_table_spec::sql_tokens::{SqlTokens, TokenKind};
-use sheaf_table_spec::{JobParam, SqlDialect, TableSpec};
+use sheaf_table_spec::{JobParam, SqlDialect, SqlQuery, TableSpec};
 
 use super::model_options::ModelOptions;
 use crate::{Job, SplitSpec};
@@ -34,14 +34,14 @@ pub struct CreateModel {
     pub name: String,
     /// The effect if the model exists.
     pub if_exists: ExistingModelRule,
-    /// The query of the training rows, with its dialect marker.
-    pub query: String,
+    /// The query of the training rows.
+    pub query: SqlQuery,
     options: ModelOptions,
 }
 
 impl CreateModel {
     /// Parses a statement. Returns `None` if it is of another kind.
-    pub fn parse(sql: &str, params: &BTreeMap<String, JobParam>) -> Result<Option<Self>, JobError> {
+    pub fn parse(sql: &SqlQuery, params: &BTreeMap<String, JobParam>) -> Result<Option<Self>, JobError> {
         let tokens = SqlTokens::new(sql);
         let heads = [
             ("create or replace model", ExistingModelRule::AddVersion),
@@ -77,7 +77,7 @@ impl CreateModel {
         Ok(Some(Self {
             name: parse_reference(&tokens, name_start..clause, params, STATEMENT_PATH)?,
             if_exists,
-            query: tokens.dialect.mark(tokens.text(closer + 2..tokens.count())),
+            query: SqlQuery::new(tokens.dialect, tokens.text(closer + 2..tokens.count())),
             options: ModelOptions::new(options)?,
         }))
     }
@@ -91,7 +91,7 @@ impl CreateModel {
     /// `classes` the three smallest values of the [class column](Self::class_column).
     pub fn build_job(&self, base: &Job, schema: &Schema, classes: &[Value]) -> Result<Job, JobError> {
         let job = self.options.build_job(&self.name, schema, classes)?;
-        let (mut tables, mut query) = (base.tables.clone(), self.query.clone());
+        let (mut tables, mut query) = (base.tables.clone(), self.query.encode());
         // The column of a custom split is a boolean, but a job's has the names of the splits.
         if let Some(SplitSpec::Column { column, .. }) = &job.split {
             let column = SqlDialect::Sheaf.quote(column);

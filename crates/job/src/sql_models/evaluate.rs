@@ -9,7 +9,7 @@ use sheaf_model_spec::task::PredictionTask;
 use sheaf_table_spec::sql_models::STATEMENT_PATH;
 use sheaf_table_spec::sql_models::calls::parse_table_function;
 use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::{JobParam, SqlDialect, TableSpec};
+use sheaf_table_spec::{JobParam, SqlQuery, TableSpec};
 
 use crate::Job;
 
@@ -32,20 +32,20 @@ pub struct EvaluateCall {
     /// The model reference.
     pub reference: String,
     /// The query of the rows to evaluate. Without one, the call returns the metrics from training.
-    query: Option<String>,
+    query: Option<SqlQuery>,
     bytes: Range<usize>,
 }
 
 impl EvaluateCall {
     /// Returns the last call in a statement, which contains no other.
-    pub fn find_last(sql: &str, params: &BTreeMap<String, JobParam>) -> Result<Option<Self>, JobError> {
+    pub fn find_last(sql: &SqlQuery, params: &BTreeMap<String, JobParam>) -> Result<Option<Self>, JobError> {
         let tokens = SqlTokens::new(sql);
         let Some(start) = (0..tokens.count()).rfind(|index| tokens.matches(*index, "ml . evaluate (")) else { return Ok(None) };
         let call = parse_table_function(&tokens, start, params, STATEMENT_PATH)?;
         let mut query = None;
         if let Some(input) = call.arguments.first() {
             reject_outer_ctes(&tokens, start, input.clone())?;
-            query = Some(tokens.dialect.mark(&format!("SELECT * FROM {} AS ml_input", tokens.text(input.clone()))));
+            query = Some(SqlQuery::new(tokens.dialect, format!("SELECT * FROM {} AS ml_input", tokens.text(input.clone()))));
         }
         Ok(Some(Self { reference: call.reference, query, bytes: tokens.bytes(call.tokens) }))
     }
@@ -53,7 +53,7 @@ impl EvaluateCall {
     /// Returns the job that evaluates the model `version` on the call's rows, if it has any. `base` has the statement's
     /// tables and parameters.
     pub fn build_job(&self, base: &Job, version: String, training_job: &Job, task: PredictionTask) -> Option<Job> {
-        let mut job = Job { model: Some(version), prepare: Some(self.query.clone()?), ..base.clone() };
+        let mut job = Job { model: Some(version), prepare: Some(self.query.as_ref()?.encode()), ..base.clone() };
         job.name = "ml-evaluate".to_owned();
         job.evaluate.metrics = list_metric_columns(task).into_iter().map(|(_, metric)| metric.to_owned()).collect();
         // The job inherits the training tables, whose files may be gone. Empty views keep them from being opened.
@@ -63,14 +63,19 @@ impl EvaluateCall {
     }
 
     /// Returns the statement with the call replaced by its result. A metric that is absent or undefined is null.
-    pub fn replace(&self, sql: &str, task: PredictionTask, metrics: &BTreeMap<String, Option<f64>>) -> String {
-        let dialect = SqlDialect::split(sql).0;
+    pub fn replace(&self, sql: &SqlQuery, task: PredictionTask, metrics: &BTreeMap<String, Option<f64>>) -> SqlQuery {
+        let dialect = sql.dialect();
         let select_metric = |(column, metric): (&str, &str)| {
             let value = metrics.get(metric).copied().flatten().map_or_else(|| "NULL".to_owned(), |value| format!("'{value:?}'"));
             format!("CAST({value} AS DOUBLE) AS {}", dialect.quote(column))
         };
         let items: Vec<String> = list_metric_columns(task).into_iter().map(select_metric).collect();
-        format!("{}(SELECT {}){}", &sql[..self.bytes.start], items.join(", "), &sql[self.bytes.end..])
+        sql.with_text(format!(
+            "{}(SELECT {}){}",
+            &sql.text()[..self.bytes.start],
+            items.join(", "),
+            &sql.text()[self.bytes.end..]
+        ))
     }
 }
 

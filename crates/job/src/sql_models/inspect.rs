@@ -7,7 +7,7 @@ use sheaf_errors::JobError;
 use sheaf_table_spec::sql_models::STATEMENT_PATH;
 use sheaf_table_spec::sql_models::calls::parse_table_function;
 use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::{JobParam, SqlDialect, TableSpec, quote_literal};
+use sheaf_table_spec::{JobParam, SqlDialect, SqlQuery, TableSpec, quote_literal};
 
 use crate::Job;
 
@@ -23,7 +23,7 @@ pub struct InspectionCall {
 
 impl InspectionCall {
     /// Returns the last call in a statement.
-    pub fn find_last(sql: &str, params: &BTreeMap<String, JobParam>) -> Result<Option<Self>, JobError> {
+    pub fn find_last(sql: &SqlQuery, params: &BTreeMap<String, JobParam>) -> Result<Option<Self>, JobError> {
         let tokens = SqlTokens::new(sql);
         let is_call = |index: &usize| tokens.matches(*index, "ml . weights (") || tokens.matches(*index, "ml . global_explain (");
         let Some(start) = (0..tokens.count()).rfind(is_call) else { return Ok(None) };
@@ -70,9 +70,9 @@ impl InspectionCall {
     }
 
     /// Returns the statement with the call replaced by a view of `query`, which is added to `base`.
-    pub fn replace(&self, sql: &str, query: String, base: &mut Job) -> String {
+    pub fn replace(&self, sql: &SqlQuery, query: String, base: &mut Job) -> SqlQuery {
         let view = format!("ml_inspection_{}", self.bytes.start);
         base.tables.push(TableSpec::view(&view, query));
-        format!("{}{view} {}", &sql[..self.bytes.start], &sql[self.bytes.end..])
+        sql.with_text(format!("{}{view} {}", &sql.text()[..self.bytes.start], &sql.text()[self.bytes.end..]))
     }
 }

@@ -24,7 +24,7 @@ use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::sql_models::SqlModels;
-use sheaf_table_spec::{JobParam, TableSpec};
+use sheaf_table_spec::{JobParam, SqlQuery, TableSpec};
 
 use crate::execution_context::ExecutionContext;
 use crate::models::with_model_functions;
@@ -35,8 +35,8 @@ use crate::sql::{self, SqlTable, SqlView};
 
 /// The query whose predicates are used for pruning, with its views and parameters.
 pub struct PruningQuery<'q> {
-    /// The text of the query.
-    pub sql: &'q str,
+    /// The query.
+    pub sql: &'q SqlQuery,
     /// The views that the query may read.
     pub views: &'q [SqlView],
     /// The values of the parameters.
@@ -83,7 +83,7 @@ pub fn open_for_query<'a>(
                 *table = super::open_table(execution.inference(), tables[index]).await?;
             }
         }
-        let uses_spark = query.views.iter().map(|view| view.sql.as_str()).chain([query.sql]).any(sql::spark::needs_translation);
+        let uses_spark = sql::spark::is_used(query.views, query.sql);
         for column in open_tables.iter_mut().flat_map(|(_, table)| &mut table.columns) {
             column.choose_list_width(uses_spark);
         }
@@ -225,7 +225,7 @@ impl<'q> FilePruner<'q> {
 
     /// Runs a probe query over the partition table, and returns the indexes of the matching files, or `None` if it
     /// fails.
-    async fn run_probe(&self, stores: &StoreRegistry, partition_tables: &[SqlTable], probe: &str) -> Option<BTreeSet<u64>> {
+    async fn run_probe(&self, stores: &StoreRegistry, partition_tables: &[SqlTable], probe: &SqlQuery) -> Option<BTreeSet<u64>> {
         let session = create_session(stores, self.query.now_ns);
         let query = sql::plan_without_bundles(&session, partition_tables, &[], probe, self.query.params, self.query.now_ns, "")
             .await
@@ -245,7 +245,7 @@ impl<'q> FilePruner<'q> {
         &self,
         stores: &StoreRegistry,
         statistics: &LogStatistics<'_>,
-        probe: &str,
+        probe: &SqlQuery,
     ) -> Option<BTreeSet<u64>> {
         // Plan the probe over an empty table, to get the predicate with the same coercions that the query will have.
         let mut fields = planning_schema(&statistics.columns()).fields().to_vec();

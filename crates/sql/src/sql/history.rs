@@ -13,14 +13,13 @@ use sheaf_errors::JobError;
 use sheaf_formats::parquet_file::ParquetFile;
 use sheaf_formats::table::{OpenTable, TableFileStats};
 use sheaf_formats::types;
-use sheaf_table_spec::TableSpec;
-use sheaf_table_spec::history::HistorySpec;
+use sheaf_table_spec::{SqlQuery, TableSpec};
 
 use super::catalog::QueryScope;
 
 /// Returns the SQL to plan for a view, and any warnings. Other views keep their SQL.
-pub(super) fn specialize_view<'a>(sql: &'a str, scope: &QueryScope) -> Result<(Cow<'a, str>, Vec<String>), JobError> {
-    let Some(spec) = HistorySpec::from_view(sql)? else { return Ok((Cow::Borrowed(sql), Vec::new())) };
+pub(super) fn specialize_view<'a>(sql: &'a SqlQuery, scope: &QueryScope) -> Result<(Cow<'a, str>, Vec<String>), JobError> {
+    let Some(spec) = sql.point_in_time()? else { return Ok((Cow::Borrowed(sql.text()), Vec::new())) };
     let specialized_view = spec.to_sql(&|table, column| {
         let (_, schema) = scope.table_schemas.iter().find(|(name, _)| name == table)?;
         Some(schema.field_with_name(column).ok()?.data_type().clone())
@@ -51,7 +50,7 @@ pub fn zone_warnings(specs: &[TableSpec], tables: &[(String, OpenTable)]) -> Res
     };
     let mut warnings = Vec::new();
     for sql in specs.iter().filter(|table| !table.replaces_existing).filter_map(|table| table.sql.as_deref()) {
-        warnings.extend(HistorySpec::from_view(sql)?.iter().flat_map(|spec| spec.file_warnings(&stored_type, &bounds)));
+        warnings.extend(SqlQuery::decode(sql).point_in_time()?.iter().flat_map(|spec| spec.file_warnings(&stored_type, &bounds)));
     }
     Ok(warnings)
 }

@@ -47,7 +47,7 @@ use datafusion::sql::parser::Statement;
 use futures::future::BoxFuture;
 use sheaf_errors::{ErrorKind, JobError};
 use sheaf_table_spec::python::PythonTable;
-use sheaf_table_spec::{JobParam, quote_identifier};
+use sheaf_table_spec::{JobParam, SqlQuery, quote_identifier};
 
 use crate::deadline;
 use crate::workarounds::{distinct_from_precedence, opaque_subplans};
@@ -77,7 +77,7 @@ pub struct SqlView {
     /// The view's name in SQL.
     pub name: String,
     /// The query that defines the view.
-    pub sql: String,
+    pub sql: SqlQuery,
     /// The view's path in the job file, for error messages.
     pub path: String,
     /// Whether the view replaces an earlier table or view of the same name.
@@ -90,7 +90,7 @@ pub struct SqlView {
 pub fn to_sql_views(views: &[sheaf_formats::source::StoredView]) -> Vec<SqlView> {
     let to_sql_view = |view: &sheaf_formats::source::StoredView| SqlView {
         name: view.name.clone(),
-        sql: view.sql.clone(),
+        sql: SqlQuery::decode(&view.sql),
         path: format!("tables.{}.{}", view.name, if view.python.is_some() { "from" } else { "sql" }),
         replaces_existing: view.replaces_existing,
         python: view.python.clone(),
@@ -148,7 +148,7 @@ pub async fn plan(
     session: &SessionContext,
     tables: &[SqlTable],
     views: &[SqlView],
-    sql: &str,
+    sql: &SqlQuery,
     job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
@@ -162,7 +162,7 @@ pub(crate) async fn plan_without_bundles(
     session: &SessionContext,
     tables: &[SqlTable],
     views: &[SqlView],
-    sql: &str,
+    sql: &SqlQuery,
     job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
@@ -180,7 +180,7 @@ pub async fn plan_ad_hoc_query(
     session: &SessionContext,
     tables: &[SqlTable],
     views: &[SqlView],
-    sql: &str,
+    sql: &SqlQuery,
     job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
@@ -194,7 +194,7 @@ struct PlanRequest<'a> {
     session: &'a SessionContext,
     tables: &'a [SqlTable],
     views: &'a [SqlView],
-    sql: &'a str,
+    sql: &'a SqlQuery,
     job_params: &'a BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &'a str,
@@ -222,7 +222,7 @@ fn plan_request<'a>(request: &'a PlanRequest<'a>, may_bundle: bool) -> BoxFuture
             Ok(query)
         });
     }
-    let mut bundles = if may_bundle { ColumnBundles::choose(request.tables, request.views, request.sql) } else { None };
+    let mut bundles = if may_bundle { ColumnBundles::choose(request.tables, request.views, request.sql.text()) } else { None };
     Box::pin(deadline::with_deadline(async move {
         // Without bundles there is always a plan or an error, so this runs at most twice.
         loop {
@@ -248,7 +248,7 @@ async fn plan_in_scope(request: &PlanRequest<'_>, bundles: Option<ColumnBundles>
         view_registry.add(view, &planned);
         scope.add_view(view, planned.query.plan)?;
     }
-    let planned = plan_statement(&scope, &view_registry, sql, job_params, now_ns, (path, allow_unordered_limit)).await?;
+    let planned = plan_statement(&scope, &view_registry, sql.text(), job_params, now_ns, (path, allow_unordered_limit)).await?;
     let Some(PlannedStatement { mut query, .. }) = planned else { return Ok(None) };
     if scope.bundles.is_some() {
         query.plan = bundles::normalize_compared_bundles(query.plan).map_err(|e| JobError::at(path, message(&e)))?;

@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::ast::{
 use sheaf_formats::types::ColumnSpec;
 use sheaf_spark::syntax::is_same_name;
 use sheaf_spark::syntax::outline::QueryOutline;
-use sheaf_table_spec::SqlDialect;
+use sheaf_table_spec::{SqlDialect, SqlQuery};
 
 use super::{SqlView, parse, validation};
 use crate::walk::walk;
@@ -27,7 +27,7 @@ pub(crate) const FILE_INDEX_COLUMN: &str = "number/of/file";
 pub(crate) struct TableMention {
     /// One probe query per predicate on this reference. Each selects [`FILE_INDEX_COLUMN`] from the rows that satisfy
     /// its predicate.
-    pub(crate) probes: Vec<String>,
+    pub(crate) probes: Vec<SqlQuery>,
 }
 
 /// Returns every reference to `table` in a query and its views, with the predicates on `columns`.
@@ -39,16 +39,16 @@ pub(crate) fn find_table_mentions(
     columns: &[ColumnSpec],
     has_fixed_schema: bool,
     views: &[SqlView],
-    sql: &str,
+    sql: &SqlQuery,
 ) -> Option<Vec<TableMention>> {
     if views.iter().any(|view| view.name == table) {
         return None;
     }
     let mut finder = MentionFinder { table, columns, has_fixed_schema, reference_count: 0, mentions: Vec::new() };
-    for sql in views.iter().map(|view| view.sql.as_str()).chain([sql]) {
-        match SqlDialect::Spark.text_of(sql) {
+    for sql in views.iter().map(|view| &view.sql).chain([sql]) {
+        match sql.spark_text() {
             Some(spark_sql) => finder.visit_spark_query(spark_sql)?,
-            None => walk(&mut parse::parse(sql, "").ok()?, &mut finder).continue_value()?,
+            None => walk(&mut parse::parse(sql.text(), "").ok()?, &mut finder).continue_value()?,
         }
     }
     // Pruning is safe only if every reference to the table was recognized as filtered.
@@ -85,8 +85,10 @@ impl MentionFinder<'_> {
                     let lower_case = predicate.to_lowercase();
                     let names_column = columns.iter().any(|column| lower_case.contains(column.as_str()));
                     names_column.then(|| {
-                        SqlDialect::Spark
-                            .mark(&format!("SELECT CAST(`{FILE_INDEX_COLUMN}` AS BIGINT) FROM {from} WHERE {predicate}"))
+                        SqlQuery::new(
+                            SqlDialect::Spark,
+                            format!("SELECT CAST(`{FILE_INDEX_COLUMN}` AS BIGINT) FROM {from} WHERE {predicate}"),
+                        )
                     })
                 };
                 let probes = filter.predicates.iter().filter_map(|span| to_probe(&sql[span.clone()])).collect();
@@ -101,7 +103,7 @@ impl MentionFinder<'_> {
     }
 
     /// Returns the probe query for a predicate, or `None` if it has a subquery or names none of the columns.
-    fn probe(&self, table: &TableFactor, predicate: &Expr) -> Option<String> {
+    fn probe(&self, table: &TableFactor, predicate: &Expr) -> Option<SqlQuery> {
         let predicate_sql = predicate.to_string();
         let names_column = self.columns.iter().any(|column| predicate_sql.contains(&column.name));
         if !names_column || walk(&mut predicate.clone(), &mut SubqueryDetector).is_break() {
@@ -111,7 +113,7 @@ impl MentionFinder<'_> {
         // Not every expression survives printing and parsing, so check the round trip.
         let Statement::Query(query) = parse::parse(&probe, "").ok()? else { return None };
         matches!(query.body.as_ref(), SetExpr::Select(reparsed) if reparsed.selection.as_ref() == Some(predicate))
-            .then_some(probe)
+            .then(|| SqlQuery::plain(probe))
     }
 }
 

@@ -15,7 +15,7 @@ use sheaf_spark::syntax::formula::quote_aggregate_arguments;
 use sheaf_spark::translate::{SparkCatalog, TranslatedQuery, translate, translate_expression};
 use sheaf_spark::types::{canonical_type, timestamp_type, type_name};
 use sheaf_table_spec::history::{self, HistorySpec};
-use sheaf_table_spec::{JobParam, SqlDialect};
+use sheaf_table_spec::{JobParam, SqlDialect, SqlQuery};
 
 use super::spark_warnings::{LOST_ORDER, SORTED_LIST};
 use super::{
@@ -26,15 +26,15 @@ use crate::python::PythonFunc;
 use crate::workarounds::distinct_from_precedence;
 
 /// Returns whether the query or one of the views is in Spark's dialect.
-pub(super) fn is_used(views: &[SqlView], sql: &str) -> bool {
-    views.iter().map(|view| view.sql.as_str()).chain([sql]).any(needs_translation)
+pub(crate) fn is_used(views: &[SqlView], sql: &SqlQuery) -> bool {
+    views.iter().map(|view| &view.sql).chain([sql]).any(needs_translation)
 }
 
 /// Returns whether a statement is in Spark's dialect, or is the view of a `point_in_time` section with such a filter.
-pub(crate) fn needs_translation(sql: &str) -> bool {
+fn needs_translation(sql: &SqlQuery) -> bool {
     // The planner reports a section that cannot be read.
-    SqlDialect::Spark.text_of(sql).is_some()
-        || HistorySpec::from_view(sql).ok().flatten().is_some_and(|mut spec| !spec.spark_filters().is_empty())
+    sql.dialect() == SqlDialect::Spark
+        || sql.point_in_time().ok().flatten().cloned().is_some_and(|mut spec| !spec.spark_filters().is_empty())
 }
 
 /// Returns the name that a dialect gives to a type.
@@ -55,7 +55,7 @@ pub struct BoundExpression {
     pub named_columns: Vec<String>,
 }
 
-/// Plans a Spark expression, which is given without the dialect marker, over one row of `schema`.
+/// Plans a Spark expression over one row of `schema`.
 pub fn bind_expression(
     session: &SessionContext,
     sql: &str,
@@ -100,10 +100,10 @@ pub(super) async fn translate_all(
     session: &SessionContext,
     tables: &[SqlTable],
     views: &[SqlView],
-    (sql, path): (&str, &str),
+    (sql, path): (&SqlQuery, &str),
     job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
-) -> Result<(Vec<SqlView>, String, Vec<&'static str>), JobError> {
+) -> Result<(Vec<SqlView>, SqlQuery, Vec<&'static str>), JobError> {
     let schemas: Vec<(String, SchemaRef)> = tables
         .iter()
         .map(|table| {
@@ -116,14 +116,14 @@ pub(super) async fn translate_all(
     for index in 0..views.len() {
         let mut known_schema = None;
         if let Some(translated) = catalog.translate(&views[index].sql, &views[index].path, /* is_result */ false)? {
-            views[index].sql = translated.sql;
+            views[index].sql = SqlQuery::plain(translated.sql);
             sorts_collected_rows |= translated.sorts_collected_rows;
             if views[index].python.is_none() {
                 known_schema = Some(translated.schema);
                 catalog.sorted_views.extend(translated.is_sorted.then(|| views[index].name.clone()));
             }
         } else if needs_translation(&views[index].sql)
-            && let Some(spec) = HistorySpec::from_view(&views[index].sql)?
+            && let Some(spec) = views[index].sql.point_in_time()?.cloned()
         {
             views[index].sql = catalog.translate_event_filters(spec)?;
         }
@@ -135,7 +135,7 @@ pub(super) async fn translate_all(
             Some(schema) => schema,
             // Only the planner knows the columns of any other view.
             None => {
-                let (views, sql, path) = (&views[..=index], &select_all_sql(&view.name), &view.path);
+                let (views, sql, path) = (&views[..=index], &SqlQuery::plain(select_all_sql(&view.name)), &view.path);
                 let request = PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit: false };
                 let planned = plan_request(&request, /* may_bundle */ true).await?;
                 bundles::flat_schema(planned.plan.schema().as_arrow())
@@ -148,7 +148,7 @@ pub(super) async fn translate_all(
     let loses_order = query.as_ref().is_some_and(|query| query.loses_order);
     sorts_collected_rows |= query.as_ref().is_some_and(|query| query.sorts_collected_rows);
     let warnings = loses_order.then_some(LOST_ORDER).into_iter().chain(sorts_collected_rows.then_some(SORTED_LIST));
-    Ok((views, query.map_or_else(|| sql.to_owned(), |query| query.sql), warnings.collect()))
+    Ok((views, query.map_or_else(|| sql.clone(), |query| SqlQuery::plain(query.sql)), warnings.collect()))
 }
 
 struct JobCatalog<'a> {
@@ -160,8 +160,8 @@ struct JobCatalog<'a> {
 
 impl JobCatalog<'_> {
     /// Returns `None` if the statement is already in the default dialect.
-    fn translate(&self, sql: &str, path: &str, is_result: bool) -> Result<Option<TranslatedQuery>, JobError> {
-        let Some(sql) = SqlDialect::Spark.text_of(sql) else { return Ok(None) };
+    fn translate(&self, sql: &SqlQuery, path: &str, is_result: bool) -> Result<Option<TranslatedQuery>, JobError> {
+        let Some(sql) = sql.spark_text() else { return Ok(None) };
         translate(sql, self, is_result).map(Some).map_err(|error| {
             // A one-line ad-hoc query needs no position.
             let position = error.position(sql).filter(|_| path != JOB_PATH || sql.trim().contains('\n'));
@@ -170,16 +170,16 @@ impl JobCatalog<'_> {
     }
 
     /// Returns the SQL of a `point_in_time` section whose filters are all in the default dialect.
-    fn translate_event_filters(&self, mut spec: HistorySpec) -> Result<String, JobError> {
+    fn translate_event_filters(&self, mut spec: HistorySpec) -> Result<SqlQuery, JobError> {
         for (table, filter) in spec.spark_filters() {
             let path = format!("{}.{table}.where", history::NAME);
             let Some((_, schema)) = self.tables.iter().find(|(name, _)| name == table) else {
                 return Err(JobError::at(path, format!("table `{table}` not found")));
             };
-            let translated = translate_expression(SqlDialect::split(filter).1, self, table, schema);
+            let translated = translate_expression(SqlQuery::decode(filter).text(), self, table, schema);
             *filter = translated.map_err(|e| to_job_error(e, &path))?.0;
         }
-        Ok(spec.to_view()?.sql.unwrap_or_default())
+        Ok(SqlQuery::decode(&spec.to_view()?.sql.unwrap_or_default()))
     }
 
     fn plan_type(&self, sql: &str, columns: Schema) -> Result<DataType, DataFusionError> {

@@ -30,7 +30,7 @@ fn tables() -> [SqlTable; 3] {
 fn view(name: &str, sql: &str) -> SqlView {
     SqlView {
         name: name.to_owned(),
-        sql: sql.to_owned(),
+        sql: SqlQuery::decode(sql),
         path: format!("tables.{name}.sql"),
         replaces_existing: false,
         python: None,
@@ -39,7 +39,7 @@ fn view(name: &str, sql: &str) -> SqlView {
 
 async fn plan_with_views(views: &[SqlView], sql: &str) -> Result<PlannedQuery, JobError> {
     let params = BTreeMap::from([("n".to_owned(), JobParam::Int(3)), ("m".to_owned(), JobParam::Int(4))]);
-    plan(&session(), &tables(), views, sql, &params, 0, "prepare").await
+    plan(&session(), &tables(), views, &SqlQuery::decode(sql), &params, 0, "prepare").await
 }
 
 fn row_wise(table: &str, filtered: bool) -> QueryShape {
@@ -153,7 +153,7 @@ async fn column_limits_are_enforced() {
 async fn time_planning(sql: &str) -> Duration {
     let session = session();
     let start = Instant::now();
-    let query = plan(&session, &tables(), &[], sql, &BTreeMap::new(), 0, "prepare").await.unwrap();
+    let query = plan(&session, &tables(), &[], &SqlQuery::decode(sql), &BTreeMap::new(), 0, "prepare").await.unwrap();
     session.state().create_physical_plan(&query.plan).await.unwrap();
     start.elapsed()
 }

@@ -6,14 +6,14 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::ast::{ObjectName, VisitorMut};
 use sheaf_spark::syntax::is_same_name;
 use sheaf_spark::syntax::outline::QueryOutline;
-use sheaf_table_spec::SqlDialect;
+use sheaf_table_spec::SqlQuery;
 
 use super::{SqlView, parse};
 use crate::walk::walk;
 
 /// Returns the views that a successfully planned query depends on, in their original order. A CTE with the name of a
 /// view counts as a use of that view.
-pub fn view_dependencies(views: &[SqlView], sql: &str) -> Vec<SqlView> {
+pub fn view_dependencies(views: &[SqlView], sql: &SqlQuery) -> Vec<SqlView> {
     let mut pending_names = referenced_names(sql, views);
     let mut dependencies = Vec::new();
     // A view can read only earlier views, so a single backward pass finds them all.
@@ -29,14 +29,14 @@ pub fn view_dependencies(views: &[SqlView], sql: &str) -> Vec<SqlView> {
 
 /// Returns the table and view names in `sql`. Their case is preserved, because Sheaf's DataFusion sessions treat names
 /// as case-sensitive. Returns no names if the SQL does not parse.
-fn referenced_names(sql: &str, views: &[SqlView]) -> BTreeSet<String> {
+fn referenced_names(sql: &SqlQuery, views: &[SqlView]) -> BTreeSet<String> {
     // Spark's dialect ignores case, so its names are spelled like the views that they match.
-    if let Some(outline) = SqlDialect::Spark.text_of(sql).and_then(QueryOutline::parse) {
+    if let Some(outline) = sql.spark_text().and_then(QueryOutline::parse) {
         let is_read = |view: &&SqlView| outline.table_names.iter().any(|name| is_same_name(name, &view.name));
         return views.iter().filter(is_read).map(|view| view.name.clone()).collect();
     }
     let mut names = RelationNames::default();
-    if let Ok(mut statement) = parse::parse(sql, "") {
+    if let Ok(mut statement) = parse::parse(sql.text(), "") {
         let _ = walk(&mut statement, &mut names);
     }
     names.0
@@ -64,7 +64,7 @@ mod tests {
     fn finds_transitive_dependencies_only() {
         let view = |name: &str, sql: &str| SqlView {
             name: name.into(),
-            sql: sql.into(),
+            sql: SqlQuery::plain(sql),
             path: String::new(),
             replaces_existing: false,
             python: None,
@@ -76,7 +76,7 @@ mod tests {
             view("d", "SELECT * FROM b JOIN u USING (id)"),
             view("Cheap", "SELECT * FROM c"),
         ];
-        let names = |sql: &str| view_dependencies(&views, sql).into_iter().map(|v| v.name).collect::<Vec<_>>();
+        let names = |sql: &str| view_dependencies(&views, &SqlQuery::decode(sql)).into_iter().map(|v| v.name).collect::<Vec<_>>();
         assert_eq!(names("SELECT * FROM d"), ["a", "b", "d"]);
         assert_eq!(names("SELECT * FROM \"c\" WHERE x IN (SELECT x FROM a)"), ["a", "c"]);
         assert_eq!(names("SELECT * FROM t"), [""; 0]);

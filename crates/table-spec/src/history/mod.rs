@@ -164,23 +164,21 @@ impl HistorySpec {
         })
     }
 
-    /// Returns the specification in a view's SQL, or `None` for any other view.
-    ///
-    /// # Errors
-    /// The specification was written by a newer version, or was edited.
-    pub fn from_view(sql: &str) -> Result<Option<Self>, JobError> {
-        let Some((spec, _)) = split_comment(sql) else { return Ok(None) };
-        serde_json::from_str(spec).map(Some).map_err(|e| {
+    /// Splits a stored view into its specification and its generic SQL. Returns `None` for any other view.
+    pub(crate) fn split_comment(stored: &str) -> Option<(Result<Self, JobError>, &str)> {
+        let (spec, generic_sql) = stored.strip_prefix(SPEC_COMMENT)?.split_once('\n')?;
+        let spec = serde_json::from_str(spec).map_err(|e| {
             JobError::at(NAME, format!("cannot read the stored `{SECTION}` section: {e}"))
                 .hint("use the version of Sheaf that stored it, or a newer one")
-        })
+        });
+        Some((spec, generic_sql))
     }
 
     /// Returns the filters that are in Spark's dialect, each with the name of its table. They must be translated before
     /// the view is planned.
     pub fn spark_filters(&mut self) -> Vec<(&str, &mut String)> {
         let filters = self.sources.iter_mut().filter_map(|source| Some((source.table.name.as_str(), source.filter.as_mut()?)));
-        filters.filter(|(_, filter)| SqlDialect::split(filter).0 == SqlDialect::Spark).collect()
+        filters.filter(|(_, filter)| SqlDialect::split_marker(filter).0 == SqlDialect::Spark).collect()
     }
 
     /// Generates the view's SQL for the given column types.
@@ -225,7 +223,7 @@ impl HistorySpec {
 
 /// Returns a view's SQL without the comment that holds the specification.
 pub fn without_spec(sql: &str) -> &str {
-    split_comment(sql).map_or(sql, |(_, generic_sql)| generic_sql)
+    HistorySpec::split_comment(sql).map_or(sql, |(_, generic_sql)| generic_sql)
 }
 
 /// Returns the SQL that reads a time column of any type, and fails on numbers that cannot be seconds since 1970.
@@ -236,9 +234,4 @@ pub fn checked_time_sql(table: &str, column: &str) -> String {
 /// Returns the name of a column for error messages, as a SQL string.
 fn label_column(table: &str, column: &str) -> String {
     quote_literal(&format!("column `{column}` of `{table}`"))
-}
-
-/// Splits a view's SQL into the JSON specification and the generic SQL. Returns `None` if it has no such comment.
-fn split_comment(sql: &str) -> Option<(&str, &str)> {
-    sql.strip_prefix(SPEC_COMMENT)?.split_once('\n')
 }

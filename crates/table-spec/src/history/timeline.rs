@@ -103,7 +103,7 @@ impl Timeline<'_> {
         columns.push(format!("{time} + INTERVAL '1 nanosecond' AS {axis}"));
         columns.push(format!("false AS {IS_ROW}"));
         predicates.push(format!("{} IS NOT NULL", events.value_sql(&source.table.time)));
-        predicates.extend(source.filter.as_ref().map(|filter| match SqlDialect::split(filter) {
+        predicates.extend(source.filter.as_ref().map(|filter| match SqlDialect::split_marker(filter) {
             (SqlDialect::Sheaf, _) => format!("({filter})"),
             // Until the planner has translated the filter, a true condition holds its text.
             (SqlDialect::Spark, _) => format!("{} IS NOT NULL", quote_literal(filter)),

@@ -10,7 +10,7 @@ use super::calls::{ModelCall, find_calls};
 use crate::python::PythonCall;
 use crate::sql_models::{ModelOutput, SqlModel, SqlModels};
 use crate::sql_tokens::SqlTokens;
-use crate::{JobParam, SqlDialect, TableSpec};
+use crate::{JobParam, SqlDialect, SqlQuery, TableSpec};
 
 /// The struct column that holds the predictions inside the expansion of `ML.PREDICT`.
 const SCORES: &str = "ml_predict_scores";
@@ -27,12 +27,12 @@ pub struct ModelCallScope<'a> {
 }
 
 impl ModelCallScope<'_> {
-    /// Returns the key path and the model reference of each call in the views among `tables`, and in the query at `path`.
+    /// Returns the key path and the model reference of each call in the views among `tables`, and in the stored query at `path`.
     pub fn list_references(&self, tables: &[TableSpec], sql: &str, path: &str) -> Result<Vec<(String, String)>, JobError> {
         let views = tables.iter().filter_map(|table| Some((format!("tables.{}.sql", table.name), table.sql.as_deref()?)));
         let mut references = Vec::new();
         for (path, sql) in views.chain([(path.to_owned(), sql)]) {
-            let calls = find_calls(&SqlTokens::new(sql), self.params, self.functions, &path)?;
+            let calls = find_calls(&SqlTokens::new(&SqlQuery::decode(sql)), self.params, self.functions, &path)?;
             references.extend(calls.into_iter().map(|call| (path.clone(), call.reference)));
         }
         Ok(references)
@@ -48,11 +48,13 @@ impl ModelCallScope<'_> {
         Ok(())
     }
 
-    /// Returns a query with its calls expanded. The text after a call keeps its line number.
+    /// Returns a stored query with its calls expanded. The text after a call keeps its line number.
     pub fn expand(&self, sql: &str, models: &SqlModels, path: &str) -> Result<String, JobError> {
-        let tokens = SqlTokens::new(sql);
+        let query = SqlQuery::decode(sql);
+        let tokens = SqlTokens::new(&query);
         let calls = find_calls(&tokens, self.params, self.functions, path)?;
-        CallExpander { tokens, calls, models, path }.expand_bytes(0..sql.len())
+        let text = CallExpander { tokens, calls, models, path }.expand_bytes(0..query.text().len())?;
+        Ok(query.with_text(text).encode())
     }
 }
 

@@ -11,7 +11,7 @@ use sheaf_proto::v1::query_service_client::QueryServiceClient;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
 use sheaf_registry::job_history::abbreviate;
-use sheaf_table_spec::TableSpec;
+use sheaf_table_spec::{SqlQuery, TableSpec};
 
 use super::budget::limit_list;
 use super::profile::describe_rows;
@@ -36,7 +36,7 @@ pub struct SqlRequest {
 }
 
 pub async fn run(state: &UiState, backend: &DataBackend, namespace: &str, request: SqlRequest) -> ApiResult<Value> {
-    if !matches!(CreateModel::parse(&request.sql, &BTreeMap::new()), Ok(None)) {
+    if !matches!(CreateModel::parse(&SqlQuery::decode(&request.sql), &BTreeMap::new()), Ok(None)) {
         return Err(ApiError::invalid("the web UI runs only queries; run CREATE MODEL with `sheaf sql`"));
     }
     let mut tables = Vec::new();

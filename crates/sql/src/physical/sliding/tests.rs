@@ -16,6 +16,7 @@ use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::physical_plan::{ExecutionPlan, collect, collect_partitioned, displayable};
 use datafusion::prelude::{SessionConfig, SessionContext};
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_table_spec::SqlQuery;
 use sheaf_table_spec::history::{EventFeature, EventSource, HistorySpec, LookbackWindow, TimedTable};
 
 use super::super::substitute_operators;
@@ -67,7 +68,7 @@ async fn compare_calls(batch: &RecordBatch, calls: &str) -> (String, String, boo
 
 async fn compare_query(batch: &RecordBatch, sql: &str) -> (String, String, bool) {
     let (session, table) = session(batch);
-    let query = plan(&session, &[table], &[], sql, &Default::default(), 0, "sql").await.unwrap();
+    let query = plan(&session, &[table], &[], &SqlQuery::decode(sql), &Default::default(), 0, "sql").await.unwrap();
     let original = session.state().create_physical_plan(&query.plan).await.unwrap();
     let substituted = substitute_operators(Arc::clone(&original)).unwrap();
     let is_substituted = displayable(substituted.as_ref()).indent(false).to_string().contains("SlidingExec");
@@ -214,7 +215,7 @@ async fn plan_history(keys: &[&str], features: &[EventFeature]) -> Arc<dyn Execu
     let (_, row_table) = session(&concat_batches(&all.schema(), &[all.slice(0, 200), all.slice(90, 20)]).unwrap());
     let (context, events) = session(&all.slice(100, 1_400));
     let tables = [SqlTable { name: "r".into(), ..row_table }, SqlTable { name: "e".into(), ..events }];
-    let query = plan(&context, &tables, &[], sql, &Default::default(), 0, "sql").await.unwrap();
+    let query = plan(&context, &tables, &[], &SqlQuery::decode(sql), &Default::default(), 0, "sql").await.unwrap();
     let mut state = context.state();
     state.config_mut().options_mut().execution.target_partitions = 2;
     state.create_physical_plan(&query.plan).await.unwrap()

@@ -43,7 +43,7 @@ impl NameUsage {
         let mut usage = Self::default();
         // The tables that a view has replaced. Later statements cannot read them.
         let mut replaced_tables = HashSet::new();
-        let views = views.iter().map(|view| (view.sql.as_str(), view.replaces_existing.then_some(&view.name)));
+        let views = views.iter().map(|view| (view.sql.text(), view.replaces_existing.then_some(&view.name)));
         for (sql, replaced_table) in views.chain([(query, None)]) {
             let mut statement = parse::parse(sql, "").ok().filter(|_| !sql.contains(BUNDLE_PREFIX))?;
             // Track wildcards per statement. The flag of the earlier statements is merged back below.

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{JoinConstraint, JoinOperator, Select, TableFactor, TableWithJoins, VisitorMut};
+use sheaf_table_spec::SqlQuery;
 
 use super::printing::rewrite_text;
 use crate::walk::walk;
@@ -30,7 +31,7 @@ pub(super) struct JoinCounter {
 impl JoinCounter {
     /// Returns the SQL with selected inner joins turned into outer joins. `optional_sides` maps the number of each such
     /// join to the side that may lack a matching row.
-    pub fn make_outer(&mut self, sql: &str, optional_sides: &BTreeMap<usize, JoinSide>) -> String {
+    pub fn make_outer(&mut self, sql: &SqlQuery, optional_sides: &BTreeMap<usize, JoinSide>) -> SqlQuery {
         rewrite_text(sql, |statement| {
             let mut visitor = JoinVisitor { count: &mut self.count, optional_sides, is_changed: false };
             let ControlFlow::Continue(()) = walk(statement, &mut visitor);

@@ -23,7 +23,7 @@ use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
 use sheaf_errors::JobError;
 use sheaf_formats::source::StoredView;
-use sheaf_table_spec::{JobSql, LabelUse, ScoringInput, TableFormat, TableSpec, quote_identifier};
+use sheaf_table_spec::{JobSql, LabelUse, ScoringInput, SqlQuery, TableFormat, TableSpec, quote_identifier};
 
 use self::joins::{JoinCounter, JoinSide};
 use self::lineage::ColumnLineage;
@@ -43,8 +43,8 @@ const PREPARED: &str = "prepared";
 pub struct JobQuery {
     /// The query's path in the job file.
     pub path: String,
-    /// The SQL text of the query.
-    pub text: String,
+    /// The query.
+    pub sql: SqlQuery,
     /// The views that the query may read.
     pub views: Vec<SqlView>,
 }
@@ -63,8 +63,12 @@ impl JobQuery {
         };
         let views = to_sql_views(&job.tables.iter().filter_map(view).collect::<Vec<_>>());
         Ok(match job.prepare {
-            Some(text) => Self { path: "prepare".to_owned(), text: text.to_owned(), views },
-            None => Self { path: format!("tables.{}", last_table.name), text: select_all_sql(&last_table.name), views },
+            Some(text) => Self { path: "prepare".to_owned(), sql: SqlQuery::decode(text), views },
+            None => Self {
+                path: format!("tables.{}", last_table.name),
+                sql: SqlQuery::plain(select_all_sql(&last_table.name)),
+                views,
+            },
         })
     }
 }
@@ -93,13 +97,14 @@ pub fn adapt<'a>(
 ) -> BoxFuture<'a, ScoringAdaptation> {
     Box::pin(async move {
         let Some(input) = job.scoring else { return ScoringAdaptation::default() };
+        let mut model_sql = SqlQuery::decode(&input.query);
         // The model's query is the job's own, or a view that the job's query filters or joins.
         let model_view = query
             .views
             .iter()
-            .rposition(|view| view.sql == input.query && view.python.is_none())
-            .filter(|_| query.text != input.query);
-        if model_view.is_none() && query.text != input.query {
+            .rposition(|view| view.sql == model_sql && view.python.is_none())
+            .filter(|_| query.sql != model_sql);
+        if model_view.is_none() && query.sql != model_sql {
             return ScoringAdaptation::default();
         }
         let visible_view_count = model_view.unwrap_or(query.views.len());
@@ -117,10 +122,9 @@ pub fn adapt<'a>(
         let training_tables: Vec<SqlTable> = tables.iter().map(with_training_schema).collect();
 
         // Spark's dialect is translated for the training types, and the translation is adapted.
-        let mut model_sql = input.query.clone();
         if spark::is_used(&query.views[..visible_view_count], &model_sql) {
             let views = &query.views[..visible_view_count];
-            let translated = spark::translate_all(session, &training_tables, views, (&input.query, ""), job.params, now_ns).await;
+            let translated = spark::translate_all(session, &training_tables, views, (&model_sql, ""), job.params, now_ns).await;
             let Ok((views, sql, _)) = translated else { return ScoringAdaptation::default() };
             model_sql.clone_from(&sql);
             for (statement, translation) in
@@ -137,7 +141,7 @@ pub fn adapt<'a>(
             .map(|view| SqlView { sql: counter.mark(&view.sql), ..view.clone() })
             .collect();
         let marked_query = counter.mark(&model_sql);
-        let marked_query = JobQuery { path: String::new(), text: marked_query, views: marked_views };
+        let marked_query = JobQuery { path: String::new(), sql: marked_query, views: marked_views };
         let join_count = if input.labels == LabelUse::Required { 0 } else { count_joins(&marked_query) };
         let may_drop_filters = counter.count > 0 && input.labels != LabelUse::Required;
         // Nothing has to be adapted if no filter or join can change and the tables match those of training.
@@ -197,7 +201,7 @@ async fn plan_views(
     query: &JobQuery,
     now_ns: i64,
 ) -> Result<LogicalPlan, JobError> {
-    let bundles = ColumnBundles::choose(tables, &query.views, &query.text);
+    let bundles = ColumnBundles::choose(tables, &query.views, query.sql.text());
     if bundles.is_some()
         && let Ok(plan) =
             deadline::with_deadline(plan_in_scope(QueryScope::new(session, tables, bundles)?, job, query, now_ns)).await
@@ -216,14 +220,14 @@ async fn plan_in_scope(mut scope: QueryScope, job: JobSql<'_>, query: &JobQuery,
         let (plan, ..) = plan_as_written(&scope, &view_registry, &view_sql, job.params, now_ns, &view.path).await?;
         scope.add_view(view, plan)?;
     }
-    Ok(plan_as_written(&scope, &view_registry, &query.text, job.params, now_ns, "").await?.0)
+    Ok(plan_as_written(&scope, &view_registry, query.sql.text(), job.params, now_ns, "").await?.0)
 }
 
 /// Returns the SQL of the model's query and of the views before it, in the order of the job. `model_view` is the index
 /// of the view that holds the model's query, or `None` if that is the job's own query.
-fn model_statements(query: &mut JobQuery, model_view: Option<usize>) -> impl Iterator<Item = &mut String> {
+fn model_statements(query: &mut JobQuery, model_view: Option<usize>) -> impl Iterator<Item = &mut SqlQuery> {
     let views = query.views.iter_mut().take(model_view.map_or(usize::MAX, |index| index + 1)).map(|view| &mut view.sql);
-    views.chain(model_view.is_none().then_some(&mut query.text))
+    views.chain(model_view.is_none().then_some(&mut query.sql))
 }
 
 /// Returns the number of inner joins that could become outer joins.
@@ -290,7 +294,7 @@ fn select_list(
 
 /// Puts a projection on top of the model's query.
 fn select_from_model_query(query: &mut JobQuery, model_view: Option<usize>, list: &str) {
-    let select = |name: &str| format!("SELECT {list} FROM {}", quote_identifier(name));
+    let select = |name: &str| SqlQuery::plain(format!("SELECT {list} FROM {}", quote_identifier(name)));
     match model_view {
         Some(index) => {
             let view = &query.views[index];
@@ -298,7 +302,7 @@ fn select_from_model_query(query: &mut JobQuery, model_view: Option<usize>, list
             query.views.insert(index + 1, projected);
         }
         None => {
-            let sql = std::mem::replace(&mut query.text, select(PREPARED));
+            let sql = std::mem::replace(&mut query.sql, select(PREPARED));
             query.views.push(SqlView {
                 name: PREPARED.to_owned(),
                 sql,

@@ -10,6 +10,7 @@ use std::ops::ControlFlow;
 
 use datafusion::logical_expr::{BinaryExpr, Expr as PlanExpr, Operator};
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Select, TableFactor, TableSampleKind, Value, VisitorMut};
+use sheaf_table_spec::SqlQuery;
 
 use super::printing::rewrite_text;
 use crate::relations::sample::PREDICATE_MARKER as MARKER;
@@ -24,7 +25,7 @@ pub(super) struct PredicateCounter {
 
 impl PredicateCounter {
     /// Returns the SQL with a marker on each predicate.
-    pub fn mark(&mut self, sql: &str) -> String {
+    pub fn mark(&mut self, sql: &SqlQuery) -> SqlQuery {
         self.rewrite(sql, |number, predicate| {
             let marker = Expr::IsNull(Box::new(Expr::value(Value::SingleQuotedString(format!("{MARKER}{number}")))));
             let left = Box::new(Expr::Nested(Box::new(predicate.clone())));
@@ -33,12 +34,12 @@ impl PredicateCounter {
     }
 
     /// Returns the SQL without the predicates that have the given numbers.
-    pub fn remove(&mut self, sql: &str, numbers: &BTreeSet<usize>) -> String {
+    pub fn remove(&mut self, sql: &SqlQuery, numbers: &BTreeSet<usize>) -> SqlQuery {
         self.rewrite(sql, |number, _| numbers.contains(&number).then(|| Expr::value(Value::Boolean(true))))
     }
 
     /// Calls `replace` with each predicate and its number, and substitutes the expression that it returns, if any.
-    fn rewrite(&mut self, sql: &str, replace: impl FnMut(usize, &Expr) -> Option<Expr>) -> String {
+    fn rewrite(&mut self, sql: &SqlQuery, replace: impl FnMut(usize, &Expr) -> Option<Expr>) -> SqlQuery {
         rewrite_text(sql, |statement| {
             let mut visitor = PredicateVisitor { count: &mut self.count, replace, depth: 0, is_changed: false };
             let ControlFlow::Continue(()) = walk(statement, &mut visitor);

@@ -4,26 +4,26 @@ use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{Expr, Statement, Value, ValueWithSpan, VisitorMut};
-use sheaf_table_spec::history::HistorySpec;
+use sheaf_table_spec::SqlQuery;
 
 use crate::sql::parse;
 use crate::walk::walk;
 
 /// Applies `change`, which returns whether it changed anything. Unchanged text is returned as it is, so that errors keep
 /// their line and column.
-pub(super) fn rewrite_text(sql: &str, change: impl FnOnce(&mut Statement) -> bool) -> String {
+pub(super) fn rewrite_text(sql: &SqlQuery, change: impl FnOnce(&mut Statement) -> bool) -> SqlQuery {
     // A job file's `history` section (point-in-time features) becomes a view that is generated again when it is
     // planned. Its filters and joins define features, so they must not change.
-    if !matches!(HistorySpec::from_view(sql), Ok(None)) {
-        return sql.to_owned();
+    if !matches!(sql.point_in_time(), Ok(None)) {
+        return sql.clone();
     }
     // The planner reports a syntax error later.
-    let Ok(mut statement) = parse::parse(sql, "") else { return sql.to_owned() };
+    let Ok(mut statement) = parse::parse(sql.text(), "") else { return sql.clone() };
     if !change(&mut statement) {
-        return sql.to_owned();
+        return sql.clone();
     }
     let ControlFlow::Continue(()) = walk(&mut statement, &mut PrintingVisitor);
-    statement.to_string()
+    sql.with_text(statement.to_string())
 }
 
 /// Works around two cases in which sqlparser 0.62 prints SQL with another meaning (unreported).

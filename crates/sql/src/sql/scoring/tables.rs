@@ -10,7 +10,7 @@ use arrow::datatypes::{DataType, Field, Schema};
 use sheaf_formats::convert::is_omitted_field;
 use sheaf_formats::types;
 use sheaf_table_spec::feature_type::FeatureType;
-use sheaf_table_spec::{TableFormat, TrainingTable, quote_identifier};
+use sheaf_table_spec::{SqlQuery, TableFormat, TrainingTable, quote_identifier};
 
 use super::usage::QueryUsage;
 use crate::functions::as_trained;
@@ -116,7 +116,7 @@ impl<'a> TableComparison<'a> {
             warnings.push(format!("{path}: no record has the field {}; it is null in every row", omitted_fields.join(" or ")));
         }
         select_items.extend(self.extra_columns.iter().map(|field| quote_identifier(field.name())));
-        let sql = format!("SELECT {} FROM {}", select_items.join(", "), quote_identifier(self.name()));
+        let sql = SqlQuery::plain(format!("SELECT {} FROM {}", select_items.join(", "), quote_identifier(self.name())));
         is_changed.then(|| SqlView { name: self.name().to_owned(), sql, path, replaces_existing: true, python: None })
     }
 }
