@@ -10,6 +10,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
+use sheaf_table_spec::quote_identifier;
 
 use super::{list, name, parse_scalar, prepared_type, source_type};
 
@@ -97,7 +98,7 @@ pub(super) fn format_name(data_type: &DataType) -> Option<String> {
     source_type(data_type)?;
     let format_field = |field: &Arc<Field>| match !field.name().is_empty() && field.name().chars().all(is_word_character) {
         true => format!("{} {}", field.name(), name(field.data_type())),
-        false => format!("\"{}\" {}", field.name().replace('"', "\"\""), name(field.data_type())),
+        false => format!("{} {}", quote_identifier(field.name()), name(field.data_type())),
     };
     match data_type {
         DataType::List(item) => Some(format!("list({})", name(item.data_type()))),

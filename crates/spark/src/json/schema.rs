@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use sheaf_table_spec::SqlDialect;
+
 use super::document::{JsonSyntax, JsonValue};
 
 /// The deepest document that has a schema.
@@ -90,5 +92,5 @@ impl InferredType {
 
 fn print_name(name: &str) -> String {
     let is_plain = !name.starts_with(|c: char| c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    if is_plain { name.to_owned() } else { format!("`{}`", name.replace('`', "``")) }
+    if is_plain { name.to_owned() } else { SqlDialect::Spark.quote(name) }
 }

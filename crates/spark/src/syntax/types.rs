@@ -1,6 +1,7 @@
 //! Parses the types in casts, and prints them for `spark_cast`.
 
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
+use sheaf_table_spec::SqlDialect;
 
 use super::Parser;
 use super::lexer::TokenKind;
@@ -46,7 +47,7 @@ pub(crate) fn type_ddl(data_type: &DataType) -> String {
         (DataType::List(item), _) => format!("array<{}>", type_ddl(item.data_type())),
         (DataType::Struct(fields), _) => {
             let fields =
-                fields.iter().map(|field| format!("`{}`:{}", field.name().replace('`', "``"), type_ddl(field.data_type())));
+                fields.iter().map(|field| format!("{}:{}", SqlDialect::Spark.quote(field.name()), type_ddl(field.data_type())));
             format!("struct<{}>", fields.collect::<Vec<_>>().join(","))
         }
         _ => type_name(data_type),

@@ -5,12 +5,13 @@
 
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use sheaf_errors::suggest::closest_name;
+use sheaf_table_spec::quote_identifier;
 
 use super::arguments::{check_plain, to_plain_literal, wrong_argument_count};
 use super::conditionals::{case, coalesce, test_null};
 use super::predicates::compare;
 use super::scope::{Column, Scope};
-use super::value::{Form, Value, quote_name, unify};
+use super::value::{Form, Value, unify};
 use super::{Translator, aggregates, arithmetic, generators, windows};
 use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal};
@@ -192,7 +193,7 @@ impl Translator<'_> {
                 while self.aliases.taken.contains(&name) {
                     name.push('_');
                 }
-                let name = quote_name(&name);
+                let name = quote_identifier(&name);
                 variables.push(Column::new("", parameter.clone(), Value::new(name.clone(), data_type)));
                 names.push(name);
             }

@@ -1,6 +1,7 @@
 //! Translates the FROM clause: tables, inline tables, table functions and joins.
 
 use arrow::datatypes::DataType;
+use sheaf_table_spec::quote_identifier;
 
 use super::Translator;
 use super::arguments::{check_plain, constant_integer};
@@ -8,7 +9,7 @@ use super::conditionals::coalesce;
 use super::predicates::{compare, connect};
 use super::queries::{OutputColumn, Rows, project};
 use super::scope::{Column, Scope, require_column, suggest};
-use super::value::{Form, Value, check_width, join_sql, quote_name, unify_rows};
+use super::value::{Form, Value, check_width, join_sql, unify_rows};
 use crate::error::{SqlResult, reject, unsupported};
 use crate::syntax::ast::{Expr, ExprKind, FromClause, FromStep, Join, JoinCondition, Literal, Table, TableAlias, TableSource};
 use crate::syntax::{is_same_name, with_stack};
@@ -86,7 +87,7 @@ impl Translator<'_> {
 
     /// Returns a table of one row.
     pub(super) fn single_row(&mut self) -> String {
-        format!("(SELECT 1 AS single_row) AS {}", quote_name(&self.aliases.add("single_row")))
+        format!("(SELECT 1 AS single_row) AS {}", quote_identifier(&self.aliases.add("single_row")))
     }
 
     pub(super) fn derived_table(&mut self, rows: Rows, alias: Option<&TableAlias>) -> SqlResult<Relation> {
@@ -96,11 +97,11 @@ impl Translator<'_> {
     /// Gives a table a unique alias, and brings its columns into scope.
     fn bind(&mut self, table: Rows, name: &str, alias: Option<&TableAlias>) -> SqlResult<Relation> {
         let name = alias.map_or(name, |alias| &alias.name);
-        let sql_alias = quote_name(&self.aliases.add(if name.is_empty() { "subquery" } else { name }));
+        let sql_alias = quote_identifier(&self.aliases.add(if name.is_empty() { "subquery" } else { name }));
         self.charge(table.columns.iter().map(|column| sql_alias.len() + column.sql_name.len()).sum())?;
         self.has_in_subquery |= table.columns.iter().any(|column| column.depends_on_in_subquery);
         let to_column = |column: OutputColumn| {
-            let sql = format!("{sql_alias}.{}", quote_name(&column.sql_name));
+            let sql = format!("{sql_alias}.{}", quote_identifier(&column.sql_name));
             let value = read_column(sql, column.sql_name, &column.data_type);
             Column { depends_on_in_subquery: column.depends_on_in_subquery, ..Column::new("", column.name, value) }
         };
@@ -169,7 +170,7 @@ impl Translator<'_> {
         match (matches.next(), matches.next()) {
             (Some((table, schema)), None) => {
                 let columns = schema.fields().iter().map(|field| OutputColumn::from_field(field)).collect();
-                Ok(Rows { sql: quote_name(table), columns, is_sorted: self.catalog.is_sorted_view(table) })
+                Ok(Rows { sql: quote_identifier(table), columns, is_sorted: self.catalog.is_sorted_view(table) })
             }
             (Some(_), Some(_)) => reject(
                 format!("the table name `{name}` is ambiguous"),

@@ -1,12 +1,13 @@
 //! Translates generators, such as `explode`, and time windows to lateral joins with `unnest`.
 
 use arrow::datatypes::DataType;
+use sheaf_table_spec::quote_identifier;
 
 use super::Translator;
 use super::arguments::{check_plain, constant_integer, wrong_argument_count};
 use super::from::Relation;
 use super::scope::{Column, Scope, to_columns};
-use super::value::{Value, quote_name, unify_rows};
+use super::value::{Value, unify_rows};
 use crate::error::{SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Select};
 use crate::syntax::is_listed;
@@ -92,7 +93,7 @@ impl Translator<'_> {
         if from.is_empty() {
             *from = self.single_row();
         }
-        let alias = quote_name(&self.aliases.add("generated"));
+        let alias = quote_identifier(&self.aliases.add("generated"));
         let (ordinality, columns) = if has_position { (" WITH ORDINALITY", "item, ordinal") } else { ("", "item") };
         let (join, condition) = if is_outer { ("LEFT", " ON true") } else { ("CROSS", "") };
         *from += &format!(" {join} JOIN unnest({}){ordinality} AS {alias}({columns}){condition}", array.sql);

@@ -29,6 +29,7 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::execution::SessionState;
 use queries::{OutputColumn, Rows};
 use scope::{Column, Scope, Usage};
+use sheaf_table_spec::quote_identifier;
 
 use crate::error::{SparkSqlError, SqlResult, reject};
 use crate::syntax::ast::ExprKind;
@@ -111,7 +112,7 @@ pub fn translate_expression(
         columns.push(Column::new(
             table,
             name.clone(),
-            from::read_column(value::quote_name(name), name.clone(), field.data_type()),
+            from::read_column(quote_identifier(name), name.clone(), field.data_type()),
         ));
     }
     let (value, usage) = translator.tracked_expr(&expr, Scope::new(&columns, None))?;

@@ -3,10 +3,11 @@
 use std::collections::HashSet;
 
 use arrow::datatypes::{DataType, Field};
+use sheaf_table_spec::quote_identifier;
 
 use super::in_subquery::IN_SUBQUERY_KEY;
 use super::scope::{Column, Scope, Usage};
-use super::value::{Form, check_comparable, check_width, has_floats, quote_name, widen};
+use super::value::{Form, check_comparable, check_width, has_floats, widen};
 use super::{Translator, UniqueNames};
 use crate::error::{SqlResult, reject};
 use crate::syntax::ast::{Query, QueryBody, SortKey, TableAlias};
@@ -67,7 +68,7 @@ pub(super) fn project(keyword: &str, columns: &[Column], from: &str) -> Rows {
         let sql_name = if seen.insert(name) { name.clone() } else { names.add(name) };
         // Only columns without an alias can be bundled when a wide table is planned.
         let is_bare = matches!(&value.form, Form::Column(column) if *column == sql_name);
-        items.push(if is_bare { value.sql.clone() } else { format!("{} AS {}", value.sql, quote_name(&sql_name)) });
+        items.push(if is_bare { value.sql.clone() } else { format!("{} AS {}", value.sql, quote_identifier(&sql_name)) });
         outputs.push(OutputColumn {
             name: name.clone(),
             sql_name,
@@ -98,7 +99,7 @@ impl Translator<'_> {
         let mut definitions = Vec::new();
         for (alias, definition) in &query.ctes {
             // The name is unique and plain, so that it cannot hide a table or another CTE.
-            let sql_name = quote_name(
+            let sql_name = quote_identifier(
                 &self
                     .cte_names
                     .add(&format!("cte_{}", alias.name.replace(|c: char| !c.is_ascii_alphanumeric(), "_").to_lowercase())),

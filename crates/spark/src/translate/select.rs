@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use arrow::datatypes::DataType;
+use sheaf_table_spec::quote_identifier;
 
 use super::Translator;
 use super::column_names::output_name;
@@ -11,7 +12,7 @@ use super::generators::as_generator;
 use super::predicates::connect;
 use super::queries::{Rows, project};
 use super::scope::{Column, Scope, Usage, find_column};
-use super::value::{Form, Value, has_floats, quote_name};
+use super::value::{Form, Value, has_floats};
 use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Select, SelectItem, SortKey};
 use crate::syntax::is_same_name;
@@ -276,7 +277,7 @@ impl Translator<'_> {
                 Form::Column(name) if is_wrapped || *name == rows.columns[*position].sql_name => {
                     value.clone().into_sort_key()?.sql
                 }
-                _ => quote_name(&rows.columns[*position].sql_name),
+                _ => quote_identifier(&rows.columns[*position].sql_name),
             };
             keys.push(format!("{key} {options}"));
         }

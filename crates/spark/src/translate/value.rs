@@ -27,10 +27,6 @@ pub(super) enum Form {
     Other,
 }
 
-pub(super) fn quote_name(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
 /// Returns the SQL of the values, separated by commas.
 pub(super) fn join_sql(values: &[Value]) -> String {
     values.iter().map(|value| value.sql.as_str()).collect::<Vec<_>>().join(", ")
