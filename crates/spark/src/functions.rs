@@ -9,6 +9,7 @@ mod encodings;
 mod entry;
 mod formatting;
 mod hashes;
+pub(crate) mod ieee_math;
 mod mathematics;
 mod number_formats;
 mod patterns;

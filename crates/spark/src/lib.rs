@@ -25,3 +25,5 @@ mod text_options;
 mod time_zones;
 pub mod translate;
 pub mod types;
+
+pub use functions::ieee_math::MathFunc;

@@ -18,7 +18,6 @@ mod history;
 pub(crate) mod hypothesis_tests;
 pub(crate) mod interval_length;
 pub(crate) mod interval_product;
-mod mathematics;
 pub mod min_max_total_order;
 pub(crate) mod normalize_floats;
 pub(crate) mod scalar_subquery;
@@ -35,10 +34,10 @@ use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
 use sheaf_formats::types;
+use sheaf_spark::MathFunc;
 use sheaf_spark::polymorphic::default_dialect_functions;
 
 pub(crate) use aggregates::aggregates;
-use mathematics::MATH_FUNCTIONS;
 
 /// Nondeterministic functions, which return a different value on every call.
 const RANDOM_FUNCTIONS: [&str; 3] = ["random", "rand", "uuid"];
@@ -48,7 +47,7 @@ pub const CLOCK_FUNCTIONS: [&str; 7] =
 
 /// Returns all of Sheaf's scalar functions, with `now()` fixed at `now_ns` nanoseconds since the Unix epoch.
 pub(crate) fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
-    let math = MATH_FUNCTIONS.map(ScalarUDF::from);
+    let math = MathFunc::list_all().into_iter().map(ScalarUDF::from);
     let clock = [
         FixedClockFunc { kind: ClockKind::Now, now_ns },
         FixedClockFunc { kind: ClockKind::Date, now_ns },
@@ -72,7 +71,7 @@ pub(crate) fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
     ];
     let timestamps = crate::workarounds::to_timestamp::wrappers().map(ScalarUDF::from);
     let tables = [dates::DATE_FUNCTIONS, similarity::SIMILARITY_FUNCTIONS, tokens::TOKEN_FUNCTIONS];
-    let functions = math.into_iter().chain(clock.map(ScalarUDF::from)).chain(random).chain(sheaf_functions);
+    let functions = math.chain(clock.map(ScalarUDF::from)).chain(random).chain(sheaf_functions);
     let functions = functions.chain(tables.into_iter().flat_map(default_dialect_functions));
     let functions = functions.chain(size_limits::wrap_generators().map(ScalarUDF::from));
     functions.chain(timestamps).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from)).collect()
@@ -176,7 +175,6 @@ mod tests {
     use std::collections::HashMap;
     use std::sync::Arc;
 
-    use super::mathematics::MathFunc;
     use super::*;
     use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, new_empty_array};
+use arrow::array::{ArrayRef, AsArray, Float64Array, new_empty_array};
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, TimeUnit};
+use arrow::error::ArrowError;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, Documentation, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDFImpl, Signature};
 
@@ -99,11 +100,17 @@ enum Evaluation {
     Columnar(ScalarKernel),
 }
 
+/// A kernel of one argument. It takes a whole array so that the scalar function can be inlined into the loop.
+type UnaryKernel = fn(&Float64Array) -> Float64Array;
+type BinaryKernel = fn(&Float64Array, &Float64Array) -> Result<Float64Array, ArrowError>;
+
 #[derive(Debug)]
 pub(super) struct ScalarDefinition {
     parameters: &'static [Parameter],
     evaluation: Evaluation,
     pub(super) aliases: &'static [&'static str],
+    pub(super) ieee_unary: Option<UnaryKernel>,
+    pub(super) ieee_binary: Option<BinaryKernel>,
 }
 
 /// Defines a function. Each `[` in `usage` makes one more parameter optional, and `...` repeats the last one.
@@ -127,7 +134,7 @@ const fn define(
         description: "",
         arity: least..=most,
         resolve,
-        kernel: ScalarDefinition { parameters, evaluation, aliases: &[] },
+        kernel: ScalarDefinition { parameters, evaluation, aliases: &[], ieee_unary: None, ieee_binary: None },
     }
 }
 
@@ -175,6 +182,18 @@ impl ScalarEntry {
 
     pub(super) const fn aliased(mut self, aliases: &'static [&'static str]) -> Self {
         self.kernel.aliases = aliases;
+        self
+    }
+
+    /// Sets the default dialect's kernel for one argument.
+    pub(super) const fn ieee_unary(mut self, kernel: UnaryKernel) -> Self {
+        self.kernel.ieee_unary = Some(kernel);
+        self
+    }
+
+    /// Sets the default dialect's kernel for two arguments.
+    pub(super) const fn ieee_binary(mut self, kernel: BinaryKernel) -> Self {
+        self.kernel.ieee_binary = Some(kernel);
         self
     }
 

@@ -1,7 +1,9 @@
-//! Mathematical functions. They use Sheaf's own kernels, so their results do not depend on the platform.
+//! Mathematical functions of both dialects. They use Sheaf's own kernels, so their results do not depend on the platform.
+//!
+//! An entry with an IEEE kernel also replaces DataFusion's function of its name in the default dialect.
 
 use arrow::array::{Array, ArrayRef};
-use arrow::compute::interleave;
+use arrow::compute::{binary, interleave, unary};
 use arrow::datatypes::{DataType, i256};
 use datafusion::common::Result;
 use sheaf_numeric::math;
@@ -15,47 +17,60 @@ use crate::lists::is_null_at;
 use crate::polymorphic::CallTypes;
 use crate::sort_keys::{check_comparable, encode_sort_keys};
 
+/// Defines a function of one double that both dialects compute with the same kernel.
+macro_rules! shared {
+    ($usage:literal, $kernel:path) => {
+        float($usage, |x| Some($kernel(x))).ieee_unary(|x| unary(x, $kernel))
+    };
+}
+
 pub(super) static FUNCTIONS: &[ScalarEntry] =
     &[
-        float("acos(x)", |x| Some(math::acos(x))),
-        float("acosh(x)", |x| Some(math::acosh(x))),
-        float("asin(x)", |x| Some(math::asin(x))),
-        float("asinh(x)", |x| Some(math::asinh(x))),
-        float("atan(x)", |x| Some(math::atan(x))),
-        float("atanh(x)", |x| Some(math::atanh(x))),
-        float("cbrt(x)", |x| Some(math::cbrt(x))),
-        float("cos(x)", |x| Some(math::cos(x))),
-        float("cosh(x)", |x| Some(math::cosh(x))),
-        float("cot(x)", |x| Some(math::cot(x))),
+        shared!("acos(x)", math::acos),
+        shared!("acosh(x)", math::acosh),
+        shared!("asin(x)", math::asin),
+        shared!("asinh(x)", math::asinh),
+        shared!("atan(x)", math::atan),
+        shared!("atanh(x)", math::atanh),
+        shared!("cbrt(x)", math::cbrt),
+        shared!("cos(x)", math::cos),
+        shared!("cosh(x)", math::cosh),
+        shared!("cot(x)", math::cot),
         float("csc(x)", |x| Some(1.0 / math::sin(x))),
         float("degrees(x)", |x| Some(x.to_degrees())),
-        float("exp(x)", |x| Some(math::exp(x))),
-        float("expm1(x)", |x| Some(math::expm1(x))),
-        float("ln(x)", |x| above(0.0, x).map(math::ln)),
-        float("log10(x)", |x| above(0.0, x).map(math::log10)),
-        float("log1p(x)", |x| above(-1.0, x).map(math::log1p)),
-        float("log2(x)", |x| above(0.0, x).map(|x| math::ln(x) / std::f64::consts::LN_2)),
+        shared!("exp(x)", math::exp),
+        shared!("expm1(x)", math::expm1),
+        float("ln(x)", |x| above(0.0, x).map(math::ln)).ieee_unary(|x| unary(x, math::ln)),
+        float("log10(x)", |x| above(0.0, x).map(math::log10)).ieee_unary(|x| unary(x, math::log10)),
+        float("log1p(x)", |x| above(-1.0, x).map(math::log1p)).ieee_unary(|x| unary(x, math::log1p)),
+        float("log2(x)", |x| above(0.0, x).map(|x| math::ln(x) / std::f64::consts::LN_2)).ieee_unary(|x| unary(x, math::log2)),
         float("radians(x)", |x| Some(x.to_radians())),
         float("rint(x)", |x| Some(x.round_ties_even())),
         float("sec(x)", |x| Some(1.0 / math::cos(x))),
         float("signum(x)", |x| Some(if x == 0.0 { x } else { x.signum() })).aliased(&["sign"]),
-        float("sin(x)", |x| Some(math::sin(x))),
-        float("sinh(x)", |x| Some(math::sinh(x))),
+        shared!("sin(x)", math::sin),
+        shared!("sinh(x)", math::sinh),
         float("sqrt(x)", |x| Some(x.sqrt())),
-        float("tan(x)", |x| Some(math::tan(x))),
-        float("tanh(x)", |x| Some(math::tanh(x))),
+        shared!("tan(x)", math::tan),
+        shared!("tanh(x)", math::tanh),
         strict("e()", &[], DOUBLE, |_| value(std::f64::consts::E)),
         strict("pi()", &[], DOUBLE, |_| value(std::f64::consts::PI)),
         strict("abs(x)", &[Any], resolve_abs, abs),
         // Adding zero turns -0.0 into 0.0.
-        strict("atan2(y, x)", &[Double, Double], DOUBLE, |r| value(math::atan2(r.float(0) + 0.0, r.float(1) + 0.0))),
+        strict("atan2(y, x)", &[Double, Double], DOUBLE, |r| value(math::atan2(r.float(0) + 0.0, r.float(1) + 0.0)))
+            .ieee_binary(|y, x| binary(y, x, math::atan2)),
         strict("factorial(n)", &[Int], BIGINT, |r| value((0..=20).contains(&r.int(0)).then(|| (1..=r.int(0)).product::<i64>()))),
         strict("hypot(x, y)", &[Double, Double], DOUBLE, |r| value(hypot(r.float(0), r.float(1))))
             .described("sqrt(x² + y²), without overflow in the squares."),
-        strict("log([base, ]x)", &[Double, Double], DOUBLE, logarithm),
+        // Without a base, Spark uses e and the default dialect 10.
+        strict("log([base, ]x)", &[Double, Double], DOUBLE, logarithm)
+            .ieee_unary(|x| unary(x, math::log10))
+            .ieee_binary(|base, x| binary(base, x, math::log)),
         strict("pmod(a, b)", &[Any, Any], resolve_pmod, pmod)
             .described("The remainder of a / b, which is not negative if b is positive."),
-        strict("power(x, y)", &[Double, Double], DOUBLE, |r| value(power(r.float(0), r.float(1)))).aliased(&["pow"]),
+        strict("power(x, y)", &[Double, Double], DOUBLE, |r| value(power(r.float(0), r.float(1))))
+            .aliased(&["pow"])
+            .ieee_binary(|x, y| binary(x, y, math::pow)),
         strict("width_bucket(x, start, end, buckets)", &[Double, Double, Double, Long], BIGINT, width_bucket)
             .described("The number of the equal-width bucket that holds x; 0 before the start, and buckets + 1 from the end on."),
         null_aware("isnan(x)", &[Double], BOOLEAN, |r| value(r.float(0).is_nan())),
