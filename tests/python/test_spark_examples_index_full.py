@@ -1,4 +1,17 @@
-"""Maps each of Spark's 72 Python ML examples to the test that compares Sheaf's equivalent with a reference."""
+"""Maps each of Spark's 72 Python ML examples to the test that compares Sheaf's equivalent with a reference.
+
+The results are compared as follows:
+
+* Linear, logistic, isotonic and AFT regression, GLM, naive Bayes, one-vs-rest: within 1e-6 of Spark, which is run to
+  convergence. The GLM summary is compared without a penalty, and one-vs-rest with one.
+* Transformers, statistics, clustering, frequent patterns, validation split: within 1e-6 of Spark, after converting
+  conventions such as centering. TF-IDF uses a vocabulary, and LSH uses 64 hash tables.
+* Linear SVM, robust scaling, cross-validation, random search, boosting: within 1e-6 of scikit-learn. Boosting uses only
+  the features of Spark's first tree, to avoid tied splits.
+* Trees, forests, neural network, factorization machines, ALS, LDA: the test error or the perplexity is compared with
+  that of Spark or scikit-learn.
+* Word2Vec: a text's vector is the mean of its word vectors, as in Spark. The embeddings are not compared.
+"""
 
 import ast
 import unittest
