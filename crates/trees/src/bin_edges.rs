@@ -29,11 +29,11 @@ struct ValueRun {
 pub(super) fn find_bins(sorted: &[f64], zeros: usize, max_bins: usize, min_data_in_bin: usize) -> FeatureBins {
     let (negative, positive) = sorted.split_at(sorted.partition_point(|value| *value < 0.0));
     let mut runs = Vec::with_capacity(sorted.len() + 1);
-    negative.iter().for_each(|value| append_to_runs(&mut runs, *value, 1));
+    append_to_runs(&mut runs, negative, 1);
     if zeros > 0 {
-        append_to_runs(&mut runs, 0.0, zeros);
+        append_to_runs(&mut runs, &[0.0], zeros);
     }
-    positive.iter().for_each(|value| append_to_runs(&mut runs, *value, 1));
+    append_to_runs(&mut runs, positive, 1);
     bins_from_runs(runs, sorted.len() + zeros, max_bins, min_data_in_bin)
 }
 
@@ -63,14 +63,20 @@ fn bins_from_runs(mut runs: Vec<ValueRun>, rows: usize, max_bins: usize, min_dat
     FeatureBins::Numeric { edges, centers: run_ranges.map(center).collect() }
 }
 
-/// Appends the next larger value, which occurs in `rows` rows. Adjacent `f64` values count as equal, because they
-/// usually differ only by rounding.
-#[inline(always)]
-fn append_to_runs(runs: &mut Vec<ValueRun>, value: f64, rows: usize) {
-    match runs.last_mut() {
-        Some(last) if value <= last.high.next_up() => (last.high, last.rows) = (value, last.rows + rows),
-        _ => runs.push(ValueRun { low: value, high: value, rows }),
+/// Appends the next larger values, each of which occurs in `rows` rows. Adjacent `f64` values count as equal, because
+/// they usually differ only by rounding.
+fn append_to_runs(runs: &mut Vec<ValueRun>, values: &[f64], rows: usize) {
+    let Some(&first) = values.first() else { return };
+    let mut run = runs.pop().unwrap_or(ValueRun { low: first, high: first, rows: 0 });
+    for &value in values {
+        if value > run.high.next_up() {
+            runs.push(run);
+            run = ValueRun { low: value, high: value, rows: 0 };
+        }
+        run.high = value;
+        run.rows += rows;
     }
+    runs.push(run);
 }
 
 /// Rounds the runs up to `f32`, which is faster to compare. Returns `None` if that would merge distinct values into a

@@ -8,6 +8,8 @@
 //! rounding error stays small. `l1`, leaf bounds and monotone constraints can be ignored, because they only lower the
 //! gain.
 
+use std::mem::MaybeUninit;
+
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
 use super::CELLS_PER_FEATURE;
@@ -72,18 +74,20 @@ impl SimdKernel for PrefilterKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) -> bool {
         let GainPrefilter { total, min_hessian, l2, target_score } = self.filter;
-        let (mut prefix_sums, mut sum) = ([0u64; CELLS_PER_FEATURE], self.extra_left);
+        let mut buffer = [MaybeUninit::<u64>::uninit(); CELLS_PER_FEATURE];
+        let prefix_sums = &mut buffer[..self.bin_sums.len()];
+        let mut sum = self.extra_left;
         for (out, packed_sums) in prefix_sums.iter_mut().zip(self.bin_sums) {
             sum = sum.wrapping_add(*packed_sums);
-            *out = sum;
+            out.write(sum);
         }
-        // SAFETY: a `u64` has the size of two `i32` values and at least their alignment, and every bit pattern is
-        // valid.
-        let halves: &[[i32; 2]; CELLS_PER_FEATURE] = unsafe { &*(&raw const prefix_sums).cast() };
+        // SAFETY: the loop has written all of these words. A `u64` has the size of two `i32` values and at least their
+        // alignment, and every bit pattern is valid.
+        let halves: &[[i32; 2]] = unsafe { std::slice::from_raw_parts(prefix_sums.as_ptr().cast(), prefix_sums.len()) };
         // The low half of a word holds the Hessian, and the high half the gradient.
         let low_half = usize::from(cfg!(target_endian = "big"));
         let mut pass_count = 0u32;
-        for half in &halves[..self.bin_sums.len()] {
+        for half in halves {
             let (left_gradient, left_hessian) = (half[1 - low_half], half[low_half]);
             let (right_gradient, right_hessian) =
                 (((total >> 32) as i32).wrapping_sub(left_gradient), (total as i32).wrapping_sub(left_hessian));

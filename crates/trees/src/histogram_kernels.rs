@@ -108,30 +108,67 @@ impl FeatureBlock<'_> {
     /// Adds the rows for `WORDS` bin words, the last of which has `LAST` features.
     #[inline(never)]
     fn add<const WORDS: usize, const LAST: usize>(self, cells: &mut [u64]) {
+        let Self { bins, stride, first_word, pairs, rows } = self;
         let (cells, _) = cells.as_chunks_mut::<WORD_CELLS>();
         let cells: &mut [[u64; WORD_CELLS]; WORDS] = cells.try_into().expect("the cells match the block's word count");
-        let Some(last) = self.rows.len().checked_sub(1) else { return };
-        let row_at = |index: usize| usize::from(self.rows[index.min(last)]);
-        let load = |row: usize| -> (u64, [u64; WORDS]) {
-            let offset = row * self.stride + self.first_word;
-            (self.pairs[row], self.bins[offset..offset + WORDS].try_into().expect("the slice has `WORDS` elements"))
+        let Some((&first_row, later_rows)) = rows.split_first() else { return };
+        let bins = &bins[first_word..];
+        let max_row = usize::from(rows.iter().copied().fold(0, u16::max));
+        assert!(max_row < pairs.len() && max_row * stride + WORDS <= bins.len(), "a row is out of bounds");
+        let locate = |row: u16| (pairs.as_ptr().wrapping_add(row.into()), bins.as_ptr().wrapping_add(usize::from(row) * stride));
+        let load = |row: u16| {
+            let (pair, words) = locate(row);
+            // SAFETY: the assertion covers every element of `rows`.
+            unsafe { (pair.read(), words.cast::<[u64; WORDS]>().read()) }
         };
         // Each row is loaded one iteration early, so that the loads do not wait behind the previous row's stores.
-        let (mut loaded, mut next_row) = (load(row_at(0)), row_at(1));
-        for i in 0..self.rows.len() {
-            let prefetch_row = row_at(i + PREFETCH_DISTANCE);
-            prefetch(self.bins.as_ptr().wrapping_add(prefetch_row * self.stride + self.first_word));
-            prefetch(self.pairs.as_ptr().wrapping_add(prefetch_row));
-            let (pair, words) = std::mem::replace(&mut loaded, load(next_row));
-            next_row = row_at(i + 2);
-            for w in 0..WORDS {
-                for k in 0..if w + 1 == WORDS { LAST } else { BINS_PER_WORD } {
-                    let bin = (words[w] >> (8 * k)) as usize & (CELLS_PER_FEATURE - 1);
-                    let cell = &mut cells[w][k * CELLS_PER_FEATURE + bin];
-                    *cell = cell.wrapping_add(pair);
-                }
+        let mut loaded = load(first_row);
+        for (index, &row) in later_rows.iter().enumerate() {
+            if let Some(&row_ahead) = later_rows.get(index + PREFETCH_DISTANCE) {
+                let (pair, words) = locate(row_ahead);
+                prefetch(words);
+                prefetch(pair);
             }
+            add_row::<WORDS, LAST>(cells, std::mem::replace(&mut loaded, load(row)));
         }
+        add_row::<WORDS, LAST>(cells, loaded);
+    }
+}
+
+/// Adds gradient pairs, each with a bin word, to the uniform cells of the word's first `FEATURES` features. There must be
+/// cells for all eight.
+#[inline(never)]
+pub(super) fn add_words<const FEATURES: usize>(rows: impl Iterator<Item = (u64, u64)>, cells: &mut [u64]) {
+    let cells: &mut [u64; WORD_CELLS] = cells.try_into().expect("the cells match one word");
+    let mut loaded = (0, 0);
+    for row in rows {
+        let (pair, word) = std::mem::replace(&mut loaded, row);
+        add_word::<FEATURES>(cells, pair, word);
+    }
+    add_word::<FEATURES>(cells, loaded.0, loaded.1);
+}
+
+#[inline(always)]
+fn add_row<const WORDS: usize, const LAST: usize>(cells: &mut [[u64; WORD_CELLS]; WORDS], (pair, words): (u64, [u64; WORDS])) {
+    for (cells, word) in cells.iter_mut().zip(&words[..WORDS - 1]) {
+        add_word::<BINS_PER_WORD>(cells, pair, *word);
+    }
+    add_word::<LAST>(&mut cells[WORDS - 1], pair, words[WORDS - 1]);
+}
+
+#[inline(always)]
+fn add_word<const FEATURES: usize>(cells: &mut [u64; WORD_CELLS], pair: u64, mut word: u64) {
+    for feature in 0..FEATURES {
+        // x86 reads the two low bytes of these registers without a shift. Hiding the value keeps the compiler from
+        // copying, shifting and masking the original word for every bin instead.
+        #[cfg(target_arch = "x86_64")]
+        if feature.is_multiple_of(2) {
+            // SAFETY: there are no instructions.
+            unsafe { std::arch::asm!("/* {0} */", inout(reg_abcd) word, options(pure, nomem, nostack, preserves_flags)) };
+        }
+        let cell = &mut cells[feature * CELLS_PER_FEATURE + usize::from(word as u8)];
+        *cell = cell.wrapping_add(pair);
+        word >>= 8;
     }
 }
 

@@ -95,7 +95,7 @@ impl RowPartition {
                 }
                 let Range { start, end } = self.spans[splits[i].node];
                 let (rows, bins) = (&mut self.rows[start as usize..end as usize], &mut bins[..(end - start) as usize]);
-                let right_bins = splits[i].gather(rows, bins);
+                let right_bins = splits[i].gather(simd_level, rows, bins);
                 let middle = start + stable_partition(simd_level, rows, &mut scratch, bins, right_bins) as u32;
                 (self.spans[node_count + 2 * i], self.spans[node_count + 2 * i + 1]) = (start..middle, middle..end);
             }
@@ -112,13 +112,14 @@ impl RowPartition {
 impl PartitionSplit<'_> {
     /// Gathers one byte per row into `bins`, and returns the range of byte values that go right. The loads are
     /// independent, so their latencies overlap.
-    fn gather(&self, rows: &[u16], bins: &mut [u8]) -> BinRange {
+    fn gather(&self, simd_level: SimdLevel, rows: &[u16], bins: &mut [u8]) -> BinRange {
         let ((groups, remaining_rows), (out, out_rest)) = (rows.as_chunks::<SIMD_ROWS>(), bins.as_chunks_mut::<SIMD_ROWS>());
         let column = self.column;
-        for (rows, out) in groups.iter().zip(out) {
-            for (row, out) in rows.iter().zip(out) {
-                *out = column[usize::from(*row)];
-            }
+        match simd_level {
+            // SAFETY: the guard checks that AVX2 is available.
+            #[cfg(target_arch = "x86_64")]
+            simd_level if simd_level.has_avx2() && 3 * rows.len() > column.len() => unsafe { gather_avx2(column, groups, out) },
+            _ => groups.iter().zip(out).for_each(|(rows, out)| gather_group(column, rows, out)),
         }
         remaining_rows.iter().zip(out_rest).for_each(|(row, out)| *out = column[usize::from(*row)]);
         // A categorical split has no range of bins, so replace each bin with 1 (left) or 0 (right).
@@ -138,6 +139,35 @@ impl PartitionSplit<'_> {
 const BINS_PER_CACHE_LINE: usize = 64;
 /// The number of rows per SIMD register.
 const SIMD_ROWS: usize = 8;
+
+#[inline(always)]
+fn gather_group(column: &[u8], rows: &[u16; SIMD_ROWS], out: &mut [u8; SIMD_ROWS]) {
+    rows.iter().zip(out).for_each(|(row, out)| *out = column[usize::from(*row)]);
+}
+
+/// Gathers the bins of a large node. Most of its groups lie within 32 rows, so byte shuffles can select their bins.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx2")]
+fn gather_avx2(column: &[u8], groups: &[[u16; SIMD_ROWS]], out: &mut [[u8; SIMD_ROWS]]) {
+    use std::arch::x86_64::*;
+
+    for (rows, out) in groups.iter().zip(out) {
+        let first_row = usize::from(rows[0]);
+        // SAFETY: a group has 16 bytes.
+        let group = unsafe { _mm_loadu_si128(rows.as_ptr().cast()) };
+        let offsets = _mm_sub_epi16(group, _mm_broadcastw_epi16(group));
+        if first_row + 32 > column.len().min(1 << 16) || _mm_testz_si128(offsets, _mm_set1_epi16(!31)) == 0 {
+            gather_group(column, rows, out);
+            continue;
+        }
+        // SAFETY: the column has 32 bytes from the first row on.
+        let [low, high] = unsafe { column.as_ptr().add(first_row).cast::<[__m128i; 2]>().read_unaligned() };
+        let offsets = _mm_packus_epi16(offsets, offsets);
+        // The shuffles use the four low bits of an offset, and the fifth selects between them.
+        let bins = _mm_blendv_epi8(_mm_shuffle_epi8(low, offsets), _mm_shuffle_epi8(high, offsets), _mm_slli_epi16::<3>(offsets));
+        *out = _mm_cvtsi128_si64(bins).to_le_bytes();
+    }
+}
 
 /// Moves the rows that go left to the front, preserving order on both sides, and returns their count.
 fn stable_partition(simd_level: SimdLevel, rows: &mut [u16], scratch: &mut [u16], bins: &[u8], right_bins: BinRange) -> usize {

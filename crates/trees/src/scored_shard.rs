@@ -275,12 +275,7 @@ impl ScoredShard {
         } else {
             prefetch_slice(scores);
             for (node, _) in updater.node_splits.iter().enumerate().filter(|(_, split)| split.is_none()) {
-                let value = tree.values[node] * weight;
-                active_tree
-                    .partition
-                    .node(tree.growth_node_index(node))
-                    .iter()
-                    .for_each(|&row| scores[usize::from(row)] += value);
+                add_to_rows(active_tree.partition.node(tree.growth_node_index(node)), tree.values[node] * weight, scores);
             }
             // The partition does not cover validation rows or unsampled rows, so traverse the tree for those.
             if has_all_rows {
@@ -435,6 +430,16 @@ impl<'a> ScoreUpdater<'a> {
             scores[row] += self.tree.values[node] * self.factor;
         }
     }
+}
+
+/// Adds a value to the scores of some rows.
+fn add_to_rows(rows: &[u16], value: f64, scores: &mut [f64]) {
+    let (groups, rest) = rows.as_chunks::<8>();
+    // A group is copied first, so that the load of an index does not wait behind the previous row's store.
+    for group in groups {
+        group.map(usize::from).into_iter().for_each(|row| scores[row] += value);
+    }
+    rest.iter().for_each(|&row| scores[usize::from(row)] += value);
 }
 
 /// Returns the raw scores of a model in output-major order.

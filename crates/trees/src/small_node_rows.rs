@@ -11,7 +11,7 @@ use sheaf_numeric::simd::prefetch;
 use super::binned_tree::SplitRule;
 use super::cell_layout::{CellLayout, MAX_SMALL_NODE_ROWS};
 use super::gradient_pair::{FeatureHistogram, GradientPair, pack, unpack};
-use super::histogram_kernels::{RowMajorBins, SEQUENTIAL_ROWS, add_all, add_to_layout};
+use super::histogram_kernels::{RowMajorBins, SEQUENTIAL_ROWS, add_all, add_to_layout, add_words};
 use super::layout::{BinnedShard, bin_swizzle};
 use super::{BINS_PER_WORD, CELLS_PER_FEATURE};
 
@@ -314,17 +314,18 @@ impl<'a> SmallNodeReader<'a> {
     fn load(&mut self, feature: usize) {
         self.clear();
         self.loaded_feature = Some(feature);
-        let add = |cells: &mut [u64; CELLS_PER_FEATURE], bin: u8, pair| {
-            cells[usize::from(bin)] = cells[usize::from(bin)].wrapping_add(pair)
-        };
         if !self.loads_words {
             let cells = &mut self.cells[0];
-            return self.node.column(feature).for_each(|(bin, pair)| add(cells, bin, pair));
+            for (bin, pair) in self.node.column(feature) {
+                cells[usize::from(bin)] = cells[usize::from(bin)].wrapping_add(pair);
+            }
+            return;
         }
-        let cells = &mut self.cells[..BINS_PER_WORD];
-        for row in self.node.words.chunks_exact(self.node.stride()) {
-            let (pair, bins) = (row[0], row[1 + feature / BINS_PER_WORD].to_le_bytes());
-            cells.iter_mut().zip(bins).for_each(|(cells, bin)| add(cells, bin, pair));
+        let position = 1 + feature / BINS_PER_WORD;
+        let rows = self.node.words.chunks_exact(self.node.stride()).map(move |row| (row[0], row[position]));
+        match self.node.features - feature {
+            0..=4 => add_words::<4>(rows, self.cells.as_flattened_mut()),
+            _ => add_words::<BINS_PER_WORD>(rows, self.cells.as_flattened_mut()),
         }
     }
 }
