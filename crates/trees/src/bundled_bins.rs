@@ -5,10 +5,13 @@
 //! feature bundling (EFB), but is exact even if the features are not exclusive. Every shard can therefore choose its own
 //! default bins without affecting the model.
 
+use std::sync::{Arc, OnceLock};
+
 use sheaf_numeric::simd::prefetch;
 
 use super::CELLS_PER_FEATURE;
 use super::cell_layout::CellLayout;
+use super::gradient_pair::MAX_PACKED_ROWS;
 
 /// The number of rows from which the default bins and the density are estimated.
 const SAMPLE_ROWS: usize = 256;
@@ -23,17 +26,84 @@ const TILE_ROWS: usize = 1_024;
 const GATHERED_ROWS: usize = 64;
 /// The number of 16-bit slots in a word. Rows are padded to whole words with the slots below this, which are ignored.
 const SLOTS_PER_WORD: usize = 4;
+/// The mean number of rows per slot from which summing slot by slot is faster than row by row.
+const MIN_ROWS_PER_SLOT: usize = 32;
 
-/// The bins of a shard that differ from the default bins, in compressed sparse row form. A *slot* numbers a bin among
-/// the bins of all features.
+/// The bins of a shard that differ from the default bins, in compressed sparse row form.
 #[derive(Debug)]
 pub(super) struct BundledBins {
-    default_bins: Vec<u8>,
-    /// The first slot of each feature, followed by the number of slots.
-    first_slots: Vec<u16>,
+    table: Arc<SlotTable>,
     /// The first word of each row, followed by the number of words.
     row_starts: Vec<u32>,
     words: Vec<[u16; SLOTS_PER_WORD]>,
+    /// The same entries by slot, once a node with most of the rows has been summed.
+    slot_rows: OnceLock<SlotRows>,
+}
+
+/// The default bins and the slots of a shard. A *slot* numbers a bin among the bins of all features. Shards with similar
+/// rows have equal tables.
+#[derive(Debug, PartialEq, Eq)]
+struct SlotTable {
+    default_bins: Vec<u8>,
+    /// The first slot of each feature, followed by the number of slots.
+    first_slots: Vec<u16>,
+}
+
+/// The rows of each slot, in compressed sparse column form.
+#[derive(Debug)]
+struct SlotRows {
+    /// The first position of each slot, followed by the number of entries.
+    starts: Vec<u32>,
+    rows: Vec<u16>,
+}
+
+/// The packed sums of a node by slot. They can cover several shards, which then share the cost of [`Self::add_to_cells`].
+#[derive(Debug, Clone)]
+pub(super) struct SlotSums {
+    table: Arc<SlotTable>,
+    sums: Vec<u64>,
+    total: u64,
+    rows: usize,
+}
+
+impl SlotSums {
+    pub fn new(bundle: &BundledBins) -> Self {
+        Self { table: Arc::clone(&bundle.table), sums: vec![0; bundle.slot_count()], total: 0, rows: 0 }
+    }
+
+    pub fn rows(&self) -> usize {
+        self.rows
+    }
+
+    /// Returns whether the bundle has the same slots, and this many more rows cannot overflow the sums.
+    pub fn accepts(&self, bundle: &BundledBins, rows: usize) -> bool {
+        self.rows + rows <= MAX_PACKED_ROWS && self.table == bundle.table
+    }
+
+    /// Adds rows for which [`Self::accepts`] holds.
+    pub fn add(&mut self, bundle: &BundledBins, pairs: &[u64], rows: &[u16]) {
+        let has_long_slots = bundle.words.len() * SLOTS_PER_WORD >= MIN_ROWS_PER_SLOT * bundle.slot_count();
+        let total = match has_long_slots && 3 * rows.len() > 2 * bundle.rows() {
+            true => bundle.sum_by_slot(pairs, rows, &mut self.sums),
+            false => bundle.sum_by_row(pairs, rows, &mut self.sums),
+        };
+        self.total = self.total.wrapping_add(total);
+        self.rows += rows.len();
+    }
+
+    /// Adds the sums to packed cells in natural bin order. The layout's features start at `first_feature`.
+    pub fn add_to_cells(self, first_feature: usize, layout: &CellLayout, cells: &mut [u64]) {
+        let SlotTable { default_bins, first_slots } = &*self.table;
+        for feature in layout.present_features() {
+            let (cells, index, mut remainder) = (&mut cells[layout.cells(feature)], first_feature + feature, self.total);
+            let slots = usize::from(first_slots[index])..usize::from(first_slots[index + 1]);
+            for (cell, sum) in cells.iter_mut().zip(&self.sums[slots]) {
+                (*cell, remainder) = (cell.wrapping_add(*sum), remainder.wrapping_sub(*sum));
+            }
+            let default_cell = &mut cells[usize::from(default_bins[index])];
+            *default_cell = default_cell.wrapping_add(remainder);
+        }
+    }
 }
 
 impl BundledBins {
@@ -50,14 +120,17 @@ impl BundledBins {
         }
         let mut first_slots = vec![SLOTS_PER_WORD as u16];
         for (feature, column) in columns.chunks(rows).enumerate() {
-            first_slots.push(first_slots[feature].checked_add(u16::from(column.iter().copied().fold(0, u8::max)) + 1)?);
+            // Rounding up gives most shards the same slots, even if some lack a feature's last bins.
+            let bins = (u16::from(column.iter().copied().fold(1, u8::max)) + 1).next_power_of_two();
+            first_slots.push(first_slots[feature].checked_add(bins)?);
         }
-        let mut bundle = Self { default_bins, first_slots, row_starts: vec![0], words: Vec::new() };
+        let table = Arc::new(SlotTable { default_bins, first_slots });
+        let mut bundle = Self { table: Arc::clone(&table), row_starts: vec![0], words: Vec::new(), slot_rows: OnceLock::new() };
         let mut entries = Vec::new();
         for first_row in (0..rows).step_by(TILE_ROWS) {
             let tile = first_row..rows.min(first_row + TILE_ROWS);
             entries.clear();
-            for ((column, default_bin), first_slot) in columns.chunks(rows).zip(&bundle.default_bins).zip(&bundle.first_slots) {
+            for ((column, default_bin), first_slot) in columns.chunks(rows).zip(&table.default_bins).zip(&table.first_slots) {
                 let push = |row, bin| entries.push((row as u16, first_slot + u16::from(bin)));
                 for_each_other_bin(&column[tile.clone()], *default_bin, push);
             }
@@ -87,51 +160,87 @@ impl BundledBins {
 
     /// Returns the heap size in bytes.
     pub fn bytes(&self) -> usize {
-        3 * self.first_slots.len() + size_of_val(self.row_starts.as_slice()) + size_of_val(self.words.as_slice())
+        let by_row = size_of_val(self.row_starts.as_slice()) + size_of_val(self.words.as_slice());
+        let by_slot = self.slot_rows.get().map_or(0, |slots| size_of_val(&slots.starts[..]) + size_of_val(&slots.rows[..]));
+        3 * self.table.first_slots.len() + by_row + by_slot
     }
 
     pub fn default_bins(&self) -> &[u8] {
-        &self.default_bins
+        &self.table.default_bins
     }
 
     /// Returns the features of a row that are not in their default bins, with their bins.
     pub fn other_bins(&self, row: usize) -> impl Iterator<Item = (usize, u8)> {
-        let words = &self.words[self.row_starts[row] as usize..self.row_starts[row + 1] as usize];
-        words.as_flattened().iter().filter_map(|&slot| {
-            // Padding lies before the first feature.
-            let feature = self.first_slots.partition_point(|first_slot| *first_slot <= slot).checked_sub(1)?;
-            Some((feature, (slot - self.first_slots[feature]) as u8))
+        let first_slots = &self.table.first_slots;
+        self.row_slots(row).map(move |slot| {
+            let feature = first_slots.partition_point(|first_slot| *first_slot <= slot) - 1;
+            (feature, (slot - first_slots[feature]) as u8)
         })
     }
 
-    fn slot_count(&self) -> usize {
-        usize::from(self.first_slots[self.default_bins.len()])
+    /// Returns the slots of a row, without the padding.
+    fn row_slots(&self, row: usize) -> impl Iterator<Item = u16> {
+        let words = &self.words[self.row_starts[row] as usize..self.row_starts[row + 1] as usize];
+        words.as_flattened().iter().copied().filter(|slot| usize::from(*slot) >= SLOTS_PER_WORD)
     }
 
-    /// Returns whether [`Self::add`] is faster for this many rows than updating every feature.
+    fn rows(&self) -> usize {
+        self.row_starts.len() - 1
+    }
+
+    pub fn slot_count(&self) -> usize {
+        usize::from(self.table.first_slots[self.table.default_bins.len()])
+    }
+
+    /// Returns whether [`SlotSums`] are faster for this many rows than updating every feature.
     pub fn is_faster(&self, layout: &CellLayout, rows: usize) -> bool {
         let row_cost = SLOT_COST * SLOTS_PER_WORD * self.words.len() / self.row_starts.len() + ROW_COST;
         let cost = rows * row_cost + self.slot_count() / SLOTS_PER_UPDATE;
         rows > 0 && layout.present_features().nth(cost / rows).is_some()
     }
 
-    /// Adds rows to packed cells in natural bin order. The layout's features start at `first_feature`.
-    pub fn add(&self, first_feature: usize, layout: &CellLayout, pairs: &[u64], rows: &[u16], cells: &mut [u64]) {
-        let mut sums = vec![0; self.slot_count()];
-        let total = self.sum_slots(pairs, rows, &mut sums);
-        for feature in layout.present_features() {
-            let (cells, index, mut remainder) = (&mut cells[layout.cells(feature)], first_feature + feature, total);
-            for (cell, sum) in cells.iter_mut().zip(&sums[self.first_slots[index].into()..self.first_slots[index + 1].into()]) {
-                (*cell, remainder) = (cell.wrapping_add(*sum), remainder.wrapping_sub(*sum));
+    /// Lists the rows of each slot, with a counting sort.
+    fn transpose(&self) -> SlotRows {
+        let mut starts = vec![0u32; self.slot_count() + 1];
+        (0..self.rows()).flat_map(|row| self.row_slots(row)).for_each(|slot| starts[usize::from(slot)] += 1);
+        let entries = starts.iter_mut().fold(0u32, |start, count| start + std::mem::replace(count, start));
+        let mut positions = starts.clone();
+        let mut rows = vec![0; entries as usize];
+        for row in 0..self.rows() {
+            for slot in self.row_slots(row).map(usize::from) {
+                rows[positions[slot] as usize] = row as u16;
+                positions[slot] += 1;
             }
-            let default_cell = &mut cells[usize::from(self.default_bins[index])];
-            *default_cell = default_cell.wrapping_add(remainder);
         }
+        SlotRows { starts, rows }
+    }
+
+    /// Like [`Self::sum_by_row`], but visits all rows of the shard. It keeps each sum in a register, so an entry takes
+    /// less than half the time.
+    #[inline(never)]
+    fn sum_by_slot(&self, pairs: &[u64], rows: &[u16], sums: &mut [u64]) -> u64 {
+        let difference = rows.iter().zip(&rows[1..]).fold(rows[0], |bits, (row, next)| bits | (next.wrapping_sub(*row) ^ 1));
+        let mut node_pairs: Vec<u64> = Vec::new();
+        let pairs = if difference == 0 && rows.len() == self.rows() {
+            &pairs[..self.rows()]
+        } else {
+            node_pairs.resize(self.rows(), 0);
+            rows.iter().map(|row| usize::from(*row)).for_each(|row| node_pairs[row] = node_pairs[row].wrapping_add(pairs[row]));
+            &node_pairs[..]
+        };
+        let total = pairs.iter().copied().fold(0, u64::wrapping_add);
+        let slots = self.slot_rows.get_or_init(|| self.transpose());
+        for (sum, bounds) in sums.iter_mut().zip(slots.starts.windows(2)) {
+            let rows = &slots.rows[bounds[0] as usize..bounds[1] as usize];
+            // SAFETY: `transpose` lists only rows of the shard, and `pairs` has an element for each of those.
+            *sum = rows.iter().map(|row| unsafe { *pairs.get_unchecked(usize::from(*row)) }).fold(*sum, u64::wrapping_add);
+        }
+        total
     }
 
     /// Adds the gradient pair of each row to the sums of its slots, and returns the total of the rows.
     #[inline(never)]
-    fn sum_slots(&self, pairs: &[u64], rows: &[u16], sums: &mut [u64]) -> u64 {
+    fn sum_by_row(&self, pairs: &[u64], rows: &[u16], sums: &mut [u64]) -> u64 {
         assert_eq!(sums.len(), self.slot_count(), "expected one sum per slot");
         let (mut total, mut tile) = (0u64, [(0, &self.words[..0]); GATHERED_ROWS]);
         for rows in rows.chunks(GATHERED_ROWS) {
@@ -144,9 +253,9 @@ impl BundledBins {
             for &(pair, words) in &tile[..rows.len()] {
                 total = total.wrapping_add(pair);
                 for word in words {
-                    for slot in word {
+                    for slot in word.map(usize::from) {
                         // SAFETY: `new` gives each feature slots up to its highest bin, so all are below their count.
-                        let sum = unsafe { sums.get_unchecked_mut(usize::from(*slot)) };
+                        let sum = unsafe { sums.get_unchecked_mut(slot) };
                         *sum = sum.wrapping_add(pair);
                     }
                 }
@@ -156,20 +265,30 @@ impl BundledBins {
     }
 }
 
-/// Returns the most frequent bin among [`SAMPLE_ROWS`] evenly spaced rows, and its count.
+/// Returns the most frequent bin among [`SAMPLE_ROWS`] evenly spaced rows, and its count. Bin 0 is preferred if it
+/// comes close, so that shards agree on columns without a dominant bin.
 fn estimate_default_bin(column: &[u8]) -> (u8, usize) {
     let mut counts = [0u16; CELLS_PER_FEATURE];
     (0..SAMPLE_ROWS).for_each(|index| counts[usize::from(column[index * column.len() / SAMPLE_ROWS])] += 1);
     let count = counts.into_iter().max().unwrap_or_default();
+    let count = if usize::from(count - counts[0]) > SAMPLE_ROWS / 4 { count } else { counts[0] };
     (counts.iter().position(|other| *other == count).unwrap_or_default() as u8, usize::from(count))
 }
 
-/// Calls `visit` with the row and bin of every value other than `default_bin`, testing eight rows at a time.
+/// Calls `visit` with the row and bin of every value of a tile other than `default_bin`.
 #[inline(always)]
 fn for_each_other_bin(column: &[u8], default_bin: u8, mut visit: impl FnMut(usize, u8)) {
     let (words, rest) = column.as_chunks::<8>();
-    for (index, bins) in words.iter().enumerate() {
-        let mut difference = u64::from_le_bytes(*bins) ^ u64::from_le_bytes([default_bin; 8]);
+    let compare = |bins: &[u8; 8]| u64::from_le_bytes(*bins) ^ u64::from_le_bytes([default_bin; 8]);
+    // First mark the words that differ, because a branch on each would be unpredictable.
+    const { assert!(TILE_ROWS / 8 <= u128::BITS as usize) };
+    let mark = |words: &[[u8; 8]]| words.iter().rfold(0u64, |marks, bins| 2 * marks + u64::from(compare(bins) != 0));
+    let mut marks = words.chunks(64).rfold(0u128, |marks, words| (marks << 64) | u128::from(mark(words)));
+    while marks != 0 {
+        let index = marks.trailing_zeros() as usize;
+        marks &= marks - 1;
+        let bins = &words[index];
+        let mut difference = compare(bins);
         while difference != 0 {
             let byte = difference.trailing_zeros() as usize / 8;
             visit(index * 8 + byte, bins[byte]);

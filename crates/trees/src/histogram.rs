@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use sheaf_numeric::simd::prefetch;
 
-use super::bundled_bins::BundledBins;
+use super::bundled_bins::{BundledBins, SlotSums};
 use super::cell_layout::CellLayout;
 use super::gradient_pair::{GradientPair, MAX_PACKED_ROWS, pack_sums, unpack};
 use super::histogram_kernels::{CELLS_PER_LINE, RowMajorBins, SEQUENTIAL_ROWS, add_all, add_to_layout};
@@ -46,6 +46,8 @@ pub struct Histogram {
     /// The flushed sums. Empty until the first flush.
     wide_cells: Vec<GradientPair>,
     queue: RowQueue,
+    /// The sums of bundled rows that are not in the cells yet.
+    slot_sums: Option<SlotSums>,
     /// All rows, while the node is small. The other buffers are empty in that case.
     small_rows: SmallNodeRows,
 }
@@ -147,8 +149,10 @@ impl Histogram {
             return self.small_rows.add(binned, self.first_feature, pairs, rows);
         }
         self.expand_small_rows();
-        let bundle = binned.bundle().filter(|bundle| bundle.is_faster(&self.layout, rows.len()));
-        let is_dense = bundle.is_none() && self.layout.is_uniform();
+        if let Some(bundle) = binned.bundle().filter(|bundle| self.prefers_bundle(bundle, rows.len())) {
+            return self.add_bundled(bundle, pairs, rows);
+        }
+        let is_dense = self.layout.is_uniform();
         // Queue a small number of rows. The queue copies entire rows, so it requires narrow rows and a histogram of all
         // features.
         if is_dense
@@ -159,15 +163,32 @@ impl Histogram {
             return self.enqueue(binned, pairs, rows);
         }
         let first_word = self.first_feature / BINS_PER_WORD;
-        let bins = || RowMajorBins { words: binned.words(), stride: binned.stride(), first_word, is_swizzled: true };
+        let bins = RowMajorBins { words: binned.words(), stride: binned.stride(), first_word, is_swizzled: true };
         for rows in rows.chunks(MAX_PACKED_ROWS) {
             // Only the dense kernel leaves the bins swizzled.
             self.reserve_packed(rows.len(), /* is_swizzled */ is_dense);
-            match bundle {
-                Some(bundle) => bundle.add(self.first_feature, &self.layout, pairs, rows, &mut self.packed),
-                None if is_dense => add_all(self.layout.features(), bins(), pairs, rows, &mut self.packed),
-                None => add_to_layout(&self.layout, bins(), pairs, rows, &mut self.packed),
+            match is_dense {
+                true => add_all(self.layout.features(), bins, pairs, rows, &mut self.packed),
+                false => add_to_layout(&self.layout, bins, pairs, rows, &mut self.packed),
             }
+        }
+    }
+
+    /// Returns whether this many rows are added faster from a bundle than from row-major bins.
+    fn prefers_bundle(&self, bundle: &BundledBins, rows: usize) -> bool {
+        bundle.is_faster(&self.layout, rows) || self.slot_sums.as_ref().is_some_and(|sums| sums.accepts(bundle, rows))
+    }
+
+    fn add_bundled(&mut self, bundle: &BundledBins, pairs: &[u64], rows: &[u16]) {
+        for rows in rows.chunks(MAX_PACKED_ROWS) {
+            if self.slot_sums.as_ref().is_some_and(|sums| !sums.accepts(bundle, rows.len())) {
+                self.drain();
+            }
+            self.slot_sums.get_or_insert_with(|| SlotSums::new(bundle)).add(bundle, pairs, rows);
+        }
+        // The slots cover all features, so they would take too much memory beside a histogram of a few.
+        if bundle.slot_count() > 2 * self.layout.cell_count() {
+            self.drain();
         }
     }
 
@@ -175,7 +196,7 @@ impl Histogram {
     /// just these rows saves building that layout for the whole shard.
     fn needs_only_few_rows(&self, bundle: &BundledBins, rows: usize) -> bool {
         self.rows + rows as u64 <= self.layout.max_small_rows() as u64
-            || (!bundle.is_faster(&self.layout, rows) && bundle.is_faster(&self.layout, MAX_SHARD_ROWS))
+            || (!self.prefers_bundle(bundle, rows) && bundle.is_faster(&self.layout, MAX_SHARD_ROWS))
     }
 
     /// Returns whether all rows can stay in row form, `new_rows` of which are not in `small_rows` yet.
@@ -213,8 +234,12 @@ impl Histogram {
         self.queue.pairs.extend(rows.iter().map(|&row| pairs[usize::from(row)]));
     }
 
-    /// Adds the queued rows to the cells.
+    /// Adds the slot sums and the queued rows to the cells.
     fn drain(&mut self) {
+        if let Some(sums) = self.slot_sums.take() {
+            self.reserve_packed(sums.rows(), /* is_swizzled */ false);
+            sums.add_to_cells(self.first_feature, &self.layout, &mut self.packed);
+        }
         let mut queue = std::mem::take(&mut self.queue);
         if queue.pairs.is_empty() {
             return;
@@ -279,7 +304,7 @@ impl Histogram {
 
     /// Returns this histogram after [`Histogram::normalize`], cloning it only if necessary.
     pub(super) fn normalized(&self) -> std::borrow::Cow<'_, Self> {
-        if self.queue.pairs.is_empty() && !self.is_swizzled {
+        if self.queue.pairs.is_empty() && self.slot_sums.is_none() && !self.is_swizzled {
             return std::borrow::Cow::Borrowed(self);
         }
         let mut histogram = self.clone();
@@ -538,6 +563,32 @@ mod tests {
             assert_eq!(into_pairs(histogram)[7 * CELLS_PER_FEATURE..][..2], [[0, 1_960], [0, 40]]);
         }
         assert!(binned.bytes() < rows * features * 11 / 10);
+    }
+
+    #[test]
+    fn bundled_shards_with_equal_and_different_slots_add_up() {
+        let (rows, features) = (20_003, 40);
+        let [indicators, inverted] = [0u8, 1].map(|flip| {
+            let value = move |i, j| u8::from(pseudorandom(i, j).is_multiple_of(20)) ^ flip;
+            let columns = (0..features).flat_map(|j| (0..rows).map(move |i| value(i, j)));
+            BinnedShard::from_columns(rows, features, columns.collect())
+        });
+        // More than three of these shards would overflow packed sums.
+        let pairs: Vec<[i32; 2]> = (0..rows).map(|i| [32_000 - i as i32 % 99, i as i32 % 7]).collect();
+        let packed: Vec<u64> = pairs.iter().map(|p| pack(p[0], p[1])).collect();
+        let all: Vec<u16> = (0..rows as u16).collect();
+        let repeated: Vec<u16> = all.iter().map(|row| row / 2 * 2).collect();
+        let parts = [&all[..], &all[9..], &repeated[..], &all[..1], &all[..], &all[..5_000]];
+        let mut histogram = Histogram::new(0, CellLayout::uniform(features));
+        let mut expected = vec![[0i64; 2]; features * CELLS_PER_FEATURE];
+        for (binned, part) in parts.map(|part| (&indicators, part)).into_iter().chain([(&inverted, &all[..])]) {
+            assert!(binned.bundle().is_some());
+            histogram.add(binned, &packed, part);
+            for (sum, cell) in expected.iter_mut().zip(naive_histogram(binned, &pairs, part, &Vec::from_iter(0..features))) {
+                *sum = [sum[0] + cell[0], sum[1] + cell[1]];
+            }
+        }
+        assert!(into_pairs(histogram) == expected);
     }
 
     #[test]
