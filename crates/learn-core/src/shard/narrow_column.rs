@@ -3,7 +3,6 @@
 //! A row stores a *code*, which is its value minus the column's base. There are at most 256 codes, so counting and
 //! binning work on a table of their values instead of on a float per row.
 
-use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
@@ -182,14 +181,13 @@ impl NarrowColumn {
             codes.for_each(|(row, code)| counts[usize::from(*code)] += u64::from(read_bit(mask, row)));
             return self.list_counts(counts);
         }
-        // Each byte of the mask overlaps two stored bytes.
-        let codes = &self.storage.codes[first / 8..];
-        let shifted = || mask.iter().map(|byte| (u16::from(*byte) << (first % 8)).to_le_bytes());
-        let low: u32 = shifted().zip(codes).map(|([low, _], code)| (low & code).count_ones()).sum();
-        let next_codes = codes.get(1..).unwrap_or_default();
-        let high: u32 = shifted().zip(next_codes).map(|([_, high], code)| (high & code).count_ones()).sum();
-        let rows: u32 = mask.iter().map(|byte| byte.count_ones()).sum();
-        self.list_counts([rows - low - high, low + high].map(u64::from))
+        let (mut rows, mut ones) = (0, 0);
+        for row in (0..8 * mask.len()).step_by(64) {
+            let selected = read_word(mask, row);
+            rows += u64::from(selected.count_ones());
+            ones += u64::from((selected & read_word(&self.storage.codes, first + row)).count_ones());
+        }
+        self.list_counts([rows - ones, ones])
     }
 
     fn count_bytes(&self, codes: impl Iterator<Item = u8>) -> Vec<(f32, u64)> {
@@ -218,15 +216,13 @@ impl NarrowColumn {
     }
 
     fn decode_stored(&self, stored: Range<usize>) -> Vec<f32> {
-        let codes = if self.layout.is_bits {
-            let mut codes = vec![0; stored.len()];
-            unpack_bits(&self.storage.codes, stored.start, [0, 1], &mut codes);
-            Cow::Owned(codes)
-        } else {
-            Cow::Borrowed(&self.storage.codes[stored])
-        };
         let layout = self.layout.clone();
-        codes.iter().map(|code| layout.decode(*code)).collect()
+        if !layout.is_bits {
+            return self.storage.codes[stored].iter().map(|code| layout.decode(*code)).collect();
+        }
+        let mut values = vec![0.0; stored.len()];
+        unpack_bits(&self.storage.codes, stored.start, [layout.decode(0), layout.decode(1)], &mut values);
+        values
     }
 }
 
@@ -241,6 +237,17 @@ fn to_integer(value: f32) -> i32 {
 #[inline(always)]
 fn read_bit(bits: &[u8], position: usize) -> u8 {
     bits[position / 8] >> (position % 8) & 1
+}
+
+/// Returns the 64 bits from `position` on, with zeros past the end.
+#[inline(always)]
+fn read_word(bits: &[u8], position: usize) -> u64 {
+    let bytes = bits.get(position / 8..).unwrap_or_default();
+    let wide = match bytes.first_chunk() {
+        Some(chunk) => u128::from_le_bytes(*chunk),
+        None => bytes.iter().rfold(0u128, |wide, byte| (wide << 8) | u128::from(*byte)),
+    };
+    (wide >> (position % 8)) as u64
 }
 
 /// Divides a range into three, of which the middle one consists of all whole, aligned blocks of `size`.
@@ -266,15 +273,14 @@ fn pack_bits(bytes: &[u8], zero: u8) -> Vec<u8> {
 }
 
 /// Fills `out` with `table[bit]` for the bits from `first` onward.
-fn unpack_bits(bits: &[u8], first: usize, table: [u8; 2], out: &mut [u8]) {
+fn unpack_bits<T: Copy>(bits: &[u8], first: usize, table: [T; 2], out: &mut [T]) {
     let [head, body, tail] = split_at_multiples(first..first + out.len(), 8);
     head.chain(tail).for_each(|position| out[position - first] = table[usize::from(read_bit(bits, position))]);
     let groups = out[body.start - first..body.end - first].as_chunks_mut::<8>().0;
+    let nibbles: [[T; 4]; 16] = std::array::from_fn(|nibble| std::array::from_fn(|bit| table[(nibble >> bit) & 1]));
     for (group, byte) in groups.iter_mut().zip(&bits[body.start / 8..]) {
-        // Byte `k` keeps only bit `k`, which the addition carries to its top.
-        let spread = u64::from_le_bytes([*byte; 8]) & 0x8040_2010_0804_0201;
-        let ones = (spread.wrapping_add(0x7f * BYTE_ONES) >> 7) & BYTE_ONES;
-        *group = (ones.wrapping_mul(u64::from(table[0] ^ table[1])) ^ u64::from_le_bytes([table[0]; 8])).to_le_bytes();
+        group[..4].copy_from_slice(&nibbles[usize::from(*byte & 15)]);
+        group[4..].copy_from_slice(&nibbles[usize::from(*byte >> 4)]);
     }
 }
 
