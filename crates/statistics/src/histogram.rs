@@ -72,18 +72,34 @@ impl CellCounts {
         if !value.is_finite() {
             return;
         }
-        self.add_at_gap(edges, edges.partition_point(|edge| *edge < value), value, rows);
-    }
-
-    /// Counts `rows` occurrences of a finite number that has `gap` edges below it.
-    #[inline]
-    fn add_at_gap(&mut self, edges: &[f64], gap: usize, value: f64, rows: u64) {
+        let gap = edges.partition_point(|edge| *edge < value);
         let is_edge = edges.get(gap) == Some(&value);
         self.rows[2 * gap + usize::from(is_edge)] += rows;
         if !is_edge {
             self.sums[gap] = clamp_to_finite(self.sums[gap] + value * rows as f64);
         }
         self.extend_range(value);
+    }
+
+    /// Counts the leading values that ascend from the counted number `last` without reaching the next edge, and returns
+    /// how many there are. Their sums stay in registers.
+    fn add_ascending(&mut self, edges: &[f64], mut last: f64, value_counts: &[(f64, u64)]) -> usize {
+        let gap = edges.partition_point(|edge| *edge <= last);
+        let next_edge = edges.get(gap).copied().unwrap_or(f64::INFINITY);
+        let (mut sum, mut total_rows, mut length) = (self.sums[gap], 0u64, 0usize);
+        for &(value, rows) in value_counts {
+            let next_sum = sum + value * rows as f64;
+            if !(last < value && value < next_edge && next_sum.is_finite()) {
+                break;
+            }
+            (sum, last) = (next_sum, value);
+            total_rows += rows;
+            length += 1;
+        }
+        self.sums[gap] = sum;
+        self.rows[2 * gap] += total_rows;
+        self.extend_range(last);
+        length
     }
 
     /// Counts `rows` occurrences of a string.
@@ -148,13 +164,10 @@ impl ColumnDistribution {
 
     pub(crate) fn from_edges(edges: Vec<f64>, value_counts: &[(f64, u64)]) -> Self {
         let mut cells = HistogramGrid::Edges(edges.clone()).empty_counts();
-        let mut gap = 0;
-        for (value, rows) in value_counts.iter().filter(|(value, _)| value.is_finite()) {
-            // In ascending order, most values are in the same gap as the previous one.
-            if edges.get(gap).is_some_and(|edge| edge < value) || edges[..gap].last().is_some_and(|edge| edge >= value) {
-                gap = edges.partition_point(|edge| edge < value);
-            }
-            cells.add_at_gap(&edges, gap, *value, *rows);
+        let mut remaining = value_counts;
+        while let Some((&(value, rows), rest)) = remaining.split_first() {
+            cells.add_number(&edges, value, rows);
+            remaining = if value.is_finite() { &rest[cells.add_ascending(&edges, value, rest)..] } else { rest };
         }
         Self { grid: HistogramGrid::Edges(edges), counts: cells }
     }

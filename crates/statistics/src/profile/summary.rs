@@ -11,7 +11,8 @@ use crate::sort_key::{from_sort_key, to_sort_key};
 
 /// Counts the finite numbers by sort key.
 pub fn count_finite_numbers(numbers: impl Iterator<Item = f64>) -> SortedRuns<u64, u64> {
-    let mut keys: Vec<u64> = numbers.filter(|number| number.is_finite()).map(to_sort_key).collect();
+    let mut keys: Vec<u64> = Vec::with_capacity(numbers.size_hint().0);
+    keys.extend(numbers.filter(|number| number.is_finite()).map(to_sort_key));
     keys.sort_unstable();
     runs_from_sorted(keys.into_iter().map(|key| (key, 1)))
 }
@@ -58,16 +59,19 @@ impl NumberCounts {
         let rows = total_count(&self.0) as f64;
         let mean = match &self.0[..] {
             [(constant, _)] => *constant,
-            _ => self.sum(|value| value) / rows,
+            counts => CompensatedSum::from_terms(counts.iter().map(|(value, count)| value * *count as f64)).value() / rows,
         };
-        let square = |value: f64| (value - mean) * (value - mean);
-        let cube = |value: f64| square(value) * (value - mean);
-        [mean, self.sum(square) / rows, self.sum(cube) / rows, self.sum(|value| cube(value) * (value - mean)) / rows]
-    }
-
-    /// Returns the sum of `term` over all rows.
-    fn sum(&self, term: impl Fn(f64) -> f64) -> f64 {
-        CompensatedSum::from_terms(self.0.iter().map(|(value, rows)| term(*value) * *rows as f64)).value()
+        let mut sums = [CompensatedSum::default(); 3];
+        for &(value, count) in &self.0 {
+            let deviation = value - mean;
+            let mut power = deviation;
+            for sum in &mut sums {
+                power *= deviation;
+                sum.add(power * count as f64);
+            }
+        }
+        let [variance, third_moment, fourth_moment] = sums.map(|sum| sum.value() / rows);
+        [mean, variance, third_moment, fourth_moment]
     }
 
     /// Returns the quantiles at [`PROBABILITIES`], or an empty list if there are no values.
