@@ -8,6 +8,7 @@
 
 pub mod algorithm;
 mod binned_sums;
+pub mod bit_packing;
 pub mod blob;
 mod erased;
 pub mod exchange;

@@ -3,8 +3,8 @@
 //! Whether a row is sampled depends only on the seed, shard and row. Values are stored as order-preserving keys, and
 //! samples are merged by concatenation.
 
-use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use sheaf_learn_core::bit_packing::PackedIntegers;
 use sheaf_learn_core::kernels::random::generate_bits;
 use sheaf_numeric::philox::RandomStream;
 
@@ -145,43 +145,18 @@ fn sort_keys(mut keys: Vec<u64>, trailing_zeros: u32) -> Vec<u64> {
     keys
 }
 
-/// Sorted keys, delta-encoded and without their common trailing zeros, so that postcard's varints are short.
-struct DeltaEncodedKeys<'a> {
-    keys: &'a [u64],
-    /// The number of trailing zero bits that all keys share.
-    zeros: u32,
-}
-
-impl Serialize for DeltaEncodedKeys<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut seq = serializer.serialize_seq(Some(self.keys.len()))?;
-        let mut previous_key = 0;
-        for &key in self.keys {
-            seq.serialize_element(&((key - previous_key) >> self.zeros))?;
-            previous_key = key;
-        }
-        seq.end()
-    }
-}
-
 impl Serialize for ColumnSample {
     /// Serializes the keys in sorted order, so that equal samples have equal bytes.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let shift = self.count_trailing_zeros();
-        let sorted = sort_keys(self.keys.clone(), shift);
-        (shift, DeltaEncodedKeys { keys: &sorted, zeros: shift }, self.zeros, self.missing).serialize(serializer)
+        let sorted = sort_keys(self.keys.clone(), self.count_trailing_zeros());
+        (PackedIntegers::from_sorted(sorted), self.zeros, self.missing).serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for ColumnSample {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let (shift, mut keys, zeros, missing) = <(u32, Vec<u64>, u64, u64)>::deserialize(deserializer)?;
-        let mut previous_key = 0u64;
-        for key in &mut keys {
-            previous_key = previous_key.wrapping_add(key.checked_shl(shift).unwrap_or(0));
-            *key = previous_key;
-        }
-        Ok(Self { keys, zeros, missing })
+        let (keys, zeros, missing) = <(PackedIntegers, u64, u64)>::deserialize(deserializer)?;
+        Ok(Self { keys: keys.into_sorted(), zeros, missing })
     }
 }
 
@@ -220,7 +195,7 @@ mod tests {
             assert_eq!(sheaf_learn_core::program::decode::<ColumnSample>("keys", &bytes).unwrap().sorted(), sample.sorted());
             bytes.len()
         };
-        assert!(encoded_size(0.25) < 4_000 && encoded_size(0.1) > 6_000, "{} {}", encoded_size(0.25), encoded_size(0.1));
+        assert!(encoded_size(0.25) < 2_000 && encoded_size(0.1) > 4_000, "{} {}", encoded_size(0.25), encoded_size(0.1));
     }
 
     #[test]

@@ -3,7 +3,8 @@
 
 use std::ops::Range;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use sheaf_learn_core::bit_packing::PackedIntegers;
 use sheaf_learn_core::kernels::ColumnFloat;
 use sheaf_learn_core::shard::{EncodedColumn, F32Column, NarrowColumn};
 use sheaf_numeric::partial::MergeablePartial;
@@ -28,7 +29,11 @@ const ABBREVIATED_PREFIX_BYTES: usize = 44;
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ColumnProfilePartial {
     /// A numeric column. Its missing and infinite counts come from its moments.
-    Numbers { zeros: u64, values: ColumnValues<u64> },
+    Numbers {
+        zeros: u64,
+        #[serde(serialize_with = "pack_numbers", deserialize_with = "unpack_numbers")]
+        values: ColumnValues<u64>,
+    },
     /// A string column.
     #[serde(rename = "Texts")]
     Strings { rows: u64, nulls: u64, values: ColumnValues<Vec<u8>> },
@@ -40,6 +45,17 @@ pub(super) struct ColumnValues<V> {
     distinct: DistinctValues<V>,
     #[serde(rename = "drawn")]
     sample_counts: SortedRuns<V, u64>,
+}
+
+/// Serializes a numeric column with a bit-packed sample, which is most of a profile's traffic.
+fn pack_numbers<S: Serializer>(values: &ColumnValues<u64>, serializer: S) -> Result<S::Ok, S::Error> {
+    let (keys, counts): (Vec<u64>, Vec<u64>) = values.sample_counts.iter().copied().unzip();
+    (&values.distinct, PackedIntegers::from_sorted(keys), PackedIntegers(counts)).serialize(serializer)
+}
+
+fn unpack_numbers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ColumnValues<u64>, D::Error> {
+    let (distinct, keys, counts) = <(DistinctValues<u64>, PackedIntegers, PackedIntegers)>::deserialize(deserializer)?;
+    Ok(ColumnValues { distinct, sample_counts: keys.into_sorted().into_iter().zip(counts.0).collect() })
 }
 
 impl<V: DistinctKey> MergeablePartial for ColumnValues<V> {

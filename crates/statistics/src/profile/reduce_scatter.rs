@@ -14,7 +14,7 @@ use super::{DataProfiler, PROFILE_SAMPLE_ROWS, Partial, State};
 use crate::moments::NumericMoments;
 use crate::{BySplit, PerColumn};
 
-/// The approximate encoded size of one sampled value.
+/// The approximate cost of receiving and summarizing one sampled value, as a number of bytes.
 const VALUE_BYTES: u64 = 10;
 /// The approximate size of the sketches that one worker sends for one column.
 const SKETCH_BYTES: u64 = 2 << 10;
