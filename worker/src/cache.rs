@@ -62,6 +62,8 @@ struct ShardCacheState {
     eviction_count: AtomicU64,
     state_directory: Arc<StateDirectory>,
     parts: Mutex<HashMap<PartKey, CachedPart>>,
+    /// Locked before `parts` if both are needed.
+    pins: Mutex<Vec<Arc<ShardPin>>>,
     input_cache: OnceLock<Arc<InputCache>>,
 }
 
@@ -70,8 +72,6 @@ struct ShardCacheState {
 struct CachedPart {
     /// The number of open stages that use the part.
     user_count: usize,
-    /// The shard ranges that running steps are reading.
-    pinned: Vec<Arc<[Range<u32>]>>,
     shards: BTreeMap<u32, CacheEntry>,
     /// Held by the stage that is currently encoding the part.
     encoding_lock: Arc<tokio::sync::Mutex<()>>,
@@ -83,16 +83,18 @@ impl CachedPart {
             .values()
             .any(|entry| matches!(entry, CacheEntry::Memory { values: PartValues::Column(EncodedColumn::Bytes { .. }), .. }))
     }
+}
 
-    fn is_pinned(&self, shard: u32) -> bool {
-        self.pinned.iter().any(|ranges| ranges.iter().any(|range| range.contains(&shard)))
-    }
+/// The parts and shards that a running step is reading.
+struct ShardPin {
+    keys: Arc<[PartKey]>,
+    ranges: Vec<Range<u32>>,
 }
 
 /// Protects parts from eviction under memory pressure until it is dropped.
 pub struct PartUsageGuard {
     cache: ShardCache,
-    keys: Vec<PartKey>,
+    keys: Arc<[PartKey]>,
     /// The ranges that were last found complete, and the eviction count at that time.
     complete_ranges: Mutex<(Vec<Range<u32>>, u64)>,
 }
@@ -100,7 +102,7 @@ pub struct PartUsageGuard {
 impl Drop for PartUsageGuard {
     fn drop(&mut self) {
         let mut parts = self.cache.parts();
-        for key in &self.keys {
+        for key in self.keys.iter() {
             if let Some(part) = parts.get_mut(key) {
                 part.user_count -= 1;
             }
@@ -112,13 +114,9 @@ impl PartUsageGuard {
     /// Pins these shards of the parts for a step. Call this before checking which shards are missing, so that none is
     /// evicted between the check and its use.
     pub fn pin_shards(&self, ranges: &[Range<u32>]) -> PinnedShards {
-        let ranges: Arc<[Range<u32>]> = ranges.into();
-        let mut parts = self.cache.parts();
-        for key in &self.keys {
-            parts.entry(*key).or_default().pinned.push(Arc::clone(&ranges));
-        }
-        drop(parts);
-        PinnedShards { cache: self.cache.clone(), keys: self.keys.clone(), ranges }
+        let pin = Arc::new(ShardPin { keys: Arc::clone(&self.keys), ranges: ranges.to_vec() });
+        self.cache.pins().push(Arc::clone(&pin));
+        PinnedShards { cache: self.cache.clone(), pin }
     }
 
     /// Returns whether all parts of these pinned shards are cached. Asking again for the same ranges, as every step does,
@@ -135,14 +133,17 @@ impl PartUsageGuard {
 
     /// Evicts the parts of one shard, except those that a step has pinned.
     pub fn evict_shard(&self, shard: u32) {
+        let pins = self.cache.pins();
+        let shard_pins = pins.iter().filter(|pin| pin.ranges.iter().any(|range| range.contains(&shard)));
+        let pinned_keys: BTreeSet<PartKey> = shard_pins.flat_map(|pin| pin.keys.iter().copied()).collect();
         let mut parts = self.cache.parts();
         self.cache.inner.eviction_count.fetch_add(1, Ordering::SeqCst);
         let remove_unpinned = |key: &PartKey| {
-            let part = parts.get_mut(key).filter(|part| !part.is_pinned(shard))?;
+            let part = parts.get_mut(key).filter(|_| !pinned_keys.contains(key))?;
             part.shards.remove(&shard)
         };
         let evicted: Vec<Option<CacheEntry>> = self.keys.iter().map(remove_unpinned).collect();
-        drop(parts);
+        drop((parts, pins));
         // Dropping an entry may delete a file, so do it without holding the lock.
         drop(evicted);
     }
@@ -151,25 +152,19 @@ impl PartUsageGuard {
 /// Keeps other stages, and earlier commands of the same stage, from evicting these shards until it is dropped.
 pub struct PinnedShards {
     cache: ShardCache,
-    keys: Vec<PartKey>,
-    ranges: Arc<[Range<u32>]>,
+    pin: Arc<ShardPin>,
 }
 
 impl PinnedShards {
     /// Returns the pinned shard ranges.
     pub fn ranges(&self) -> &[Range<u32>] {
-        &self.ranges
+        &self.pin.ranges
     }
 }
 
 impl Drop for PinnedShards {
     fn drop(&mut self) {
-        let mut parts = self.cache.parts();
-        for key in &self.keys {
-            if let Some(part) = parts.get_mut(key) {
-                part.pinned.retain(|pinned_ranges| !Arc::ptr_eq(pinned_ranges, &self.ranges));
-            }
-        }
+        self.cache.pins().retain(|pin| !Arc::ptr_eq(pin, &self.pin));
     }
 }
 
@@ -201,6 +196,7 @@ impl ShardCache {
                 eviction_count: AtomicU64::new(0),
                 state_directory,
                 parts: Mutex::default(),
+                pins: Mutex::default(),
                 input_cache: OnceLock::new(),
             }),
         }
@@ -232,7 +228,7 @@ impl ShardCache {
         for key in keys {
             parts.entry(*key).or_default().user_count += 1;
         }
-        PartUsageGuard { cache: self.clone(), keys: keys.to_vec(), complete_ranges: Mutex::default() }
+        PartUsageGuard { cache: self.clone(), keys: keys.into(), complete_ranges: Mutex::default() }
     }
 
     /// Returns each of `shards` that is not fully cached, with the positions in `keys` of its missing parts.
@@ -437,6 +433,10 @@ impl ShardCache {
         // File names are never reused, so a file that is being read cannot be overwritten.
         let file_number = self.inner.next_file_number.fetch_add(1, Ordering::Relaxed);
         spill::write(&self.inner.spill_dir.join(format!("{file_number}.parts")), shard, values)
+    }
+
+    fn pins(&self) -> MutexGuard<'_, Vec<Arc<ShardPin>>> {
+        self.inner.pins.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn parts(&self) -> MutexGuard<'_, HashMap<PartKey, CachedPart>> {
