@@ -982,7 +982,7 @@ class GradientBoostingClassifier(Classifier):
         `min_gain_to_split`).
     noise_penalty
         A split must gain this multiple of the estimated noise for each level below the root, so noisy targets get
-        smaller trees (default: 0).
+        smaller trees; below 32 features, it is reduced in proportion to their number (default: 0).
     random_thresholds
         Fraction of the trees that try one random threshold per numeric feature, which gives smoother predictions
         (default: 0).
@@ -1240,7 +1240,7 @@ class GradientBoostingRegressor(Regressor):
         `min_gain_to_split`).
     noise_penalty
         A split must gain this multiple of the estimated noise for each level below the root, so noisy targets get
-        smaller trees (default: 0).
+        smaller trees; below 32 features, it is reduced in proportion to their number (default: 0).
     random_thresholds
         Fraction of the trees that try one random threshold per numeric feature, which gives smoother predictions
         (default: 0).

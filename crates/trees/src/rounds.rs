@@ -21,6 +21,8 @@ use super::partial::{GradientStatistics, LeafSum};
 const RARE_CLASS_FREQUENCY: f64 = 0.05;
 /// The limit of that penalty as the frequency goes to 0.
 const MAX_RARE_CLASS_L2: f64 = 10.0;
+/// With fewer features, the best split of pure noise gains less, and the noise penalty is reduced in proportion.
+const FULL_PENALTY_FEATURES: f64 = 32.0;
 
 impl TreeBoosting {
     /// Records the losses and gradient scales after the rounds so far, then starts the next round or stops.
@@ -78,6 +80,7 @@ impl TreeBoosting {
     fn scales(&self, state: &BoostingState, gradient_stats: &GradientStatistics) -> Vec<GradientScale> {
         let weights = state.statistics.as_ref().map(|stats| stats.class_weights()).unwrap_or_default();
         let penalties = self.compute_class_penalties(state);
+        let noise_penalty = self.settings.noise_penalty * (self.schema.count_inputs() as f64 / FULL_PENALTY_FEATURES).min(1.0);
         let scale = |(output, max): (usize, &[f32; 2])| {
             let is_absent_class = gradient_stats.max_abs.len() > 1 && weights.get(output).is_none_or(|&w| w == 0.0);
             let [gradient, hessian] = if is_absent_class { [0.0; 2] } else { max.map(f64::from) };
@@ -90,7 +93,7 @@ impl TreeBoosting {
                 hessian,
                 dispersion: gradient_stats.dispersion(output),
                 l2: penalties.get(output).copied().unwrap_or(0.0),
-                min_gain_per_level: self.settings.noise_penalty * unexplained * gradient_stats.dispersion(output),
+                min_gain_per_level: noise_penalty * unexplained * gradient_stats.dispersion(output),
             }
         };
         gradient_stats.max_abs.iter().enumerate().map(scale).collect()

@@ -29,14 +29,14 @@ fn list_parameters(rows: u64, stops_early: bool) -> Vec<(&'static str, Value)> {
     let factor = if stops_early { EARLY_STOPPING_FACTOR } else { 1 };
     vec![
         ("trees", integer([400, 400, 300, 200].map(|trees: u32| trees * factor))),
-        ("learning_rate", number([0.05, 0.05, 0.1, 0.15])),
-        ("max_leaves", integer([31, 63, 63, 63])),
-        ("max_depth", integer([6, 10, 16, 16])),
-        ("min_samples_leaf", integer([3, 5, 20, 20])),
-        ("random_thresholds", number([0.8, 0.5, 0.0, 0.0])),
-        ("colsample_bynode", number([0.5, 0.5, 1.0, 1.0])),
-        ("noise_penalty", integer([2, 2, 1, 1])),
-        ("relative_l2", json!(3)),
+        ("learning_rate", number([0.07, 0.07, 0.1, 0.15])),
+        ("max_leaves", json!(63)),
+        ("max_depth", integer([12, 16, 16, 16])),
+        ("min_samples_leaf", integer([1, 2, 20, 20])),
+        ("random_thresholds", number([0.9, 0.7, 0.0, 0.0])),
+        ("colsample_bynode", number([0.5, 0.6, 1.0, 1.0])),
+        ("noise_penalty", number([1.25, 3.0, 1.0, 1.0])),
+        ("relative_l2", integer([10, 8, 30, 30])),
     ]
 }
 

@@ -131,7 +131,7 @@ pub(super) const PARAMS: &[ParameterSpec] = {
         define_parameter("max_delta_step", NON_NEGATIVE, Depends("10 for `binary` and `multiclass`, otherwise 0"), "maximum absolute leaf value before the learning rate is applied; 0 means no limit").with_aliases(&["max_leaf_output"]),
         define_parameter("min_split_gain", NON_NEGATIVE, Fixed("0"), "a node is split only if the loss reduction is greater than this value").with_aliases(MIN_SPLIT_GAIN_ALIASES),
         define_parameter("noise_penalty", NON_NEGATIVE, Fixed("0"), "a split must gain this multiple of the estimated noise for each level below the root, so noisy targets get \
-             smaller trees"),
+             smaller trees; below 32 features, it is reduced in proportion to their number"),
         define_parameter("random_thresholds", FRACTION, Fixed("0"), "fraction of the trees that try one random threshold per numeric feature, which gives smoother predictions"),
         define_parameter("subsample", POSITIVE_FRACTION, Fixed("1"), "fraction of the training rows sampled for each tree").with_aliases(&["bagging_fraction", "subsampling_rate", "sample_rate"]),
         define_parameter("colsample_bytree", POSITIVE_FRACTION, Fixed("1"), "fraction of the features sampled for each tree").with_aliases(&["feature_fraction"]),
