@@ -10,12 +10,21 @@ use crate::fitted_pipeline::FeaturePipeline;
 impl FeaturePipeline {
     /// Groups the features by their input columns. Inputs that a feature combines form one group.
     pub fn group_features_by_input(&self) -> Vec<FeatureGroup> {
+        self.group_features(|a, b| !a.is_disjoint(b))
+    }
+
+    /// Groups the features that have exactly the same input columns.
+    pub(crate) fn group_features_by_lineage(&self) -> Vec<FeatureGroup> {
+        self.group_features(|a, b| a == b)
+    }
+
+    fn group_features(&self, is_related: impl for<'a> Fn(&BTreeSet<&'a str>, &BTreeSet<&'a str>) -> bool) -> Vec<FeatureGroup> {
         let lineage = self.trace_inputs();
         let mut groups: Vec<(BTreeSet<&str>, Vec<usize>)> = Vec::new();
         for (index, feature) in self.schema.features.iter().enumerate() {
             let mut inputs = lineage.get(feature.name.as_str()).cloned().unwrap_or_default();
             let mut features = vec![index];
-            while let Some(position) = groups.iter().position(|(other, _)| !other.is_disjoint(&inputs)) {
+            while let Some(position) = groups.iter().position(|(other, _)| is_related(other, &inputs)) {
                 let (other_inputs, other_features) = groups.remove(position);
                 inputs.extend(other_inputs);
                 features.extend(other_features);

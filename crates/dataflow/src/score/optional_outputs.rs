@@ -61,7 +61,7 @@ impl DetailColumns {
         let unsupported = |message: String, hint: String| FitError::Data(format!("{message}; {hint}"));
         check_model_kind(details, model, schema).map_err(|rejection| unsupported(rejection.message, rejection.hint))?;
         let tree_count = if let Model::Trees(trees) = model.base_model() { trees.trees.len() } else { 0 };
-        let input_groups = matches!(model.base_model(), Model::Ensemble(_)).then(|| pipeline.group_features_by_input());
+        let input_groups = matches!(model.base_model(), Model::Ensemble(_)).then(|| pipeline.group_features_by_lineage());
         let feature_names: Vec<String> = match &input_groups {
             Some(groups) => groups.iter().map(|group| group.name.clone()).collect(),
             None => schema.features.iter().map(|feature| feature.name.clone()).collect(),

@@ -4,6 +4,7 @@
 //! so that later changes to the portfolio do not affect its reproduction.
 
 mod boosting_defaults;
+mod category_pairs;
 mod portfolio;
 mod preprocessing;
 

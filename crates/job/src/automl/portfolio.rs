@@ -17,6 +17,20 @@ type SearchedParameter = (&'static str, [f64; 2], Value);
 /// The maximum product of the columns and the classes for which a factorization machine is tried.
 const MAX_FACTORIZED_COLUMNS: usize = 300;
 
+fn needs_export(job: &Job) -> bool {
+    job.publish.as_ref().is_some_and(|publish| !publish.export.is_empty())
+}
+
+/// Returns whether to try combinations of categories. They would change the inputs of an exported model, make
+/// permutation importance treat their columns as one, and add a statistic for each class.
+fn suits_category_pairs(job: &Job, outputs: u64) -> bool {
+    suits_category_statistics(job)
+        && job.forecast.is_none()
+        && !needs_export(job)
+        && job.evaluate.explain.is_none()
+        && outputs <= 2
+}
+
 /// Adds the learners, the search space and the portfolio, for a task with this many rows and scores per row.
 pub(super) fn fill(
     tune: &mut TuneSpec,
@@ -51,15 +65,18 @@ pub(super) fn fill(
     let (dense, factor_space) =
         (columns.count_dense(), vec![("factor_l2", [per_row(0.3), per_row(300.0)], json!([per_row(10.0)]))]);
     let is_factorized = dense > 1 && dense * outputs as usize <= MAX_FACTORIZED_COLUMNS;
-    let learners: [(_, _, _, _, Vec<SearchedParameter>); 6] = [
-        (dense > 0, boosting, boosting_params, columns.list_tree_steps(), boosting_space),
+    let has_pairs = !columns.pair_steps.is_empty() && suits_category_pairs(job, outputs);
+    let pair_steps = [columns.list_tree_steps(), columns.pair_steps.clone()].concat();
+    let pair_space = boosting_space.iter().map(|(name, bounds, values)| (*name, *bounds, json!([values[0]]))).collect();
+    let learners: [(_, _, _, _, Vec<SearchedParameter>); 7] = [
+        (dense > 0, boosting, boosting_params.clone(), columns.list_tree_steps(), boosting_space),
         (columns.has_text(), linear, json!({}), numeric_steps(true), linear_space(0.3)),
         (dense > 0, linear, json!({"tolerance": 1e-5}), numeric_steps(false), linear_space(1.0)),
         (dense > 0, extra_trees, forest_params.clone(), columns.list_tree_steps(), forest_space(1, 0.7)),
         (dense > 0, forest, forest_params, columns.list_tree_steps(), forest_space(3, 0.35)),
         (is_factorized, factorization, json!({"epochs": 60}), numeric_steps(false), factor_space),
+        (has_pairs, boosting, boosting_params, pair_steps, pair_space),
     ];
-    let needs_export = job.publish.as_ref().is_some_and(|publish| !publish.export.is_empty());
     let mut portfolio = Vec::new();
     for (_, family, params, steps, space) in learners.into_iter().filter(|learner| learner.0 && is_listed(learner.1)) {
         let entry =
@@ -71,7 +88,10 @@ pub(super) fn fill(
         };
         train.params.extend((entry.tasks.len() > 1).then(|| ("task".to_owned(), task.name().into())));
         let lacks_output = job.predict.as_ref().is_some_and(|section| section.details.unsupported_error(entry.name).is_some());
-        if lacks_output || (needs_export && !entry.exports_to_onnx) || (job.columns.offset.is_some() && !entry.accepts_offset) {
+        if lacks_output
+            || (needs_export(job) && !entry.exports_to_onnx)
+            || (job.columns.offset.is_some() && !entry.accepts_offset)
+        {
             continue;
         }
         let learner = tune.learners.len();

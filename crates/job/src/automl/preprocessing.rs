@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use sheaf_statistics::profile::ColumnProfile;
 use sheaf_table_spec::feature_type::FeatureType;
 
+use super::category_pairs;
 use crate::features::schema::{FeatureColumnKind, FeatureSchema};
 
 /// A column with fewer values could be empty in a fold.
@@ -18,6 +19,8 @@ const MAX_CATEGORIES: u64 = 50_000;
 pub(super) struct ColumnGroups {
     /// The steps that every learner starts with.
     common_steps: Vec<String>,
+    /// The steps that add combinations of the columns with many categories.
+    pub pair_steps: Vec<String>,
     numbers: Vec<String>,
     /// The numeric columns that get a missing-value indicator.
     incomplete_numbers: Vec<String>,
@@ -80,6 +83,10 @@ impl ColumnGroups {
             };
             group.push(name);
         }
+        let profiled = groups.many_categories.iter().filter_map(|name| profiles.get(name.as_str()).copied());
+        let categories = profiled.map(|profile| (profile.name.as_str(), profile.distinct)).collect();
+        let rows = profiles.values().map(|profile| profile.rows).max().unwrap_or(0);
+        groups.pair_steps = category_pairs::list_steps(categories, schema, rows);
         groups
     }
 
