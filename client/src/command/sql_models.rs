@@ -16,7 +16,6 @@ use sheaf_requests::job_request::JobRequest;
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_table_spec::{SqlDialect, SqlQuery, TableSpec};
 
-use super::print_warning;
 use super::python::check_remote_job;
 use super::remote::RemoteCluster;
 use super::sql_catalog::{add_to_request, select_mentioned};
@@ -194,9 +193,7 @@ impl ModelStatement {
         };
         let result = outcome.result.take();
         job_exit(outcome, statement_error)?;
-        let result = result.ok_or_else(|| ExecutionError::internal("the job has no result"))?;
-        result.warnings.iter().flatten().filter(|_| !self.quiet).for_each(|warning| print_warning(warning));
-        Ok(*result)
+        Ok(*result.ok_or_else(|| ExecutionError::internal("the job has no result"))?)
     }
 }
 
