@@ -16,6 +16,9 @@ SUBQUERIES = [
     "SELECT a.id, c.id AS other FROM t a, LATERAL (SELECT id FROM t b WHERE b.k = a.k ORDER BY id LIMIT 2) c",
     "SELECT id FROM t a WHERE EXISTS (SELECT 1 FROM t b WHERE b.k = a.id LIMIT 1)",
     "SELECT a.id, b.x FROM t a LEFT JOIN t b ON a.k = b.id AND b.id IN (SELECT x FROM t WHERE x > 1)",
+    "SELECT id, k, n FROM t JOIN (SELECT k, count(*) AS n FROM t GROUP BY k) USING (k)",
+    "SELECT * FROM (SELECT id, x FROM t) FULL JOIN (SELECT id + 1 AS id, k FROM t) USING (id)",
+    "SELECT id FROM t SEMI JOIN (SELECT k FROM t WHERE id < 3) USING (k)",
     "SELECT k, array_agg(id ORDER BY id DESC) AS ids, first_value(x ORDER BY id) AS x FROM t GROUP BY k",
 ]
 

@@ -4,6 +4,22 @@ use datafusion::sql::sqlparser::ast::{JoinConstraint, JoinOperator, TableFactor,
 
 use super::SyntaxRejection;
 
+/// Returns the tables of a FROM clause, including those of joins in parentheses that have no alias.
+pub(super) fn list_tables(from: &mut [TableWithJoins]) -> Vec<&mut TableFactor> {
+    let mut tables = Vec::new();
+    for TableWithJoins { relation, joins } in from {
+        for table in std::iter::once(relation).chain(joins.iter_mut().map(|join| &mut join.relation)) {
+            match table {
+                TableFactor::NestedJoin { table_with_joins, alias: None } => {
+                    tables.extend(list_tables(std::slice::from_mut(&mut **table_with_joins)));
+                }
+                other => tables.push(other),
+            }
+        }
+    }
+    tables
+}
+
 /// Normalizes the join types of a FROM clause.
 pub(super) fn normalize_join_types(from: &mut [TableWithJoins]) -> Result<(), SyntaxRejection> {
     for tables in from {

@@ -8,6 +8,7 @@
 //! | `*` over such joins, or with REPLACE or ILIKE | an explicit column list | `wildcard` |
 //! | windows that extend a named window | complete window specifications | `named_windows` |
 //! | SEMI JOIN, ANTI JOIN | LEFT SEMI JOIN, LEFT ANTI JOIN | `joins` |
+//! | `t JOIN (SELECT … FROM t)` | a subquery with an alias | `subquery_aliases` |
 //! | an alias of an earlier SELECT item | its expression | `lateral_aliases` |
 //! | `(a, b) IN (SELECT …)`, `count(DISTINCT a, b)` | EXISTS, a count of structs | `row_values` |
 //! | `(a, b) < (c, d)`, `x = ANY (list)` | comparisons of the fields, ALL | `row_comparisons` |
@@ -29,6 +30,7 @@ mod merged_columns;
 mod named_windows;
 mod row_comparisons;
 mod row_values;
+mod subquery_aliases;
 mod using;
 pub(super) mod wide_table;
 mod wildcard;
@@ -173,6 +175,7 @@ impl SyntaxRewriter<'_> {
             select.projection.push(SelectItem::Wildcard(WildcardAdditionalOptions::default()));
         }
         joins::normalize_join_types(&mut select.from)?;
+        subquery_aliases::resolve_collisions(&mut select.from, &self.resolver);
         named_windows::expand_named_windows(select)?;
         if self.outer_depth == 0 {
             lateral_aliases::inline(select, &self.resolver, &mut self.budget)?;
