@@ -21,6 +21,7 @@ pub(super) fn list_metric_columns(task: PredictionTask) -> Vec<(&'static str, &'
         PredictionTask::Multiclass => {
             "precision=precision_macro recall=recall_macro accuracy f1_score=f1_macro log_loss roc_auc=auc_ovr"
         }
+        PredictionTask::Cluster => "silhouette sse davies_bouldin_index mean_squared_distance",
         other => return default_metric_names(other).into_iter().map(|name| (name, name)).collect(),
     };
     columns.split(' ').map(|column| column.split_once('=').unwrap_or((column, canonical_name(column)))).collect()

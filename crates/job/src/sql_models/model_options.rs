@@ -147,8 +147,10 @@ impl ModelOptions {
             job.features = file::parse_learner_steps(&steps)?.steps;
         }
         // AutoML would select its model by the first of these metrics.
-        let train = job.train.as_ref().filter(|train| !train.is_auto() && job.columns.target.is_some());
-        if let Some(task) = train.and_then(|train| registry::task(&train.algorithm, &train.params)) {
+        let train = job.train.as_ref().filter(|train| !train.is_auto());
+        if let Some(task) = train.and_then(|train| registry::task(&train.algorithm, &train.params))
+            && (job.columns.target.is_some() || task == PredictionTask::Cluster)
+        {
             job.evaluate.metrics = list_metric_columns(task).into_iter().map(|(_, metric)| metric.to_owned()).collect();
         }
         Ok(job)

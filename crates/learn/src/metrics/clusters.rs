@@ -1,9 +1,9 @@
-//! Clustering metrics: the sum of squared errors and the silhouette coefficient.
+//! Clustering metrics: the sum of squared errors, the silhouette coefficient and the Davies-Bouldin index.
 //!
 //! The silhouette uses squared Euclidean distances, as Spark's `ClusteringEvaluator` does, so it needs no pairwise
 //! distances. The mean squared distance from a row to the rows of a cluster equals its squared distance to the
 //! cluster's mean plus the cluster's variance. The first step computes the means and variances for each data split, and
-//! the second computes the silhouettes.
+//! the second computes the silhouettes and the distances to those means.
 //!
 //! Row weights apply both to the mean distance from a row to the other rows and to the mean of the silhouettes.
 
@@ -22,6 +22,9 @@ use super::perplexity::LikelihoodSums;
 use super::scoring::SplitSelection;
 use crate::clusters::distances::{FeatureSpace, PointBlock, nearest_centers};
 use crate::model::Model;
+
+/// The reason why the separation of the clusters is undefined.
+const ONE_CLUSTER: &str = "all rows are in one cluster";
 
 /// The distributed algorithm that evaluates a clustering model.
 pub(super) struct ClusterMetrics {
@@ -59,8 +62,17 @@ pub(super) struct ClusterSums {
 pub(super) struct ClusterMetricsState {
     #[serde(rename = "rows")]
     sums: BySplit<ClusterSums>,
-    /// Σ weight · silhouette, for each data split.
-    silhouettes: Option<[f64; 3]>,
+    #[serde(default)]
+    separations: BySplit<SeparationSums>,
+}
+
+/// The sums over the rows of one data split that need the means of its clusters.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct SeparationSums {
+    /// Σ weight · silhouette.
+    silhouette: f64,
+    /// Σ weight · distance to the mean, for each cluster.
+    distances: Vec<f64>,
 }
 
 /// The mean, variance and total weight of each cluster in one data split. The entries of empty clusters are not used.
@@ -76,8 +88,8 @@ pub(super) struct ClusterMoments {
 pub(super) enum ClusterMetricsPartial {
     /// The cluster sums of each data split, from the first step.
     Sums(Box<BySplit<ClusterSums>>),
-    /// Σ weight · silhouette for each data split, from the second step.
-    Silhouettes([f64; 3]),
+    /// The sums of each data split, from the second step.
+    Separations(BySplit<SeparationSums>),
     /// A shard could not be evaluated, for the given reason.
     Error(String),
 }
@@ -94,14 +106,19 @@ impl MergeablePartial for ClusterSums {
     }
 }
 
+impl MergeablePartial for SeparationSums {
+    fn merge(&mut self, right: Self) {
+        self.silhouette += right.silhouette;
+        self.distances.iter_mut().zip(right.distances).for_each(|(l, r)| *l += r);
+    }
+}
+
 impl MergeablePartial for ClusterMetricsPartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
             (ClusterMetricsPartial::Error(_), _) => {}
             (ClusterMetricsPartial::Sums(left), ClusterMetricsPartial::Sums(right)) => left.merge(*right),
-            (ClusterMetricsPartial::Silhouettes(left), ClusterMetricsPartial::Silhouettes(right)) => {
-                left.iter_mut().zip(right).for_each(|(l, r)| *l += r)
-            }
+            (ClusterMetricsPartial::Separations(left), ClusterMetricsPartial::Separations(right)) => left.merge(right),
             (_, ClusterMetricsPartial::Error(message)) => *self = ClusterMetricsPartial::Error(message),
             _ => *self = ClusterMetricsPartial::Error("cannot merge partial results from different steps".into()),
         }
@@ -220,11 +237,17 @@ impl ClusterMetrics {
         ClusterMoments { means, variances, weights: cluster_sums.weights.clone() }
     }
 
-    /// Returns the weighted sum of the silhouettes of the rows of a split.
-    fn sum_silhouettes(&self, shard: &EncodedShard, split: DataSplit, moments: &ClusterMoments) -> Result<f64, LearnError> {
+    /// Sums the silhouettes of the rows of a split, and their distances to the means of their clusters.
+    fn sum_separations(
+        &self,
+        shard: &EncodedShard,
+        split: DataSplit,
+        moments: &ClusterMoments,
+    ) -> Result<SeparationSums, LearnError> {
         let range = shard.range(split);
         let design = DesignMatrix::new(&self.schema, shard, range.clone())?;
-        let (clusters, mut sum) = (self.cluster_count(), 0.0);
+        let clusters = self.cluster_count();
+        let mut sums = SeparationSums { silhouette: 0.0, distances: vec![0.0; clusters] };
         let predictions = self.scorer.as_ref().map(|model| model.predict(shard, range.clone()));
         let centers_and_means = [&self.centers[..], &moments.means].concat();
         let origin = self.feature_space.mean_center(&self.centers);
@@ -238,10 +261,11 @@ impl ClusterMetrics {
                 for lane in 0..rows {
                     let own_cluster = assignments[lane] as usize;
                     let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + first_row + lane]);
-                    // A row that is alone in its cluster has a silhouette of 0.
+                    // A row that is alone in its cluster has a silhouette of 0, and is at its mean.
                     if !min_distances[lane].is_finite() || moments.weights[own_cluster] <= weight {
                         continue;
                     }
+                    sums.distances[own_cluster] += weight * squared_distances[clusters + own_cluster][lane].max(0.0).sqrt();
                     let distance = |cluster: usize| squared_distances[clusters + cluster][lane] + moments.variances[cluster];
                     let cluster_weight = moments.weights[own_cluster];
                     // Exclude the row itself from the mean distance within its cluster.
@@ -251,15 +275,30 @@ impl ClusterMetrics {
                     let nearest_other = other_clusters.map(distance).fold(f64::INFINITY, f64::min);
                     let denominator = within_distance.max(nearest_other);
                     if nearest_other.is_finite() && denominator > 0.0 {
-                        sum += weight * (nearest_other - within_distance) / denominator;
+                        sums.silhouette += weight * (nearest_other - within_distance) / denominator;
                     }
                 }
             },
         );
-        Ok(sum)
+        Ok(sums)
     }
 
-    /// Returns the cluster sums in the first step, when `moments` is `None`, and the silhouette sums in the second.
+    /// Returns the Davies-Bouldin index of the clusters that have rows. As in scikit-learn, two with the same mean are
+    /// not compared.
+    fn compute_davies_bouldin(&self, sums: &ClusterSums, separation: &SeparationSums) -> f64 {
+        let moments = self.compute_moments(sums);
+        let means: Vec<&[f64]> = moments.means.chunks(self.feature_space.width()).collect();
+        let clusters: Vec<usize> = (0..means.len()).filter(|cluster| sums.weights[*cluster] > 0.0).collect();
+        let scatter = |cluster: usize| separation.distances[cluster] / sums.weights[cluster];
+        let similarity = |a: usize, b: usize| {
+            let distance = means[a].iter().zip(means[b]).fold(0.0_f64, |sum, (x, y)| sum + (x - y) * (x - y)).sqrt();
+            if distance > 0.0 { (scatter(a) + scatter(b)) / distance } else { 0.0 }
+        };
+        let largest = |a: usize| clusters.iter().map(|b| similarity(a, *b)).fold(0.0, f64::max);
+        clusters.iter().fold(0.0, |sum, cluster| sum + largest(*cluster)) / clusters.len() as f64
+    }
+
+    /// Returns the cluster sums in the first step, when `moments` is `None`, and the separation sums in the second.
     fn compute_partial(
         &self,
         moments: Option<&BySplit<ClusterMoments>>,
@@ -273,13 +312,13 @@ impl ClusterMetrics {
             }
             return Ok(ClusterMetricsPartial::Sums(Box::new(sums_by_split)));
         };
-        let mut sums = [0.0; 3];
+        let mut sums: BySplit<SeparationSums> = BySplit::default();
         for split in DataSplit::ALL.into_iter().filter(is_evaluated) {
             if let Some(moments) = &moments[split as usize] {
-                sums[split as usize] = self.sum_silhouettes(shard, split, moments)?;
+                sums[split as usize] = Some(self.sum_separations(shard, split, moments)?);
             }
         }
-        Ok(ClusterMetricsPartial::Silhouettes(sums))
+        Ok(ClusterMetricsPartial::Separations(sums))
     }
 }
 
@@ -315,7 +354,7 @@ impl DistributedAlgorithm for ClusterMetrics {
         match total {
             None => return Ok(AlgorithmProgress::Done),
             Some(ClusterMetricsPartial::Error(message)) => return Err(LearnError::Data(message)),
-            Some(ClusterMetricsPartial::Silhouettes(sums)) => state.silhouettes = Some(sums),
+            Some(ClusterMetricsPartial::Separations(sums)) => state.separations = sums,
             Some(ClusterMetricsPartial::Sums(total_sums)) => {
                 for (split, total_sums) in DataSplit::ALL.into_iter().zip(total_sums.iter()) {
                     let missing = total_sums.as_ref().map_or(0, |total_sums| total_sums.missing);
@@ -327,8 +366,8 @@ impl DistributedAlgorithm for ClusterMetrics {
                     }
                 }
                 state.sums = *total_sums;
-                // Only the silhouette needs a second step.
-                if state.sums.iter().any(Option::is_some) && self.metric_names.contains(&"silhouette") {
+                let needs_second_step = ["silhouette", "davies_bouldin"].iter().any(|name| self.metric_names.contains(name));
+                if state.sums.iter().any(Option::is_some) && needs_second_step {
                     return Ok(AlgorithmProgress::Continue);
                 }
             }
@@ -344,12 +383,14 @@ impl DistributedAlgorithm for ClusterMetrics {
             output.rows.insert(name.clone(), split_sums.rows);
             let has_several_clusters = split_sums.weights.iter().filter(|weight| **weight > 0.0).count() > 1;
             let weight = split_sums.weights.iter().fold(0.0, |sum, weight| sum + weight);
-            let silhouette = state.silhouettes.filter(|_| has_several_clusters).map(|sums| sums[split as usize] / weight);
+            let separation = state.separations[split as usize].as_ref().filter(|_| has_several_clusters);
             for metric in &self.metric_names {
                 let (value, reason) = match *metric {
                     "sse" => (Some(split_sums.sse), ""),
                     "log_likelihood" => (split_sums.likelihood.mean(), "only a Gaussian mixture has a likelihood"),
-                    _ => (silhouette, "all rows are in one cluster"),
+                    "mean_squared_distance" => ((weight > 0.0).then_some(split_sums.sse / weight), "all rows have the weight 0"),
+                    "davies_bouldin" => (separation.map(|sums| self.compute_davies_bouldin(split_sums, sums)), ONE_CLUSTER),
+                    _ => (separation.map(|sums| sums.silhouette / weight), ONE_CLUSTER),
                 };
                 output.splits.entry(name.clone()).or_default().insert((*metric).to_owned(), value);
                 if value.is_none() {
