@@ -11,6 +11,8 @@ SOURCES = Path(__file__).parents[2] / "crates/spark/src"
 INTERNAL_FUNCTIONS = {"subscript", "sort_key", "ordered_list", "ordered_listagg", "number_to_char"}
 # Spark has these only inside its ML operators, so the tests of `pyspark.ml` cover them.
 INTERNAL_FUNCTIONS |= {"ml_assemble", "ml_dense", "ml_sparse", "ml_term_hash", "ml_to_array"}
+# Spark lacks this alias of `rlike`, so the tests of BigQuery's tutorials cover it.
+INTERNAL_FUNCTIONS |= {"regexp_contains"}
 
 
 def list_functions():

@@ -1,4 +1,4 @@
-//! `CREATE MODEL` and `ML.EVALUATE` in `sheaf sql`: runs their jobs, and replaces them by a query of the results.
+//! `CREATE MODEL` and model reports in `sheaf sql`: runs their jobs, and replaces them by a query of the results.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
@@ -7,11 +7,13 @@ use serde_json::{Value, json};
 use sheaf_dataset::query::wire::QueryResultDecoder;
 use sheaf_errors::{ExecutionError, ExitReason, JobError};
 use sheaf_job::Job;
-use sheaf_job::sql_models::{CreateModel, EvaluateCall, ExistingModelRule, InspectionCall, TRAINING_VIEW};
+use sheaf_job::sql_models::{CreateModel, ExistingModelRule, ReportCall, ReportFunction, TRAINING_VIEW, evaluate, inspect};
+use sheaf_learn::metrics::MAX_CONFUSION_CLASSES;
 use sheaf_learn::registry;
 use sheaf_proto::v1;
 use sheaf_proto::v1::run_query_response::Part;
-use sheaf_registry::job_result::JobResult;
+use sheaf_registry::job_result::{JobResult, PerSplit};
+use sheaf_registry::models::ModelRecord;
 use sheaf_requests::job_request::JobRequest;
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_table_spec::{SqlDialect, SqlQuery, TableSpec};
@@ -50,10 +52,7 @@ impl ModelStatement {
         base.python = serde_json::from_str(&request.python).map_err(ExecutionError::internal)?;
         let sql = SqlQuery::decode(&request.sql);
         let creation = CreateModel::parse(&sql, &base.params).map_err(statement_error)?;
-        if creation.is_none()
-            && EvaluateCall::find_last(&sql, &base.params).map_err(statement_error)?.is_none()
-            && InspectionCall::find_last(&sql, &base.params).map_err(statement_error)?.is_none()
-        {
+        if creation.is_none() && ReportCall::find_last(&sql, &base.params).map_err(statement_error)?.is_none() {
             return Ok(None);
         }
         if request.explain {
@@ -75,8 +74,8 @@ impl ModelStatement {
                 format!("SELECT '{}' AS \"model\", {version} AS \"version\"", creation.name)
             }
             None => {
-                self.inspect_models(cluster).await?;
-                self.evaluate_models(cluster).await?.encode()
+                self.replace_reports(cluster).await?;
+                self.sql.encode()
             }
         };
         // The query would warn about the tables that only the jobs have read.
@@ -84,17 +83,24 @@ impl ModelStatement {
         Ok(v1::RunQueryRequest { sql, ..self.request })
     }
 
-    /// Replaces each `ML.WEIGHTS` and `ML.GLOBAL_EXPLAIN` of the statement by a view.
-    async fn inspect_models(&mut self, cluster: &RemoteCluster) -> Result<(), CommandError> {
-        while let Some(call) = InspectionCall::find_last(&self.sql, &self.base.params).map_err(statement_error)? {
+    /// Replaces each call of a [`ReportFunction`] by a view of its result.
+    async fn replace_reports(&mut self, cluster: &RemoteCluster) -> Result<(), CommandError> {
+        while let Some(call) = ReportCall::find_last(&self.sql, &self.base.params).map_err(statement_error)? {
             let record = cluster.resolve_model(&call.reference).await?;
             let version = record.pinned_reference();
-            let query = match (call.lists_weights, record.coefficients) {
-                (true, Some(coefficients)) => InspectionCall::select_weights(record.intercept, coefficients),
-                (true, None) => return Err(CommandError::usage(format!("{version} has no weights; use ML.GLOBAL_EXPLAIN"))),
-                (false, _) => call.select_attributions(&version, record.job, &mut self.base),
+            let lacks = |part: &str| CommandError::usage(format!("{version} has no {part}"));
+            let result = match call.function {
+                ReportFunction::Evaluate | ReportFunction::ConfusionMatrix => self.evaluate_model(&call, record, cluster).await?,
+                ReportFunction::Weights => {
+                    let coefficients = record.coefficients.ok_or_else(|| lacks("weights; use ML.GLOBAL_EXPLAIN"))?;
+                    inspect::select_weights(record.intercept, coefficients)
+                }
+                ReportFunction::Centroids => {
+                    inspect::select_centroids(&record.centers.ok_or_else(|| lacks("centroids; pass a clustering model"))?)
+                }
+                ReportFunction::GlobalExplain => inspect::select_attributions(&version, record.job, &mut self.base),
             };
-            self.sql = call.replace(&self.sql, query, &mut self.base);
+            self.sql = call.replace(&self.sql, result, &mut self.base);
         }
         Ok(())
     }
@@ -159,26 +165,33 @@ impl ModelStatement {
         Ok((schema, classes))
     }
 
-    /// Returns the statement with each `ML.EVALUATE` replaced by its metrics.
-    async fn evaluate_models(&self, cluster: &RemoteCluster) -> Result<SqlQuery, CommandError> {
-        let mut sql = self.sql.clone();
-        while let Some(call) = EvaluateCall::find_last(&sql, &self.base.params).map_err(statement_error)? {
-            let record = cluster.resolve_model(&call.reference).await?;
-            let version = record.pinned_reference();
-            let trained_task = record.job.train.as_ref().and_then(|train| registry::task(&train.algorithm, &train.params));
-            let task = record.result.task.or(trained_task).filter(|task| task.has_metrics());
-            let task = task.ok_or_else(|| CommandError::usage(format!("{version} has no metrics; see `sheaf models show`")))?;
-            let by_split = match call.build_job(&self.base, version.clone(), &record.job, task) {
-                Some(job) => self.run_job(job, cluster).await?.metrics.unwrap_or_default(),
-                None => record.result.metrics.unwrap_or_default(),
-            };
-            let metrics = ["test", "validation", "folds", "train"].into_iter().find_map(|split| by_split.get(split));
-            let metrics = metrics.ok_or_else(|| {
-                CommandError::usage(format!("{version} has no stored metrics; pass rows: ML.EVALUATE(MODEL name, TABLE name)"))
-            })?;
-            sql = call.replace(&sql, task, metrics);
+    /// Returns the query of a model's metrics or confusion matrix, for the call's rows or from training.
+    async fn evaluate_model(
+        &self,
+        call: &ReportCall,
+        record: ModelRecord,
+        cluster: &RemoteCluster,
+    ) -> Result<String, CommandError> {
+        let version = record.pinned_reference();
+        let lacks = |part: &str| CommandError::usage(format!("{version} has no {part}"));
+        let trained_task = record.job.train.as_ref().and_then(|train| registry::task(&train.algorithm, &train.params));
+        let task = record.result.task.or(trained_task).filter(|task| task.has_metrics());
+        let task = task.ok_or_else(|| lacks("metrics; see `sheaf models show`"))?;
+        let result = match &call.rows {
+            Some(rows) => {
+                let job = evaluate::build_evaluation_job(rows, &self.base, version.clone(), &record.job, task);
+                self.run_job(job, cluster).await?
+            }
+            None => record.result,
+        };
+        if call.function == ReportFunction::ConfusionMatrix {
+            let query = select_split(result.confusion).as_ref().map(evaluate::select_confusion_matrix);
+            return query.ok_or_else(|| {
+                lacks(&format!("confusion matrix; pass a classifier of at most {MAX_CONFUSION_CLASSES} classes, and rows"))
+            });
         }
-        Ok(sql)
+        let query = select_split(result.metrics).map(|metrics| evaluate::select_metrics(task, &metrics));
+        query.ok_or_else(|| lacks("stored metrics; pass rows: ML.EVALUATE(MODEL name, TABLE name)"))
     }
 
     async fn run_job(&self, job: Job, cluster: &RemoteCluster) -> Result<JobResult, CommandError> {
@@ -195,6 +208,12 @@ impl ModelStatement {
         job_exit(outcome, statement_error)?;
         Ok(*result.ok_or_else(|| ExecutionError::internal("the job has no result"))?)
     }
+}
+
+/// Returns the value for held-out rows if there were any.
+fn select_split<T>(by_split: Option<PerSplit<T>>) -> Option<T> {
+    let mut by_split = by_split?;
+    ["test", "validation", "folds", "train"].into_iter().find_map(|split| by_split.remove(split))
 }
 
 /// Runs a query with a small result.

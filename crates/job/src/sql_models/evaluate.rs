@@ -1,15 +1,10 @@
-//! `ML.EVALUATE`: the job that computes its metrics, and the one-row subquery that then replaces the call.
+//! `ML.EVALUATE` and `ML.CONFUSION_MATRIX`: the job that evaluates a model, and the queries of its results.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::collections::BTreeMap;
 
-use sheaf_errors::JobError;
-use sheaf_learn::metrics::{canonical_name, default_metric_names};
+use sheaf_learn::metrics::{ConfusionMatrix, canonical_name, default_metric_names};
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_table_spec::sql_models::STATEMENT_PATH;
-use sheaf_table_spec::sql_models::calls::parse_table_function;
-use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::{JobParam, SqlQuery, TableSpec};
+use sheaf_table_spec::{SqlQuery, TableSpec, quote_identifier, quote_literal};
 
 use crate::Job;
 
@@ -27,70 +22,39 @@ pub(super) fn list_metric_columns(task: PredictionTask) -> Vec<(&'static str, &'
     columns.split(' ').map(|column| column.split_once('=').unwrap_or((column, canonical_name(column)))).collect()
 }
 
-/// A call of `ML.EVALUATE`.
-#[derive(Debug)]
-pub struct EvaluateCall {
-    /// The model reference.
-    pub reference: String,
-    /// The query of the rows to evaluate. Without one, the call returns the metrics from training.
-    query: Option<SqlQuery>,
-    bytes: Range<usize>,
+/// Returns the job that evaluates the model `version` on `rows`. `base` has the statement's tables and parameters.
+pub fn build_evaluation_job(rows: &SqlQuery, base: &Job, version: String, training_job: &Job, task: PredictionTask) -> Job {
+    let mut job = Job { model: Some(version), prepare: Some(rows.encode()), ..base.clone() };
+    job.name = "ml-evaluate".to_owned();
+    job.evaluate.metrics = list_metric_columns(task).into_iter().map(|(_, metric)| metric.to_owned()).collect();
+    // The job inherits the training tables, whose files may be gone. Empty views keep them from being opened.
+    let inherited = training_job.tables.iter().filter(|table| base.tables.iter().all(|own| own.name != table.name));
+    job.tables.extend(inherited.map(|table| TableSpec::view(&table.name, "SELECT 1 AS table_not_given WHERE false")));
+    job
 }
 
-impl EvaluateCall {
-    /// Returns the last call in a statement, which contains no other.
-    pub fn find_last(sql: &SqlQuery, params: &BTreeMap<String, JobParam>) -> Result<Option<Self>, JobError> {
-        let tokens = SqlTokens::new(sql);
-        let Some(start) = (0..tokens.count()).rfind(|index| tokens.matches(*index, "ml . evaluate (")) else { return Ok(None) };
-        let call = parse_table_function(&tokens, start, params, STATEMENT_PATH)?;
-        let mut query = None;
-        if let Some(input) = call.arguments.first() {
-            reject_outer_ctes(&tokens, start, input.clone())?;
-            query = Some(SqlQuery::new(tokens.dialect, format!("SELECT * FROM {} AS ml_input", tokens.text(input.clone()))));
-        }
-        Ok(Some(Self { reference: call.reference, query, bytes: tokens.bytes(call.tokens) }))
-    }
-
-    /// Returns the job that evaluates the model `version` on the call's rows, if it has any. `base` has the statement's
-    /// tables and parameters.
-    pub fn build_job(&self, base: &Job, version: String, training_job: &Job, task: PredictionTask) -> Option<Job> {
-        let mut job = Job { model: Some(version), prepare: Some(self.query.as_ref()?.encode()), ..base.clone() };
-        job.name = "ml-evaluate".to_owned();
-        job.evaluate.metrics = list_metric_columns(task).into_iter().map(|(_, metric)| metric.to_owned()).collect();
-        // The job inherits the training tables, whose files may be gone. Empty views keep them from being opened.
-        let inherited = training_job.tables.iter().filter(|table| base.tables.iter().all(|own| own.name != table.name));
-        job.tables.extend(inherited.map(|table| TableSpec::view(&table.name, "SELECT 1 AS table_not_given WHERE false")));
-        Some(job)
-    }
-
-    /// Returns the statement with the call replaced by its result. A metric that is absent or undefined is null.
-    pub fn replace(&self, sql: &SqlQuery, task: PredictionTask, metrics: &BTreeMap<String, Option<f64>>) -> SqlQuery {
-        let dialect = sql.dialect();
-        let select_metric = |(column, metric): (&str, &str)| {
-            let value = metrics.get(metric).copied().flatten().map_or_else(|| "NULL".to_owned(), |value| format!("'{value:?}'"));
-            format!("CAST({value} AS DOUBLE) AS {}", dialect.quote(column))
-        };
-        let items: Vec<String> = list_metric_columns(task).into_iter().map(select_metric).collect();
-        sql.with_text(format!(
-            "{}(SELECT {}){}",
-            &sql.text()[..self.bytes.start],
-            items.join(", "),
-            &sql.text()[self.bytes.end..]
-        ))
-    }
-}
-
-/// Rejects an input that mentions a WITH query from before the call. Its job would read a table of that name instead.
-fn reject_outer_ctes(tokens: &SqlTokens<'_>, call_start: usize, input: Range<usize>) -> Result<(), JobError> {
-    let mentioned: BTreeSet<String> = input.filter_map(|index| tokens.name(index)).map(|name| name.to_lowercase()).collect();
-    let is_definition = |index: &usize| {
-        let next = tokens.closer(index + 1).unwrap_or(*index) + 1;
-        ["as (", "as materialized (", "as not materialized ("].iter().any(|words| tokens.matches(next, words))
+/// Returns the query of one row of metrics. A metric that is absent or undefined is null.
+pub fn select_metrics(task: PredictionTask, metrics: &BTreeMap<String, Option<f64>>) -> String {
+    let select_metric = |(column, metric): (&str, &str)| {
+        let value = metrics.get(metric).copied().flatten().map_or_else(|| "NULL".to_owned(), |value| format!("'{value:?}'"));
+        format!("CAST({value} AS DOUBLE) AS {}", quote_identifier(column))
     };
-    let mut definitions = (0..call_start).filter(is_definition).filter_map(|index| tokens.name(index));
-    match definitions.find(|name| mentioned.contains(&name.to_lowercase())) {
-        Some(name) => Err(JobError::at(STATEMENT_PATH, format!("ML.EVALUATE cannot read the outer WITH query `{name}`"))
-            .hint("move it inside: ML.EVALUATE(MODEL name, (WITH … SELECT …))")),
-        None => Ok(()),
+    let items: Vec<String> = list_metric_columns(task).into_iter().map(select_metric).collect();
+    format!("SELECT {}", items.join(", "))
+}
+
+/// Returns the query of a row for each true class, with a column for each predicted class.
+pub fn select_confusion_matrix(matrix: &ConfusionMatrix) -> String {
+    // The cells are sums of row weights, which may be fractional.
+    let cell_type = if matrix.counts.iter().flatten().all(|count| count.fract() == 0.0) { "BIGINT" } else { "DOUBLE" };
+    let mut items = Vec::new();
+    let mut rows = Vec::new();
+    for (index, (class, counts)) in matrix.classes.iter().zip(&matrix.counts).enumerate() {
+        // As in BigQuery, the column of the class 1 is `_1`.
+        let name = if class.starts_with(char::is_alphabetic) { class.clone() } else { format!("_{class}") };
+        items.push(format!("CAST(column{} AS {cell_type}) AS {}", index + 2, quote_identifier(&name)));
+        let cells: Vec<String> = counts.iter().map(|count| format!("'{count}'")).collect();
+        rows.push(format!("({}, {})", quote_literal(class), cells.join(", ")));
     }
+    format!("SELECT column1 AS expected_label, {} FROM (VALUES {})", items.join(", "), rows.join(", "))
 }

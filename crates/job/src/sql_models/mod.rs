@@ -2,9 +2,10 @@
 //! a job's queries ([`sheaf_table_spec::sql_models`]).
 
 mod create_model;
-mod evaluate;
-mod inspect;
+pub mod evaluate;
+pub mod inspect;
 mod model_options;
+mod report_call;
 
 use std::borrow::Cow;
 
@@ -12,8 +13,7 @@ use sheaf_errors::JobError;
 use sheaf_table_spec::sql_models::ModelCallScope;
 
 pub use self::create_model::{CreateModel, ExistingModelRule, TRAINING_VIEW};
-pub use self::evaluate::EvaluateCall;
-pub use self::inspect::InspectionCall;
+pub use self::report_call::{ReportCall, ReportFunction};
 use crate::Job;
 use crate::checks::is_query;
 

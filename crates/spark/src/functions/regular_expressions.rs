@@ -10,8 +10,9 @@ use super::substrings::skip_characters;
 use crate::java_regex::JavaRegex;
 
 pub(super) static FUNCTIONS: &[ScalarEntry] = &[
+    // `regexp_contains` is BigQuery's name. Its queries need this dialect for their strings in double quotes.
     strict("rlike(s, regex)", &[Text, Regex], BOOLEAN, |r| value(compile(r.text(1))?.is_match(r.text(0))))
-        .aliased(&["regexp", "regexp_like"])
+        .aliased(&["regexp", "regexp_contains", "regexp_like"])
         .described("Whether a Java regular expression matches anywhere in a string."),
     strict("regexp_count(s, regex)", &[Text, Regex], INT, |r| value(compile(r.text(1))?.matches(r.text(0)).count())),
     strict("regexp_instr(s, regex)", &[Text, Regex], INT, find_position),

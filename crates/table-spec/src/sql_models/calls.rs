@@ -42,8 +42,8 @@ pub(super) fn find_calls(
             if !tokens.matches(start + 2, "predict") && !tokens.matches(start + 2, "explain_predict") {
                 let error = JobError::at(path, format!("ML.{} is not supported here", tokens.value(start + 2).to_uppercase()));
                 return Err(error.hint(
-                    "any query can use ML.PREDICT and ML.EXPLAIN_PREDICT, and `sheaf sql` also runs ML.EVALUATE, ML.WEIGHTS and \
-                     ML.GLOBAL_EXPLAIN",
+                    "any query can use ML.PREDICT and ML.EXPLAIN_PREDICT, and `sheaf sql` also runs ML.EVALUATE, ML.WEIGHTS, \
+                     ML.CENTROIDS, ML.CONFUSION_MATRIX and ML.GLOBAL_EXPLAIN",
                 ));
             }
             calls.push(parse_table_function(tokens, start, params, path)?);
@@ -95,9 +95,13 @@ pub fn parse_table_function(
         top_features = Some(tokens.value(settings.start + 2).parse().map_err(|_| malformed())?);
         rest = &rest[..1];
     }
+    let is_table = |item: &Range<usize>| {
+        let has_dots = (item.start + 2..item.end).step_by(2).all(|index| tokens.matches(index, "."));
+        tokens.matches(item.start, "table") && item.len().is_multiple_of(2) && has_dots
+    };
     let input = match rest {
         [] => None,
-        [table] if table.len() == 2 && tokens.matches(table.start, "table") => Some(table.start + 1..table.end),
+        [table] if is_table(table) => Some(table.start + 1..table.end),
         [query] if tokens.closer(query.start) == Some(query.end - 1) => Some(query.clone()),
         [_] => return Err(malformed()),
         _ => {
