@@ -58,17 +58,26 @@ pub struct ColumnSpec {
     /// For a list of integers, the width of its elements in the files, until [`Self::choose_list_width`] is called.
     #[serde(skip)]
     pub element_bits: Option<u8>,
+    /// For the suffix column of a wildcard table, the start of each path that precedes the value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path_prefix: Option<String>,
 }
 
 impl ColumnSpec {
     /// Creates a column whose type has only one name.
     pub fn new(name: String, kind: String) -> Self {
-        Self { name, kind, opaque_kind: None, element_bits: None }
+        Self { name, kind, opaque_kind: None, element_bits: None, path_prefix: None }
     }
 
     /// Creates a column that is read as the type `kind` from values of `file_type`.
     pub(crate) fn from_file(name: String, kind: String, file_type: &DataType) -> Self {
-        Self { name, opaque_kind: find_opaque_name(file_type, &kind), kind, element_bits: find_element_bits(file_type) }
+        Self {
+            name,
+            opaque_kind: find_opaque_name(file_type, &kind),
+            kind,
+            element_bits: find_element_bits(file_type),
+            path_prefix: None,
+        }
     }
 }
 

@@ -24,6 +24,7 @@ pub mod sql_tokens;
 mod table;
 mod text_output;
 pub mod time_zone;
+pub mod wildcard_table;
 
 pub use column_roles::ColumnRoles;
 pub use csv::{CsvOptions, DateOrder};

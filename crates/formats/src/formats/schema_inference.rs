@@ -192,7 +192,13 @@ fn choose_type(column: &RowColumnSummary, hints: &SchemaHints, format: TableForm
             types::name(&kind)
         }
     };
-    ColumnSpec { name: name.clone(), kind, opaque_kind: column.opaque_kind.clone(), element_bits: column.element_bits }
+    ColumnSpec {
+        name: name.clone(),
+        kind,
+        opaque_kind: column.opaque_kind.clone(),
+        element_bits: column.element_bits,
+        path_prefix: None,
+    }
 }
 
 /// Decides the type of a workbook's column, and adds the warnings that a column of a CSV file would get.

@@ -172,7 +172,13 @@ impl FooterSummary {
         }
         let specs: Vec<ColumnSpec> = specs
             .into_iter()
-            .map(|(name, kind, opaque_kind, element_bits)| ColumnSpec { name, kind, opaque_kind, element_bits })
+            .map(|(name, kind, opaque_kind, element_bits)| ColumnSpec {
+                name,
+                kind,
+                opaque_kind,
+                element_bits,
+                path_prefix: None,
+            })
             .collect();
         let previous_specs = self.file_columns.last().filter(|previous| previous[..] == specs[..]).cloned();
         self.file_columns.push(previous_specs.unwrap_or_else(|| specs.into()));

@@ -1,5 +1,6 @@
 //! Hive-style partitioning: columns whose values are in directory names, such as
-//! `region=north/year=2026/part-0.parquet`. Hive, Spark and pandas write this layout.
+//! `region=north/year=2026/part-0.parquet`. Hive, Spark and pandas write this layout. The suffix of a wildcard
+//! table is a partition column too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use arrow::datatypes::{DataType, Decimal128Type, Field, FieldRef, Schema};
 use datafusion::common::{DataFusionError, ScalarValue};
 use sheaf_errors::JobError;
 use sheaf_table_spec::TableSpec;
+use sheaf_table_spec::wildcard_table::{TABLE_SUFFIX, find_prefix, find_suffix};
 
 use crate::hive_paths::parse_partition_segments;
 use crate::types::{self, ColumnSpec};
@@ -29,10 +31,17 @@ impl TablePartitions {
     pub fn from_paths<'p>(paths: impl Iterator<Item = &'p str>, columns: Vec<ColumnSpec>) -> Self {
         let mut partitions = Self { columns, values: Vec::new() };
         let fields = partitions.fields();
-        for segments in paths.filter(|_| !fields.is_empty()).map(parse_partition_segments) {
-            partitions.values.push(
-                fields.iter().map(|field| parse_value(partition_value(&segments, field.name()), field.data_type())).collect(),
-            );
+        for path in paths.filter(|_| !fields.is_empty()) {
+            let segments = parse_partition_segments(path);
+            let mut values = Vec::new();
+            for (column, field) in partitions.columns.iter().zip(&fields) {
+                let text = match &column.path_prefix {
+                    Some(prefix) => find_suffix(path, prefix),
+                    None => partition_value(&segments, &column.name),
+                };
+                values.push(parse_value(text, field.data_type()));
+            }
+            partitions.values.push(values);
         }
         partitions
     }
@@ -94,6 +103,7 @@ pub fn infer_partition_columns(
 ) -> Result<(Vec<ColumnSpec>, Warnings), JobError> {
     let segments_by_file: Vec<_> = paths.iter().copied().map(parse_partition_segments).collect();
     let (mut columns, mut warnings) = (Vec::<ColumnSpec>::new(), Warnings::new());
+    columns.extend(declare_suffix_column(paths, table, job_path)?);
     for &(name, _) in segments_by_file.iter().flatten() {
         if columns.iter().any(|column| column.name == name) {
             continue;
@@ -124,6 +134,17 @@ pub fn infer_partition_columns(
         warnings.extend(warning.map(|warning| (name.to_owned(), warning)));
     }
     Ok((columns, warnings))
+}
+
+/// Returns the suffix column if the table is a wildcard table.
+fn declare_suffix_column(paths: &[&str], table: &TableSpec, job_path: &str) -> Result<Option<ColumnSpec>, JobError> {
+    let Some(prefix) = find_prefix(&table.name) else { return Ok(None) };
+    if let Some(path) = paths.iter().find(|path| !path.starts_with(prefix)) {
+        let error = JobError::at(job_path, format!("`{path}` does not match the wildcard table `{prefix}*`"));
+        return Err(error.hint(format!("select its files with a glob, such as DIRECTORY/{prefix}*.parquet")));
+    }
+    let column = ColumnSpec::new(TABLE_SUFFIX.to_owned(), types::name(&DataType::Utf8));
+    Ok(Some(ColumnSpec { path_prefix: Some(prefix.to_owned()), ..column }))
 }
 
 /// Returns the table definition for opening the files. The declared types of partition columns move from `schema`

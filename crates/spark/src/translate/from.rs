@@ -2,6 +2,7 @@
 
 use arrow::datatypes::DataType;
 use sheaf_table_spec::quote_identifier;
+use sheaf_table_spec::wildcard_table::{TABLE_SUFFIX, find_prefix};
 
 use super::Translator;
 use super::arguments::{check_plain, constant_integer};
@@ -122,7 +123,13 @@ impl Translator<'_> {
     fn table_source(&mut self, table: &Table, outer: Option<&Scope<'_>>) -> SqlResult<Relation> {
         let alias = table.alias.as_ref();
         let rows = match &table.source {
-            TableSource::Named(name) => return self.bind(self.find_table(name)?, name, alias),
+            TableSource::Named(name) => {
+                let mut relation = self.bind(self.find_table(name)?, name, alias)?;
+                if find_prefix(name).is_some() {
+                    relation.columns.iter_mut().for_each(|column| column.is_hidden = column.name == TABLE_SUFFIX);
+                }
+                return Ok(relation);
+            }
             TableSource::Query(query) => self.query(query, outer)?,
             TableSource::Values(rows) => self.inline_table(rows, Scope::new(&[], outer))?,
             TableSource::Joined(from) => {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use arrow::datatypes::{DataType, Field, Fields};
 use sheaf_errors::suggest::closest_name;
+use sheaf_table_spec::wildcard_table::TABLE_SUFFIX;
 
 use super::Translator;
 use super::value::{Form, Value};
@@ -256,7 +257,7 @@ impl Translator<'_> {
     pub(super) fn expand_star(&mut self, target: &[String], except: &[Vec<String>], scope: Scope<'_>) -> SqlResult<Vec<Column>> {
         let is_selected = |column: &&Column| match target {
             [] => !column.is_hidden,
-            _ => column.has_qualifier(target),
+            _ => column.has_qualifier(target) && !(column.is_hidden && column.name == TABLE_SUFFIX),
         };
         let mut columns: Vec<Column> =
             scope.columns.iter().filter(is_selected).map(|column| Column { is_hidden: false, ..column.clone() }).collect();

@@ -44,6 +44,10 @@ impl ColumnBundles {
         if !tables.iter().any(is_wide) || views.iter().any(|view| view.python.is_some()) {
             return None;
         }
+        // `*` could not omit the suffix column of a wildcard table from a bundle.
+        if tables.iter().any(|table| sheaf_table_spec::wildcard_table::find_prefix(&table.name).is_some()) {
+            return None;
+        }
         let usage = NameUsage::read(views, query)?;
         let tables: Vec<&SqlTable> = tables.iter().filter(|table| usage.occurrences.contains_key(&table.name)).collect();
         // The column names of each table, followed by those of each SELECT list.

@@ -1,9 +1,16 @@
 //! The columns that a FROM clause makes visible, after USING and NATURAL joins have merged some of them.
 
-use datafusion::sql::sqlparser::ast::{Expr, ObjectName};
+use datafusion::sql::sqlparser::ast::{Expr, ObjectName, TableFactor};
+use sheaf_table_spec::wildcard_table::find_prefix;
 
 use crate::sql::syntax::SyntaxRejection;
 use crate::sql::syntax::columns::QualifiedColumn;
+
+/// Returns whether a table has a suffix column, which `*` omits.
+pub(super) fn is_wildcard_table(table: &TableFactor) -> bool {
+    let TableFactor::Table { name, .. } = table else { return false };
+    name.0.last().and_then(|part| part.as_ident()).is_some_and(|name| find_prefix(&name.value).is_some())
+}
 
 /// A column in the expansion of `*`.
 #[derive(Debug, Clone)]

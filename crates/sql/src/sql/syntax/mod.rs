@@ -5,7 +5,7 @@
 //! | SQL | Rewritten to | Module |
 //! |---|---|---|
 //! | USING, NATURAL | ON, with explicit expressions for the common columns | `using`, `merged_columns` |
-//! | `*` over such joins, or with REPLACE or ILIKE | an explicit column list | `wildcard` |
+//! | `*` over such joins or wildcard tables, or with REPLACE or ILIKE | an explicit column list | `wildcard` |
 //! | windows that extend a named window | complete window specifications | `named_windows` |
 //! | SEMI JOIN, ANTI JOIN | LEFT SEMI JOIN, LEFT ANTI JOIN | `joins` |
 //! | `t JOIN (SELECT … FROM t)` | a subquery with an alias | `subquery_aliases` |
@@ -47,7 +47,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use sheaf_errors::JobError;
 
-use self::from_columns::FromClauseColumns;
+use self::from_columns::{FromClauseColumns, is_wildcard_table};
 use super::catalog::QueryScope;
 use super::message;
 use crate::relations::{join_groups, multiset};
@@ -188,12 +188,13 @@ impl SyntaxRewriter<'_> {
 
     fn expand_using_and_wildcards(&mut self, select: &mut Select, order_by: Option<&mut OrderBy>) -> Result<(), SyntaxRejection> {
         let has_using = select.from.iter().any(using::has_using_or_natural);
-        if !has_using && !select.projection.iter().any(wildcard::is_modified_wildcard) {
+        let has_suffix = joins::list_tables(&mut select.from).into_iter().any(|table| is_wildcard_table(table));
+        if !has_using && !has_suffix && !select.projection.iter().any(wildcard::is_modified_wildcard) {
             return Ok(());
         }
         let Some(from_columns) = self.rewrite_from(select)? else { return Ok(()) };
         let items = std::mem::take(&mut select.projection);
-        select.projection = wildcard::expand(items, &from_columns, has_using)?;
+        select.projection = wildcard::expand(items, &from_columns, has_using, has_suffix)?;
         self.replace_merged_columns(select, order_by, &from_columns);
         Ok(())
     }

@@ -7,10 +7,11 @@ use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, Join,
     JoinConstraint, JoinOperator, ObjectName, TableFactor, TableWithJoins, Value,
 };
+use sheaf_table_spec::wildcard_table::TABLE_SUFFIX;
 
 use super::columns::{self, ColumnResolver};
 use super::{SyntaxRejection, merged_columns, wildcard};
-use crate::sql::syntax::from_columns::{FromClauseColumns, VisibleColumn};
+use crate::sql::syntax::from_columns::{FromClauseColumns, VisibleColumn, is_wildcard_table};
 use crate::workarounds::asof_syntax;
 
 /// Returns whether any join in `tables` uses USING or NATURAL.
@@ -66,7 +67,11 @@ fn rewrite_table_factor(
     }
     let single_table = TableWithJoins { relation: table.clone(), joins: Vec::new() };
     if !matches!(table, TableFactor::Derived { lateral: true, .. } | TableFactor::UNNEST { .. }) {
-        return Ok(resolver.columns(&[single_table]).map(FromClauseColumns::from_columns));
+        let Some(mut columns) = resolver.columns(&[single_table]) else { return Ok(None) };
+        if is_wildcard_table(table) {
+            columns.retain(|column| column.name != TABLE_SUFFIX);
+        }
+        return Ok(Some(FromClauseColumns::from_columns(columns)));
     }
     // A lateral subquery or UNNEST may read the tables to its left, so plan it together with them.
     let mut left = preceding_items.to_vec();

@@ -26,20 +26,21 @@ fn has_ilike_or_replace(options: &WildcardAdditionalOptions) -> bool {
 }
 
 /// Returns the SELECT items with `*` expanded. `has_merged_columns` is true if USING or NATURAL merges columns of the
-/// tables.
+/// tables, and `has_suffix` if one of them is a wildcard table.
 pub(super) fn expand(
     items: Vec<SelectItem>,
     tables: &FromClauseColumns,
     has_merged_columns: bool,
+    has_suffix: bool,
 ) -> Result<Vec<SelectItem>, SyntaxRejection> {
     let mut expanded = Vec::with_capacity(items.len());
     for item in items {
         let (columns, options) = match &item {
-            SelectItem::Wildcard(options) if has_merged_columns || has_ilike_or_replace(options) => {
+            SelectItem::Wildcard(options) if has_merged_columns || has_suffix || has_ilike_or_replace(options) => {
                 (tables.visible.iter().map(|c| (c.name.clone(), c.expr.clone())).collect(), options)
             }
             SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(table), options)
-                if has_ilike_or_replace(options) =>
+                if has_ilike_or_replace(options) || (has_suffix && tables.table_columns(table).next().is_some()) =>
             {
                 (tables.table_columns(table).map(|c| (c.name.clone(), c.to_sql_expr())).collect(), options)
             }
