@@ -52,6 +52,15 @@ class SqlScripts(Case):
         subqueries = "a.id > (SELECT avg(id) FROM t) AND EXISTS (SELECT 1 FROM t c WHERE c.k = b.id + 1)"
         self.assert_matches(join + subqueries, join + "a.id > 14.5 AND b.id < 3")
 
+    def test_session_windows(self):
+        # A gap of exactly 10 seconds continues a session. The row at 18 seconds would connect two.
+        sessions = self.query("""
+            SELECT k, unix_seconds(session_window.start), unix_seconds(session_window(time, '10 seconds').end), count(*)
+            FROM (SELECT k, s, timestamp_seconds(s) AS time
+                  FROM VALUES (1, 0), (1, 0), (1, 10), (1, 18), (1, 21), (1, 21), (1, NULL), (NULL, 15) AS v(k, s)) e
+            WHERE NOT e.s <=> 18 GROUP BY e.k, session_window(time, '10 seconds')""")
+        self.assertCountEqual(sessions, [(1, 0, 20, 3), (1, 21, 31, 2), (None, 15, 25, 1)])
+
     def test_views_see_the_latest_definitions(self):
         script = """
             USE sales; -- a comment; with a semicolon

@@ -45,7 +45,8 @@ impl Translator<'_> {
             return self.aggregate(call, scope);
         }
         let is_higher_order = session.higher_order_functions().contains_key(&function);
-        let is_special = [EXPANDED, CASTS, generators::GENERATORS, "struct window"].iter().any(|list| is_listed(list, name));
+        let is_special =
+            [EXPANDED, CASTS, generators::GENERATORS, "session_window struct window"].iter().any(|list| is_listed(list, name));
         if !(is_user_function || is_special || is_higher_order || session.scalar_functions().contains_key(&function)) {
             return Err(self.unknown_function(name));
         }
@@ -62,6 +63,7 @@ impl Translator<'_> {
                 let args = self.arguments_with_options(call, scope)?;
                 self.scalar_call(name, &function, args)
             }
+            "session_window" => self.session_window(call, scope),
             "window" => self.time_window(call, scope),
             _ if is_listed(generators::GENERATORS, name) => reject(
                 format!("the generator {name} cannot be part of an expression"),

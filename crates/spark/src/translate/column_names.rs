@@ -168,7 +168,7 @@ fn describe_call(input: &[Column], call: &Call) -> String {
         "from_csv" | "from_json" | "to_csv" | "to_json" if !call.args.is_empty() => {
             format!("{name}({})", describe(input, &call.args[0]))
         }
-        "window" => name.to_owned(),
+        "session_window" | "window" => name.to_owned(),
         _ if is_listed(UPPER_CASE, name) => format!("{}({args})", name.to_uppercase()),
         _ => format!("{name}({args})"),
     };

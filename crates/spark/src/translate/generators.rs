@@ -138,26 +138,32 @@ impl Translator<'_> {
         if !(2..=4).contains(&args.len()) {
             return wrong_argument_count("window", args.len());
         }
-        let read_micros = |arg: &Value| match arg.as_string().map(parse_interval).transpose()? {
-            Some(Literal::Interval(days, "days")) => Ok(days * MICROS_PER_DAY),
-            Some(Literal::Interval(micros, "microseconds")) => Ok(micros),
-            _ => {
-                reject("the durations of a time window must be constant strings without months", "write one such as '10 minutes'")
-            }
-        };
-        let duration = read_micros(&args[1])?;
-        let options = [duration, args.get(2).map_or(Ok(duration), read_micros)?, args.get(3).map_or(Ok(0), read_micros)?];
-        let bound_type = match &args[0].data_type {
-            DataType::Timestamp(..) => args[0].data_type.clone(),
-            DataType::Date32 | DataType::Utf8 => timestamp_type(),
-            other => {
-                return reject(format!("window needs a timestamp, but got {}", type_name(other)), "cast the value to TIMESTAMP");
-            }
-        };
+        let duration = constant_duration(&args[1])?;
+        let options =
+            [duration, args.get(2).map_or(Ok(duration), constant_duration)?, args.get(3).map_or(Ok(0), constant_duration)?];
+        let bound_type = window_bound_type(&args[0])?;
         let mut inputs = vec![args[0].clone().coerce(&timestamp_type())];
         inputs.extend(options.map(|micros| Value::number(micros, &DataType::Int64)));
         let window_type = struct_of(vec![("start".to_owned(), bound_type.clone()), ("end".to_owned(), bound_type)]);
         Ok(self.typed_call("spark_op_time_windows", &inputs)?.coerce(&list_of(window_type)))
+    }
+}
+
+/// Returns a duration of a time window in microseconds.
+pub(super) fn constant_duration(arg: &Value) -> SqlResult<i64> {
+    match arg.as_string().map(parse_interval).transpose()? {
+        Some(Literal::Interval(days, "days")) => Ok(days * MICROS_PER_DAY),
+        Some(Literal::Interval(micros, "microseconds")) => Ok(micros),
+        _ => reject("the durations of a time window must be constant strings without months", "write one such as '10 minutes'"),
+    }
+}
+
+/// Returns the type of the start and the end of the windows over a time.
+pub(super) fn window_bound_type(time: &Value) -> SqlResult<DataType> {
+    match &time.data_type {
+        DataType::Timestamp(..) => Ok(time.data_type.clone()),
+        DataType::Date32 | DataType::Utf8 => Ok(timestamp_type()),
+        other => reject(format!("window needs a timestamp, but got {}", type_name(other)), "cast the value to TIMESTAMP"),
     }
 }
 

@@ -20,6 +20,7 @@ mod predicates;
 mod queries;
 mod scope;
 mod select;
+mod session_windows;
 mod value;
 mod windows;
 

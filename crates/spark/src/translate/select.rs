@@ -58,6 +58,7 @@ impl Translator<'_> {
     pub(super) fn select(&mut self, select: &Select, order_by: &[SortKey], outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
         let mut relation = select.from.as_ref().map(|from| self.relation(from, outer)).transpose()?.unwrap_or_default();
         self.join_time_windows(&mut relation, select)?;
+        self.add_session_windows(&mut relation, select)?;
         let input = Scope { select: Some(select), has_sorted_input: relation.is_sorted, ..Scope::new(&relation.columns, outer) };
         let (mut items, mut from) = self.select_list(select, &relation.sql, input)?;
         let mut keys = self.grouping_keys(select, Scope { aliases: &items, ..input })?;
