@@ -91,6 +91,11 @@ fn models_in_sql_match_scikit_learn() {
 }
 
 #[test]
+fn bigquery_ml_tutorials_run_to_their_end() {
+    passes("test_bigquery_tutorials");
+}
+
+#[test]
 fn mlflow_integration() {
     passes("test_mlflow");
 }
