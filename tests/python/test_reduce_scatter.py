@@ -36,7 +36,7 @@ class ReduceScatter(Case):
         # Each of them sends at least a bit per slot to the three other owners.
         self.assertGreater(training["peer_bytes"], 3 * slots / 8)
 
-    def test_training_the_forest_workload_sends_at_most_five_times_its_bins_in_full_tier(self):
+    def test_the_forest_workload_sends_at_most_five_times_its_bins_in_full_tier(self):
         rng = np.random.default_rng(4)
         rows = pd.DataFrame(rng.normal(size=(400_000, 28)).astype("float32")).add_prefix("x")
         bin_bytes = rows.size
@@ -48,7 +48,7 @@ class ReduceScatter(Case):
         work = self.ask("run forest.yaml --workers 2 --threads 1 --speculation off")["work"]
         training = next(phase for phase in work if phase["phase"] == "train")
         self.assertGreater(training["peer_bytes"], bin_bytes / 2)
-        self.assertLessEqual(training["peer_bytes"] + training["bytes_sent"], 5 * bin_bytes)
+        self.assertLessEqual(sum(phase["peer_bytes"] + phase["bytes_sent"] for phase in work), 5 * bin_bytes)
 
     def test_the_coordinator_receives_splits_instead_of_histograms_in_full_tier(self):
         rng = np.random.default_rng(2)

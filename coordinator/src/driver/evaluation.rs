@@ -8,6 +8,7 @@ use sheaf_dataset::Dataset;
 use sheaf_errors::ExecutionError;
 use sheaf_job::Job;
 use sheaf_learn::metrics::{MetricsOutput, find_secondary_task};
+use sheaf_learn::model::packed::PackedModel;
 use sheaf_learn_core::program::ProgramSpec;
 
 use crate::driver::evaluation_requests::{EvaluatedModel, EvaluationData};
@@ -46,8 +47,9 @@ async fn compute_metrics(
     if let Some(output) = driver.enter_phase("evaluate", &metric_names_to_compute.join(", ")).await? {
         return Ok(output);
     }
+    let model = PackedModel(evaluated_model.model);
     // The `segments` parameter lists the data splits to evaluate.
-    let mut params = json!({"model": evaluated_model.model, "task": task, "metrics": metric_names_to_compute, "segments": job.evaluate.splits});
+    let mut params = json!({"model": model, "task": task, "metrics": metric_names_to_compute, "segments": job.evaluate.splits});
     // A training job also profiles a sample of the predictions (the `draw` parameter) in this pass, for the training
     // profile.
     if job.train.is_some() {
@@ -57,8 +59,7 @@ async fn compute_metrics(
     // The metrics of a recommender's other task need a pass of their own.
     if let Some(other_task) = job.evaluate.metrics.iter().find_map(|name| find_secondary_task(task, name)) {
         let names = job.evaluate.list_primary_metrics(other_task);
-        let params =
-            json!({"model": evaluated_model.model, "task": other_task, "metrics": names, "segments": job.evaluate.splits});
+        let params = json!({"model": model, "task": other_task, "metrics": names, "segments": job.evaluate.splits});
         output.add_metrics(run_metrics(driver, dataset, evaluated_model, params).await?);
     }
     driver.finish_phase(&output).await?;

@@ -17,6 +17,7 @@ pub mod isotonic;
 mod linear;
 pub mod mixture;
 pub mod one_vs_rest;
+pub mod packed;
 mod row_reader;
 pub(crate) mod scale_inputs;
 pub mod survival;

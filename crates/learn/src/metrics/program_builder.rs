@@ -25,7 +25,7 @@ use crate::prediction_statistics::PredictionProfiler;
 #[serde(deny_unknown_fields)]
 struct Params {
     task: PredictionTask,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "crate::model::packed::unpack_model")]
     model: Option<Model>,
     #[serde(default)]
     scores: Option<ScoreColumnNames>,
@@ -48,7 +48,7 @@ fn default_per_pass() -> u64 {
 /// Validates the parameters and builds the `metrics` program.
 ///
 /// * `task`: the task, such as binary, regression, multiclass or ranking.
-/// * `model` (as JSON) or `scores`: the name of a numeric score column, or one name per class for multiclass.
+/// * `model` (plain or packed) or `scores`: the name of a numeric score column, or one name per class for multiclass.
 /// * `metrics`: the metric names. Defaults to the task's default metrics.
 /// * `segments`: the names of the data splits to evaluate. Defaults to all.
 /// * `per_pass`: the maximum number of distinct scores in one score range, and in a step that the coordinator merges.
