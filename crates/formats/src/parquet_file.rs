@@ -3,11 +3,14 @@
 //!
 //! Files are *pinned*: every read checks that the file still has the version that the job first saw.
 
+mod byte_column;
+mod chunks;
 mod footer;
 mod footer_stats;
 mod footer_task;
 mod large_footer;
 mod rebase;
+mod run_length;
 mod segments;
 mod summary;
 
@@ -22,10 +25,12 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::OBJECT_STORE_COALESCE_DEFAULT;
-use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, RowSelection};
+use parquet::arrow::arrow_reader::{
+    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder, RowSelection,
+};
 use parquet::arrow::async_reader::AsyncFileReader;
 use parquet::arrow::{ParquetRecordBatchStreamBuilder, ProjectionMask};
-use parquet::basic::{Compression, ConvertedType, Encoding, LogicalType, Type as PhysicalType};
+use parquet::basic::{Compression, ConvertedType, LogicalType, Type as PhysicalType};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use parquet::schema::types::ColumnDescPtr;
@@ -35,6 +40,8 @@ use sheaf_storage::stores::StoreRegistry;
 
 use crate::batches::{BATCH_ROWS, as_string_dictionary, cast_strict};
 use crate::{nested, types};
+use byte_column::{ByteColumnReader, is_dictionary_encoding};
+use chunks::{FetchedChunks, locate_rows};
 pub(crate) use footer_task::FooterTask;
 pub(crate) use large_footer::LargeFooterTask;
 use rebase::CalendarRebase;
@@ -238,34 +245,65 @@ impl ParquetFile {
     ) -> Result<RowGroupReader, DataError> {
         let footer = self.request_dictionaries(group, dictionaries).unwrap_or_else(|| self.footer.clone());
         let file = self.object.file();
-        let mask = ProjectionMask::roots(self.footer.parquet_schema(), columns.iter().copied());
-        let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(ObjectReader(self.object.clone()), footer)
+        if group >= self.metadata().num_row_groups() {
+            return Err(corrupt_file_error(file, &format!("row group {group} does not exist")));
+        }
+        let fetched = FetchedChunks::fetch(&self.object, self.locate_columns(group, &rows, columns)).await?;
+        let mut outputs = Vec::with_capacity(columns.len());
+        let mut arrow_columns = Vec::new();
+        for &column in columns {
+            if let Some(chunk) = self.find_byte_chunk(group, column) {
+                let data_type = self.schema().field(column).data_type();
+                let reader = ByteColumnReader::new(data_type, chunk, &fetched, rows.start as usize);
+                outputs.push(ColumnSource::Bytes(Box::new(reader.map_err(|e| read_error(file, e))?)));
+            } else {
+                outputs.push(ColumnSource::Arrow { column, keeps_dictionary: dictionaries.contains(&column) });
+                arrow_columns.push(column);
+            }
+        }
+        arrow_columns.sort_unstable();
+        let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(fetched, footer)
             .with_row_groups(vec![group])
-            .with_projection(mask)
+            .with_projection(ProjectionMask::roots(self.footer.parquet_schema(), arrow_columns.iter().copied()))
             .with_batch_size(BATCH_ROWS)
             .with_offset(rows.start as usize)
             .with_limit((rows.end - rows.start) as usize);
-        let mut stream = builder.build().map_err(|e| read_error(file, e))?;
-        let reader = stream.next_row_group().await.map_err(|e| read_error(file, e))?;
-        let mut sorted = columns.to_vec();
-        sorted.sort_unstable();
-        let positions = columns.iter().map(|c| sorted.binary_search(c).expect("`sorted` contains every requested column"));
-        let outputs = positions.zip(columns.iter().map(|column| dictionaries.contains(column))).collect();
-        Ok(RowGroupReader { reader, file: file.clone(), outputs })
+        let reader = builder.build().map_err(|e| read_error(file, e))?;
+        Ok(RowGroupReader { reader, arrow_columns, file: file.clone(), outputs })
+    }
+
+    /// Returns the chunk of a column if [`ByteColumnReader`] decodes it.
+    fn find_byte_chunk(&self, group: usize, column: usize) -> Option<&ColumnChunkMetaData> {
+        let chunk = self.metadata().row_group(group).columns().get(find_leaves(self.metadata(), column).start)?;
+        ByteColumnReader::supports(self.schema().field(column).data_type(), chunk).then_some(chunk)
+    }
+
+    /// Returns the byte ranges that the decoders need for some rows and columns of a row group.
+    fn locate_columns(&self, group: usize, rows: &Range<u64>, columns: &[usize]) -> Vec<Range<u64>> {
+        let offset_index = self.metadata().offset_index().and_then(|index| index.get(group));
+        let mut ranges = Vec::new();
+        for &column in columns {
+            // Only Arrow's decoder skips pages.
+            let offset_index = offset_index.filter(|_| self.find_byte_chunk(group, column).is_none());
+            for leaf in find_leaves(self.metadata(), column) {
+                let pages = offset_index.and_then(|index| index.get(leaf)).map(|index| index.page_locations().as_slice());
+                ranges.extend(locate_rows(self.metadata().row_group(group).column(leaf), pages.unwrap_or_default(), rows));
+            }
+        }
+        ranges
     }
 
     /// Returns a footer that makes the decoder keep the dictionaries of some string columns in a row group. Returns `None`
     /// if there are none, if the row group is too short for that to pay, or if the decoder rejects the schema.
     fn request_dictionaries(&self, group: usize, columns: &[usize]) -> Option<ArrowReaderMetadata> {
         let group = self.metadata().row_groups().get(group).filter(|group| group.num_rows() >= BATCH_ROWS as i64)?;
-        let is_index = |encoding| matches!(encoding, Encoding::RLE_DICTIONARY | Encoding::PLAIN_DICTIONARY);
         let mut fields = None;
         for column in columns {
             let chunk = group.columns().get(find_leaves(self.metadata(), *column).start)?;
             // A writer falls back to plain pages if a dictionary grows too large. The decoder would build another for them.
             if chunk.column_descr().converted_type() == ConvertedType::UTF8
-                && chunk.encodings().any(is_index)
-                && chunk.page_encoding_stats_mask().is_none_or(|pages| pages.encodings().all(is_index))
+                && chunk.encodings().any(is_dictionary_encoding)
+                && chunk.page_encoding_stats_mask().is_none_or(|pages| pages.encodings().all(is_dictionary_encoding))
             {
                 let field = &mut fields.get_or_insert_with(|| self.schema().fields().to_vec())[*column];
                 Arc::make_mut(field).set_data_type(DataType::Dictionary(DataType::Int32.into(), DataType::Utf8.into()));
@@ -296,26 +334,43 @@ pub(crate) fn find_leaves(footer: &ParquetMetaData, column: usize) -> Range<usiz
 
 /// The fetched bytes of a row group. Iterating decodes them, so it should run on a blocking thread.
 pub struct RowGroupReader {
-    reader: Option<ParquetRecordBatchReader>,
+    reader: ParquetRecordBatchReader,
+    /// The columns that `reader` decodes, in the order of the file and of its batches.
+    arrow_columns: Vec<usize>,
     file: PinnedFile,
-    /// For each requested column, its index in the decoded batches, which are in file order, and whether it may be a
-    /// dictionary.
-    outputs: Vec<(usize, bool)>,
+    outputs: Vec<ColumnSource>,
+}
+
+/// The decoder of a requested column.
+enum ColumnSource {
+    Arrow { column: usize, keeps_dictionary: bool },
+    Bytes(Box<ByteColumnReader>),
 }
 
 impl RowGroupReader {
     /// Decodes the next batch. Returns its number of rows and its columns, in the requested order and cast to the
     /// table's types.
     pub fn next(&mut self, types: &[DataType]) -> Result<Option<(usize, Vec<ArrayRef>)>, DataError> {
-        let Some(reader) = &mut self.reader else { return Ok(None) };
-        let Some(batch) = reader.next() else { return Ok(None) };
+        let Some(batch) = self.reader.next() else { return Ok(None) };
         let batch = batch.map_err(|e| corrupt_file_error(&self.file, &e.to_string()))?;
-        let cast = |(&(position, keeps_dictionary), to): (&(usize, bool), &DataType)| match batch.column(position) {
-            column if keeps_dictionary && as_string_dictionary(column).is_some() => Ok(Arc::clone(column)),
-            column => cast_strict(column, to),
-        };
-        let columns = self.outputs.iter().zip(types).map(cast).collect::<Result<Vec<_>, _>>();
-        Ok(Some((batch.num_rows(), columns.map_err(|e| corrupt_file_error(&self.file, &e.strip_backtrace()))?)))
+        let mut columns = Vec::with_capacity(types.len());
+        for (source, to) in self.outputs.iter_mut().zip(types) {
+            let cast = match source {
+                ColumnSource::Arrow { column, keeps_dictionary } => {
+                    let array = batch.column(self.arrow_columns.partition_point(|other| *other < *column));
+                    if *keeps_dictionary && as_string_dictionary(array).is_some() {
+                        Ok(Arc::clone(array))
+                    } else {
+                        cast_strict(array, to)
+                    }
+                }
+                ColumnSource::Bytes(reader) => {
+                    cast_strict(&reader.read(batch.num_rows()).map_err(|e| read_error(&self.file, e))?, to)
+                }
+            };
+            columns.push(cast.map_err(|e| corrupt_file_error(&self.file, &e.strip_backtrace()))?);
+        }
+        Ok(Some((batch.num_rows(), columns)))
     }
 }
 
