@@ -45,7 +45,9 @@ pub(super) fn plan_layouts(
     };
     let limit_row_bytes = |layout: CellLayout, min_bytes: usize| {
         let bytes = (layout.cell_count() * CELL_BYTES).max(min_bytes);
-        layout.limit_small_rows(bytes / (range.len() + PAIR_BYTES))
+        let rows = bytes / (range.len() + PAIR_BYTES);
+        // If even a leaf is too large, the rows of the first shards would only be collected to be expanded again.
+        layout.limit_small_rows(if rows < settings.regularization.min_samples_leaf as usize { 0 } else { rows })
     };
     let (compact, uniform) = (select(sample_tree_features(settings, bins, tree)), CellLayout::uniform(range.len()));
     let tree_layout = if 3 * compact.cell_count() > 2 * uniform.cell_count() { uniform } else { compact };
