@@ -384,9 +384,13 @@ impl ShardCache {
         drop(replaced_entries);
     }
 
-    /// Reserves spare memory for data that can be recomputed. Nothing is evicted for it.
-    pub(crate) fn reserve_spare(&self, bytes: u64) -> Option<MemoryGrant> {
-        self.inner.budget.try_reserve_spare(bytes).inspect(|_| self.inner.trimmer.record_request(bytes))
+    /// Reserves spare memory for data that can be recomputed. Nothing is evicted for it. `held_bytes` of it were
+    /// already in memory under an earlier reservation.
+    pub(crate) fn reserve_spare(&self, bytes: u64, held_bytes: u64) -> Option<MemoryGrant> {
+        self.inner
+            .budget
+            .try_reserve_spare(bytes)
+            .inspect(|_| self.inner.trimmer.record_request(bytes.saturating_sub(held_bytes)))
     }
 
     /// Reserves all of these sizes or none, evicting unused parts until they fit.

@@ -132,13 +132,15 @@ impl ShardStates {
         drop(working_grant);
 
         let bytes = context.step.shard_state_bytes(&state) as u64;
+        let held_bytes = resident_grant.as_ref().map_or(0, MemoryGrant::bytes);
         // Reuse the reservation if the size of the state is unchanged.
-        let mut grant = resident_grant.filter(|grant| grant.bytes() == bytes).or_else(|| context.reserve(shard, &state, bytes));
+        let mut grant =
+            resident_grant.filter(|grant| grant.bytes() == bytes).or_else(|| context.reserve(shard, &state, bytes, held_bytes));
         if grant.is_none() {
             let sections = context.step.save_shard_state(&state);
             // State that was last used before this shard's second-last use has missed a whole scan.
             while grant.is_none() && sections.is_some() && self.evict_idle(context, previous_use) {
-                grant = context.reserve(shard, &state, bytes);
+                grant = context.reserve(shard, &state, bytes, held_bytes);
             }
             if grant.is_none() {
                 file = context.spill(sections, file);
@@ -193,8 +195,8 @@ impl ShardStates {
 
 impl StateContext<'_> {
     /// Reserves memory for a state. If the state replaces the shard's columns, those are spilled to make room.
-    fn reserve(&self, shard: u32, state: &ErasedShardState, bytes: u64) -> Option<MemoryGrant> {
-        let spare = self.cache.reserve_spare(bytes);
+    fn reserve(&self, shard: u32, state: &ErasedShardState, bytes: u64, held_bytes: u64) -> Option<MemoryGrant> {
+        let spare = self.cache.reserve_spare(bytes, held_bytes);
         if spare.is_some() || self.step.reads_columns(state) {
             return spare;
         }
