@@ -513,6 +513,10 @@ pub struct PlanArgs {
     /// Job file and overrides.
     #[command(flatten)]
     pub file: JobFileArgs,
+    /// Constructs the job's PyTorch or Keras module on this machine, to show the memory that a worker needs. This runs
+    /// the job's Python code
+    #[arg(long)]
+    pub measure_module: bool,
     /// Also shows the execution plan of the SQL
     #[arg(long)]
     pub sql: bool,

@@ -2,7 +2,7 @@
 //! the thread reports. [`crate::stage_aggregator`] implements the thread.
 
 use std::ops::Range;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -60,6 +60,8 @@ pub(crate) enum AggregatorCommand {
     Repeat(StepOffer),
     /// A step loop has ended. It has no result if it was aborted.
     EndLoop(Option<LoopResult>, StepOffer),
+    /// The log points to a checkpoint with this state, so the stage never resumes from an earlier one.
+    Checkpointed(Arc<Vec<u8>>),
 }
 
 impl StageAggregator {

@@ -156,6 +156,11 @@ impl AggregatorThread {
                     }
                     self.announce(offer, None)?;
                 }
+                AggregatorCommand::Checkpointed(state) => {
+                    if let Some(Err(error)) = self.program.as_ref().map(|program| program.remove_expired_blobs(&state)) {
+                        warn!(job = %self.stage.job, %error, "could not remove expired blobs; the next checkpoint tries again");
+                    }
+                }
                 AggregatorCommand::EndLoop(result, offer) => {
                     if self.end_loop(result, offer)? {
                         return Ok(());
@@ -252,6 +257,8 @@ impl AggregatorThread {
     fn end_loop(&mut self, result: Option<LoopResult>, offer: StepOffer) -> Result<bool, ExecutionError> {
         self.loops.record_loop(result.as_ref().is_none_or(|result| result.status == LoopStatus::Interrupted));
         let Some(LoopResult { state, steps, status }) = result.filter(|result| result.steps > 0) else {
+            // A loop also ends without a step if its first one is too long for it.
+            self.loops.require_single_step();
             self.aborted_steps += 1;
             self.announce(offer, None)?;
             return Ok(false);

@@ -29,7 +29,7 @@ use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::{EvaluateSpec, Job, MetricThreshold, SplitSpec, TrainSpec};
 use sheaf_learn::{metrics, registry};
-use sheaf_learn_core::shard::DataSplit;
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema};
 use sheaf_model_spec::task::{PredictionTask, TaskOption};
 use sheaf_registry::models::{ModelId, ModelRegistry};
 use sheaf_requests::job_request::{JobRequest, PredictRequest};
@@ -101,6 +101,9 @@ pub struct ValidatedJobPlan {
     /// The adaptive defaults of the first learner that has any, if the number of rows is known.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub adaptive_defaults: BTreeMap<String, serde_json::Value>,
+    /// If the job trains the user's module, its features as far as they are known before fitting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub module_schema: Option<EncodedSchema>,
     /// Warnings from planning.
     pub warnings: Vec<String>,
     /// The existing model that the job refers to.
@@ -231,7 +234,8 @@ async fn plan_training(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) 
         None => None,
     };
     let plan = describe_plan(job, &dataset_plan, columns, scoring_plan);
-    Ok(ValidatedJobPlan { dataset_plan: Some(dataset_plan), ..plan })
+    let module_schema = job.train.as_ref().is_some_and(TrainSpec::uses_python).then(|| fitter.unfitted_schema());
+    Ok(ValidatedJobPlan { dataset_plan: Some(dataset_plan), module_schema, ..plan })
 }
 
 /// Returns the errors in the job's `checks` section (its data quality checks), including checks on other tables.
@@ -374,6 +378,7 @@ fn describe_plan(
         memory_bytes: rows * (used_columns + 2) * 8,
         data_fingerprint: dataset_plan.dataset.fingerprint(),
         adaptive_defaults: defaults.find(|defaults| rows > 0 && !defaults.is_empty()).unwrap_or_default(),
+        module_schema: None,
         warnings,
         existing_model: None,
         warm_start_model: None,
@@ -404,7 +409,9 @@ fn static_errors(job: &Job) -> Vec<JobError> {
         errors.push(JobError::from_learn_error(error));
         return errors;
     }
-    if job.columns.target.is_none() && registry::learner(&train.algorithm).is_ok_and(|learner| learner.needs_target()) {
+    if job.columns.target.is_none()
+        && registry::learner(&train.algorithm).is_ok_and(|learner| learner.needs_target_with(&train.params))
+    {
         let hint = "set the target column: `columns: {target: NAME}`";
         errors.push(JobError::at("columns.target", format!("`{}` needs a target", train.algorithm)).hint(hint));
     }

@@ -46,13 +46,25 @@ class ModuleCase(Case):
         self.write("net", **create_job(module, train, **sections))
         return self.ask(f"run net.yaml --workers {workers} --threads 1 --report report.html")
 
+    def read_weights(self):
+        """Returns the float32 tensors of the published model."""
+        (self.folder / "net.safetensors").unlink(missing_ok=True)
+        self.sheaf("models export net@production --format safetensors --out net.safetensors")
+        content = (self.folder / "net.safetensors").read_bytes()
+        start = 8 + int.from_bytes(content[:8], "little")
+        return {
+            name: np.frombuffer(content[start:][slice(*entry["data_offsets"])], np.float32).reshape(entry["shape"])
+            for name, entry in json.loads(content[8:start]).items()
+            if name != "__metadata__"
+        }
+
     def predict(self, to="scored"):
         shutil.rmtree(self.folder / to, ignore_errors=True)
         self.sheaf(f"predict net@production --input rows.parquet --keep id --to {to} --workers 1 --threads 1")
         return pd.read_parquet(self.folder / to).sort_values("id")
 
     def post(self, url, rows):
-        body = json.dumps(rows.drop(columns="y").to_dict("records"))
+        body = json.dumps(rows.drop(columns="y", errors="ignore").to_dict("records"))
         return requests.post(f"{url}/invocations", data=body, timeout=120)
 
     def assert_serves_the_batch_predictions(self, url, rows, column):

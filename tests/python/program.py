@@ -23,6 +23,8 @@ def stream(rows, **options):
 
 
 class Case(unittest.TestCase):
+    timeout = 300
+
     @classmethod
     def setUpClass(cls):
         folder = tempfile.TemporaryDirectory()
@@ -32,7 +34,7 @@ class Case(unittest.TestCase):
     @classmethod
     def sheaf(cls, line, codes=(0,), given=None):
         done = subprocess.run(
-            [PROGRAM, *line.split()], cwd=cls.folder, input=given, capture_output=True, timeout=300, check=False
+            [PROGRAM, *line.split()], cwd=cls.folder, input=given, capture_output=True, timeout=cls.timeout, check=False
         )
         assert done.returncode in codes, (line, done.returncode, done.stderr.decode())
         return done

@@ -82,8 +82,10 @@ def find_free_addresses(count):
 class StandingCluster:
     """A context manager for a cluster that may access `directory`. It asserts that no subprocess outlives it."""
 
-    def __init__(self, directory, interpreter=sys.executable, coordinators=1, options=""):
+    def __init__(self, directory, interpreter=sys.executable, coordinators=1, options="", checkpoint_every="100ms"):
+        """With the default checkpoint interval, workers run no step loops."""
         self.options = options
+        self.checkpoint_every = checkpoint_every
         self.directory, self.interpreter, self.addresses = directory, interpreter, find_free_addresses(coordinators)
         self.coordinators, self.workers, self.subprocesses = {}, [], set()
 
@@ -118,7 +120,7 @@ class StandingCluster:
         peers = ",".join(f"{peer}={address}" for peer, address in enumerate(self.addresses, 1))
         self.coordinators[node] = self.start(
             f"coordinator --node-id {node} --peers {peers} --listen {self.addresses[node - 1]} --state state-{node} "
-            f"--store store --checkpoint-every 100ms --worker-timeout 60s {self.options}"
+            f"--store store --checkpoint-every {self.checkpoint_every} --worker-timeout 60s {self.options}"
         )
 
     def start(self, line):

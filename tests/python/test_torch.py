@@ -14,7 +14,14 @@ class ModuleValidation(Case):
 
     def test_planning_runs_no_code(self):
         self.write("net", **create_job("torch_networks:Net", {"text_columns": "note", "arguments": {"width": 3}}))
-        self.sheaf("plan net.yaml")
+        self.assertIn("28 bytes per trainable parameter", self.sheaf("plan net.yaml").stdout.decode())
+
+    def test_a_custom_task_has_any_number_of_targets(self):
+        for targets in ([], ["x00", "y"]):
+            train = {"task": "custom", "integer_columns": "y", "target_columns": targets or None}
+            self.write("net", **create_job("torch_networks:Net", train, columns={"key": "id"}))
+            columns = self.ask("plan net.yaml")["columns"]
+            self.assertEqual([column["name"] for column in columns if column["role"] == "target"], targets)
 
     def test_invalid_jobs_are_rejected(self):
         for train, sections, message in [
@@ -26,6 +33,10 @@ class ModuleValidation(Case):
             ({"block": 0}, {}, "from 1 to 65536"),
             ({"loss": "huber"}, {}, "loss(self, output, batch)"),
             ({"text_columns": ["note", "note"]}, {}, "already has an entry `note`"),
+            ({"integer_columns": "x00"}, {}, "integers or lists of integers"),
+            ({"target_columns": "x00"}, {}, "needs `task: custom`"),
+            ({"task": "custom"}, {}, "target_columns: y"),
+            ({"task": "custom", "algorithm": "keras"}, {}, "algorithm: torch"),
             ({"text_columns": "x00"}, {}, "`x00`"),
             ({"text_columns": "note"}, {"evaluate": {"explain": True}, "split": {"test": 0.2}}, "explain"),
         ]:

@@ -107,11 +107,9 @@ class Torch(ModuleCase):
         self.fit(rows, "torch_networks:Multimodal", train | {"learning_rate": 0.1}, split=SPLIT)
         np.testing.assert_allclose(self.predict().prediction, rows.y, atol=0.2)
 
-    def test_25_million_parameters_train_and_40_million_are_rejected(self):
-        rows, train = create_rows(128, width=996), {"epochs": 1, "batch_size": 128, "block": 64}
-        self.fit(rows, PERCEPTRON, train | {"arguments": {"width": 25_000}}, workers=2)
-        with self.assertRaisesRegex(AssertionError, "but the limit is 30000000"):
-            self.fit(rows, PERCEPTRON, train | {"arguments": {"width": 40_000}})
+    def test_local_steps_reject_more_than_40_million_parameters(self):
+        with self.assertRaisesRegex(AssertionError, "but the limit is 40000000"):
+            self.fit(create_rows(128, width=996), PERCEPTRON, {"local_steps": 2, "arguments": {"width": 40_000}})
 
     def test_the_fine_tuning_example_meets_its_limit(self):
         for name in ("reviews", "fine-tuning"):

@@ -10,8 +10,8 @@ from standing_cluster import FaultCase, write_gate
 TRAIN = {"learning_rate": None, "epochs": 3, "batch_size": 48, "seed": 5}
 RECIPES = {
     "Convolutional": {},
-    "Autoencoder": {},
-    "LanguageModel": {"gradient_clip_val": 0.05},
+    "Autoencoder": {"task": "custom"},
+    "LanguageModel": {"task": "custom", "gradient_clip_val": 0.05},
     "DistilBert": {"gradient_clip_val": 1},
     # Batch normalization sees one block, so the peer has the same statistics only if a batch is one block.
     "ResNet": {"block": 48},
@@ -29,12 +29,17 @@ def create(name):
 """
 
 
+def create_sections(options):
+    sections = {"split": {"by": "random", "validation": 0.2}, "evaluate": {"splits": "validation"}}
+    return sections | ({"columns": {"key": "id", "ignore": "y"}} if "task" in options else {})
+
+
 class Recipes(ModuleCase):
     def assert_follow_lightning(self, recipes, rows):
         for name, options in recipes.items():
             train = TRAIN | options | {"arguments": {"record": str(self.folder / f"{name}.log")}}
             (self.folder / f"{name}.json").write_text(json.dumps(train))
-            sections = {"split": {"by": "random", "validation": 0.2}, "shard_rows": 1024 if "block" in options else 64}
+            sections = create_sections(options) | {"shard_rows": 1024 if "block" in options else 64}
             self.fit(create_rows(rows, width=64), f"torch_recipes:{name}", train, **sections)
             self.sheaf(f"models export net@production --format safetensors --out {name}.safetensors")
         run_script("replay_recipes.py", self.folder, *recipes)
@@ -60,7 +65,7 @@ class RecipeFaults(FaultCase):
 
     def check(self, name, *scenarios):
         train = TRAIN | RECIPES[name] | {"block": 16, "arguments": {"name": name}}
-        job = create_job("torch_gated:create", train, split={"by": "random", "validation": 0.2})
+        job = create_job("torch_gated:create", train, **create_sections(train))
         (self.directory / "job.yaml").write_text(json.dumps({"version": 1, "name": "net", **job}))
         scenarios = ("one_worker", "three_workers", "killed_worker", *scenarios)
         self.assert_same_model_through_faults(self.directory / "job.yaml", find_interpreter(), scenarios)

@@ -48,7 +48,7 @@ class Runner(contextlib.ExitStack):
 
     def send(self, handler, arguments, payloads=(), bundles=()):
         header = {"handler": handler, "arguments": arguments, "code": str(self.code), "bundles": bundles}
-        header |= {"device": "cpu", "shared_key": None, "has_new_shared": False}
+        header |= {"device": "cpu"}
         write_frame(self.stream, [json.dumps(header).encode(), *payloads])
         return self
 

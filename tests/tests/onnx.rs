@@ -96,6 +96,7 @@ fn artifact(schema: &EncodedSchema, model: Model, offset: bool) -> ModelArtifact
     let offset = offset.then(|| "exposure".to_owned());
     let pipeline = FeaturePipeline {
         identifiers: Vec::new(),
+        raw_targets: None,
         steps: Vec::new(),
         schema: schema.clone(),
         target: None,

@@ -372,7 +372,7 @@ fn names_of_learners_steps_checks_and_metrics_appear_only_where_they_are_defined
         allow_only_in(check.name, &format!("/checks/{}.rs", check.name));
     }
     // These are also objectives, drift metrics, threshold goals or columns of model tables, or reports single them out.
-    let ambiguous = ["map", "mape", "ks", "selection_rate", "precision", "recall", "f1", "auc", "log_likelihood", "sse"];
+    let ambiguous = ["map", "mape", "ks", "selection_rate", "precision", "recall", "f1", "auc", "log_likelihood", "sse", "loss"];
     for metric in sheaf_learn::metrics::all_metrics().filter(|metric| !ambiguous.contains(&metric.name)) {
         allow_only_in(metric.name, "learn/src/metrics/");
     }

@@ -372,7 +372,7 @@ fn describe_environment(runner: &UserCodeRunner, environment: &PythonEnvironment
         arguments: serde_json::value::RawValue::NULL,
         bundles: &[],
         payloads: &[],
-        shared_payload: None,
+        callback: None,
         is_memoized: false,
     };
     Ok(runner.call(request)?.result.get().to_owned())

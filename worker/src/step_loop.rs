@@ -191,7 +191,7 @@ impl StepLoop {
             let (stage, cache) = (Arc::clone(&stage), runner.resources().cache.clone());
             let load = move || {
                 let grant = cache.reserve_with_eviction(state.len() as u64);
-                let state = stage.program().load(&state)?;
+                let state = stage.program().load_for_loop(&state)?;
                 Ok(Replica { state, broadcast_count: 0, iteration: 0, owner_caches: BTreeMap::new(), grant })
             };
             Arc::new(Mutex::new(run_on_pool(runner.resources(), load).await?))
@@ -284,6 +284,9 @@ impl StepLoop {
         let (program, resources) = (self.stage.program(), self.runner.resources());
         let slice_start = Instant::now();
         loop {
+            if !self.request.is_alone() && !program.is_step_short(&replica.state)? {
+                return Ok(SliceEnd::Finished(LoopStatus::Paused));
+            }
             let plan = match program.as_reduce_scatter() {
                 Some(algorithm) => algorithm.plan_step(&mut replica.state, self.exchange_resources)?,
                 None => None,

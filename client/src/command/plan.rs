@@ -12,7 +12,7 @@ use sheaf_requests::job_request::pin_now;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::documents::DocumentStore;
 
-use super::python::pin_job;
+use super::python::{describe_module_memory, measure_module, pin_job};
 use super::remote::{RemoteCluster, UploadSources, parse_response};
 use super::target::CommandTarget;
 use super::{print, print_json, setup};
@@ -27,13 +27,16 @@ pub async fn plan(args: PlanArgs) -> Result<ExitReason, CommandError> {
     let loaded = setup::load_job_file(&args.file)?;
     let target = CommandTarget::open(&args.command_target, &args.store).await?;
     let (job, roots) = (&loaded.file.job, [&args.roots.allow_root[..], std::slice::from_ref(&loaded.directory)].concat());
-    let plan = match &target.cluster {
+    let mut plan = match &target.cluster {
         Some(cluster) => {
             plan_on_cluster(cluster, &loaded, &roots, &UploadSources::new(&roots, args.file.table.iter().map(|(_, path)| path))?)
                 .await?
         }
         None => plan_locally(target.local_store(), &loaded, &roots).await?,
     };
+    let module_schema = plan.module_schema.take();
+    let has_module = module_schema.is_some();
+    let memory = if args.measure_module { Some(Box::pin(measure_module(&loaded, module_schema)).await?) } else { None };
     // If the job has a `point_in_time` section, show the SQL that was generated for it.
     let history_sql = job.tables.iter().find(|table| !table.generated_columns.is_empty()).and_then(|table| table.sql.as_deref());
     let history_sql = history_sql.map(sheaf_table_spec::history::without_spec);
@@ -45,9 +48,16 @@ pub async fn plan(args: PlanArgs) -> Result<ExitReason, CommandError> {
                 // The deprecated key. In the output of `models show`, `history` has another meaning.
                 value["history"] = sql.into();
             }
+            if let Some(memory) = memory {
+                value["module"] = serde_json::json!(memory);
+            }
             print_json(&value)
         }
-        OutputFormat::Table => print(&escape_message(&render_plan(&plan, history_sql, args.sql, &OutputStyle::stdout()))),
+        OutputFormat::Table => {
+            let mut text = render_plan(&plan, history_sql, args.sql, &OutputStyle::stdout());
+            text.extend(has_module.then(|| describe_module_memory(memory)));
+            print(&escape_message(&text))
+        }
     }
 }
 

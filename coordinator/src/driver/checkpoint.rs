@@ -27,6 +27,7 @@ use sheaf_storage::retry;
 use tokio::sync::watch;
 use tracing::warn;
 
+use crate::aggregator_handle::{AggregatorCommand, StageAggregator};
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::crash;
@@ -116,11 +117,12 @@ impl CheckpointWriter {
 
     /// Writes a checkpoint for each state that the stage thread serializes. Returns only if writing to the log fails or
     /// the term has ended.
-    pub async fn run(mut self, mut position: watch::Receiver<StagePosition>) -> ExecutionError {
+    pub async fn run(mut self, mut position: watch::Receiver<StagePosition>, aggregator: StageAggregator) -> ExecutionError {
         while position.changed().await.is_ok() {
             let Some(snapshot) = position.borrow_and_update().snapshot.clone() else { continue };
+            let state = Arc::clone(&snapshot.state);
             match self.save(snapshot).await {
-                Ok(()) => {}
+                Ok(()) => aggregator.send(AggregatorCommand::Checkpointed(state)),
                 Err(CheckpointError::Log(error)) => return error.context("write checkpoint"),
                 Err(CheckpointError::Store(reason)) => {
                     if self.context.has_term_ended().await {

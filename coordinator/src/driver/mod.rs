@@ -443,7 +443,7 @@ impl JobDriver {
             spec_hash,
             user_code_scope: self.user_code_scope.clone(),
             spec: Arc::new(spec),
-            aggregator,
+            aggregator: aggregator.clone(),
             position,
             reply,
         };
@@ -457,7 +457,7 @@ impl JobDriver {
                 // under the next leader.
                 Err(_) => std::future::pending().await,
             },
-            error = checkpoint_writer.run(position_receiver) => Err(error),
+            error = checkpoint_writer.run(position_receiver, aggregator) => Err(error),
         }
     }
 }

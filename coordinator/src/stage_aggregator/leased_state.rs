@@ -85,6 +85,11 @@ impl LoopPolicy {
         Ok(Some(LoopLease { workers, duration, max_steps, resources }))
     }
 
+    /// Runs at least the next step outside a loop.
+    pub fn require_single_step(&mut self) {
+        self.paused_steps = self.paused_steps.max(1);
+    }
+
     pub fn record_step(&mut self) {
         self.paused_steps = self.paused_steps.saturating_sub(1);
     }

@@ -204,7 +204,7 @@ pub(super) fn describe_column_use(artifact: &ModelArtifact, dataset_plan: &Datas
     let describe_column = |column: &ColumnSpec| {
         let name = &column.name;
         let is_input = artifact.pipeline.inputs.iter().any(|(input, _)| input == name);
-        let is_target = target == Some(name.as_str());
+        let is_target = target == Some(name.as_str()) || artifact.pipeline.raw_target_inputs().any(|(input, _)| input == name);
         let (role, reason) = match (is_input, is_target) {
             (true, _) => ("feature", "the model reads it"),
             (_, true) => ("target", "the model is evaluated against it"),

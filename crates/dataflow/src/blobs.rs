@@ -58,9 +58,13 @@ impl StoredBlobs {
         tokio::task::block_in_place(|| self.runtime.block_on(operation)).map_err(|error| LearnError::Storage(error.message))
     }
 
-    fn locate_temporary(&self, name: &str) -> Result<String, ExecutionError> {
+    fn locate_stage(&self) -> Result<String, ExecutionError> {
         let locations = self.stage.as_ref().ok_or_else(|| ExecutionError::internal("only a stage has intermediate results"))?;
-        Ok(join(&locations.job_directory, &format!("stage-{}/{name}", locations.stage)))
+        Ok(join(&locations.job_directory, &format!("stage-{}", locations.stage)))
+    }
+
+    fn locate_temporary(&self, name: &str) -> Result<String, ExecutionError> {
+        Ok(join(&self.locate_stage()?, name))
     }
 
     fn open_trial_documents(&self) -> Option<DocumentStore> {
@@ -88,6 +92,19 @@ impl BlobStore for StoredBlobs {
             let corrupt = || ExecutionError::internal(format!("{location} does not match its checksum; run the job again"));
             Ok(Box::new(checksum::unseal(name, &sealed).ok_or_else(corrupt)?) as BlobData)
         })
+    }
+
+    fn remove_temporaries(&self, is_expired: &dyn Fn(&str) -> bool) -> Result<(), LearnError> {
+        let directory = self.name_stage()?;
+        self.wait_for(async {
+            let mut locations = self.documents.stores().list(&directory).await?;
+            locations.retain(|location| location.rsplit_once('/').is_some_and(|(_, name)| is_expired(name)));
+            Ok(self.documents.stores().delete_all(locations).await?)
+        })
+    }
+
+    fn name_stage(&self) -> Result<String, LearnError> {
+        self.locate_stage().map_err(|error| LearnError::Storage(error.message))
     }
 
     fn write_model_part(&self, bytes: Vec<u8>) -> Result<String, LearnError> {

@@ -7,6 +7,7 @@
 mod auxiliary;
 mod cache_keys;
 mod compiled;
+mod declared_columns;
 pub(crate) mod metric_term;
 mod numeric_column;
 mod predictor;
@@ -168,7 +169,7 @@ impl EncodingSpec {
             query_id_column: job.columns.query.clone(),
             split: SplitRule::for_job(job),
             label_columns: if has_labels { find_label_columns(&job.columns) } else { Vec::new() },
-            ..EncodingSpec::scoring(pipeline)
+            ..EncodingSpec::with_all_outputs(pipeline)
         }
     }
 
@@ -191,12 +192,20 @@ impl EncodingSpec {
 
     /// Returns the specification for prediction: the pipeline's features, and the offset if there is one.
     pub fn scoring(pipeline: &FeaturePipeline) -> EncodingSpec {
+        let mut spec = EncodingSpec::with_all_outputs(pipeline);
+        if let Some(targets) = &pipeline.raw_targets {
+            spec.outputs.retain(|output| !targets.columns.contains(&output.name));
+        }
+        spec
+    }
+
+    fn with_all_outputs(pipeline: &FeaturePipeline) -> EncodingSpec {
         let outputs = pipeline.schema.features.iter();
         EncodingSpec {
             steps: pipeline.steps.clone(),
             outputs: outputs.map(|f| EncodedOutput::for_feature(&f.name, &pipeline.identifiers)).collect(),
             offset: pipeline.offset.clone(),
-            ..EncodingSpec::new(pipeline.typed_inputs())
+            ..EncodingSpec::new(pipeline.typed_inputs().into_iter().chain(pipeline.raw_target_inputs().cloned()).collect())
         }
     }
 

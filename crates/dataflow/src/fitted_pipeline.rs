@@ -27,6 +27,18 @@ pub struct FeaturePipeline {
     /// and images of a user's network.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub identifiers: Vec<String>,
+    /// The target columns of the task `custom`, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raw_targets: Option<RawTargets>,
+}
+
+/// The keys in a pipeline's schema that only training and evaluation encode.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct RawTargets {
+    /// Their names.
+    pub columns: Vec<String>,
+    /// The prepared columns that they need, and the other features do not.
+    pub inputs: Vec<(String, FeatureType)>,
 }
 
 impl FeaturePipeline {
@@ -63,6 +75,11 @@ impl FeaturePipeline {
             ranges.push(start..combined.schema.features.len());
         }
         (combined, ranges)
+    }
+
+    /// Returns the prepared columns that only [`Self::raw_targets`] need.
+    pub fn raw_target_inputs(&self) -> impl Iterator<Item = &(String, FeatureType)> {
+        self.raw_targets.iter().flat_map(|targets| &targets.inputs)
     }
 
     /// Returns the operations that call Python.

@@ -218,6 +218,7 @@ mod tests {
         let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
         let pipeline = FeaturePipeline {
             identifiers: Vec::new(),
+            raw_targets: None,
             steps: Vec::new(),
             schema: EncodedSchema { features: vec![EncodedFeature { name: "x".into(), kind }], classes: Vec::new() },
             target: None,

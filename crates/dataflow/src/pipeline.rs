@@ -23,13 +23,14 @@ use sheaf_learn::model::forecast::SCALING_COLUMNS;
 use sheaf_learn::registry;
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_core::shard::{EncodedFeature, EncodedSchema, FeatureKind};
+use sheaf_model_spec::user_code::list_raw_columns;
 use sheaf_statistics::profile::ColumnProfile;
 use sheaf_table_spec::ColumnRoles;
 
 use self::fit_statistics::FitBatch;
 use crate::encoding::{EncodedOutput, EncodingSpec};
 use crate::features::{FeatureType, FitError, run};
-pub use crate::fitted_pipeline::FeaturePipeline;
+pub use crate::fitted_pipeline::{FeaturePipeline, RawTargets};
 pub use crate::pipeline::column_usage::ColumnUse;
 use crate::split::SplitRule;
 use crate::target::{self, TargetKind, TargetSpec};
@@ -80,8 +81,10 @@ pub struct PipelineFitter {
     steps: Vec<PlannedStep>,
     pub(crate) target: Option<TargetSpec>,
     feature_schema: FeatureSchema,
-    /// The text and binary columns that the learner receives without encoding.
+    /// The columns that the learner receives without encoding.
     raw_columns: Vec<String>,
+    /// Those of them that are targets.
+    raw_targets: Vec<String>,
     warnings: Vec<String>,
     column_uses: Vec<ColumnUse>,
 }
@@ -94,6 +97,7 @@ impl PipelineFitter {
         let column_uses = column_usage::column_uses(job, prepared_schema, &plan);
         let is_classification =
             target::has_class_labels(job).or(plan.transform_target.map(|read_as| read_as != TargetType::Continuous));
+        let raw_columns = job.train.iter().flat_map(|train| list_raw_columns(&train.params));
         let mut fitter = PipelineFitter {
             inputs: plan.inputs,
             split: SplitRule::for_job(job),
@@ -109,6 +113,7 @@ impl PipelineFitter {
             target: None,
             feature_schema: plan.schema,
             raw_columns: plan.raw_columns,
+            raw_targets: raw_columns.filter(|column| column.is_target).map(|column| column.name).collect(),
             warnings: plan.warnings,
             column_uses,
         };
@@ -195,11 +200,14 @@ impl PipelineFitter {
         let steps = run::prune_steps(&fit_statistics::to_fitted_steps(&self.steps), &self.inputs, used_columns);
         let identifiers: Vec<String> = self.roles.learner_keys().chain(&self.raw_columns).cloned().collect();
         let outputs = identifiers.iter().chain(&names).map(|name| EncodedOutput::for_feature(name, &identifiers)).collect();
-        let encoding = EncodingSpec { steps, outputs, target: self.target, ..EncodingSpec::new(self.inputs) };
+        let mut encoding = EncodingSpec { steps, outputs, target: self.target, ..EncodingSpec::new(self.inputs) };
+        let schema = encoding.schema();
+        let raw_targets = (!self.raw_targets.is_empty()).then(|| remove_raw_targets(&mut encoding, self.raw_targets));
         let required_columns = encoding.required_ops().1;
         let inputs = encoding.columns.iter().filter(|(name, _)| required_columns.contains(name));
         FeaturePipeline {
-            schema: encoding.schema(),
+            schema,
+            raw_targets,
             inputs: inputs.map(|(name, ty)| (name.clone(), ty.name())).collect(),
             offset: self.roles.offset,
             identifiers,
@@ -279,6 +287,15 @@ impl PipelineFitter {
     pub(crate) fn type_of(&self, column: &str) -> Option<FeatureType> {
         self.inputs.iter().find(|(n, _)| n == column).map(|(_, ty)| *ty)
     }
+}
+
+/// Removes some outputs from an encoding, and returns them with the prepared columns that it then no longer reads.
+fn remove_raw_targets(encoding: &mut EncodingSpec, columns: Vec<String>) -> RawTargets {
+    let before = encoding.required_ops().1;
+    encoding.outputs.retain(|output| !columns.contains(&output.name));
+    let after = encoding.required_ops().1;
+    let inputs = encoding.columns.iter().filter(|(name, _)| before.contains(name) && !after.contains(name));
+    RawTargets { columns, inputs: inputs.cloned().collect() }
 }
 
 /// Expands a job with `algorithm: auto`, and returns `None` for any other. See [`automl::expand`].

@@ -274,6 +274,10 @@ pub(crate) fn validate(job: &Job, feature_schema: &FeatureSchema, errors: &mut V
         errors.push(error.hint("name the column to predict"));
         return;
     };
+    if task(train) == Some(PredictionTask::Custom) {
+        let error = JobError::at(path, "the task `custom` does not read `columns.target`");
+        errors.push(error.hint(format!("write `target_columns: {name}` in `train` instead")));
+    }
     if lacks_supervision && task(train) != Some(PredictionTask::Anomaly) {
         return;
     }

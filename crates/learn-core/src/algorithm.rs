@@ -85,6 +85,18 @@ pub trait DistributedAlgorithm: Send + Sync + 'static {
     fn is_state_replicable(&self) -> bool {
         false
     }
+    /// Returns whether the next step is about as short as the usual ones. Several workers end their step loop before any
+    /// other step, because the scheduler would take the loop for stalled.
+    fn is_step_short(&self, _state: &Self::State) -> bool {
+        true
+    }
+    /// Tells a state that it runs in a step loop, where its step inputs do not leave the process. This may change only
+    /// parts of the state that are not checkpointed.
+    fn begin_loop(&self, _state: &mut Self::State) {}
+    /// Removes the blobs that only states before a durable checkpoint need.
+    fn remove_expired_blobs(&self, _checkpoint: &[u8]) -> Result<(), LearnError> {
+        Ok(())
+    }
     /// Returns the input that is sent to the workers for the next step.
     fn step_input(&self, state: &Self::State) -> Self::StepInput;
     /// Returns the shards that can have a partial for an encoded step input, in ascending order; `None` means all of

@@ -21,6 +21,10 @@ pub trait BlobStore: Send + Sync {
     fn write_temporary(&self, name: &str, bytes: Vec<u8>) -> Result<(), LearnError>;
     /// Reads an intermediate result of the current stage.
     fn read_temporary(&self, name: &str) -> Result<BlobData, LearnError>;
+    /// Removes the intermediate results of the current stage whose names satisfy a predicate.
+    fn remove_temporaries(&self, is_expired: &dyn Fn(&str) -> bool) -> Result<(), LearnError>;
+    /// Returns a name of the current stage that no other stage of any job has.
+    fn name_stage(&self) -> Result<String, LearnError>;
     /// Stores a part of a model, and returns its content hash.
     fn write_model_part(&self, bytes: Vec<u8>) -> Result<String, LearnError>;
     /// Reads a part of a model.

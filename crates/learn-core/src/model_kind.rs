@@ -7,6 +7,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::simd::SimdLevel;
 
 use crate::blob::SharedBlobStore;
@@ -53,6 +54,11 @@ pub trait ModelKind {
     /// Returns the names of the numeric prediction columns that follow those of the task.
     fn extra_columns(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// For the task `custom`, returns the name and the type name of each prediction column.
+    fn declared_columns(&self) -> &[(String, String)] {
+        &[]
     }
 
     /// Returns the tables that describe the model. It must have been checked against the schema.
@@ -158,9 +164,32 @@ pub trait ModelScorer: Send + Sync {
         None
     }
 
+    /// Returns the values of [`ModelKind::declared_columns`], as Arrow IPC streams of consecutive rows.
+    fn predict_declared(&self, _shard: &EncodedShard, _rows: Range<usize>) -> Result<Vec<Vec<u8>>, LearnError> {
+        Ok(Vec::new())
+    }
+
+    /// For the task `custom`, returns the sums of the metrics that the model computes itself.
+    fn sum_own_metrics(&self, _shard: &EncodedShard, _rows: Range<usize>) -> Result<OwnMetricSums, LearnError> {
+        Ok(OwnMetricSums::default())
+    }
+
     /// For a generative model, returns each row's log-likelihood and its number of observations, such as words.
     fn log_likelihoods(&self, _shard: &EncodedShard, _rows: Range<usize>) -> Option<Vec<[f64; 2]>> {
         None
+    }
+}
+
+/// The numerator and the denominator of each metric that a model computes itself, by name.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct OwnMetricSums(pub BTreeMap<String, [f64; 2]>);
+
+impl MergeablePartial for OwnMetricSums {
+    fn merge(&mut self, right: Self) {
+        for (name, [numerator, denominator]) in right.0 {
+            let sums = self.0.entry(name).or_default();
+            *sums = [sums[0] + numerator, sums[1] + denominator];
+        }
     }
 }
 

@@ -66,6 +66,18 @@ pub trait DistributedProgram: Send + Sync {
     fn is_state_replicable(&self) -> bool {
         false
     }
+    /// See [`DistributedAlgorithm::is_step_short`].
+    fn is_step_short(&self, _state: &ProgramState) -> Result<bool, LearnError> {
+        Ok(true)
+    }
+    /// Restores the state for a step loop; see [`DistributedAlgorithm::begin_loop`].
+    fn load_for_loop(&self, checkpoint: &[u8]) -> Result<ProgramState, LearnError> {
+        self.load(checkpoint)
+    }
+    /// See [`DistributedAlgorithm::remove_expired_blobs`].
+    fn remove_expired_blobs(&self, _checkpoint: &[u8]) -> Result<(), LearnError> {
+        Ok(())
+    }
     /// Returns the encoded input of the next step.
     fn step_input(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError>;
     /// Returns the shards that take part in a step; see [`DistributedAlgorithm::active_shards`].
@@ -222,6 +234,20 @@ impl<A: DistributedAlgorithm> DistributedProgram for ErasedAlgorithm<A> {
 
     fn is_state_replicable(&self) -> bool {
         self.0.is_state_replicable()
+    }
+
+    fn is_step_short(&self, state: &ProgramState) -> Result<bool, LearnError> {
+        Ok(self.0.is_step_short(state.downcast_ref()?))
+    }
+
+    fn load_for_loop(&self, checkpoint: &[u8]) -> Result<ProgramState, LearnError> {
+        let mut state = decode::<A::State>("state", checkpoint)?;
+        self.0.begin_loop(&mut state);
+        Ok(ProgramState(Box::new(state)))
+    }
+
+    fn remove_expired_blobs(&self, checkpoint: &[u8]) -> Result<(), LearnError> {
+        self.0.remove_expired_blobs(checkpoint)
     }
 
     fn step_input(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError> {

@@ -93,7 +93,7 @@ impl PredictionProfiler {
             PredictionTask::Multiclass => self.schema.classes.iter().map(|class| format!("probability_{class}")).collect(),
             // The first output is the cluster index, which is profiled as a class instead.
             PredictionTask::Cluster => vec![String::new(), "distance".to_owned()],
-            PredictionTask::Topics | PredictionTask::GraphCluster => Vec::new(),
+            PredictionTask::Topics | PredictionTask::GraphCluster | PredictionTask::Custom => Vec::new(),
             PredictionTask::Patterns => vec!["score".to_owned()],
         }
     }

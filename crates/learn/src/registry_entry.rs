@@ -194,4 +194,9 @@ impl RegistryEntry {
     pub fn needs_target(&self) -> bool {
         self.tasks.iter().any(|task| task.info().is_supervised)
     }
+
+    /// Like [`Self::needs_target`], for the task that some parameters select.
+    pub fn needs_target_with(&self, params: &BTreeMap<String, Value>) -> bool {
+        (self.task)(params).map_or_else(|| self.needs_target(), |task| task.info().is_supervised)
+    }
 }

@@ -30,6 +30,8 @@ pub enum PredictionTask {
     Patterns,
     /// The cluster of a vertex in a graph. Training is unsupervised, and there are no metrics.
     GraphCluster,
+    /// The columns that the user's module declares. The module also defines the loss and the metrics.
+    Custom,
 }
 
 /// The kind of value in a prediction column.
@@ -277,6 +279,35 @@ pub const TASKS: &[TaskInfo] = &[
         evaluation: TaskEvaluation::None,
         ..NUMERIC_TASK
     },
+    TaskInfo {
+        task: PredictionTask::Custom,
+        name: "custom",
+        is_supervised: false,
+        target: "none, or any number in `target_columns`",
+        predictions: "the module's output columns",
+        outputs: &[],
+        has_model_outputs: true,
+        score_column: None,
+        evaluation: TaskEvaluation::Features,
+        unsupported: &[
+            UnsupportedOption {
+                option: TaskOption::CustomMetrics,
+                message: "metrics in SQL are not supported for the task `custom`",
+                hint: "log them in the module's `validation_step`, or return them from its `compute_metrics`",
+            },
+            UnsupportedOption {
+                option: TaskOption::Explain,
+                message: "`explain` is not supported for the task `custom`",
+                hint: "remove it",
+            },
+            UnsupportedOption {
+                option: TaskOption::Margins,
+                message: "a model of the task `custom` has no margins",
+                hint: "remove `--margins`",
+            },
+        ],
+        ..NUMERIC_TASK
+    },
 ];
 
 impl PredictionTask {
@@ -293,13 +324,13 @@ impl PredictionTask {
     /// Returns whether the first output is a class.
     #[inline]
     pub fn predicts_class(self) -> bool {
-        self.info().outputs[0].kind == Class
+        self.info().outputs.first().is_some_and(|column| column.kind == Class)
     }
 
     /// Returns whether the first output is an index, such as that of a cluster.
     #[inline]
     pub fn predicts_index(self) -> bool {
-        self.info().outputs[0].kind == Index
+        self.info().outputs.first().is_some_and(|column| column.kind == Index)
     }
 
     /// Returns the error for an option, if the task does not support it.
@@ -337,6 +368,7 @@ mod tests {
             PredictionTask::Topics,
             PredictionTask::Patterns,
             PredictionTask::GraphCluster,
+            PredictionTask::Custom,
         ] {
             assert_eq!(serde_json::json!(task), task.name());
         }

@@ -50,21 +50,61 @@ impl PythonEnvironment {
     }
 }
 
-/// A column whose values reach the user's module without being encoded as numbers.
+/// A column whose values reach the user's module without being encoded as features.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RawColumn {
     /// The name of the column.
     pub name: String,
-    /// Whether it has strings. Otherwise it is binary.
+    /// Whether it has strings or lists of them.
     pub is_text: bool,
+    /// The type of its numbers or lists of numbers. A column with neither strings nor numbers is binary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub number_type: Option<RawNumberType>,
+    /// Whether only the loss and the metrics read it, so that scoring does not need it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_target: bool,
+}
+
+/// The type in which a module receives the numbers of a raw column.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RawNumberType {
+    /// The type of `integer_columns`.
+    Int64,
+    /// The type of `float_columns`, and of the `target_columns` that no other parameter lists.
+    Float32,
+}
+
+impl RawColumn {
+    /// Returns the parameter of the learner that lists the column.
+    pub fn parameter(&self) -> &'static str {
+        match self.number_type {
+            Some(RawNumberType::Int64) => "integer_columns",
+            Some(RawNumberType::Float32) if self.is_target => "target_columns",
+            Some(RawNumberType::Float32) => "float_columns",
+            None if self.is_text => "text_columns",
+            None => "binary_columns",
+        }
+    }
 }
 
 /// Returns the raw columns that the validated parameters of a learner name.
 pub fn list_raw_columns(params: &BTreeMap<String, Value>) -> Vec<RawColumn> {
-    let mut columns = Vec::new();
-    for (parameter, is_text) in [("text_columns", true), ("binary_columns", false)] {
-        let names = params.get(parameter).and_then(parse_names).unwrap_or_default();
-        columns.extend(names.into_iter().map(|name| RawColumn { name, is_text }));
+    let read_names = |parameter: &str| params.get(parameter).and_then(parse_names).unwrap_or_default();
+    let mut columns: Vec<RawColumn> = Vec::new();
+    for (parameter, is_text, number_type) in [
+        ("text_columns", true, None),
+        ("binary_columns", false, None),
+        ("integer_columns", false, Some(RawNumberType::Int64)),
+        ("float_columns", false, Some(RawNumberType::Float32)),
+    ] {
+        columns.extend(read_names(parameter).into_iter().map(|name| RawColumn { name, is_text, number_type, is_target: false }));
+    }
+    for name in read_names("target_columns") {
+        match columns.iter().position(|column| column.name == name) {
+            Some(index) => columns[index].is_target = true,
+            None => columns.push(RawColumn { name, is_text: false, number_type: Some(RawNumberType::Float32), is_target: true }),
+        }
     }
     columns
 }
@@ -105,11 +145,17 @@ pub struct UserCodeRequest<'a> {
     pub bundles: &'a [FileBundle],
     /// Binary arguments, such as Arrow IPC streams.
     pub payloads: &'a [&'a [u8]],
-    /// A large binary argument that many calls have in common, with a key that identifies its content. It is sent only
-    /// to a subprocess that does not have it yet.
-    pub shared_payload: Option<(u128, &'a [u8])>,
+    /// Answers the messages that the handler sends during the call.
+    pub callback: Option<&'a dyn UserCodeCallback>,
     /// Whether equal requests of one job get the first reply that was stored, instead of running again.
     pub is_memoized: bool,
+}
+
+/// Lets a handler read and write large values in chunks, and read only those that its subprocess lacks. The request's
+/// arguments must determine every answer.
+pub trait UserCodeCallback: Debug + Sync {
+    /// Answers a JSON message and its payloads. An error ends the call.
+    fn answer(&self, message: &RawValue, payloads: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, UserCodeError>;
 }
 
 /// The result of a call.

@@ -216,7 +216,7 @@ fn call_setup_handler(
     call: &ProcessCall<'_>,
 ) -> Result<UserCodeReply, CallFailure> {
     let arguments = serde_json::value::to_raw_value(argument).map_err(|error| CallFailure::Unusable(error.to_string()))?;
-    let request = UserCodeRequest { handler, arguments: &arguments, payloads: &[], shared_payload: None, ..call.request };
+    let request = UserCodeRequest { handler, arguments: &arguments, payloads: &[], callback: None, ..call.request };
     match process.call(&ProcessCall { request, timeout: call.timeout.max(SETUP_TIMEOUT), ..*call }) {
         Err(CallFailure::Crash(output)) => Err(CallFailure::Crash(format!("{output}\nPython did not start; {INTERPRETER_HINT}"))),
         outcome => outcome,
@@ -238,6 +238,7 @@ fn describe_failure(label: &str, failure: CallFailure) -> UserCodeError {
         CallFailure::Timeout(limit, stack) => {
             format!("`{label}` timed out after {} s; if it needs longer, raise `python.timeout`\n{stack}", limit.as_secs())
         }
+        CallFailure::Callback(error) => return error,
         CallFailure::Cancelled => return UserCodeError::Unavailable(format!("the call of `{label}` was cancelled")),
     })
 }

@@ -36,9 +36,8 @@ pub(crate) fn memoize(
 }
 
 fn hash_request(request: &UserCodeRequest<'_>) -> serde_json::Result<u128> {
-    let shared_key = request.shared_payload.map(|(key, _)| key);
     let lengths: Vec<usize> = request.payloads.iter().map(|payload| payload.len()).collect();
-    let header = (request.environment, request.handler, request.arguments, request.bundles, shared_key, lengths);
+    let header = (request.environment, request.handler, request.arguments, request.bundles, lengths);
     let mut hasher = Xxh3::new();
     hasher.update(&serde_json::to_vec(&header)?);
     for payload in request.payloads {

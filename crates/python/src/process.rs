@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use sheaf_errors::UserCodeError;
 use sheaf_model_spec::user_code::{ComputeDevice, UserCodeReply, UserCodeRequest};
 use tempfile::TempDir;
 use tracing::debug;
@@ -51,6 +52,8 @@ pub(crate) enum CallFailure {
     Timeout(Duration, String),
     /// The subprocess cannot be started or violated the protocol, which a restart would not change.
     Unusable(String),
+    /// The request's callback has failed.
+    Callback(UserCodeError),
     Cancelled,
 }
 
@@ -61,13 +64,13 @@ struct RequestHeader<'a> {
     code: Option<&'a Path>,
     bundles: Vec<&'a Path>,
     device: ComputeDevice,
-    shared_key: Option<String>,
-    has_new_shared: bool,
 }
 
 #[derive(Deserialize)]
 struct ReplyHeader {
     result: Box<RawValue>,
+    /// Whether `result` is a message for the request's callback, after whose answer the call continues.
+    is_callback: bool,
     error: Option<String>,
     resident_bytes: u64,
 }
@@ -78,8 +81,6 @@ pub(crate) struct PythonProcess {
     requests: UnixStream,
     control: UnixStream,
     output: OutputReader,
-    /// The key of the shared payload that the subprocess has.
-    shared_key: Option<u128>,
     /// The bundles that handlers may still refer to.
     bundles: Vec<Arc<TempDir>>,
     resident_bytes: u64,
@@ -98,17 +99,7 @@ impl PythonProcess {
         let output = OutputReader::start(pipe, sink)?;
         command.stdin(OwnedFd::from(their_requests)).stdout(OwnedFd::from(their_control)).stderr(their_pipe).process_group(0);
         let (child, started) = (Some(command.spawn()?), Instant::now());
-        Ok(Self {
-            child,
-            requests,
-            control,
-            output,
-            shared_key: None,
-            bundles: Vec::new(),
-            resident_bytes: 0,
-            total_resident_bytes,
-            started,
-        })
+        Ok(Self { child, requests, control, output, bundles: Vec::new(), resident_bytes: 0, total_resident_bytes, started })
     }
 
     /// Sends a request and waits for its reply.
@@ -119,7 +110,17 @@ impl PythonProcess {
                 self.bundles.push(Arc::clone(bundle));
             }
         }
-        let (header, payloads) = self.exchange(call).map_err(|error| self.diagnose(call, &error))?;
+        let mut reply = self.send_request(call);
+        let (header, payloads) = loop {
+            let (header, payloads) = reply.map_err(|error| self.diagnose(call, &error))?;
+            if !header.is_callback {
+                break (header, payloads);
+            }
+            let callback =
+                call.request.callback.ok_or_else(|| CallFailure::Unusable("unexpected callback from Python".into()))?;
+            let answer = callback.answer(&header.result, payloads).map_err(CallFailure::Callback)?;
+            reply = self.exchange(call, b"null", &answer.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        };
         self.set_resident_bytes(header.resident_bytes);
         // The output of a finished call does not belong in the report of a later crash.
         self.output.take_tail();
@@ -129,25 +130,22 @@ impl PythonProcess {
         }
     }
 
-    fn exchange(&mut self, call: &ProcessCall<'_>) -> io::Result<(ReplyHeader, Vec<Vec<u8>>)> {
+    fn send_request(&self, call: &ProcessCall<'_>) -> io::Result<(ReplyHeader, Vec<Vec<u8>>)> {
         let request = &call.request;
-        let new_shared = request.shared_payload.filter(|(key, _)| self.shared_key != Some(*key));
         let header = RequestHeader {
             handler: request.handler,
             arguments: request.arguments,
             code: call.code.map(|code| code.path()),
             bundles: call.bundles.iter().map(|bundle| bundle.path()).collect(),
             device: request.environment.device,
-            shared_key: request.shared_payload.map(|(key, _)| format!("{key:032x}")),
-            has_new_shared: new_shared.is_some(),
         };
-        let mut payloads = request.payloads.to_vec();
-        if let Some((key, payload)) = new_shared {
-            self.shared_key = Some(key);
-            payloads.push(payload);
-        }
+        self.exchange(call, &serde_json::to_vec(&header)?, request.payloads)
+    }
+
+    /// Sends a frame and reads the next one. The time limit applies to each exchange.
+    fn exchange(&self, call: &ProcessCall<'_>, json: &[u8], payloads: &[&[u8]]) -> io::Result<(ReplyHeader, Vec<Vec<u8>>)> {
         let mut socket = LimitedSocket { socket: &self.requests, call, started: Instant::now() };
-        write_frame(BufWriter::new(&mut socket), &serde_json::to_vec(&header)?, &payloads)?;
+        write_frame(BufWriter::new(&mut socket), json, payloads)?;
         let (json, payloads) = read_frame(BufReader::new(socket))?;
         Ok((serde_json::from_slice(&json)?, payloads))
     }

@@ -4,8 +4,11 @@
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use serde_json::value::RawValue;
 use sheaf_errors::UserCodeError;
-use sheaf_model_spec::user_code::{ComputeDevice, PythonEnvironment, UserCodeHost, UserCodeRequest, UserCodeScope};
+use sheaf_model_spec::user_code::{
+    ComputeDevice, PythonEnvironment, UserCodeCallback, UserCodeHost, UserCodeRequest, UserCodeScope,
+};
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 use tempfile::TempDir;
 
@@ -23,6 +26,16 @@ END
 mv "$runner/$$" "$runner/sheaf_runner/evaluate.py"
 exec "$@"
 "#;
+
+/// Returns the payloads of a message, and fails if there are none.
+#[derive(Debug)]
+struct Echo;
+
+impl UserCodeCallback for Echo {
+    fn answer(&self, message: &RawValue, payloads: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, UserCodeError> {
+        if payloads.is_empty() { Err(UserCodeError::Unavailable(message.get().to_owned())) } else { Ok(payloads) }
+    }
+}
 
 struct Fixture {
     host: Arc<PythonHost>,
@@ -56,7 +69,7 @@ impl Fixture {
             arguments: &arguments,
             bundles: &[],
             payloads: &[],
-            shared_payload: Some((1, b"weights".as_slice())),
+            callback: Some(&Echo),
             is_memoized: true,
         };
         Ok(serde_json::from_str(self.host.call(scope, request)?.result.get()).unwrap())
@@ -83,11 +96,12 @@ fn subprocesses_are_reused_within_a_namespace_until_they_expire() {
 }
 
 #[test]
-fn a_restarted_subprocess_receives_the_shared_payload_again() {
+fn a_restarted_subprocess_calls_back_and_a_failed_callback_ends_the_call() {
     let (fixture, scope) = (Fixture::new(ComputeDevice::Cpu), create_scope("a", "1"));
     let pid = fixture.evaluate(&scope, "os.getpid()").unwrap();
-    let crash_once = format!("os.abort() if os.getpid() == {pid} else bytes(request.shared).decode()");
+    let crash_once = format!("os.abort() if os.getpid() == {pid} else bytes(request.call_host(0, b'weights')[0]).decode()");
     assert_eq!(fixture.evaluate(&scope, &crash_once).unwrap(), "weights");
+    assert_eq!(fixture.evaluate(&scope, "request.call_host(7)"), Err(UserCodeError::Unavailable("7".into())));
     let message = fixture.evaluate(&scope, "os.abort()").unwrap_err().to_string();
     assert!(message.contains("4 times") && message.contains("SIGABRT"), "{message}");
 }

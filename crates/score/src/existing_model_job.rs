@@ -48,7 +48,9 @@ impl ExistingModelJob {
         let has_own_sql = !has_same_sql(&existing.job, &record.job);
         if monitors || !has_own_sql {
             let recorded_tables = if has_own_sql { &[][..] } else { &record.tables[..] };
-            set_scoring_input(&mut existing.job, recorded_tables, &pipeline_features(pipeline), labels);
+            let mut columns = pipeline_features(pipeline);
+            columns.extend(pipeline.raw_target_inputs().filter(|_| !scores_only).map(|(name, ty)| (name.clone(), ty.name())));
+            set_scoring_input(&mut existing.job, recorded_tables, &columns, labels);
         }
         // Written rows and checks may refer to the target, so it is passed through with the model's inputs.
         let needs_target_column = existing.job.write != WriteSpec::default() || !existing.job.checks.is_empty();

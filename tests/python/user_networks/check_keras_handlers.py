@@ -47,6 +47,7 @@ class KerasHandlers(unittest.TestCase):
 
     def test_dropout_is_reproducible(self):
         HandlerClient("keras_networks:functional").assert_reproducible()
+        HandlerClient("keras_networks:functional").assert_recovers(method="adam")
 
     def test_a_subclass_with_text_a_category_and_its_own_loss(self):
         client = HandlerClient("keras_networks:Subclassed", "regression", raw={"note": ["été", None] * 16})
@@ -71,7 +72,7 @@ class KerasHandlers(unittest.TestCase):
             save(folder / name)
             client = HandlerClient("keras_networks:sequential", bundles=[folder], freeze=["body"])
             client.step([range(32)])
-            self.assertEqual(list(map(len, client.values)), [72, 3, 0])
+            self.assertEqual([size for size, _ in client.layout["parameters"]], [72, 3])
             np.testing.assert_array_equal(read_weights(client)[0], peer.get_weights()[0])
 
     def test_mistakes_are_rejected_before_training(self):

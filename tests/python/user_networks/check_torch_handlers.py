@@ -16,7 +16,7 @@ import torch_networks
 import torch_recipes
 from handler_client import SEED, HandlerClient
 from PIL import Image
-from sheaf_runner.arrow_io import write_table
+from sheaf_runner.arrow_io import read_table, write_table
 from sheaf_runner.functions import map_groups
 from sheaf_runner.protocol import Request, UserError
 from torch.nn import functional
@@ -70,6 +70,67 @@ class TorchHandlers(unittest.TestCase):
             client.assert_reproducible()
             client.step([[0]])
 
+    def test_a_replica_recovers_from_the_log(self):
+        for name in ("Convolutional", "Irregular"):
+            create(name)[0].assert_recovers(method="adam_w", weight_decay=0.1, max_grad_norm=0.5)
+        for name in ("Convolutional", "ResNet", "MeanTeacher"):
+            HandlerClient(f"torch_recipes:{name}", is_weighted=False).assert_recovers(max_grad_norm=0.5)
+
+    def test_chunked_and_sparse_gradients_with_clipping(self):
+        for method, own, is_sparse in [
+            ("SGD", None, True),
+            ("Adam", None, False),
+            ("AdamW", None, True),
+            ("SGD", "SGD", True),
+            ("Adagrad", "Adagrad", True),
+            ("Adam", "Adam", False),
+        ]:
+            client = HandlerClient("torch_networks:Tables", is_weighted=False, is_sparse=is_sparse, optimizer=own)
+            self.assertGreater(len(client.layout["gradient"]["chunk_ends"]), 2)
+            torch.manual_seed(SEED)
+            peer = torch_networks.Tables(client.schema, is_sparse=False, optimizer=method)
+            optimizer = peer.configure_optimizers()
+            settings = {"method": method.lower().replace("mw", "m_w"), "learning_rate": 0.001, "momentum": 0.5}
+            for rows in (range(40), range(30, 70), range(20, 96)):
+                optimizer.zero_grad()
+                functional.cross_entropy(
+                    peer(inputs(client, rows)), torch.tensor(client.target[rows]).long()
+                ).backward()
+                torch.nn.utils.clip_grad_norm_(peer.parameters(), 0.5)
+                optimizer.step()
+                client.step([rows[:1], rows[1:25], rows[25:]], max_grad_norm=0.5, **settings)
+            self.assertLess(sum(map(len, client.updates[-1])), peer.table.weight.nbytes / 2)
+            torch.testing.assert_close(safetensors.torch.load(client.export()), peer.state_dict(), rtol=0, atol=1e-4)
+
+    def test_outputs_and_metrics_of_a_custom_task_are_checked(self):
+        def define(output, columns=None, **members):
+            members = {"output_columns": columns, "loss": lambda self, output, batch: output[:, 0] ** 2} | members
+            members["predict_step"] = lambda self, batch: output(self(batch))
+            torch_networks.Variant = type("Variant", (torch_networks.Perceptron,), members)
+            return HandlerClient("torch_networks:Variant", "custom")
+
+        client = define(lambda y: {"a": y[:, 0] > 0, "b": y[:, None], "c": y.argmax(1)})
+        client.features[1, 0] = np.nan
+        table = read_table(client.call("predict", [range(2)], file=client.export()).payloads[0])
+        self.assertEqual(table.schema.types, [pa.bool_(), pa.list_(pa.list_(pa.float32())), pa.int64()])
+        self.assertEqual([column.null_count for column in table.columns], [1, 1, 1])
+        for output, columns, message in [
+            (lambda y: ["a"] * len(y), None, "declare its type"),
+            (lambda y: y, {"a": "tensor"}, "has the type 'tensor'"),
+            (lambda y: y, {"a": "float32"}, "needs one float32"),
+            (lambda y: y[:, 0], {"a": "int64"}, "has float32 values"),
+            (lambda y: y[1:, 0], {"a": "float32"}, "47 values for 48 rows"),
+            (lambda y: {"b": y}, {"a": "float32"}, "the key `a`"),
+            (lambda y: y / 0, None, "NaN or infinity"),
+            (lambda y: y - y.mean(), None, "other rows"),
+        ]:
+            with self.subTest(message), self.assertRaisesRegex(UserError, message):
+                define(output, columns)
+        with self.assertRaisesRegex(UserError, "metric `size` must have one value per row"):
+            define(lambda y: y, compute_metrics=lambda self, output, batch: {"size": output.mean()})
+        with self.assertRaisesRegex(UserError, "no default loss"):
+            create("Perceptron", "custom")
+
     def test_habits_that_break_reproducibility_are_rejected(self):
         for habit, message in {
             "teacher": "changed the parameters teacher",
@@ -97,6 +158,7 @@ class TorchHandlers(unittest.TestCase):
         for index, (members, message) in enumerate(
             [
                 ({"on_train_epoch_end": print, "train_dataloader": print}, "on_train_epoch_end, train_dataloader"),
+                ({"test_step": print, "predict_step": print}, "predict_step, test_step"),
                 ({"automatic_optimization": False}, "automatic_optimization"),
                 ({"configure_optimizers": create_two}, "one optimizer"),
                 ({"configure_optimizers": lambda self: self.trainer.datamodule}, "trainer.datamodule"),
@@ -130,7 +192,7 @@ class TorchHandlers(unittest.TestCase):
 
     def test_a_group_function_gets_a_seed_for_pytorch(self):
         payloads = [memoryview(write_table(pa.table(columns))) for columns in ({"x": [1]}, {"y": [0.5]})]
-        request = Request({"call": "torch_networks:draw", "by": ["x"], "offsets": [0, 1]}, payloads, None, None, [])
+        request = Request({"call": "torch_networks:draw", "by": ["x"], "offsets": [0, 1]}, payloads)
         first, second = (bytes(map_groups(request).payloads[0]) for _ in range(2))
         self.assertEqual(first, second)
 
@@ -147,7 +209,7 @@ class TorchHandlers(unittest.TestCase):
         peer.body.requires_grad_(False)
         peer.head.bias.requires_grad_(False)
         self.assert_follows(client, peer, [range(32), range(32, 50)])
-        sizes = [len(gradient) for gradient in client.call("compute_gradients", [range(9)]).payloads[:-1]]
+        sizes = [len(gradient) for gradient in client.call("compute_dense_gradients", [range(9)]).payloads[:-1]]
         self.assertEqual(sizes, [72, 576, 24, 24, 0, 0, 48])
 
     def test_custom_losses(self):
@@ -182,9 +244,12 @@ class TorchHandlers(unittest.TestCase):
         self.assertEqual(np.isnan(client.predict([range(3), [1]])).ravel().tolist(), [False, True, False, True])
         with self.assertRaisesRegex(UserError, "feature `x3` is missing"):
             client.call("evaluate", [range(3)])
-        client.values[0][:] = np.nan
+        file = client.export()
         with self.assertRaisesRegex(UserError, "returned NaN"):
-            client.predict([[0]])
+            client.call("predict", [[0]], file=file[:-4] + np.float32("nan").tobytes())
+        client.step([[0]], learning_rate=float("nan"))
+        with self.assertRaisesRegex(UserError, "training diverged"):
+            client.export()
 
     def test_mistakes_are_rejected_before_training(self):
         for name, options, message in [

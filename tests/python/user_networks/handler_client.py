@@ -2,15 +2,17 @@
 
 import hashlib
 import json
+import uuid
 from types import SimpleNamespace
 
 import numpy as np
-from sheaf_runner import network_handlers
+from sheaf_runner import network_cache, network_handlers
 from sheaf_runner.protocol import Request
 
 SEED = 5
 ROWS = 96
 POSITION = {"current_epoch": 0, "global_step": 0, "num_training_batches": 3, "estimated_stepping_batches": 6}
+SGD = {"method": "sgd", "learning_rate": 0.1, "momentum": 0, "weight_decay": 0, "max_grad_norm": None}
 
 
 class HandlerClient:
@@ -54,12 +56,26 @@ class HandlerClient:
         }
         schema = {"features": features, "classes": labels.get("classes", ["a", "b", "c"])}
         self.description = json.dumps({"definition": definition, "schema": schema}).encode()
-        self.fingerprint, self.values = None, []
-        reply = self.call("initialize", [range(32)])
-        self.fingerprint, self.warnings = reply.result[0]["fingerprint"], reply.result[1]
-        self.values = [values.copy() for values in reply.payloads]
+        self.key, self.updates, self.snapshot_step, self.snapshot = uuid.uuid4().hex, [], 0, {}
+        self.fingerprint, self.layout = None, {}
+        self.layout, self.warnings = self.call("initialize", [range(32)]).result
+        self.fingerprint = self.layout["fingerprint"]
 
-    def call(self, handler, blocks, seed=0, shared=None):
+    @property
+    def position(self):
+        step = len(self.updates)
+        return POSITION | {"current_epoch": step // 3, "global_step": step, "validation_loss": 1.0}
+
+    def answer(self, file, message, *payloads):
+        [(kind, index)] = message.items()
+        if kind == "write_snapshot":
+            self.snapshot[index] = bytes(payloads[0])
+            return []
+        if kind == "read_updates":
+            return list(map(memoryview, self.updates[index]))
+        return [memoryview(self.snapshot[index] if kind == "read_snapshot" else file[1001 * index :][:1001])]
+
+    def call(self, handler, blocks, seed=0, file=None):
         rows = [row for block in blocks for row in block]
         labels = np.stack([self.target, self.weight], 1)[[] if handler == "predict" else rows]
         payloads = [self.description, self.features[rows].tobytes(), self.codes[rows].tobytes(), labels.tobytes()]
@@ -67,43 +83,47 @@ class HandlerClient:
             values = [column[row].encode() if isinstance(column[row], str) else column[row] for row in rows]
             lengths = np.array([2**32 - 1 if value is None else len(value) for value in values], np.uint32)
             payloads += [lengths.tobytes(), b"".join(filter(None, values))]
-        shared = shared or b"".join(self.values)
         request = Request(
             {
                 "blocks": [[len(block), seed] for block in blocks],
                 "block_rows": 48,
                 "fingerprint": self.fingerprint,
-                "position": POSITION,
+                "position": self.position,
+                "gradient": self.layout.get("gradient"),
+                "key": hashlib.sha256(file).hexdigest() if file else self.key,
+                "log": [self.snapshot_step, len(self.updates)],
+                "output_columns": self.layout.get("output_columns"),
             },
             list(map(memoryview, payloads)),
-            memoryview(shared),
-            hashlib.sha256(shared).hexdigest(),
             self.bundles,
             device=self.device,
+            call_host=lambda *message: self.answer(file, *message),
         )
         reply = getattr(network_handlers, handler)(request)
         json.dumps(reply.result, allow_nan=False)
         return reply
 
-    def step(self, blocks, seed=0):
-        """Takes a step of gradient descent with a learning rate of 0.1, and returns the mean loss."""
+    def step(self, blocks, seed=0, **settings):
+        """Logs a step, by default of gradient descent with a learning rate of 0.1, and returns the mean loss."""
         reply = self.call("compute_gradients", blocks, seed)
         loss, weight = reply.result
-        for values, gradient in zip(self.values[:-1], reply.payloads[:-1], strict=True):
-            if len(gradient):
-                values -= 0.1 * gradient / weight
-        self.values[-1] += reply.payloads[-1] / sum(map(len, blocks))
+        settings = SGD | settings | {"position": self.position, "weight": weight, "rows": sum(map(len, blocks))}
+        self.updates.append([json.dumps(settings).encode(), *(chunk.tobytes() for chunk in reply.payloads)])
         return loss / weight
 
+    def take_snapshot(self):
+        self.call("write_snapshot", [])
+        self.snapshot_step = len(self.updates)
+
     def export(self):
-        return self.call("export", []).payloads[0]
+        return b"".join(self.call("export", []).payloads)
 
     def predict(self, blocks):
-        outputs = self.call("predict", blocks, shared=self.export()).payloads
+        outputs = self.call("predict", blocks, file=self.export()).payloads
         return np.concatenate(outputs).reshape(-1, self.schema.outputs)
 
     def restart(self):
-        network_handlers._networks.clear()
+        network_cache.replicas.clear()
 
     def assert_reproducible(self):
         """Gradients must depend on the seed but not on earlier calls, and predictions not on the other rows."""
@@ -118,3 +138,19 @@ class HandlerClient:
         self.restart()
         assert (compute(1), self.export()) == (first, file)
         np.testing.assert_array_equal(self.predict([range(48), range(48, 55)]), self.predict([[i] for i in range(55)]))
+
+    def assert_recovers(self, **settings):
+        """A replica must reach the same bits from the start, from a snapshot, and after the log was cut back."""
+        files = [self.export()]
+        for step in range(5):
+            if step == 2:
+                last = self.updates.pop()
+                assert self.export() == files[1]
+                self.updates.append(last)
+                self.take_snapshot()
+            self.step([range(9 * step, 9 * step + 20), range(70, 80)], step, **settings)
+            files.append(self.export())
+        self.restart()
+        assert self.export() == files[5] != files[4]
+        self.updates.pop()
+        assert self.export() == files[4]

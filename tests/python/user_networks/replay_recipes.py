@@ -34,8 +34,10 @@ for name in sys.argv[2:]:
     for step, x, y in map(json.loads, (folder / f"{name}.log").read_text().splitlines()[2:]):
         rows[step].update(zip(map(tuple, x), y, strict=True))
     batches = {step: (torch.tensor(list(found)), torch.tensor(list(found.values()))) for step, found in rows.items()}
-    validation = torch.utils.data.DataLoader([batches.pop("validation")], batch_size=None)
     assert len(batches[0][1]) == train["batch_size"]
+    if train.get("task") == "custom":
+        batches = {step: x for step, (x, _) in batches.items()}
+    validation = torch.utils.data.DataLoader([batches.pop("validation")], batch_size=None)
 
     torch.manual_seed(train["seed"])
     peer = getattr(torch_recipes, name)()

@@ -58,6 +58,21 @@ class Irregular(Perceptron):
         return self.head(self.second(self.first(hidden).tanh()))
 
 
+class Tables(Perceptron):
+    """Its dense layer and the used rows of its table each span several chunks of a gradient."""
+
+    def __init__(self, schema, is_sparse, optimizer):
+        super().__init__(schema, width=1500)
+        self.table = nn.Embedding(1000, 1500, sparse=is_sparse)
+        if optimizer:
+            options = {"weight_decay": 0} | ({"momentum": 0.5} if optimizer == "SGD" else {"eps": 1e-8})
+            self.configure_optimizers = lambda: getattr(torch.optim, optimizer)(self.parameters(), 0.001, **options)
+
+    def forward(self, batch):
+        rows = self.table((batch["features"][:, :2].sigmoid() * 1000).long())
+        return self.head(self.body(batch["features"]) + rows.sum(1))
+
+
 class Recording(Irregular):
     """Appends each training block to a file, with weights that identify its step."""
 

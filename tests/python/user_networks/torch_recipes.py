@@ -45,7 +45,9 @@ class Recipe(lightning.LightningModule):
         return loss
 
     def validation_step(self, batch, batch_idx):
-        self.write("validation", *batch)
+        # Before the first step, Sheaf tries this method on training rows.
+        if self.global_step:
+            self.write("validation", *batch)
         self.log("val_loss", self.compute_loss(*batch))
 
 
@@ -59,7 +61,17 @@ class Convolutional(Recipe):
         return [optimizer], [lr_scheduler.StepLR(optimizer, 1, 0.7)]
 
 
-class Autoencoder(Recipe):
+class Unsupervised(Recipe):
+    """Its batches have no target."""
+
+    def training_step(self, batch, batch_idx):
+        return super().training_step((batch, torch.zeros(len(batch))), batch_idx)
+
+    def validation_step(self, batch, batch_idx):
+        super().validation_step((batch, torch.zeros(len(batch))), batch_idx)
+
+
+class Autoencoder(Unsupervised):
     def build(self):
         self.decoder = nn.Linear(3, 64)
         return super().build()
@@ -73,7 +85,7 @@ class Autoencoder(Recipe):
         return {"optimizer": optimizer, "lr_scheduler": plateau, "monitor": "val_loss"}
 
 
-class LanguageModel(Recipe):
+class LanguageModel(Unsupervised):
     def build(self):
         self.embedding, self.head = nn.Embedding(WORDS, 8), nn.Linear(8, WORDS)
         self.head.weight = self.embedding.weight
@@ -83,7 +95,7 @@ class LanguageModel(Recipe):
         return self.head(self.net(self.embedding(tokens))[0])
 
     def forward(self, x):
-        return self.predict_words(tokenize(x))[:, -1, :3]
+        return self.predict_words(tokenize(x))[:, -1]
 
     def compute_loss(self, x, y):
         tokens = tokenize(x)

@@ -258,6 +258,18 @@ fn torch_training_matches_pytorch() {
 
 #[test]
 #[ignore = "full tier"]
+fn torch_trains_custom_tasks() {
+    passes("test_torch_tasks_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn torch_trains_large_and_sparse_modules() {
+    passes("test_torch_large_full");
+}
+
+#[test]
+#[ignore = "full tier"]
 fn torch_recipes_follow_lightning() {
     passes("test_torch_recipes_full");
 }

@@ -3,9 +3,11 @@
 mod files;
 mod host;
 mod hub;
+mod module_memory;
 mod snapshot;
 pub(super) mod trust;
 
 pub use host::{LocalPython, create_scope};
+pub use module_memory::{describe_module_memory, measure_module};
 pub use snapshot::{CodeSnapshot, pin_job};
 pub use trust::{check_imported_code, check_remote_job};

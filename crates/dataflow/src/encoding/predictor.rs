@@ -18,6 +18,7 @@ use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
 use sheaf_model_spec::task::{OutputColumn, OutputKind, PredictionTask};
 
+use super::declared_columns::{list_declared_fields, read_declared_columns};
 use super::{CompiledEncoding, EncodingSpec};
 use crate::features::canonical_string::parse_scalar;
 use crate::features::{FeatureType, FitError};
@@ -75,6 +76,7 @@ impl ModelPredictor {
             ),
             None => list_prediction_fields(model.task(), &DataType::Null, &[]),
         };
+        fields.extend(list_declared_fields(model)?);
         let float_field = |name: &str| Field::new(name, DataType::Float64, true);
         fields.extend(model.interval_level().into_iter().flat_map(|_| BOUND_COLUMNS).map(float_field));
         fields.extend(model.kind().extra_columns().iter().map(|name| float_field(name)));
@@ -114,6 +116,11 @@ impl ModelPredictor {
         // The shard index and row IDs are placeholders.
         let shard = PreparedShard { index: 0, batch: batch.clone(), row_ids: vec![0; rows] };
         let encoded: EncodedShard = self.encoding.encode(&shard)?;
+        if self.model.task() == PredictionTask::Custom {
+            let streams = self.scorer.predict_declared(&encoded, 0..rows).map_err(FitError::from_model_error)?;
+            let to_error = |source| FitError::Arrow { operation: "read the module's output columns".into(), source };
+            return Ok((encoded, read_declared_columns(&streams, &self.fields).map_err(to_error)?));
+        }
         let scores = self.scorer.try_predict(&encoded, 0..rows).map_err(FitError::from_model_error)?;
         let output_count = self.model.output_count(&self.features);
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.fields.len());

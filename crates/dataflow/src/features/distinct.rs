@@ -56,9 +56,27 @@ pub(crate) fn distinct_keys(array: &ArrayRef, ty: FeatureType) -> Result<Diction
         let ((codes, first_rows), values) = (encode_rows(array, ty), array.as_binary::<i32>());
         return Ok((codes, first_rows.iter().map(|row| Box::from(values.value(*row as usize))).collect()));
     }
+    if matches!(ty, FeatureType::Vector | FeatureType::TextList) {
+        return Ok(encode_lists(array));
+    }
     let FeatureType::Decimal(..) = ty else { return distinct_strings(array, ty) };
     let text = cast(array, &DataType::Utf8).map_err(|source| FitError::Arrow { operation: "format keys".into(), source })?;
     distinct_strings(&text, FeatureType::Text)
+}
+
+/// Gives each list a code of its own. Its value is a byte that no UTF-8 text has, followed by its strings as JSON, or by
+/// its numbers as little-endian `f64` with NaN for null. The runner's `network_batches.py` decodes it.
+fn encode_lists(array: &ArrayRef) -> DictionaryEncoded {
+    let encode = |list: ArrayRef| {
+        let mut bytes = vec![0xff_u8];
+        match list.as_string_opt::<i32>() {
+            Some(strings) => bytes.extend(serde_json::Value::from_iter(strings.iter()).to_string().into_bytes()),
+            None => bytes.extend(list.as_primitive::<Float64Type>().iter().flat_map(|x| x.unwrap_or(f64::NAN).to_le_bytes())),
+        }
+        bytes.into_boxed_slice()
+    };
+    let codes = (0..array.len()).map(|row| if array.is_valid(row) { row as u32 } else { NULL });
+    (codes.collect(), array.as_list::<i32>().iter().map(|list| list.map(encode).unwrap_or_default()).collect())
 }
 
 /// Returns `convert(canonical string)` for every row, and `missing` for missing values. `convert` sees every string at

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_job::Job;
 use sheaf_job::features::FeaturePlan;
 use sheaf_job::features::schema::{FeatureColumn, FeatureColumnKind};
+use sheaf_model_spec::user_code::list_raw_columns;
 use sheaf_table_spec::feature_type::type_name;
 
 use crate::encoding::{EncodedOutput, EncodingSpec};
@@ -48,6 +49,7 @@ impl ColumnUse {
 /// Returns the usage of all prepared columns, in order.
 pub(crate) fn column_uses(job: &Job, prepared_schema: &Schema, plan: &FeaturePlan) -> Vec<ColumnUse> {
     let feature_inputs = feature_input_columns(plan);
+    let raw_columns = job.train.as_ref().map(|train| list_raw_columns(&train.params)).unwrap_or_default();
     let columns = plan.initial_columns.iter();
     let positions = sheaf_formats::types::index_by_name(prepared_schema);
     let usage = |col: &FeatureColumn| {
@@ -55,7 +57,8 @@ pub(crate) fn column_uses(job: &Job, prepared_schema: &Schema, plan: &FeaturePla
             .get(col.name.as_str())
             .map(|index| type_name(prepared_schema.field(*index).data_type()))
             .unwrap_or_default();
-        let role = col.role.clone().unwrap_or_else(|| "feature".into());
+        let is_raw_target = raw_columns.iter().any(|raw| raw.is_target && raw.name == col.name);
+        let role = col.role.as_deref().unwrap_or(if is_raw_target { "target" } else { "feature" }).to_owned();
         let feeds_feature = feature_inputs.contains(&col.name);
         let has_required_role = role.split(", ").any(|r| REQUIRED_ROLES.contains(&r));
         let reason = usage_reason(job, plan, col, feeds_feature);

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use sheaf_errors::JobError;
-use sheaf_model_spec::user_code::{RawColumn, list_raw_columns};
+use sheaf_model_spec::user_code::{RawColumn, RawNumberType, list_raw_columns};
 use sheaf_table_spec::feature_type::FeatureType;
 
 use super::planner::{FeaturePlanner, SqlExpressionPlanner, TargetType};
@@ -37,7 +37,7 @@ pub struct FeaturePlan {
     pub initial_columns: Vec<FeatureColumn>,
     /// The columns after the last step.
     pub schema: FeatureSchema,
-    /// The text and binary columns that the learner receives without encoding, before the features.
+    /// The columns that the learner receives without encoding, before the features.
     pub raw_columns: Vec<String>,
     /// Warnings raised during planning.
     pub warnings: Vec<String>,
@@ -79,6 +79,7 @@ pub fn plan_features(
         schema_unknown: false,
         transform_target: None,
     };
+    planner.hide_raw_numbers();
     let mut steps = Vec::new();
     for (i, step) in job.all_steps().enumerate() {
         planner.plan_step(i, step, &mut steps);
@@ -125,20 +126,28 @@ impl FeaturePlanner<'_> {
         }
     }
 
+    /// Keeps the wildcards of steps from selecting the numbers and targets that the learner's own code reads.
+    fn hide_raw_numbers(&mut self) {
+        let job = self.job;
+        for raw in job.train.iter().flat_map(|train| list_raw_columns(&train.params)) {
+            if let Some(column) = self.schema.get_mut(&raw.name).filter(|_| raw.number_type.is_some() || raw.is_target) {
+                column.feature = false;
+            }
+        }
+    }
+
     /// Validates the columns that the learner's own code reads, and removes them from the feature set.
     fn take_raw_columns(&mut self) -> Vec<String> {
         let job = self.job;
         let mut names = Vec::new();
-        for RawColumn { name, is_text } in job.train.iter().flat_map(|train| list_raw_columns(&train.params)) {
-            let (path, ty, expected) = match is_text {
-                true => ("train.text_columns", FeatureType::Text, "text columns"),
-                false => ("train.binary_columns", FeatureType::Binary, "binary columns"),
-            };
-            let has_type = |column: &FeatureColumn| column.ty() == Some(ty);
-            if self.validate_column(path, &name, has_type, expected, /* allow_roles */ true) && !names.contains(&name) {
-                self.step_path = path.to_owned();
-                self.consume(&name);
-                names.push(name);
+        for raw in job.train.iter().flat_map(|train| list_raw_columns(&train.params)) {
+            let path = format!("train.{}", raw.parameter());
+            let expected = describe_raw_types(&raw);
+            let has_type = |column: &FeatureColumn| column.ty().is_some_and(|ty| accepts_raw_type(&raw, ty));
+            if self.validate_column(&path, &raw.name, has_type, expected, /* allow_roles */ true) && !names.contains(&raw.name) {
+                self.step_path = path;
+                self.consume(&raw.name);
+                names.push(raw.name);
             }
         }
         let conflicts = [
@@ -147,8 +156,8 @@ impl FeaturePlanner<'_> {
             ("tune.stack", job.stacks()),
         ];
         for (path, _) in conflicts.into_iter().filter(|(_, is_set)| *is_set && !names.is_empty()) {
-            let error = JobError::at(path, format!("`{path}` does not support `text_columns` or `binary_columns`"));
-            self.errors.push(error.hint("remove it, or encode these columns with embed_text or embed_image instead"));
+            let error = JobError::at(path, format!("`{path}` does not support `{}`, which the module reads unencoded", names[0]));
+            self.errors.push(error.hint("remove it, or encode the column with a step such as embed_text or embed_image instead"));
         }
         names
     }
@@ -202,6 +211,24 @@ impl FeaturePlanner<'_> {
             ));
         }
         self.errors.append(&mut errors);
+    }
+}
+
+fn accepts_raw_type(column: &RawColumn, ty: FeatureType) -> bool {
+    match column.number_type {
+        Some(RawNumberType::Int64) => ty.is_integer() || matches!(ty, FeatureType::Bool | FeatureType::Vector),
+        Some(RawNumberType::Float32) => ty.is_numeric_feature() || ty == FeatureType::Vector,
+        None if column.is_text => matches!(ty, FeatureType::Text | FeatureType::TextList),
+        None => ty == FeatureType::Binary,
+    }
+}
+
+fn describe_raw_types(column: &RawColumn) -> &'static str {
+    match column.number_type {
+        Some(RawNumberType::Int64) => "integers or lists of integers",
+        Some(RawNumberType::Float32) => "numbers or lists of numbers; list strings in `text_columns`",
+        None if column.is_text => "text columns",
+        None => "binary columns",
     }
 }
 

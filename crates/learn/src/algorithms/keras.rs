@@ -2,7 +2,7 @@
 
 use super::user_module;
 use crate::networks::user_module::ModuleFramework;
-use crate::registry_entry::RegistryEntry;
+use crate::registry_entry::{RegistryEntry, check_by_building};
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
@@ -10,5 +10,6 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     summary: "data-parallel training of a Keras 3 model that you define in Python",
     aliases: &["tensorflow"],
     build: |spec, simd| user_module::build(ModuleFramework::Keras, spec, simd),
+    check: |params| check_by_building(|spec, simd| user_module::build(ModuleFramework::Keras, spec, simd), params),
     ..user_module::SHARED_ENTRY
 };

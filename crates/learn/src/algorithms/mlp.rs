@@ -63,7 +63,7 @@ const HIDDEN_SIZES_RANGE: ParameterRange = ParameterRange::Other(
 );
 
 // The parameters that all networks share.
-pub(super) const TASK: ParameterSpec = define_parameter(
+const TASK: ParameterSpec = define_parameter(
     "task",
     ParameterRange::OneOf(&["regression", "binary", "multiclass"]),
     ParameterDefault::Required,
@@ -203,11 +203,11 @@ fn parse_hidden_sizes(params: &ParameterReader<'_>) -> Result<Vec<u32>, LearnErr
 
 /// Reads the parameters that all networks share.
 pub(super) fn read_settings(
+    task: PredictionTask,
     params: &ParameterReader<'_>,
     schema: &EncodedSchema,
     simd_level: SimdLevel,
 ) -> Result<TrainingSettings, LearnError> {
-    let task = task(params)?;
     schema.check_all_sparse_or_all_dense("networks")?;
     let class_weight = match (task, params.get("class_weight")) {
         (PredictionTask::Regression, None | Some(Value::Null)) => ClassWeight::None,
@@ -257,7 +257,7 @@ fn from_params(
     simd_level: SimdLevel,
 ) -> Result<MlpLearner, LearnError> {
     let params = ParameterReader::new(values, PARAMS)?;
-    let settings = read_settings(&params, schema, simd_level)?;
+    let settings = read_settings(task(&params)?, &params, schema, simd_level)?;
     let activations =
         [("relu", ActivationFunction::Relu), ("gelu", ActivationFunction::Gelu), ("tanh", ActivationFunction::Tanh)];
     let mlp = MlpLearner {

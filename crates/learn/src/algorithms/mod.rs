@@ -40,5 +40,5 @@ pub mod random_forest;
 pub mod softmax;
 mod softmax_hessian;
 pub mod torch;
-mod user_module;
+pub mod user_module;
 pub mod warm_start;

@@ -9,6 +9,7 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "torch",
     summary: "data-parallel training of a PyTorch module that you define in Python",
     aliases: &["pytorch"],
+    tasks: user_module::TASKS,
     build: |spec, simd| user_module::build(ModuleFramework::Torch, spec, simd),
     ..user_module::SHARED_ENTRY
 };

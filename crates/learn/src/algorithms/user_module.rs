@@ -10,7 +10,7 @@ use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec
 use sheaf_model_spec::parameter::{COUNT, POSITIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment, list_raw_columns, parse_names};
+use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment, RawColumn, list_raw_columns, parse_names};
 use sheaf_numeric::simd::SimdLevel;
 
 use super::gradient_boosting::SEED;
@@ -29,7 +29,7 @@ pub(super) const SHARED_ENTRY: RegistryEntry = RegistryEntry {
         ("standardization", "add a `standardize` step to `features`"),
     ],
     tasks: &[PredictionTask::Regression, PredictionTask::Binary, PredictionTask::Multiclass],
-    task: |params| serde_json::from_value(params.get("task").filter(|task| mlp::TASK.range.accepts(task))?.clone()).ok(),
+    task: |params| serde_json::from_value(params.get("task").filter(|task| TASK.range.accepts(task))?.clone()).ok(),
     accepts_categories: true,
     needs_shuffled_rows: true,
     check: |params| check_by_building(|spec, simd| build(ModuleFramework::Torch, spec, simd), params),
@@ -39,6 +39,15 @@ pub(super) const SHARED_ENTRY: RegistryEntry = RegistryEntry {
     ..RegistryEntry::LEARNER
 };
 
+pub(super) const TASKS: &[PredictionTask] =
+    &[PredictionTask::Regression, PredictionTask::Binary, PredictionTask::Multiclass, PredictionTask::Custom];
+const TASK: ParameterSpec = define_parameter(
+    "task",
+    ParameterRange::OneOf(&["regression", "binary", "multiclass", "custom"]),
+    ParameterDefault::Required,
+    "the type of prediction task; with `custom`, a PyTorch module defines its loss, metrics and output columns",
+);
+
 const NAMES: ParameterRange = ParameterRange::Other(
     "a name or a list of names",
     r#"{"oneOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}}]}"#,
@@ -47,11 +56,14 @@ const ABSENT: ParameterDefault = ParameterDefault::Depends("none");
 
 #[rustfmt::skip]
 const PARAMS: &[ParameterSpec] = &[
-    mlp::TASK,
+    TASK,
     define_parameter("module", ParameterRange::Text("a reference such as net:Net"), ParameterDefault::Required, "the Python class or function that creates the network from `schema`"),
     define_parameter("arguments", ParameterRange::Other("a map of keyword arguments", r#"{"type": "object"}"#), ABSENT, "further keyword arguments of `module`"),
-    define_parameter("text_columns", NAMES, ABSENT, "string columns that the network receives unchanged, for example to tokenize them"),
+    define_parameter("text_columns", NAMES, ABSENT, "columns of strings or lists of strings that the network receives unchanged, for example to tokenize them"),
     define_parameter("binary_columns", NAMES, ABSENT, "binary columns that the network receives unchanged, for example to decode images"),
+    define_parameter("integer_columns", NAMES, ABSENT, "columns of integers or lists of integers that a PyTorch module receives as int64, such as IDs and tokens"),
+    define_parameter("float_columns", NAMES, ABSENT, "columns of numbers or lists of numbers that a PyTorch module receives as float32, separately from the features"),
+    define_parameter("target_columns", NAMES, ABSENT, "with `task: custom`: the columns that only the loss and the metrics read; they are float32 unless another parameter lists them"),
     define_parameter("pretrained", ParameterRange::Text("a file, a folder or a hub name"), ABSENT, "the weights that training starts from"),
     define_parameter("freeze", NAMES, ABSENT, "layers or parameters that are not trained; `*` matches any characters"),
     mlp::EPOCHS,
@@ -84,18 +96,33 @@ fn read_names(params: &ParameterReader<'_>, name: &str) -> Result<Vec<String>, L
     parse_names(value).ok_or_else(|| invalid_value_error(name, value, &NAMES.describe()))
 }
 
-fn check_raw_columns(params: &ParameterReader<'_>) -> Result<(), LearnError> {
-    let mut keys = ["features", "categories", "target", "weight"].map(str::to_owned).to_vec();
-    for parameter in ["text_columns", "binary_columns"] {
-        for name in read_names(params, parameter)? {
-            if keys.contains(&name) {
-                let error = LearnError::param(parameter, format!("the batch already has an entry `{name}`"));
-                return Err(error.hint("list the column once, or rename it in `prepare`"));
-            }
-            keys.push(name);
+fn check_raw_columns(columns: &[RawColumn], framework: ModuleFramework, task: PredictionTask) -> Result<(), LearnError> {
+    let mut keys = vec!["features", "categories", "weight"];
+    keys.extend((task != PredictionTask::Custom).then_some("target"));
+    for column in columns {
+        if column.is_target && task != PredictionTask::Custom {
+            return Err(LearnError::param("target_columns", "this parameter needs `task: custom`")
+                .hint("set it, or use `columns.target`"));
         }
+        if column.number_type.is_some() && framework == ModuleFramework::Keras {
+            return Err(LearnError::param(column.parameter(), "Keras models do not support this parameter")
+                .hint("use `algorithm: torch`"));
+        }
+        if keys.contains(&column.name.as_str()) {
+            let error = LearnError::param(column.parameter(), format!("the batch already has an entry `{}`", column.name));
+            return Err(error.hint("list the column once, or rename it in `prepare`"));
+        }
+        keys.push(&column.name);
     }
     Ok(())
+}
+
+fn read_task(params: &ParameterReader<'_>, framework: ModuleFramework) -> Result<PredictionTask, LearnError> {
+    let task = params.task(TASKS)?;
+    if task == PredictionTask::Custom && framework == ModuleFramework::Keras {
+        return Err(LearnError::param("task", "Keras models do not support `custom`").hint("use `algorithm: torch`"));
+    }
+    Ok(task)
 }
 
 fn read_arguments(params: &ParameterReader<'_>) -> Result<BTreeMap<String, Value>, LearnError> {
@@ -138,6 +165,17 @@ pub(super) fn build(
     spec: &ProgramSpec,
     simd: SimdLevel,
 ) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(Box::new(ErasedAlgorithm(create_learner(framework, spec, simd)?)))
+}
+
+/// Returns the module that a program of the learner `torch` or `keras` trains.
+pub fn read_definition(spec: &ProgramSpec) -> Result<ModuleDefinition, LearnError> {
+    let framework = serde_json::from_value(Value::from(spec.name.as_str()))
+        .map_err(|_| LearnError::param("algorithm", format!("`{}` does not train a module", spec.name)))?;
+    Ok(create_learner(framework, spec, SimdLevel::detect())?.into_definition())
+}
+
+fn create_learner(framework: ModuleFramework, spec: &ProgramSpec, simd: SimdLevel) -> Result<ModuleLearner, LearnError> {
     let mut values = to_parameter_map(&spec.params)?;
     let environment: PythonEnvironment = take_pinned(&mut values, "environment")?;
     let files: Option<FileBundle> = take_pinned(&mut values, "files")?;
@@ -147,14 +185,20 @@ pub(super) fn build(
             LearnError::param("algorithm", format!("feature `{}` is sparse, but a module takes dense features", feature.name));
         return Err(error.hint("pass the column as a category, or name it in `text_columns`"));
     }
-    let mut settings = mlp::read_settings(&params, &spec.schema, simd)?;
+    let task = read_task(&params, framework)?;
+    let row_task = if task == PredictionTask::Custom { PredictionTask::Regression } else { task };
+    let mut settings = mlp::read_settings(row_task, &params, &spec.schema, simd)?;
     let block_rows = params.optional_integer("block")?;
     let options = read_step_options(&params, settings.local_steps)?;
     if let (Some(steps), None) = (options.max_steps, params.get("epochs")) {
         // An epoch has at least one step.
         settings.optimizer.epochs = steps;
     }
-    check_raw_columns(&params)?;
+    for parameter in PARAMS.iter().filter(|parameter| parameter.name.ends_with("_columns")) {
+        read_names(&params, parameter.name)?;
+    }
+    let raw_columns = list_raw_columns(&values);
+    check_raw_columns(&raw_columns, framework, task)?;
     if params.get("pretrained").is_some() {
         let source = params.text("pretrained")?;
         // Job files are checked with an empty schema, before they are pinned.
@@ -168,11 +212,11 @@ pub(super) fn build(
         arguments: read_arguments(&params)?,
         freeze: read_names(&params, "freeze")?,
         module: read_reference(&params)?,
-        raw_columns: list_raw_columns(&values),
-        task: settings.task,
+        raw_columns,
+        task,
         seed: settings.seed,
         environment,
         files,
     };
-    Ok(Box::new(ErasedAlgorithm(ModuleLearner::new(settings, options, definition, block_rows))))
+    Ok(ModuleLearner::new(settings, options, definition, block_rows))
 }

@@ -11,6 +11,7 @@ use sheaf_statistics::{SinglePassAlgorithm, parse_params};
 use super::clusters::ClusterMetrics;
 use super::concordance::ConcordanceEvaluator;
 use super::definition::MetricDefinition;
+use super::own_metrics::OwnMetricsPass;
 use super::perplexity::PerplexityPass;
 use super::prediction_profile::with_prediction_profile;
 use super::program::{DEFAULT_PER_PASS, MetricsEvaluator, query_evaluator};
@@ -85,6 +86,9 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
             .ok_or_else(|| invalid_param("model", format!("these metrics require a model for the task {}", task.name())))?;
         let names = metrics.iter().map(|metric| metric.name).collect();
         return Ok(match task {
+            PredictionTask::Custom => {
+                with_prediction_profile(SinglePassAlgorithm(OwnMetricsPass(model.create_scorer(&spec.schema), splits)), None)
+            }
             PredictionTask::Topics => {
                 with_prediction_profile(SinglePassAlgorithm(PerplexityPass(model.create_scorer(&spec.schema), splits)), profiler)
             }

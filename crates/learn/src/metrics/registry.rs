@@ -113,6 +113,7 @@ const METRICS: &[MetricDefinition] = &[
     MetricDefinition { name: "log_likelihood", tasks: &[Cluster], doc: "mean log-likelihood of the rows under a Gaussian mixture", computation: MetricComputation::Dedicated, ..HIGHER_IS_BETTER },
     MetricDefinition { name: "perplexity", tasks: &[PredictionTask::Topics], default_for: &[PredictionTask::Topics], doc: "exp(−bound / words), from the variational lower bound on the log-likelihood of the documents", computation: MetricComputation::Dedicated, ..LOWER_IS_BETTER },
     MetricDefinition { name: "concordance", tasks: &[PredictionTask::Survival], default_for: &[PredictionTask::Survival], doc: "Harrell's C: the fraction of comparable pairs in which the earlier event has the higher risk score; a split of more than 262,144 rows is sampled", aliases: &["c_index", "concordance_index"], computation: MetricComputation::Dedicated, ..HIGHER_IS_BETTER },
+    MetricDefinition { name: "loss", tasks: &[PredictionTask::Custom], default_for: &[PredictionTask::Custom], doc: "the module's mean loss in evaluation mode; its other metrics are reported with it", computation: MetricComputation::Dedicated, ..LOWER_IS_BETTER },
 ];
 
 /// Metric names that are reserved but not implemented yet.

@@ -94,7 +94,7 @@ impl TrainableWeights {
 
 impl NetworkOptimizer {
     /// Returns the learning rate after a fractional number of epochs.
-    fn learning_rate_at(&self, epoch: f64) -> f64 {
+    pub(super) fn learning_rate_at(&self, epoch: f64) -> f64 {
         let progress = (epoch / f64::from(self.epochs.max(1))).min(1.0);
         let decay_factor = self.schedule.factor(progress);
         let warmup_factor = if epoch < self.warmup { epoch / self.warmup } else { 1.0 };

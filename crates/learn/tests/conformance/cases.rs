@@ -155,7 +155,11 @@ impl ConformanceCase {
     /// Returns the dataset with the columns that this case uses.
     pub fn shards(&self, size: usize) -> Vec<EncodedShard> {
         match self {
-            ConformanceCase::Registered(spec) | ConformanceCase::Module(spec, _) => shards_of(spec, size),
+            ConformanceCase::Registered(spec) => shards_of(spec, size),
+            ConformanceCase::Module(spec, store) => {
+                store.clear();
+                shards_of(spec, size)
+            }
             ConformanceCase::Recommender(_, store) => {
                 // The training rows depend on the shard size, and a store holds the state of one dataset.
                 store.clear();

@@ -17,6 +17,10 @@ use xxhash_rust::xxh3::xxh3_128;
 pub struct MemoryBlobStore(Mutex<BTreeMap<String, Vec<u8>>>);
 
 impl MemoryBlobStore {
+    pub fn list_names(&self) -> Vec<String> {
+        self.0.lock().unwrap().keys().cloned().collect()
+    }
+
     pub fn clear(&self) {
         self.0.lock().unwrap().clear();
     }
@@ -31,6 +35,15 @@ impl BlobStore for MemoryBlobStore {
 
     fn read_temporary(&self, name: &str) -> Result<BlobData, LearnError> {
         Ok(Box::new(self.0.lock().unwrap()[name].clone()))
+    }
+
+    fn remove_temporaries(&self, is_expired: &dyn Fn(&str) -> bool) -> Result<(), LearnError> {
+        self.0.lock().unwrap().retain(|name, _| !is_expired(name));
+        Ok(())
+    }
+
+    fn name_stage(&self) -> Result<String, LearnError> {
+        Ok("stage".into())
     }
 
     fn write_model_part(&self, bytes: Vec<u8>) -> Result<String, LearnError> {

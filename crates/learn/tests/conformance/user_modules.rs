@@ -5,12 +5,13 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use sheaf_errors::UserCodeError;
 use sheaf_learn::model::{FitResult, Model};
-use sheaf_learn_core::blob::SharedBlobStore;
+use sheaf_learn_core::blob::{SharedBlobStore, encode_f32, encode_u32};
 use sheaf_learn_core::program::{ProgramSpec, run};
 use sheaf_learn_core::shard::EncodedSchema;
 use sheaf_model_spec::user_code::{UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope};
 
 use super::cases::{ConformanceCase, schema};
+use super::cluster::{record, resume_from};
 use super::recommenders::MemoryBlobStore;
 
 /// Least squares on two features. The weights are two coefficients, an unused parameter, and a buffer that counts steps.
@@ -26,10 +27,8 @@ impl UserCodeHost for LinearHost {
         if request.label == "net:Broken" {
             return Err(UserCodeError::Failed("Traceback: net.py, line 3".into()));
         }
-        let weights = request.shared_payload.map_or_else(|| vec![0.0; 4], |(_, bytes)| decode(bytes));
-        if request.handler.ends_with("optimize") {
-            return Ok(step_with_momentum(&request, &weights));
-        }
+        let arguments: Value = serde_json::from_str(request.arguments.get()).unwrap();
+        let weights = read_weights(&request, &arguments);
         let (features, targets) = (decode(request.payloads[1]), decode(request.payloads[3]));
         let scores: Vec<f32> = features.chunks(2).map(|x| weights[0] * x[0] + weights[1] * x[1]).collect();
         let (mut loss, mut gradient) = ([0.0_f32; 2], vec![0.0_f32; 2]);
@@ -38,35 +37,55 @@ impl UserCodeHost for LinearHost {
             loss = [loss[0] + weight * residual * residual, loss[1] + weight];
             gradient.iter_mut().zip(x).for_each(|(sum, x)| *sum += 2.0 * weight * residual * x);
         }
-        let (result, vectors): (Value, Vec<Vec<f32>>) = match request.handler.trim_start_matches("network_handlers.") {
+        let rows = scores.len() as f32;
+        let (result, payloads): (Value, Vec<Vec<u8>>) = match request.handler.trim_start_matches("network_handlers.") {
             "initialize" => {
-                let layout = json!({"parameters": [[2, false], [1, true]], "fingerprint": ["", ""], "has_optimizer": request.label == "net:OwnOptimizer"});
-                (json!([layout, []]), vec![vec![0.0; 2], vec![7.0], vec![0.0]])
+                let layout = json!({
+                    "parameters": [[2, false], [1, true]], "fingerprint": ["", ""], "has_optimizer": false,
+                    "gradient": {"chunk_ends": [3, 4], "tables": [], "sparse": [], "bytes": 16},
+                    "has_ragged_inputs": false, "output_columns": [],
+                });
+                (json!([layout, []]), vec![encode_f32([0.0; 2]), encode_f32([7.0]), encode_f32([0.0])])
             }
-            "compute_gradients" => (json!(loss), vec![gradient, Vec::new(), vec![scores.len() as f32]]),
+            "compute_gradients" => {
+                let first = [encode_u32([1, 0, 2]), encode_f32(gradient)].concat();
+                (json!(loss), vec![first, [encode_u32([1, 3, 1]), encode_f32([rows])].concat()])
+            }
+            "compute_dense_gradients" => (json!(loss), vec![encode_f32(gradient), Vec::new(), encode_f32([rows])]),
+            "write_snapshot" => (Value::Null, call_back(&request, json!({"write_snapshot": 0}), vec![encode_f32(weights)])),
             "evaluate" => (json!(loss), Vec::new()),
-            "export" => (Value::Null, vec![weights]),
-            "predict" => (Value::Null, vec![scores]),
+            "export" => (Value::Null, vec![encode_f32(weights)]),
+            "predict" => (Value::Null, vec![encode_f32(scores)]),
             other => panic!("unknown handler `{other}`"),
         };
-        Ok(create_reply(&result, vectors))
+        Ok(UserCodeReply { result: serde_json::value::to_raw_value(&result).unwrap(), payloads })
     }
 }
 
-fn create_reply(result: &Value, vectors: Vec<Vec<f32>>) -> UserCodeReply {
-    let payloads = vectors.into_iter().map(|vector| vector.into_iter().flat_map(f32::to_le_bytes).collect()).collect();
-    UserCodeReply { result: serde_json::value::to_raw_value(result).unwrap(), payloads }
+fn call_back(request: &UserCodeRequest<'_>, message: Value, payloads: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    request.callback.unwrap().answer(&serde_json::value::to_raw_value(&message).unwrap(), payloads).unwrap()
 }
 
-/// Stands in for the module's own optimizer, whose state is the velocity.
-fn step_with_momentum(request: &UserCodeRequest<'_>, weights: &[f32]) -> UserCodeReply {
-    let arguments: Value = serde_json::from_str(request.arguments.get()).unwrap();
-    let weight = arguments["gradient_scaling"][0].as_f64().unwrap() as f32;
-    let previous = decode(request.payloads[1]).into_iter().chain([0.0; 2]);
-    let velocity: Vec<f32> =
-        decode(request.payloads[2]).iter().zip(previous).map(|(sum, old)| 0.5 * old + sum / weight).collect();
-    let coefficients = weights.iter().zip(&velocity).map(|(value, change)| value - 0.1 * change).collect();
-    create_reply(&Value::Null, vec![velocity, coefficients, vec![weights[2]], vec![weights[3]]])
+/// Returns the weights of a call. Like a new subprocess, it replays the whole update log, with plain gradient descent.
+fn read_weights(request: &UserCodeRequest<'_>, arguments: &Value) -> Vec<f32> {
+    let read = |message: Value| call_back(request, message, Vec::new());
+    let initial = vec![0.0, 0.0, 7.0, 0.0];
+    let Some(mut step) = arguments["log"][0].as_u64() else {
+        return read(json!({"read_weights": 0})).first().map_or(initial, |bytes| decode(bytes));
+    };
+    let mut weights = if step == 0 { initial } else { decode(&read(json!({"read_snapshot": 0}))[0]) };
+    while step < arguments["log"][1].as_u64().unwrap() {
+        for update in read(json!({"read_updates": step})).chunks(3) {
+            let settings: Value = serde_json::from_slice(&update[0]).unwrap();
+            let number = |name: &str| settings[name].as_f64().unwrap() as f32;
+            for (weight, sum) in weights.iter_mut().zip(decode(&update[1][12..])) {
+                *weight -= number("learning_rate") * sum / number("weight");
+            }
+            weights[3] += decode(&update[2][12..])[0] / number("rows");
+            step += 1;
+        }
+    }
+    weights
 }
 
 fn create_spec(name: &str, mut params: Value) -> ProgramSpec {
@@ -80,15 +99,14 @@ fn create_spec(name: &str, mut params: Value) -> ProgramSpec {
 
 pub fn list_cases() -> [ConformanceCase; 2] {
     [
-        create_spec("torch", json!({"epochs": 3, "batch_size": 700, "learning_rate": 0.3, "early_stopping": {"rounds": 1}})),
+        create_spec("torch", json!({"epochs": 3, "batch_size": 700, "learning_rate": 0.05, "early_stopping": {"rounds": 1}})),
         create_spec("keras", json!({"epochs": 2, "batch_size": 210, "block": 20, "local_steps": 2, "replicas": 7})),
     ]
     .map(|spec| ConformanceCase::Module(spec, Arc::default()))
 }
 
-fn train_weights(module: &str, params: Value) -> Vec<f32> {
-    let mut spec = create_spec("torch", params);
-    spec.params["module"] = json!(module);
+fn train_weights(params: Value) -> Vec<f32> {
+    let spec = create_spec("torch", params);
     let memory = Arc::<MemoryBlobStore>::default();
     let case = ConformanceCase::Module(spec, Arc::clone(&memory));
     let fitted: FitResult = serde_json::from_value(run(case.build().as_ref(), &case.shards(700)).unwrap()).unwrap();
@@ -98,28 +116,36 @@ fn train_weights(module: &str, params: Value) -> Vec<f32> {
 }
 
 #[test]
-fn an_own_optimizer_keeps_its_state_until_the_step_limit() {
-    let own = train_weights("net:OwnOptimizer", json!({"max_steps": 7, "batch_size": 900}));
-    let params = json!({"max_steps": 7, "batch_size": 900, "optimizer": "sgd", "momentum": 0.5, "learning_rate": 0.1});
-    let built_in = train_weights("net:Net", params);
-    assert_eq!(own[3], 7.0);
-    assert!(own.iter().zip(&built_in).all(|(a, b)| (a - b).abs() < 1e-5), "{own:?} {built_in:?}");
+fn the_step_after_the_warm_up_has_the_full_rate() {
+    // The first step has a rate of 0, and each batch has all rows.
+    let warmed = train_weights(json!({"max_steps": 2, "warmup_steps": 1, "schedule": "linear", "batch_size": 5_000}));
+    let plain = train_weights(json!({"max_steps": 1, "schedule": "constant", "batch_size": 5_000}));
+    assert_eq!([warmed[3], plain[3]], [2.0, 1.0]);
+    assert!((warmed[0] / plain[0] - 1.0).abs() < 1e-4, "{warmed:?} {plain:?}");
 }
 
 #[test]
-fn the_step_after_the_warm_up_has_the_full_rate_and_the_clipped_norm() {
-    let params = json!({
-        "max_steps": 2, "warmup_steps": 1, "schedule": "linear", "max_grad_norm": 0.001,
-        "optimizer": "sgd", "momentum": 0, "learning_rate": 0.5,
-    });
-    let weights = train_weights("net:Net", params);
-    assert!(((weights[0] * weights[0] + weights[1] * weights[1]).sqrt() - 0.0005).abs() < 1e-7, "{weights:?}");
+fn a_checkpoint_resumes_after_the_blobs_before_it_are_removed() {
+    let memory = Arc::<MemoryBlobStore>::default();
+    let params = json!({"epochs": 5, "batch_size": 5_000, "learning_rate": 0.01, "early_stopping": {"rounds": 5}});
+    let case = ConformanceCase::Module(create_spec("torch", params), Arc::clone(&memory));
+    let shards = case.shards(700);
+    let mut recorded = record(&case, &shards);
+    let mut locals = std::mem::take(&mut recorded.locals);
+    let count_snapshots = || memory.list_names().iter().filter(|name| name.contains("snapshot")).count();
+    assert!(count_snapshots() > 1);
+    for state in &recorded.states {
+        case.build().remove_expired_blobs(state).unwrap();
+        let (result, newer) = resume_from(&case, &shards, state, &recorded, locals);
+        assert_eq!(result, recorded.result);
+        locals = newer;
+    }
+    assert_eq!(count_snapshots(), 1);
 }
 
 #[test]
 fn a_module_recovers_known_coefficients_and_reports_scoring_errors() {
-    let params =
-        json!({"epochs": 80, "batch_size": 5_000, "optimizer": "sgd", "momentum": 0, "learning_rate": 0.1, "weight_decay": 0.5});
+    let params = json!({"epochs": 80, "batch_size": 5_000, "optimizer": "sgd", "momentum": 0, "learning_rate": 0.1});
     let (spec, memory) = (create_spec("torch", params), Arc::<MemoryBlobStore>::default());
     let case = ConformanceCase::Module(spec.clone(), Arc::clone(&memory));
     let store: SharedBlobStore = memory;
@@ -138,7 +164,7 @@ fn a_module_recovers_known_coefficients_and_reports_scoring_errors() {
 
     let Model::Module(mut module) = fitted.model else { panic!("not a module") };
     let weights = decode((*store.read_model_part(&module.weights).unwrap()).as_ref());
-    assert_eq!(weights[2..], [7.0, 80.0], "an unused parameter must not decay, and a buffer changes once per step");
+    assert_eq!(weights[2..], [7.0, 80.0], "each epoch must log one update");
 
     module.definition.module = "net:Broken".into();
     let error = Model::Module(module).create_scorer(&spec.schema).try_predict(&shards[0], 0..1).unwrap_err();

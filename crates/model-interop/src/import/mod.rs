@@ -284,6 +284,7 @@ pub fn import(bytes: &[u8], name: &str, options: &ImportOptions) -> Result<Impor
     let classes = target.as_ref().map(TargetSpec::classes).unwrap_or_default();
     let mut pipeline = FeaturePipeline {
         identifiers: Vec::new(),
+        raw_targets: None,
         steps: vec![FittedStep { id: IMPORT_STEP.to_owned(), key_path: IMPORT_STEP.to_owned(), ops }],
         schema: EncodedSchema { features: names.into_iter().map(numeric_feature).collect(), classes },
         target,

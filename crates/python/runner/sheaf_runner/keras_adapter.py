@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import math
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ import numpy as np
 import tensorflow as tf
 
 from .network_adapter import INVALID_LOSS, NetworkAdapter, concatenate
-from .network_batches import Batch, select_inputs
+from .network_batches import Batch
 from .network_safetensors import StoredTensor, read_file
 from .protocol import UserError
 
@@ -51,7 +52,7 @@ class KerasAdapter(NetworkAdapter):
     def _load_pretrained(self) -> None:
         path = self.find_pretrained_files(".safetensors", ".keras", ".h5")[0]
         if path.suffix == ".safetensors":
-            self.write_state(self.select_pretrained(self.weights, read_file(memoryview(path.read_bytes()))[0]))
+            self.write_state(self.select_pretrained(self.weights, dict(read_file([path.read_bytes()])[0])).items())
             return
         # Keras chooses the format by the name of the file.
         with tempfile.TemporaryDirectory() as directory:
@@ -82,11 +83,16 @@ class KerasAdapter(NetworkAdapter):
         for state in self.seed_states:
             state.assign([np.random.randint(2**31), 0])
 
-    def read_parameters(self) -> list[Any]:
-        return [variable.numpy().flatten() for variable in self.parameters]
+    def find_embeddings(self) -> dict[int, bool]:
+        layers = _list_layers(self.model).values()
+        tables = {id(layer.embeddings) for layer in layers if isinstance(layer, keras.layers.Embedding) and layer.built}
+        return {index: False for index, variable in enumerate(self.parameters) if id(variable) in tables}
 
-    def write_parameters(self, values: Any) -> Any:
-        return _assign(self.parameters, values)
+    def read_parameter(self, index: int) -> Any:
+        return self.parameters[index].numpy().flatten()
+
+    def write_parameter(self, index: int, values: Any) -> None:
+        _assign([self.parameters[index]], values)
 
     def read_buffers(self) -> Any:
         for variable, initial in self.constants:
@@ -103,20 +109,21 @@ class KerasAdapter(NetworkAdapter):
             for name, variable in self.weights.items()
         }
 
-    def write_state(self, tensors: dict[str, StoredTensor]) -> None:
-        for name, (dtype, shape, data) in tensors.items():
+    def write_state(self, tensors: Iterable[tuple[str, StoredTensor]]) -> None:
+        for name, (dtype, shape, data) in tensors:
             self.weights[name].assign(np.frombuffer(data, dtype).reshape(shape))
 
     def compute_gradients(self, batch: Batch) -> tuple[float, float, list[Any]]:
         loss, weight, gradients = self.gradient_graph(_convert(batch))
-        return float(loss), float(weight), [gradient.numpy().ravel() for gradient in gradients]
+        arrays = [gradient.numpy().ravel() for gradient in gradients]
+        return float(loss), float(weight), [array if len(array) else None for array in arrays]
 
     def evaluate(self, batch: Batch) -> tuple[float, float]:
         loss, weight = self.loss_graph(_convert(batch))
         return float(loss), float(weight)
 
     def predict(self, batch: Batch) -> Any:
-        scores = self.score_graph(_convert(select_inputs(batch))).numpy()
+        scores = self.score_graph(_convert(batch)).numpy()
         self.check_output_shape(scores.shape, len(batch["features"]))
         return scores
 
@@ -132,7 +139,7 @@ class KerasAdapter(NetworkAdapter):
 
     def _forward(self, batch: Batch, is_training: bool) -> Any:
         """Calls the model with the inputs that it declares. A subclassed model gets all of them."""
-        inputs: Any = select_inputs(batch)
+        inputs: Any = self.decoder.select_inputs(batch)
         declared = self.model.input if isinstance(self.model, keras.Function) else inputs
         if isinstance(self.model, keras.Sequential) or isinstance(declared, keras.KerasTensor):
             if others := [*self.schema.categories, *self.decoder.raw_columns]:
@@ -206,16 +213,18 @@ def _list_layers(model: Any, prefix: str = "") -> dict[str, Any]:
     return layers
 
 
-def _assign(variables: list[Any], values: Any) -> Any:
+def _assign(variables: list[Any], values: Any) -> None:
     for variable in variables:
         size = math.prod(variable.shape)
         variable.value.assign(values[:size].reshape(variable.shape), read_value=False)
         values = values[size:]
-    return values
 
 
 def _convert(batch: Batch) -> Batch:
     """A string tensor cannot hold nulls, so they become empty strings."""
+    for name, values in batch.items():
+        if values.dtype == object and any(isinstance(value, list) for value in values):
+            raise UserError(f"column `{name}` has lists, which Keras models do not support; join them in `prepare`")
     return {
         name: tf.constant([value or b"" for value in values] if values.dtype == object else values)
         for name, values in batch.items()

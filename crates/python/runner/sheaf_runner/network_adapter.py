@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import fnmatch
+import functools
 import inspect
+import math
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +20,26 @@ from .network_vocabulary import check_exported_schema, read_exported_schema
 from .protocol import UserError, load_object
 
 INVALID_LOSS = "`loss` must return one loss per row, or the pair (sum of the losses, sum of their weights), not a mean"
+
+
+class ReplicaOptimizer(ABC):
+    """An optimizer whose steps depend only on the network, the gradients and what `save` returns."""
+
+    @abstractmethod
+    def step(self, gradients: list[Any], settings: dict[str, Any]) -> None:
+        """Applies and consumes the mean gradients of a batch. `settings` has the fields of `UpdateSettings`."""
+
+    @abstractmethod
+    def save(self) -> tuple[str, dict[str, StoredTensor]]:
+        """Returns the plain values of the state, and its tensors. Equal states give equal bytes."""
+
+    @abstractmethod
+    def reset(self, state: str) -> None:
+        """Takes the plain values of a saved state, and drops all tensors."""
+
+    @abstractmethod
+    def load_tensor(self, name: str, tensor: StoredTensor) -> None:
+        """Takes a tensor of a saved state."""
 
 
 class NetworkAdapter(ABC):
@@ -37,8 +59,13 @@ class NetworkAdapter(ABC):
         """Whether the module has `training_step`, which changes what `forward` receives. A stored model records it."""
         self.has_optimizer = False
         self.warnings: list[str] = []
-        self.fingerprint: list[str] = []
-        self.initial_values: list[Any] = []
+        self.output_columns: Any = None
+        """The types by name that a module of the task `custom` declares, if it does."""
+
+    @functools.cached_property
+    def sizes(self) -> list[int]:
+        """The number of values in each trainable tensor."""
+        return [math.prod(tensor.shape) for tensor in self.parameters]
 
     def construct(self) -> Any:
         """Calls the user's class or function. `self.pretrained` is cleared unless the adapter must load it."""
@@ -61,8 +88,16 @@ class NetworkAdapter(ABC):
     def set_position(self, position: dict[str, Any]) -> None:  # noqa: B027
         """Tells the network its epoch and step."""
 
-    def optimize(self, state: memoryview, gradients: list[Any], max_grad_norm: float | None) -> bytes:
-        """Takes a step of the network's own optimizer, if `has_optimizer` is set, and returns its new state."""
+    def create_optimizer(self) -> ReplicaOptimizer | None:
+        """Returns the network's own optimizer, if `has_optimizer` is set."""
+        return None
+
+    def predict_outputs(self, batch: Batch) -> Any:
+        """For the task `custom`, returns the outputs in evaluation mode, with arrays in place of tensors."""
+        raise NotImplementedError
+
+    def sum_metrics(self, batch: Batch) -> dict[str, tuple[float, float]]:
+        """For the task `custom`, returns the numerator and the denominator of `loss` and of each other metric."""
         raise NotImplementedError
 
     def seed(self, seed: int) -> None:
@@ -118,12 +153,16 @@ class NetworkAdapter(ABC):
         return {}
 
     @abstractmethod
-    def read_parameters(self) -> list[Any]:
-        """Returns a flat copy of each trainable tensor."""
+    def find_embeddings(self) -> dict[int, bool]:
+        """Returns the index of each trainable embedding table, and whether its layer asks for sparse gradients."""
 
     @abstractmethod
-    def write_parameters(self, values: Any) -> Any:
-        """Sets the trainable tensors from the start of a vector, and returns the rest of it."""
+    def read_parameter(self, index: int) -> Any:
+        """Returns a trainable tensor as a flat, writable array, which may be a view."""
+
+    @abstractmethod
+    def write_parameter(self, index: int, values: Any) -> None:
+        """Sets a trainable tensor from a flat array."""
 
     @abstractmethod
     def read_buffers(self) -> Any:
@@ -138,12 +177,12 @@ class NetworkAdapter(ABC):
         """Returns all tensors that a model stores."""
 
     @abstractmethod
-    def write_state(self, tensors: dict[str, StoredTensor]) -> None:
+    def write_state(self, tensors: Iterable[tuple[str, StoredTensor]]) -> None:
         """Sets the tensors that `read_state` returns."""
 
     @abstractmethod
     def compute_gradients(self, batch: Batch) -> tuple[float, float, list[Any]]:
-        """Returns the sums of loss and weight in training mode, and each flat gradient, which is empty if unused."""
+        """Returns the sums of loss and weight in training mode, and each gradient as in `network_gradients`."""
 
     @abstractmethod
     def evaluate(self, batch: Batch) -> tuple[float, float]:

@@ -1,161 +1,203 @@
 """The handlers that train and score a user's network, called from crates/learn/src/networks/user_module/calls.rs.
 
-The first payload describes the network and the others hold rows. The shared payload has the weights. Networks are
-cached, but each call sets their weights and each block their buffers and seeds, so no reply depends on earlier calls.
+The first payload describes the network and the others hold rows. Networks are cached, but each call names their weights
+and each block sets their buffers and seeds, so no reply depends on earlier calls.
 """
 
 from __future__ import annotations
 
-import hashlib
 import json
-import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
 
-from .network_adapter import NetworkAdapter, abbreviate, concatenate
 from .network_batches import Batch, take_rows
-from .network_safetensors import read_file, write_file
+from .network_cache import construct, find_trained, guard_parameters, hash_arrays, open_replica
+from .network_gradients import SparseRows, add_gradients, halve, to_dense
+from .network_outputs import check_rows_are_independent, declare_columns, encode_columns, predict_columns
+from .network_replica import Replica
+from .network_safetensors import write_file
 from .protocol import Reply, Request, UserError
 
-MAX_CACHED_NETWORKS = 4
-_ROUNDING = 1e-3
-"""The difference between two outputs that counts as rounding, relative to the largest output."""
+_MAX_STATE_BYTES = 2040 << 20
+"""The stored model must fit in one reply, and so must a gradient."""
+_FRAMEWORK_BYTES = 500_000_000
+_LARGE_PARAMETERS = 30_000_000
+"""The size from which the job's log states the memory that a worker needs."""
 
-_networks: dict[object, NetworkAdapter] = {}
+
+def measure(request: Request) -> Reply:
+    """Returns the number of trainable values, and the memory that one thread of a worker needs."""
+    return Reply(_estimate_memory(Replica(construct(bytes(request.payloads[0]).decode(), request))))
 
 
 def initialize(request: Request) -> Reply:
-    """Tries the network on one block, and returns its layout, warnings and initial values."""
-    network = _find_training_network(request)
-    if not network.parameters:
-        raise UserError("the network has no trainable parameters; check `freeze`")
-    weights = concatenate(network.initial_values)
-    first, second = (_hash(_sum_gradients(network, request, weights).payloads) for _ in range(2))
-    if first != second:
-        raise UserError(
-            "the network gave different gradients for the same rows and seed; draw random numbers from the "
-            "framework's default generator, and keep state that changes in buffers"
-        )
-    # A custom loss may accept an output that cannot be scored, which should not be found only after training.
-    for batch in _iterate_blocks(network, request):
-        _check_rows_are_independent(network, batch)
-    parameters = [(math.prod(tensor.shape), len(tensor.shape) > 1) for tensor in network.parameters]
-    layout = {"parameters": parameters, "fingerprint": network.fingerprint, "has_optimizer": network.has_optimizer}
-    return Reply([layout, network.warnings], network.initial_values)
+    """Tries the network on one block. Returns its layout, warnings and, for local SGD, its initial values."""
+    with open_replica(request) as replica:
+        network = replica.network
+        if not network.parameters:
+            raise UserError("the network has no trainable parameters; check `freeze`")
+        count, size = _estimate_memory(replica).values()
+        if count >= _LARGE_PARAMETERS:
+            print(
+                f"the module has {count:,} trainable parameters; a worker needs about {size / 2**30:.1f} GiB per thread"
+            )
+        layout: dict[str, Any] = {"gradient": _plan_gradient(replica, request), "output_columns": []}
+        # A loss may accept an output that cannot be scored, which should not be found only after training.
+        [batch] = _iterate_blocks(replica, request)
+        inputs = network.decoder.select_inputs(batch)
+        if network.schema.task == "custom":
+            network.sum_metrics(batch)
+            layout["output_columns"] = declare_columns(network, inputs)
+        layout["has_ragged_inputs"] = any(values.dtype == object for values in inputs.values())
+        check_rows_are_independent(network, inputs, layout["output_columns"], layout["has_ragged_inputs"])
+    tensors = zip(network.sizes, network.parameters, strict=True)
+    layout["parameters"] = [(size, len(tensor.shape) > 1) for size, tensor in tensors]
+    layout |= {"fingerprint": replica.fingerprint, "has_optimizer": network.has_optimizer}
+    values = (
+        [] if request.arguments["log"] else [*map(network.read_parameter, range(len(network.sizes))), replica.buffers]
+    )
+    return Reply([layout, network.warnings], values)
 
 
 def compute_gradients(request: Request) -> Reply:
-    """Returns the sums of loss and weight, of each gradient, and of the buffers' changes times the number of rows."""
-    return _sum_gradients(_find_training_network(request), request, _read_weights(request))
+    """Returns the sums of loss and weight, and the chunks of the summed gradient."""
+    with open_replica(request) as replica:
+        total, sums = _sum_gradients(replica, request)
+    layout = request.arguments["gradient"]
+    return Reply(total, list(replica.create_codec(layout["tables"]).encode(sums, layout["chunk_ends"])))
 
 
-def optimize(request: Request) -> Reply:
-    """Runs the network's own optimizer. Returns its state, each parameter and the buffers."""
-    network = _find_training_network(request)
-    network.write_buffers(network.write_parameters(_read_weights(request)))
-    weight, max_grad_norm = request.arguments["gradient_scaling"]
-    _, state, *sums = request.payloads
-    gradients = [np.frombuffer(values, np.float32) / np.float32(weight or 1) for values in sums]
-    new_state = network.optimize(state, gradients, max_grad_norm)
-    return Reply(payloads=[new_state, *network.read_parameters(), network.read_buffers()])
+def compute_dense_gradients(request: Request) -> Reply:
+    """For local SGD, returns the sums of loss and weight, of each gradient, and of the buffers' changes."""
+    with open_replica(request) as replica:
+        total, sums = _sum_gradients(replica, request)
+    dense = [b"" if gradient is None else gradient for gradient in map(to_dense, sums, replica.network.sizes)]
+    return Reply(total, [*dense, sums[-1]])
+
+
+def write_snapshot(request: Request) -> Reply:
+    """Stores the weights and the optimizer's state."""
+    with open_replica(request) as replica:
+        replica.write_snapshot(request)
+    return Reply()
 
 
 def evaluate(request: Request) -> Reply:
     """Returns the sums of loss and weight of validation rows."""
-    network, total = _find_training_network(request), np.zeros(2)
-    buffers = network.write_parameters(_read_weights(request))
-    for batch in _iterate_blocks(network, request):
-        for column in np.flatnonzero(~np.isfinite(batch["features"]).all(axis=0)):
-            name = network.schema.features[column]
-            raise UserError(f"feature `{name}` is missing or infinite in a validation row; add an `impute` step")
-        network.write_buffers(buffers)
-        total += network.evaluate(batch)
+    total = np.zeros(2)
+    with open_replica(request) as replica:
+        for batch in _iterate_blocks(replica, request):
+            total += replica.network.evaluate(batch)
     return Reply(_check_loss(total))
 
 
 def export(request: Request) -> Reply:
-    """Returns a safetensors file with all weights, and with the description that `predict` needs."""
-    network = _find_training_network(request)
-    network.write_buffers(network.write_parameters(_read_weights(request)))
+    """Returns the parts of a safetensors file with all weights, and with the description that `predict` needs."""
+    with open_replica(request) as replica:
+        network = replica.network
+    if not all(np.isfinite(network.read_parameter(index)).all() for index in range(len(network.sizes))):
+        raise UserError("training diverged (a weight is not finite); decrease `learning_rate`")
     metadata = {"sheaf": bytes(request.payloads[0]).decode(), "schema": json.dumps(vars(network.schema))}
     metadata |= {"interface": "lightning"} if network.has_steps else {}
-    return Reply(payloads=[write_file(network.read_state(), metadata)])
+    metadata |= {"position": json.dumps(request.arguments["position"])} if network.schema.task == "custom" else {}
+    return Reply(payloads=write_file(network.read_state(), metadata))
 
 
 def predict(request: Request) -> Reply:
-    """Returns the outputs of each block. As with other models, a row with a missing feature gets NaN."""
-
-    def load() -> NetworkAdapter:
-        assert request.shared is not None
-        tensors, metadata = read_file(request.shared)
-        network = _construct(
-            metadata["sheaf"], request, json.loads(metadata.get("schema", "{}")), "interface" in metadata
-        )
-        network.write_state(tensors)
-        network.initial_values = [network.read_buffers()]
-        return network
-
-    network, outputs = _find_cached(request.shared_key, load), []
-    for batch in _iterate_blocks(network, request):
-        output = np.full((len(batch["features"]), network.schema.outputs), np.nan, np.float32)
-        rows = np.flatnonzero(np.isfinite(batch["features"]).all(axis=1))
-        if len(rows):
-            network.write_buffers(network.initial_values[-1])
-            # Kernels round differently for different shapes, so the rows are repeated until they fill a block.
-            padded = take_rows(batch, np.resize(rows, request.arguments["block_rows"]))
-            output[rows] = network.predict(padded)[: len(rows)]
-            if not np.isfinite(output[rows]).all():
+    """Returns the scores, or the output columns as an Arrow stream. A row with a missing number gets NaN or nulls."""
+    replica = find_trained(request)
+    network, columns = replica.network, request.arguments["output_columns"]
+    if not (count := sum(rows for rows, _ in request.arguments["blocks"])):
+        return Reply()
+    batch, missing = network.decoder.decode(request.payloads[1:], count)
+    complete = np.flatnonzero(~np.any([np.zeros(count, bool), *missing.values()], axis=0))
+    scores = np.full((count, network.schema.outputs), np.nan, np.float32)
+    records: list[Any] = [None] * count
+    for start in range(0, len(complete), block_rows := request.arguments["block_rows"]):
+        rows = complete[start : start + block_rows]
+        network.seed(0)
+        network.write_buffers(replica.buffers)
+        # Kernels round differently for different shapes, so the rows are repeated until they fill a block.
+        padded = take_rows(batch, np.resize(rows, block_rows))
+        if columns:
+            for row, record in zip(rows, predict_columns(network, padded, columns), strict=False):
+                records[row] = record
+        else:
+            scores[rows] = network.predict(padded)[: len(rows)]
+            if not np.isfinite(scores[rows]).all():
                 raise UserError("the network returned NaN or infinity for a row whose features are finite")
-        outputs.append(output.ravel())
-    return Reply(payloads=outputs)
+    return Reply(payloads=[encode_columns(records, columns) if columns else scores.ravel()])
 
 
-def _check_rows_are_independent(network: NetworkAdapter, batch: Batch) -> None:
-    """Scores a block twice, the second time with half of its rows in other positions, and compares the outputs."""
-    count = len(batch["features"])
-    rows = np.resize(np.arange((count + 1) // 2)[::-1], count)
-    before, after = network.predict(batch)[rows], network.predict(take_rows(batch, rows))
-    slack = _ROUNDING * np.abs(before[np.isfinite(before)]).max(initial=1e-2)
-    if not np.allclose(before, after, rtol=0, atol=slack, equal_nan=True):
+def sum_metrics(request: Request) -> Reply:
+    """Returns the numerator and the denominator of each metric of a trained network."""
+    replica = find_trained(request)
+    totals: dict[str, Any] = {}
+    for batch in _iterate_blocks(replica, request):
+        for name, sums in replica.network.sum_metrics(batch).items():
+            if not np.isfinite(sums).all():
+                raise UserError(f"the metric `{name}` is not finite for a block; leave it out if no row counts")
+            totals[name] = np.add(totals.get(name, 0.0), sums).tolist()
+    return Reply(totals)
+
+
+def _estimate_memory(replica: Replica) -> dict[str, int]:
+    count = sum(replica.network.sizes)
+    state = sum(len(tensor.data) for tensor in replica.network.read_state().values())
+    if state > _MAX_STATE_BYTES:
         raise UserError(
-            "a row's prediction depends on chance or on the other rows of its batch; draw random numbers only if "
-            "`self.training` is set, and check that recurrent and attention layers have `batch_first=True`"
+            f"the module's tensors take {state >> 20} MiB, but the limit is {_MAX_STATE_BYTES >> 20} MiB; "
+            "use a smaller module, or keep its frozen layers in bfloat16"
         )
+    # The subprocess has two moments and two gradients of each value, and the worker has two more gradients.
+    return {"parameters": count, "bytes_per_thread": _FRAMEWORK_BYTES + state + 24 * (count + len(replica.buffers))}
 
 
-def _sum_gradients(network: NetworkAdapter, request: Request, weights: Any) -> Reply:
-    buffers = network.write_parameters(weights)
-    network.write_buffers(buffers)
-    checksums = network.sum_parameters()
+def _plan_gradient(replica: Replica, request: Request) -> dict[str, Any]:
+    """Computes the gradient of a block twice, and returns the fields of `GradientLayout`."""
+    with guard_parameters(replica.network):
+        _, sums = _sum_gradients(replica, request)
+    embeddings = replica.network.find_embeddings()
+    sparse = [
+        index
+        for index, gradient in enumerate(sums)
+        if isinstance(gradient, SparseRows) or (gradient is None and embeddings.get(index))
+    ]
+    codec = replica.create_codec(tables := sorted({*sparse, *embeddings}))
+    layout = codec.plan_chunks(sums) | {"tables": tables, "sparse": sparse}
+    first = hash_arrays(codec.encode(sums, layout["chunk_ends"]))
+    if first != hash_arrays(codec.encode(_sum_gradients(replica, request)[1], layout["chunk_ends"])):
+        raise UserError(
+            "the network gave different gradients for the same rows and seed; draw random numbers from the "
+            "framework's default generator, and keep state that changes in buffers"
+        )
+    return layout
+
+
+def _sum_gradients(replica: Replica, request: Request) -> tuple[list[float], list[Any]]:
+    """Returns the sums of loss and weight, of each gradient, and of the buffers' changes times the number of rows."""
+    network, buffers = replica.network, replica.buffers
     total, changes = np.zeros(2), np.zeros_like(buffers)
-    sums = [np.empty(0, np.float32)] * len(network.parameters)
-    for batch in _iterate_blocks(network, request):
+    sums: list[Any] = [None] * len(network.parameters)
+    for batch in _iterate_blocks(replica, request):
         rows = len(batch["features"])
-        network.write_buffers(buffers)
         if rows == 1 < request.arguments["block_rows"]:
             # The last shard can have a single row, which batch normalization rejects. Two copies count half each.
             loss, weight, gradients = network.compute_gradients(take_rows(batch, [0, 0]))
-            loss, weight, gradients = loss / 2, weight / 2, [gradient / 2 for gradient in gradients]
+            loss, weight, gradients = loss / 2, weight / 2, list(map(halve, gradients))
         else:
             loss, weight, gradients = network.compute_gradients(batch)
         total += loss, weight
-        for index, gradient in enumerate(gradients):
-            if len(gradient):
-                sums[index] = sums[index] + gradient if len(sums[index]) else gradient
+        for index, size in enumerate(network.sizes):
+            sums[index] = add_gradients(sums[index], gradients[index], size)
+            gradients[index] = None
         if len(buffers):
             # A constant buffer may hold infinities, as an attention mask does.
             updated = network.read_buffers()
             changes += rows * np.subtract(updated, buffers, out=np.zeros_like(buffers), where=updated != buffers)
-    if written := [name for name, checksum in network.sum_parameters().items() if checksum != checksums[name]]:
-        # The cached network no longer has the weights that it was constructed with.
-        _networks.clear()
-        raise UserError(
-            f"the forward pass changed the parameters {abbreviate(written)}, which other workers would not see; "
-            "update a moving average in `on_train_batch_end`, and do not use `max_norm` in an embedding"
-        )
-    return Reply(_check_loss(total), [*sums, changes])
+    return _check_loss(total), [*sums, changes]
 
 
 def _check_loss(total: Any) -> Any:
@@ -166,71 +208,14 @@ def _check_loss(total: Any) -> Any:
     return total.tolist()
 
 
-def _read_weights(request: Request) -> Any:
-    assert request.shared is not None
-    return np.frombuffer(request.shared, np.float32)
-
-
-def _iterate_blocks(network: NetworkAdapter, request: Request) -> Iterator[Batch]:
-    """Yields the rows of each block, after setting its seed."""
+def _iterate_blocks(replica: Replica, request: Request) -> Iterator[Batch]:
+    """Yields the labeled rows of each block, after setting its seed and buffers."""
     blocks, start = request.arguments["blocks"], 0
-    batch = network.decoder.decode(request.payloads[1:], sum(rows for rows, _ in blocks)) if blocks else {}
+    batch, missing = replica.network.decoder.decode(request.payloads[1:], sum(rows for rows, _ in blocks))
+    for subject in missing:
+        raise UserError(f"{subject} is missing or infinite in a row; add an `impute` step, or fill it in `prepare`")
     for rows, seed in blocks:
-        network.seed(seed)
+        replica.network.seed(seed)
+        replica.network.write_buffers(replica.buffers)
         yield take_rows(batch, slice(start, start + rows))
         start += rows
-
-
-def _find_training_network(request: Request) -> NetworkAdapter:
-    """Returns the network, after checking that this process computes what the first one of the job did."""
-    description = bytes(request.payloads[0])
-
-    def create() -> NetworkAdapter:
-        network = _construct(description.decode(), request)
-        network.initial_values = [*network.read_parameters(), network.read_buffers()]
-        platform, results = network.probe_numerics(np.random.RandomState(0).uniform(-1, 1, (96, 96)).astype(np.float32))
-        state = (tensor.data for tensor in network.read_state().values())
-        network.fingerprint = [f"{platform}, probe {_hash(results)}", _hash(state)]
-        return network
-
-    network = _find_cached(description, create)
-    numerics, initial_state = request.arguments["fingerprint"] or network.fingerprint
-    if numerics != network.fingerprint[0]:
-        raise UserError(
-            f"this worker ({network.fingerprint[0]}) computes different results than the one that started the "
-            f"training ({numerics}); use workers with the same packages and instruction set"
-        )
-    if initial_state != network.fingerprint[1]:
-        raise UserError(
-            "the network has different initial weights each time it is constructed; "
-            "draw random numbers from the framework's default generator"
-        )
-    network.set_position(request.arguments["position"])
-    return network
-
-
-def _find_cached(key: object, create: Callable[[], NetworkAdapter]) -> NetworkAdapter:
-    network = _networks.pop(key, None)
-    if len(_networks) >= MAX_CACHED_NETWORKS:
-        del _networks[next(iter(_networks))]
-    return _networks.setdefault(key, network or create())
-
-
-def _construct(text: str, request: Request, trained_schema: object = None, has_steps: bool = False) -> NetworkAdapter:
-    description = json.loads(text) | {"trained_schema": trained_schema, "has_steps": has_steps}
-    pretrained = next(iter(request.bundles), None)
-    # An environment needs only the framework that it uses.
-    if description["definition"]["framework"] == "torch":
-        from .torch_adapter import TorchAdapter
-
-        return TorchAdapter(description, pretrained, request.device)
-    from .keras_adapter import KerasAdapter
-
-    return KerasAdapter(description, pretrained, request.device)
-
-
-def _hash(arrays: Iterable[Any]) -> str:
-    digest = hashlib.sha256()
-    for array in arrays:
-        digest.update(np.ascontiguousarray(array).data)
-    return digest.hexdigest()[:16]

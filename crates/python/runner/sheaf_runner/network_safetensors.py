@@ -6,6 +6,7 @@ It is implemented here so that the bytes, which are part of the model hash, do n
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 TYPE_CODES = {
@@ -33,8 +34,13 @@ class StoredTensor(NamedTuple):
     data: Any
 
 
-def write_file(tensors: dict[str, StoredTensor], metadata: dict[str, str]) -> bytes:
-    """Returns the content of a file."""
+def encode_vector(values: Any) -> StoredTensor:
+    """Returns a view of a float32 vector."""
+    return StoredTensor("float32", [len(values)], values.view("uint8"))
+
+
+def write_file(tensors: dict[str, StoredTensor], metadata: dict[str, str]) -> list[Any]:
+    """Returns the buffers whose concatenation is a file, without copying the tensors."""
     header: dict[str, Any] = {"__metadata__": metadata}
     # Writing the tensors with the largest alignment first leaves every tensor aligned, without gaps.
     ordered = sorted(tensors.items(), key=lambda item: [len(item[1].data) % size > 0 for size in (2, 4, 8)])
@@ -44,16 +50,44 @@ def write_file(tensors: dict[str, StoredTensor], metadata: dict[str, str]) -> by
         header[name] = {"dtype": TYPE_CODES[tensor.dtype], "shape": tensor.shape, "data_offsets": [start, end]}
     text = json.dumps(header, separators=(",", ":")).encode()
     text += b" " * (-len(text) % 8)
-    return b"".join([len(text).to_bytes(8, "little"), text, *(tensor.data for _, tensor in ordered)])
+    return [len(text).to_bytes(8, "little"), text, *(tensor.data for _, tensor in ordered)]
 
 
-def read_file(content: memoryview) -> tuple[dict[str, StoredTensor], dict[str, str]]:
-    """Returns the tensors of a file, without copying them, and its metadata."""
-    start = 8 + int.from_bytes(content[:8], "little")
-    header, data = json.loads(bytes(content[8:start])), content[start:]
+def cut_into_chunks(buffers: Iterable[Any], size: int) -> Iterator[bytearray]:
+    """Yields the concatenation of buffers in chunks of `size` bytes, except for the last one."""
+    chunk = bytearray()
+    for rest in (memoryview(buffer) for buffer in buffers):
+        while len(rest) > (room := size - len(chunk)):
+            chunk += rest[:room]
+            yield chunk
+            chunk, rest = bytearray(), rest[room:]
+        chunk += rest
+    yield chunk
+
+
+def read_file(chunks: Iterable[Any]) -> tuple[Iterator[tuple[str, StoredTensor]], dict[str, str]]:
+    """Returns the tensors of a file and its metadata. Each chunk is read only when a tensor needs it."""
+    remaining = (memoryview(chunk) for chunk in chunks)
+    rest = memoryview(b"")
+
+    def read(size: int) -> bytes:
+        nonlocal rest
+        parts = []
+        while size > len(rest):
+            parts.append(rest)
+            size -= len(rest)
+            if not (rest := next(remaining, memoryview(b""))):
+                raise ValueError("the safetensors file is truncated")
+        parts.append(rest[:size])
+        rest = rest[size:]
+        return b"".join(parts)
+
+    def read_tensors() -> Iterator[tuple[str, StoredTensor]]:
+        # The format allows no gaps between tensors.
+        for name, entry in sorted(header.items(), key=lambda item: item[1]["data_offsets"]):
+            start, end = entry["data_offsets"]
+            yield name, StoredTensor(TYPE_NAMES[entry["dtype"]], entry["shape"], read(end - start))
+
+    header = json.loads(read(int.from_bytes(read(8), "little")))
     metadata = header.pop("__metadata__", {})
-    tensors = {
-        name: StoredTensor(TYPE_NAMES[entry["dtype"]], entry["shape"], data[slice(*entry["data_offsets"])])
-        for name, entry in header.items()
-    }
-    return tensors, metadata
+    return read_tensors(), metadata

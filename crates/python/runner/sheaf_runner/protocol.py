@@ -7,10 +7,14 @@ from __future__ import annotations
 
 import contextlib
 import importlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+
+
+def _reject_callback(message: Any, *payloads: Any) -> list[memoryview]:
+    raise RuntimeError(f"the request has no host that could answer {message}")
 
 
 @dataclass
@@ -19,12 +23,11 @@ class Request:
 
     arguments: Any = None
     payloads: list[memoryview] = field(default_factory=list)
-    shared: memoryview | None = None
-    """A payload that later requests with the same `shared_key` reuse. A handler must not modify it."""
-    shared_key: str | None = None
     bundles: list[Path] = field(default_factory=list)
     code: Path | None = None
     device: str = "cpu"
+    call_host: Callable[..., list[memoryview]] = _reject_callback
+    """Sends a JSON value and any payloads to the caller's `UserCodeCallback`, and returns its answer."""
 
 
 @dataclass

@@ -1,6 +1,6 @@
 """The request loop of a subprocess.
 
-The first part of every frame is a JSON header, and the others are payloads. A new shared payload comes last.
+The first part of every frame is a JSON header, and the others are payloads.
 """
 
 from __future__ import annotations
@@ -31,29 +31,31 @@ def main() -> None:
     connection = fork_supervised()
     with contextlib.suppress(OSError):  # Some systems reject a size above their limit instead of reducing it.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
-    reader, writer, server = connection.makefile("rb"), connection.makefile("wb"), _Server()
+    server = _Server(connection)
     with contextlib.suppress(EOFError, ConnectionError):
         while True:
-            write_frame(writer, server.respond(read_frame(reader)))
+            write_frame(server.writer, server.respond(read_frame(server.reader)))
     os._exit(0)
 
 
 class _Server:
-    def __init__(self) -> None:
-        self._shared: memoryview | None = None
+    def __init__(self, connection: socket.socket) -> None:
+        self.reader = connection.makefile("rb")
+        self.writer = connection.makefile("wb")
+
+    def call_host(self, message: Any, *payloads: Any) -> list[memoryview]:
+        write_frame(self.writer, _encode(Reply(message, payloads), None, is_callback=True))
+        return read_frame(self.reader)[1:]
 
     def respond(self, parts: list[memoryview]) -> list[Any]:
         header, payloads = json.loads(bytes(parts[0])), parts[1:]
-        if header["has_new_shared"]:
-            self._shared = payloads.pop()
         request = Request(
             arguments=header["arguments"],
             payloads=payloads,
-            shared=self._shared if header["shared_key"] else None,
-            shared_key=header["shared_key"],
             bundles=[Path(bundle) for bundle in header["bundles"]],
             code=Path(header["code"]) if header["code"] else None,
             device=header["device"],
+            call_host=self.call_host,
         )
         try:
             module, name = header["handler"].split(".")
@@ -64,8 +66,9 @@ class _Server:
             return _encode(Reply(), report.encode(errors="backslashreplace").decode())
 
 
-def _encode(reply: Reply, error: str | None) -> list[Any]:
-    header = {"result": reply.result, "error": error, "resident_bytes": _measure_resident_bytes()}
+def _encode(reply: Reply, error: str | None, is_callback: bool = False) -> list[Any]:
+    header = {"result": reply.result, "error": error, "is_callback": is_callback}
+    header["resident_bytes"] = _measure_resident_bytes()
     return [json.dumps(header, allow_nan=False).encode(), *(memoryview(payload) for payload in reply.payloads)]
 
 

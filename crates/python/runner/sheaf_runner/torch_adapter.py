@@ -3,6 +3,7 @@
 # ruff: noqa: D102
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -11,13 +12,22 @@ import torch
 from torch.nn import functional
 
 from .network_adapter import INVALID_LOSS, NetworkAdapter, concatenate
-from .network_batches import Batch, select_inputs
+from .network_batches import Batch
 from .network_safetensors import TYPE_CODES, StoredTensor, read_file
 from .network_vocabulary import find_moved_rows
 from .protocol import UserError
-from .torch_hooks import OPTIMIZER_HOOKS, TrainerView, check_hooks, defines, run_step, select_step_inputs
-from .torch_optimizer import ModuleOptimizer
-from .torch_tensors import decode_tensors, encode_tensor, name_type
+from .torch_hooks import (
+    OPTIMIZER_HOOKS,
+    TrainerView,
+    call_hook,
+    check_hooks,
+    defines,
+    run_step,
+    select_step_inputs,
+    sum_logged_value,
+)
+from .torch_optimizer import ModuleOptimizer, OptimizerState
+from .torch_tensors import decode_tensors, encode_tensor, name_type, sum_bits, take_gradient, to_arrays
 
 
 class TorchAdapter(NetworkAdapter):
@@ -37,7 +47,7 @@ class TorchAdapter(NetworkAdapter):
         # As in Lightning, a layer that the constructor has put in evaluation mode stays in it.
         self.fixed_layers = [layer for layer in self.module.modules() if self.has_steps and not layer.training]
         self.is_training: bool | None = None
-        self._set_mode(is_training=True)
+        self.set_mode(is_training=True)
         named = dict(self.module.named_parameters(remove_duplicate=False))
         for name in self.select_frozen(named, "."):
             named[name].requires_grad_(False)
@@ -62,7 +72,8 @@ class TorchAdapter(NetworkAdapter):
         if not isinstance(self.module, torch.nn.Module):
             raise UserError(f"`module` must create a torch.nn.Module, not a {type(self.module).__name__}")
         if not self.is_trained:
-            self.warnings += check_hooks(self.module)
+            check_hooks(self.module, self.schema.task)
+            self.output_columns = getattr(self.module, "output_columns", None)
             self.has_steps = defines(self.module, "training_step")
             self.has_optimizer = defines(self.module, "configure_optimizers")
         if not self.has_steps and isinstance(getattr(self.module, "loss", None), torch.nn.modules.loss._Loss):
@@ -77,7 +88,7 @@ class TorchAdapter(NetworkAdapter):
         stored: dict[str, Any] = {}
         for path in self.find_pretrained_files(".safetensors", ".pt", ".pth", ".bin"):
             if path.suffix == ".safetensors":
-                stored |= decode_tensors(read_file(memoryview(path.read_bytes()))[0])
+                stored |= decode_tensors(read_file([path.read_bytes()])[0])
             else:
                 stored |= torch.load(path, map_location="cpu", weights_only=True)
         own = self.module.state_dict()
@@ -97,26 +108,16 @@ class TorchAdapter(NetworkAdapter):
             self.seed((self.definition["seed"] + position["global_step"]) % 2**32)
             self.optimizer = ModuleOptimizer(self.module)
 
-    def optimize(self, state: memoryview, gradients: list[Any], max_grad_norm: float | None) -> bytes:
-        self._set_mode(is_training=True)
-        for tensor, values in zip(self.parameters, gradients, strict=True):
-            tensor.grad = torch.tensor(values, device=self.device).view(tensor.shape) if len(values) else None
-        new_state = self.optimizer.step(state, max_grad_norm)
-        self._check_trainable()
-        return new_state
+    def create_optimizer(self) -> OptimizerState | None:
+        return OptimizerState(self) if self.has_optimizer else None
 
-    def _check_trainable(self) -> None:
+    def check_trainable(self) -> None:
         trainable = [id(tensor) for tensor in self.module.parameters() if tensor.requires_grad]
         if (self.has_steps or self.has_optimizer) and trainable != [id(tensor) for tensor in self.parameters]:
             raise UserError("a hook changed which parameters are trainable; freeze them in the constructor instead")
 
     def sum_parameters(self) -> dict[str, int]:
-        # A write through `.data` does not change a tensor's version, so the bits are summed.
-        integers = {1: torch.int8, 2: torch.int16, 4: torch.int32}
-        return {
-            name: tensor.detach().reshape(-1).view(integers.get(tensor.element_size(), torch.int64)).sum().item()
-            for name, tensor in self.module.named_parameters()
-        }
+        return {name: sum_bits(tensor) for name, tensor in self.module.named_parameters()}
 
     def seed(self, seed: int) -> None:
         super().seed(seed)
@@ -125,15 +126,18 @@ class TorchAdapter(NetworkAdapter):
         if self.device == "cuda":
             torch.cuda.manual_seed(seed)
 
-    def read_parameters(self) -> list[Any]:
-        return [tensor.numpy(force=True).flatten() for tensor in self.parameters]
+    def find_embeddings(self) -> dict[int, bool]:
+        layers = [
+            layer for layer in self.module.modules() if isinstance(layer, (torch.nn.Embedding, torch.nn.EmbeddingBag))
+        ]
+        tables = {id(layer.weight): layer.sparse for layer in layers}
+        return {index: tables[id(tensor)] for index, tensor in enumerate(self.parameters) if id(tensor) in tables}
 
-    def write_parameters(self, values: Any) -> Any:
-        for tensor in self.parameters:
-            size = tensor.numel()
-            _assign(tensor, values[:size].reshape(tensor.shape))
-            values = values[size:]
-        return values
+    def read_parameter(self, index: int) -> Any:
+        return self.parameters[index].numpy(force=True).ravel()
+
+    def write_parameter(self, index: int, values: Any) -> None:
+        _assign(self.parameters[index], values.reshape(self.parameters[index].shape))
 
     def read_buffers(self) -> Any:
         # A buffer of another type than float32 is sent as its change since construction, so a constant stays exact.
@@ -162,7 +166,7 @@ class TorchAdapter(NetworkAdapter):
     def read_state(self) -> dict[str, StoredTensor]:
         return {name: encode_tensor(tensor) for name, tensor in self.module.state_dict().items()}
 
-    def write_state(self, tensors: dict[str, StoredTensor]) -> None:
+    def write_state(self, tensors: Iterable[tuple[str, StoredTensor]]) -> None:
         self.module.load_state_dict(decode_tensors(tensors))
 
     def compute_gradients(self, batch: Batch) -> tuple[float, float, list[Any]]:
@@ -172,11 +176,8 @@ class TorchAdapter(NetworkAdapter):
             loss, weight = self._compute_loss(batch, is_training=True)
             if weight:
                 loss.backward()
-        self._check_trainable()
-        unused = np.empty(0, np.float32)
-        gradients = [tensor.grad for tensor in self.parameters]
-        arrays = [unused if tensor is None else tensor.to_dense().numpy(force=True).ravel() for tensor in gradients]
-        return loss.item(), weight, arrays
+        self.check_trainable()
+        return loss.item(), weight, list(map(take_gradient, self.parameters))
 
     def evaluate(self, batch: Batch) -> tuple[float, float]:
         with torch.no_grad():
@@ -187,6 +188,28 @@ class TorchAdapter(NetworkAdapter):
         with torch.no_grad():
             output = self._forward(self._convert(batch), is_training=False)
             return self._select_scores(output, len(batch["features"])).numpy(force=True)
+
+    def predict_outputs(self, batch: Batch) -> Any:
+        batch = self._convert(batch)
+        with torch.no_grad():
+            if not defines(self.module, "predict_step"):
+                return to_arrays(self._forward(batch, is_training=False))
+            self.set_mode(is_training=False)
+            return to_arrays(call_hook(self.module, "predict_step", self._select_inputs(batch), 0))
+
+    def sum_metrics(self, batch: Batch) -> dict[str, tuple[float, float]]:
+        batch, rows = self._convert(batch), len(batch["weight"])
+        self.set_mode(is_training=False)
+        with torch.no_grad():
+            if self.has_steps:
+                loss, logged = run_step(self.module, batch, self.decoder, is_training=False, monitor=None)
+                sums = {name: sum_logged_value(name, value, rows) for name, value in logged.items()}
+                return sums | {"loss": (loss.item() * rows, rows)}
+            output = self._forward(batch, is_training=False)
+            metrics = self.module.compute_metrics(output, batch) if hasattr(self.module, "compute_metrics") else {}
+            metrics = {**metrics, "loss": self.module.loss(output, batch)}
+            terms = {name: _sum_rows(values, batch["weight"], name) for name, values in metrics.items()}
+        return {name: (float(total), weight) for name, (total, weight) in terms.items()}
 
     def probe_numerics(self, values: Any) -> tuple[str, list[Any]]:
         matrix = torch.tensor(values, device=self.device, requires_grad=True)
@@ -199,12 +222,16 @@ class TorchAdapter(NetworkAdapter):
 
     def _convert(self, batch: Batch) -> Batch:
         # Kernels round differently for different alignments, so the values are copied into PyTorch's own memory.
-        return {
-            name: values.tolist() if values.dtype == object else torch.tensor(values, device=self.device).contiguous()
-            for name, values in batch.items()
-        }
+        def convert(values: Any) -> Any:
+            if not isinstance(values, np.ndarray):
+                return list(values) if isinstance(values, list) else values
+            if values.dtype == object:
+                return list(map(convert, values))
+            return torch.tensor(values, device=self.device).contiguous()
 
-    def _set_mode(self, is_training: bool) -> None:
+        return {name: convert(values) for name, values in batch.items()}
+
+    def set_mode(self, is_training: bool) -> None:
         if self.is_training != is_training:
             self.is_training = is_training
             self.module.train(is_training)
@@ -212,8 +239,12 @@ class TorchAdapter(NetworkAdapter):
                 layer.training = False
 
     def _forward(self, batch: Batch, is_training: bool) -> Any:
-        self._set_mode(is_training)
-        return self.module(select_step_inputs(batch) if self.has_steps else select_inputs(batch))
+        self.set_mode(is_training)
+        return self.module(self._select_inputs(batch))
+
+    def _select_inputs(self, batch: Batch) -> Any:
+        inputs = self.decoder.select_inputs(batch)
+        return select_step_inputs(inputs) if self.has_steps else inputs
 
     def _select_scores(self, output: Any, rows: int) -> Any:
         scores = output[0] if isinstance(output, tuple) else output
@@ -225,26 +256,32 @@ class TorchAdapter(NetworkAdapter):
     def _compute_loss(self, batch: Batch, is_training: bool) -> tuple[Any, float]:
         batch = self._convert(batch)
         if self.has_steps:
-            self._set_mode(is_training)
-            rows = len(batch["target"])
+            self.set_mode(is_training)
+            rows = len(batch["weight"])
             monitor = self.optimizer.monitor if self.has_optimizer else None
-            return run_step(self.module, batch, is_training, monitor) * rows, rows
-        output, target, weight = self._forward(batch, is_training), batch["target"], batch["weight"]
+            return run_step(self.module, batch, self.decoder, is_training, monitor)[0] * rows, rows
+        output = self._forward(batch, is_training)
         if hasattr(self.module, "loss"):
-            losses = self.module.loss(output, batch)
-            if isinstance(losses, tuple) and len(losses) == 2:
-                return losses[0], float(losses[1])
-            if not torch.is_tensor(losses) or losses.shape != weight.shape:
-                raise UserError(INVALID_LOSS)
+            return _sum_rows(self.module.loss(output, batch), batch["weight"], "loss")
+        target = batch["target"]
+        scores = self._select_scores(output, len(target))
+        if self.schema.task == "multiclass":
+            losses = functional.cross_entropy(scores, target, reduction="none")
+        elif self.schema.task == "binary":
+            losses = functional.binary_cross_entropy_with_logits(scores[:, 0], target, reduction="none")
         else:
-            scores = self._select_scores(output, len(target))
-            if self.schema.task == "multiclass":
-                losses = functional.cross_entropy(scores, target, reduction="none")
-            elif self.schema.task == "binary":
-                losses = functional.binary_cross_entropy_with_logits(scores[:, 0], target, reduction="none")
-            else:
-                losses = functional.mse_loss(scores[:, 0], target, reduction="none")
-        return (losses * weight).sum(), weight.sum().item()
+            losses = functional.mse_loss(scores[:, 0], target, reduction="none")
+        return _sum_rows(losses, batch["weight"], "loss")
+
+
+def _sum_rows(values: Any, weight: Any, name: str) -> tuple[Any, float]:
+    """Returns the numerator and the denominator of a loss or metric, which is that pair or has one value per row."""
+    if isinstance(values, tuple) and len(values) == 2:
+        return values[0], float(values[1])
+    if not torch.is_tensor(values) or values.shape != weight.shape:
+        invalid_metric = f"the metric `{name}` must have one value per row, or be a pair (sum, count), not a mean"
+        raise UserError(INVALID_LOSS if name == "loss" else invalid_metric)
+    return (values * weight).sum(), weight.sum().item()
 
 
 def _configure_cuda() -> None:

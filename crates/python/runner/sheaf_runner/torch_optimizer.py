@@ -1,5 +1,6 @@
 """The module's own optimizer and learning rate schedulers, as a pure function of their state and a gradient."""
 
+# ruff: noqa: D102
 from __future__ import annotations
 
 import warnings
@@ -8,9 +9,11 @@ from typing import Any, NamedTuple
 
 import torch
 
+from .network_adapter import ReplicaOptimizer
+from .network_safetensors import StoredTensor
 from .protocol import UserError
 from .torch_hooks import call_hook, defines
-from .torch_tensors import decode_state, encode_state
+from .torch_tensors import decode_state, decode_tensors, encode_state, encode_tensor, set_gradient
 
 
 class _Schedule(NamedTuple):
@@ -43,8 +46,18 @@ def _parse_schedule(entry: Any, monitor: str | None) -> _Schedule:
     return schedule._replace(monitor=None)
 
 
+def _expose_sparse_values(tensor: Any) -> Any:
+    """Returns a tensor whose gradient is a view of the values of a sparse one, which PyTorch cannot clip."""
+    if tensor.grad is None or not tensor.grad.is_sparse:
+        return tensor
+    tensor.grad = tensor.grad.coalesce()
+    proxy = torch.empty_like(tensor.grad.values())
+    proxy.grad = tensor.grad.values()
+    return proxy
+
+
 class ModuleOptimizer:
-    """The result of one call of `configure_optimizers`. It takes one step, so no state outlives a request."""
+    """The result of one call of `configure_optimizers`. It takes one step, so only its `state_dict` lasts."""
 
     def __init__(self, module: Any) -> None:
         self.module = module
@@ -67,12 +80,12 @@ class ModuleOptimizer:
         self.schedules = [_parse_schedule(entry, monitor) for entry in schedules]
         self.monitor = next((schedule.monitor for schedule in self.schedules if schedule.monitor), None)
 
-    def step(self, state: memoryview, max_grad_norm: float | None) -> bytes:
+    def step(self, state: list[Any], max_grad_norm: float | None) -> list[Any]:
         """Applies the parameters' gradients, and returns the new state. The first state is empty."""
         trainer = self.module.trainer
         owners = [self.optimizer, *(schedule.scheduler for schedule in self.schedules)]
-        if len(state):
-            for owner, saved in zip(owners, decode_state(state), strict=True):
+        if state:
+            for owner, saved in zip(owners, state, strict=True):
                 owner.load_state_dict(saved)
         # An epoch's schedulers run at the start of the next one, when its validation loss is known.
         if trainer.batch_idx == 0 and trainer.current_epoch > 0:
@@ -81,7 +94,7 @@ class ModuleOptimizer:
             call_hook(self.module, "on_before_optimizer_step", self.optimizer)
         parameters = [tensor for group in self.optimizer.param_groups for tensor in group["params"]]
         if max_grad_norm is not None:
-            torch.nn.utils.clip_grad_norm_(parameters, max_grad_norm)
+            torch.nn.utils.clip_grad_norm_(list(map(_expose_sparse_values, parameters)), max_grad_norm)
         if isinstance(self.optimizer, torch.optim.SparseAdam):
             for tensor in parameters:
                 tensor.grad = None if tensor.grad is None else tensor.grad.to_sparse(1)
@@ -91,9 +104,7 @@ class ModuleOptimizer:
         if defines(self.module, "on_train_batch_end"):
             call_hook(self.module, "on_train_batch_end", None, None, trainer.batch_idx)
         # The constructor supplies a scheduler's functions again.
-        return encode_state(
-            [{key: value for key, value in owner.state_dict().items() if not callable(value)} for owner in owners]
-        )
+        return [{key: value for key, value in owner.state_dict().items() if not callable(value)} for owner in owners]
 
     def _advance_schedules(self, interval: str, completed: int) -> None:
         for schedule in self.schedules:
@@ -106,3 +117,37 @@ class ModuleOptimizer:
                 # A new optimizer object does not know about the steps that its state has taken.
                 warnings.filterwarnings("ignore", "Detected call of `lr_scheduler.step")
                 schedule.scheduler.step(*([loss] if schedule.reduce_on_plateau else []))
+
+
+class OptimizerState(ReplicaOptimizer):
+    """The state between the steps of a `TorchAdapter`'s optimizer.
+
+    Every step restores it into a new optimizer, so a replica that has loaded a snapshot computes what the others do.
+    """
+
+    def __init__(self, network: Any) -> None:
+        self.network = network
+        self.text = "[]"
+        self.tensors: dict[str, Any] = {}
+
+    def step(self, gradients: list[Any], settings: dict[str, Any]) -> None:
+        network = self.network
+        network.set_mode(is_training=True)
+        network.set_position(settings["position"])
+        for index, tensor in enumerate(network.parameters):
+            set_gradient(tensor, gradients[index])
+            gradients[index] = None
+        state = network.optimizer.step(decode_state(self.text, self.tensors), settings["max_grad_norm"])
+        network.check_trainable()
+        network.module.zero_grad()
+        self.text, self.tensors = encode_state(state, network.parameters)
+
+    def save(self) -> tuple[str, dict[str, StoredTensor]]:
+        return self.text, {name: encode_tensor(self.tensors[name]) for name in sorted(self.tensors)}
+
+    def reset(self, state: str) -> None:
+        self.text = state
+        self.tensors = {}
+
+    def load_tensor(self, name: str, tensor: StoredTensor) -> None:
+        self.tensors |= decode_tensors([(name, tensor)])

@@ -242,7 +242,7 @@ describe_enum!(ResultState: Succeeded, Failed);
 describe_enum!(DataSplit: Train, Validation, Test);
 describe_enum!(CheckSeverity: Fail, Warn);
 describe_enum!(TargetTransform: Log, Log1p, Sqrt);
-describe_enum!(PredictionTask: Regression, Binary, Multiclass, Ranking, Anomaly, Cluster, Recommendation, Survival, Topics, Patterns, GraphCluster);
+describe_enum!(PredictionTask: Regression, Binary, Multiclass, Ranking, Anomaly, Cluster, Recommendation, Survival, Topics, Patterns, GraphCluster, Custom);
 describe_enum!(TrialState: Done, Stopped, Failed);
 
 describe_struct!(CheckOutcome as "CheckResult", "The outcome of one data check.", optional ["examples"], {

@@ -51,7 +51,7 @@ pub fn call_arrow(runner: &UserCodeRunner, call: ArrowCall<'_>) -> Result<Record
         arguments: &arguments,
         bundles,
         payloads: &payloads,
-        shared_payload: None,
+        callback: None,
         is_memoized,
     };
     let reply = run_blocking(|| runner.call(request))?;

@@ -159,7 +159,7 @@ fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Jo
     }
     if let Some(train) = &job.train {
         if let Ok(learner) = registry::learner(&train.algorithm) {
-            if job.columns.target.is_none() && learner.needs_target() {
+            if job.columns.target.is_none() && learner.needs_target_with(&train.params) {
                 reader
                     .error(key_span("train"), "columns.target", format!("`{}` needs a target", train.algorithm))
                     .set_hint("set the target column: `columns: {target: …}`");

@@ -244,7 +244,9 @@ impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> Di
     type Output = AssessmentResult;
 
     fn scorers(&self) -> Vec<&dyn ModelScorer> {
-        self.cases.models.iter().map(AsRef::as_ref).collect()
+        let mut scorers: Vec<&dyn ModelScorer> = self.cases.models.iter().map(AsRef::as_ref).collect();
+        scorers.extend(self.evaluators.iter().flat_map(A::scorers));
+        scorers
     }
 
     fn start(&self) -> Result<Self::State, LearnError> {

@@ -22,6 +22,7 @@ pub use super::assessment_spec::{AssessmentResult, AssessmentSpec, CaseMetrics, 
 use super::clusters::ClusterMetrics;
 use super::concordance::ConcordanceEvaluator;
 use super::definition::MetricDefinition;
+use super::own_metrics::OwnMetricsPass;
 use super::perplexity::PerplexityPass;
 use super::program::{DEFAULT_PER_PASS, MetricsEvaluator, query_evaluator};
 use super::scoring::EvaluationScorer;
@@ -58,6 +59,11 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
                 cases,
                 is_single_step: false,
             }))
+        }
+        PredictionTask::Custom => {
+            let create_evaluator = |model: &Model| SinglePassAlgorithm(OwnMetricsPass(model.create_scorer(&schema), [true; 3]));
+            let evaluators = assessment.models.iter().map(create_evaluator).collect();
+            Box::new(ErasedAlgorithm(CaseBatchEvaluator { evaluators, cases, is_single_step: false }))
         }
         PredictionTask::Topics => {
             let create_evaluator = |model: &Model| SinglePassAlgorithm(PerplexityPass(model.create_scorer(&schema), [true; 3]));

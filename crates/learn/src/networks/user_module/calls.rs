@@ -1,15 +1,20 @@
 //! Calls of the handlers in the runner's `network_handlers.py`, and the encoding of the rows that they receive.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sheaf_errors::{LearnError, UserCodeError};
 use sheaf_learn_core::blob::{encode_f32, encode_u32};
+use sheaf_learn_core::program::reduce_scatter::slice_evenly;
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard, FeatureKind, NULL};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment, RawColumn, UserCodeReply, UserCodeRequest, UserCodeRunner};
 
+use super::callbacks::TensorAccess;
+use super::gradients::GradientLayout;
 use super::step_options::TrainingPosition;
 use crate::networks::input_scales::InputScales;
 use crate::networks::inputs::NetworkInputs;
@@ -51,6 +56,23 @@ pub struct ModuleDefinition {
     pub files: Option<FileBundle>,
 }
 
+/// The size of a module, and the memory that training it needs.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct ModuleMemory {
+    /// The number of trainable values.
+    pub parameters: u64,
+    /// The estimated memory of a worker for each thread that trains, with its subprocess but without activations.
+    pub bytes_per_thread: u64,
+}
+
+impl ModuleDefinition {
+    /// Constructs the module in a subprocess, and returns its size.
+    pub fn measure(self, schema: &EncodedSchema, runner: &UserCodeRunner) -> Result<ModuleMemory, LearnError> {
+        let caller = ModuleCaller::new(self, schema);
+        read_result(&caller.call(runner, "measure", &CallArguments::default(), &[], TensorAccess::Weights(&[]))?)
+    }
+}
+
 /// The JSON arguments of a call.
 #[derive(Debug, Default, Serialize)]
 pub struct CallArguments<'a> {
@@ -61,8 +83,13 @@ pub struct CallArguments<'a> {
     /// The fingerprint that the subprocess must have during training.
     pub fingerprint: Option<&'a [String; 2]>,
     pub position: Option<TrainingPosition>,
-    /// For the module's own optimizer, the weight by which it divides the gradients, and their largest norm.
-    pub gradient_scaling: Option<(f64, Option<f64>)>,
+    pub gradient: Option<&'a GradientLayout>,
+    /// The key under which a subprocess caches the module: the name of the stage, or the hash of the trained weights.
+    pub key: &'a str,
+    /// In synchronous training, the steps of the update log's snapshot and of its end.
+    pub log: Option<[u64; 2]>,
+    /// The output columns of a trained model of the task `custom`.
+    pub output_columns: &'a [(String, String)],
 }
 
 /// Calls the handlers for one module and schema.
@@ -83,7 +110,8 @@ impl ModuleCaller {
     }
 
     /// Encodes rows as payloads: numeric features, category indices, pairs of target and weight, and then the lengths and
-    /// the bytes of each raw column. `rows` are the positions of `inputs` in the shard.
+    /// the bytes of each raw column. `rows` are the positions of `inputs` in the shard. Without `targets`, the target
+    /// columns are left out too.
     pub fn encode_rows(
         &self,
         inputs: NetworkInputs,
@@ -91,9 +119,11 @@ impl ModuleCaller {
         shard: &EncodedShard,
         rows: &[usize],
     ) -> Result<Vec<Vec<u8>>, LearnError> {
+        let has_targets = !targets.is_empty();
         let targets = encode_f32(targets.iter().flat_map(|row| [row.target, row.weight]));
         let mut payloads = vec![encode_f32(inputs.numeric_values), encode_u32(inputs.codes), targets];
-        for (position, RawColumn { name, .. }) in self.raw_positions.iter().zip(&self.definition.raw_columns) {
+        let raw_columns = self.raw_positions.iter().zip(&self.definition.raw_columns);
+        for (position, RawColumn { name, .. }) in raw_columns.filter(|(_, column)| has_targets || !column.is_target) {
             let column = position.and_then(|position| shard.columns.get(position));
             let column = column.ok_or_else(|| LearnError::Data(format!("column `{name}` is not an input of the module")))?;
             let values: Vec<Option<&[u8]>> = rows.iter().map(|row| column.byte_value(*row)).collect();
@@ -108,11 +138,11 @@ impl ModuleCaller {
         runner: &UserCodeRunner,
         handler: &str,
         arguments: &CallArguments<'_>,
-        rows: &[impl AsRef<[u8]>],
-        weights: Option<(u128, &[u8])>,
+        rows: &[Vec<u8>],
+        tensors: TensorAccess<'_>,
     ) -> Result<UserCodeReply, UserCodeError> {
         let arguments = serde_json::value::to_raw_value(arguments).expect("the arguments are plain data");
-        let payloads: Vec<&[u8]> = std::iter::once(self.description.as_slice()).chain(rows.iter().map(AsRef::as_ref)).collect();
+        let payloads: Vec<&[u8]> = std::iter::once(self.description.as_slice()).chain(rows.iter().map(Vec::as_slice)).collect();
         runner.call(UserCodeRequest {
             environment: &self.definition.environment,
             handler: &format!("network_handlers.{handler}"),
@@ -120,7 +150,7 @@ impl ModuleCaller {
             arguments: &arguments,
             bundles: self.definition.files.as_slice(),
             payloads: &payloads,
-            shared_payload: weights,
+            callback: Some(&tensors),
             is_memoized: false,
         })
     }
@@ -137,6 +167,18 @@ pub fn read_schema_scales(schema: &EncodedSchema) -> InputScales {
         }
     }
     scales
+}
+
+/// Cuts a range into blocks of nearly equal size, because batch normalization is unstable on a short last block.
+pub fn cut_into_blocks(positions: Range<usize>, block_rows: usize) -> Vec<Range<usize>> {
+    let count = positions.len().div_ceil(block_rows);
+    let blocks = (0..count).map(|index| slice_evenly(positions.len(), count, index));
+    blocks.map(|block| positions.start + block.start..positions.start + block.end).collect()
+}
+
+/// Decodes the JSON result of a handler.
+pub fn read_result<T: DeserializeOwned>(reply: &UserCodeReply) -> Result<T, LearnError> {
+    serde_json::from_str(reply.result.get()).map_err(|_| malformed_reply_error())
 }
 
 pub fn malformed_reply_error() -> LearnError {

@@ -1,25 +1,29 @@
 //! Module training as a distributed algorithm, which joins the coordinator's side (`progress.rs`) and the worker's side
 //! (`partials.rs`).
 
-use std::sync::{Arc, OnceLock};
+use std::borrow::Cow;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric};
-use sheaf_learn_core::blob::{SharedBlobStore, missing_store_error};
+use sheaf_learn_core::blob::{BlobStore, SharedBlobStore, missing_store_error};
 use sheaf_learn_core::fit_result::{FitResult, TaggedModel};
 use sheaf_learn_core::kernels::DesignMatrix;
 use sheaf_learn_core::program::decode;
-use sheaf_learn_core::program::reduce_scatter::{
-    ErasedReduceScatter, ExchangePlan, ExchangeResources, ReduceScatter, repeat_task,
-};
+use sheaf_learn_core::program::reduce_scatter::{ErasedReduceScatter, ExchangePlan, ExchangeResources, OwnerTask, ReduceScatter};
 use sheaf_learn_core::shard::{EncodedFeature, EncodedShard, FeatureKind};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::partial::MergeablePartial;
 
+use super::callbacks::TensorAccess;
 use super::calls::{ModuleCaller, ModuleDefinition, read_schema_scales};
-use super::messages::{ModuleLayout, ModulePartial, ModulePlan, ModuleRequest, ModuleStepInput};
+use super::gradients::{ChunkPosition, GradientSums};
+use super::messages::{ModuleLayout, ModulePartial, ModulePlan, ModuleRequest, ModuleStepInput, TensorSource};
 use super::model::ModuleModel;
 use super::partials::ShardStep;
 use super::progress::ModuleProgress;
 use super::step_options::{StepOptions, TrainingPosition};
+use super::update_log::UpdateLog;
 use crate::networks::messages::MlpPartial;
 use crate::networks::settings::{MlpTrainingPlan, TrainingSettings};
 use crate::networks::shard_state::MlpShardState;
@@ -34,6 +38,8 @@ pub struct ModuleLearner {
     /// The largest number of rows in a forward pass; `None` selects the default.
     block_rows: Option<u32>,
     store: OnceLock<SharedBlobStore>,
+    /// The log of the current step of a step loop, which creates and uses a step input without interruption.
+    leased_log: Mutex<UpdateLog>,
 }
 
 fn is_numeric(feature: &EncodedFeature) -> bool {
@@ -49,7 +55,42 @@ impl ModuleLearner {
     pub fn new(settings: TrainingSettings, options: StepOptions, definition: ModuleDefinition, block_rows: Option<u32>) -> Self {
         let (caller, mut numeric_settings) = (ModuleCaller::new(definition, &settings.schema), settings.clone());
         numeric_settings.schema.features.retain(is_numeric);
-        Self { settings, numeric_settings, options, caller, block_rows, store: OnceLock::new() }
+        Self { settings, numeric_settings, options, caller, block_rows, store: OnceLock::new(), leased_log: Mutex::default() }
+    }
+
+    pub fn into_definition(self) -> ModuleDefinition {
+        self.caller.definition
+    }
+
+    fn store(&self) -> Result<&dyn BlobStore, LearnError> {
+        Ok(self.store.get().ok_or_else(missing_store_error)?.as_ref())
+    }
+
+    /// Gives the rows of the task `custom` a target of zeros, so that they are checked and weighted as in regression.
+    fn with_target<'a>(&self, shard: &'a EncodedShard) -> Cow<'a, EncodedShard> {
+        match self.caller.definition.task {
+            PredictionTask::Custom => Cow::Owned(EncodedShard { target: Some(vec![0.0; shard.rows].into()), ..shard.clone() }),
+            _ => Cow::Borrowed(shard),
+        }
+    }
+
+    fn compute_step(
+        &self,
+        input: &ModuleStepInput,
+        plan: &ModulePlan,
+        shard: &EncodedShard,
+        shard_state: &MlpShardState,
+    ) -> Result<Option<ModulePartial>, LearnError> {
+        let store = self.store()?;
+        let leased_log = self.leased_log.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let tensors = match &input.tensors {
+            TensorSource::Log(log) => TensorAccess::Log(log, store),
+            TensorSource::LeasedLog => TensorAccess::Log(&leased_log, store),
+            TensorSource::Weights(weights) => TensorAccess::Weights(&weights.0),
+        };
+        let max_grad_norm = self.options.max_grad_norm;
+        ShardStep { caller: &self.caller, store, input, tensors, block_rows: plan.block_rows, max_grad_norm, shard, shard_state }
+            .compute(self.settings.optimizer)
     }
 
     fn compute_statistics(&self, shard: &EncodedShard) -> Result<ModulePartial, LearnError> {
@@ -57,7 +98,7 @@ impl ModuleLearner {
         DesignMatrix::new(&self.settings.schema, shard, 0..shard.rows)?;
         let columns = self.settings.schema.features.iter().zip(&shard.columns).filter(|(feature, _)| is_numeric(feature));
         let numeric_shard = shard.with_columns(columns.map(|(_, column)| column.clone()).collect());
-        self.numeric_settings.compute_statistics(&numeric_shard).map(ModulePartial::Statistics)
+        self.numeric_settings.compute_statistics(&self.with_target(&numeric_shard)).map(ModulePartial::Statistics)
     }
 }
 
@@ -82,16 +123,45 @@ impl DistributedAlgorithm for ModuleLearner {
         Some(self)
     }
 
+    fn is_state_replicable(&self) -> bool {
+        self.settings.local_steps == 1
+    }
+
+    fn is_step_short(&self, state: &Self::State) -> bool {
+        state.as_ref().is_some_and(ModuleProgress::is_step_short)
+    }
+
+    fn begin_loop(&self, state: &mut Self::State) {
+        if let Some(progress) = state {
+            progress.is_leased = true;
+        }
+    }
+
+    fn remove_expired_blobs(&self, checkpoint: &[u8]) -> Result<(), LearnError> {
+        if self.settings.local_steps == 1
+            && let Some(progress) = decode::<Self::State>("state", checkpoint)?
+        {
+            progress.remove_expired_blobs(self.store()?)?;
+        }
+        Ok(())
+    }
+
     fn step_input(&self, state: &Self::State) -> ModuleStepInput {
-        match state {
-            Some(progress) => progress.step_input(&self.settings),
-            None => ModuleStepInput {
+        let Some(progress) = state else {
+            return ModuleStepInput {
                 active_shards: None,
                 layout: ModuleLayout::default(),
                 position: TrainingPosition::default(),
                 request: ModuleRequest::Statistics,
-            },
+                tensors: TensorSource::Log(UpdateLog::default()),
+            };
+        };
+        let mut input = progress.step_input(&self.settings);
+        if let (true, TensorSource::Log(log)) = (progress.is_leased, &mut input.tensors) {
+            *self.leased_log.lock().unwrap_or_else(PoisonError::into_inner) = std::mem::take(log);
+            input.tensors = TensorSource::LeasedLog;
         }
+        input
     }
 
     fn active_shards(&self, message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
@@ -113,10 +183,11 @@ impl DistributedAlgorithm for ModuleLearner {
             ModuleRequest::Statistics => return,
             ModuleRequest::Initialize => Some(0),
             ModuleRequest::Batch(rows, _) | ModuleRequest::Round(rows, ..) => Some(rows.epoch),
-            ModuleRequest::Optimize(..) | ModuleRequest::Validate(_) | ModuleRequest::Export(_) => None,
+            ModuleRequest::Validate | ModuleRequest::Export => None,
         };
         if let Some(plan) = plans.first().filter(|_| takes_part(input, shard)) {
-            shard_state.advance(&self.settings, &plan.preprocessing, shard, input.split(), epoch);
+            let shard = if shard_state.rows(input.split()).is_some() { Cow::Borrowed(shard) } else { self.with_target(shard) };
+            shard_state.advance(&self.settings, &plan.preprocessing, &shard, input.split(), epoch);
         }
     }
 
@@ -140,30 +211,22 @@ impl DistributedAlgorithm for ModuleLearner {
         if !takes_part(input, shard) {
             return None;
         }
-        let result = match (&input.request, plans.first(), self.store.get()) {
-            (ModuleRequest::Statistics, ..) | (_, None, _) => self.compute_statistics(shard).map(Some),
-            (_, _, None) => Err(missing_store_error()),
-            (_, Some(plan), Some(store)) => {
-                let (caller, block_rows) = (&self.caller, plan.block_rows);
-                ShardStep {
-                    caller,
-                    store: store.as_ref(),
-                    input,
-                    block_rows,
-                    max_grad_norm: self.options.max_grad_norm,
-                    shard,
-                    shard_state,
-                }
-                .compute(self.settings.optimizer)
-            }
+        let result = match (&input.request, plans.first()) {
+            (ModuleRequest::Statistics, _) | (_, None) => self.compute_statistics(shard).map(Some),
+            (_, Some(plan)) => self.compute_step(input, plan, shard, shard_state),
         };
-        result.unwrap_or_else(|error| Some(ModulePartial::Failed(error.to_string())))
+        result.unwrap_or_else(|error| match error {
+            LearnError::Storage(message) => Some(ModulePartial::StoreFailed(message)),
+            other => Some(ModulePartial::Failed(other.to_string())),
+        })
     }
 
     fn estimate_total_bytes(&self, input: &ModuleStepInput) -> usize {
         match input.request {
-            ModuleRequest::Batch(..) => 4 * input.layout.count_parameters(),
-            ModuleRequest::Round(..) | ModuleRequest::Optimize(..) => 12 * input.layout.count_parameters(),
+            ModuleRequest::Batch(..) => input.layout.gradient.bytes,
+            ModuleRequest::Round(..) => 12 * input.layout.count_parameters(),
+            // Validation can use more threads than training, and each of them needs a replica with its moments.
+            ModuleRequest::Validate => 16 * input.layout.count_parameters(),
             _ => 0,
         }
     }
@@ -171,6 +234,7 @@ impl DistributedAlgorithm for ModuleLearner {
     fn update(&self, state: &mut Self::State, total: Option<ModulePartial>) -> Result<AlgorithmProgress, LearnError> {
         match (total, state) {
             (Some(ModulePartial::Failed(message)), _) => Err(LearnError::Data(message)),
+            (Some(ModulePartial::StoreFailed(message)), _) => Err(LearnError::Storage(message)),
             (
                 Some(ModulePartial::Statistics(MlpPartial::Statistics(statistics, class_totals, invalid_targets, shards))),
                 state,
@@ -185,7 +249,14 @@ impl DistributedAlgorithm for ModuleLearner {
                     .extend(warnings);
                 Ok(AlgorithmProgress::Continue)
             }
-            (total, Some(progress)) => progress.update(&self.settings, &self.options, total),
+            (mut total, Some(progress)) => {
+                if let Some(ModulePartial::Gradient(sums)) = &mut total {
+                    for (index, chunk) in sums.chunks.iter_mut().enumerate() {
+                        chunk.store_if_large(self.store()?, progress.locate_chunk(index))?;
+                    }
+                }
+                progress.update(&self.settings, &self.options, total)
+            }
             (_, None) => Err(LearnError::Data("there are no training rows".into())),
         }
     }
@@ -195,13 +266,13 @@ impl DistributedAlgorithm for ModuleLearner {
     }
 
     fn finish(&self, state: Self::State) -> Result<Self::Output, LearnError> {
-        let Some(ModuleProgress { plan, summary, mut warnings, exported_weights: Some(weights), .. }) = state else {
+        let Some(ModuleProgress { plan, layout, summary, mut warnings, exported_weights: Some(weights), .. }) = state else {
             return Err(LearnError::Data("training has not finished".into()));
         };
         if self.settings.early_stopping.is_some() && summary.validation_loss.is_none() {
             warnings.push("`early_stopping` had no effect because there are no validation rows".into());
         }
-        let model = ModuleModel::new(self.caller.definition.clone(), weights, plan.block_rows);
+        let model = ModuleModel::new(self.caller.definition.clone(), weights, plan.block_rows, layout);
         Ok(FitResult { loss: Some(summary.loss), warnings, ..FitResult::new(TaggedModel(model), summary.epochs) })
     }
 }
@@ -209,31 +280,55 @@ impl DistributedAlgorithm for ModuleLearner {
 impl ReduceScatter for ModuleLearner {
     /// The number of partitions.
     type Routing = usize;
-    type Request = ();
+    /// In synchronous training, a partition is one chunk of the gradient.
+    type Request = ChunkPosition;
     type OwnerCache = ();
     type Reduced = Option<ModulePartial>;
 
-    fn plan(&self, state: &mut Self::State, resources: ExchangeResources) -> Option<ExchangePlan<usize, ()>> {
-        let (bytes, count) = (state.as_ref()?.estimate_exchange_bytes(resources.workers)?, resources.workers as usize);
-        resources.is_worthwhile(bytes).then(|| ExchangePlan { routing: count, tasks: repeat_task(count, || ()) })
+    fn plan(&self, state: &mut Self::State, resources: ExchangeResources) -> Option<ExchangePlan<usize, ChunkPosition>> {
+        let progress = state.as_ref()?;
+        let count = progress.count_partitions(resources)?;
+        let tasks = (0..count).map(|index| Some(OwnerTask { request: progress.locate_chunk(index), needs_partials: true }));
+        Some(ExchangePlan { routing: count, tasks: tasks.collect() })
     }
 
     fn split(&self, count: &usize, partial: ModulePartial) -> Vec<Option<ModulePartial>> {
         match partial {
+            ModulePartial::Gradient(GradientSums { loss, rows, chunks }) => {
+                let pieces = chunks.into_iter().map(|chunk| GradientSums { loss, rows, chunks: vec![chunk] });
+                pieces.map(|piece| Some(ModulePartial::Gradient(piece))).collect()
+            }
             ModulePartial::Sums(sums) => (0..*count).map(|index| Some(ModulePartial::Sums(sums.slice(*count, index)))).collect(),
-            // A failure goes to the first partition, where it replaces the sums.
-            failure => std::iter::once(Some(failure)).chain((1..*count).map(|_| None)).collect(),
+            // A failure replaces the sums in every partition, so that no owner stores an incomplete one.
+            ModulePartial::StoreFailed(message) => {
+                (0..*count).map(|_| Some(ModulePartial::StoreFailed(message.clone()))).collect()
+            }
+            ModulePartial::Failed(message) => (0..*count).map(|_| Some(ModulePartial::Failed(message.clone()))).collect(),
+            _ => unreachable!("only training steps are partitioned"),
         }
     }
 
-    fn reduce(&self, (): (), _: &[ModulePlan], total: Option<ModulePartial>, (): &mut ()) -> Result<Self::Reduced, LearnError> {
+    fn reduce(
+        &self,
+        position: ChunkPosition,
+        _: &[ModulePlan],
+        mut total: Option<ModulePartial>,
+        (): &mut (),
+    ) -> Result<Self::Reduced, LearnError> {
+        if let Some(ModulePartial::Gradient(GradientSums { chunks, .. })) = &mut total
+            && let [chunk] = chunks.as_mut_slice()
+        {
+            chunk.store_if_large(self.store()?, position)?;
+        }
         Ok(total)
     }
 
     fn gather(&self, state: &mut Self::State, results: Vec<Option<Self::Reduced>>) -> Result<AlgorithmProgress, LearnError> {
         let total = results.into_iter().flatten().flatten().reduce(|mut total, piece| {
-            if let (ModulePartial::Sums(sums), ModulePartial::Sums(next)) = (&mut total, piece) {
-                sums.append(next);
+            match (&mut total, piece) {
+                (ModulePartial::Gradient(sums), ModulePartial::Gradient(next)) => sums.chunks.extend(next.chunks),
+                (ModulePartial::Sums(sums), ModulePartial::Sums(next)) => sums.append(next),
+                (total, failure) => total.merge(failure),
             }
             total
         });

@@ -28,15 +28,20 @@ impl FloatBytes {
             *self = other;
             return;
         }
-        for (sum, term) in self.0.as_chunks_mut::<4>().0.iter_mut().zip(as_words(&other.0)) {
-            *sum = (f32::from_le_bytes(*sum) + f32::from_le_bytes(*term)).to_le_bytes();
-        }
+        add_floats(&mut self.0, &other.0);
     }
 
     /// Returns one of `count` ranges of the values.
     pub fn slice(&self, count: usize, index: usize) -> Self {
         let words = as_words(&self.0);
         Self(words[slice_evenly(words.len(), count, index)].as_flattened().to_vec())
+    }
+}
+
+/// Adds `terms` to `sums`, element by element.
+pub fn add_floats(sums: &mut [u8], terms: &[u8]) {
+    for (sum, term) in sums.as_chunks_mut::<4>().0.iter_mut().zip(as_words(terms)) {
+        *sum = (f32::from_le_bytes(*sum) + f32::from_le_bytes(*term)).to_le_bytes();
     }
 }
 

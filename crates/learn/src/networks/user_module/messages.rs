@@ -3,11 +3,12 @@
 use serde::{Deserialize, Serialize};
 use sheaf_learn_core::shard::DataSplit;
 use sheaf_numeric::partial::MergeablePartial;
-use xxhash_rust::xxh3::xxh3_128;
 
 use super::float_bytes::FloatBytes;
+use super::gradients::{GradientLayout, GradientSums};
 use super::step_options::TrainingPosition;
 use super::tensors::{ModuleSums, ModuleTensors};
+use super::update_log::{LogCompaction, UpdateLog};
 use crate::networks::messages::MlpPartial;
 use crate::networks::outer_optimizer::InnerScaling;
 use crate::networks::replicas::ReplicaSlice;
@@ -30,6 +31,11 @@ pub struct ModuleLayout {
     pub fingerprint: [String; 2],
     /// Whether the module defines `configure_optimizers`.
     pub has_optimizer: bool,
+    pub gradient: GradientLayout,
+    /// Whether an input has texts, bytes or lists, whose lengths differ from row to row.
+    pub has_ragged_inputs: bool,
+    /// For the task `custom`, the name and the type of each output column.
+    pub output_columns: Vec<(String, String)>,
 }
 
 impl ModuleLayout {
@@ -38,18 +44,14 @@ impl ModuleLayout {
     }
 }
 
-/// All trainable parameters followed by the buffers, with their hash.
+/// The tensors that a step computes with.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct SharedWeights(u128, FloatBytes);
-
-impl SharedWeights {
-    pub fn new(values: FloatBytes) -> Self {
-        Self(xxh3_128(&values.0), values)
-    }
-
-    pub fn as_payload(&self) -> (u128, &[u8]) {
-        (self.0, self.1.0.as_slice())
-    }
+pub enum TensorSource {
+    Log(UpdateLog),
+    /// In a step loop, the log that the learner of this process has. Encoding it in every step would copy its updates.
+    LeasedLog,
+    /// In local SGD, all trainable parameters followed by the buffers. They are empty if the request does not need them.
+    Weights(FloatBytes),
 }
 
 /// The rows of a training step, and its position.
@@ -64,33 +66,20 @@ pub struct StepRows {
     pub slices: Vec<ReplicaSlice>,
 }
 
-/// The input of the module's own optimizer.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct OptimizerInput {
-    /// The state of the optimizer and its schedulers, which only a subprocess can decode.
-    pub state: FloatBytes,
-    /// The sums of a batch's gradients.
-    pub gradients: Vec<FloatBytes>,
-    /// The total weight of the batch.
-    pub weight: f64,
-}
-
 /// The computation that the coordinator requests in one step.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ModuleRequest {
     Statistics,
     /// Constructs the module, and tries it on one block.
     Initialize,
-    /// Computes the gradients of one batch.
-    Batch(StepRows, SharedWeights),
-    /// Takes a step of the module's own optimizer.
-    Optimize(OptimizerInput, SharedWeights),
+    /// Computes the gradients of one batch. The worker of its first shard also compacts the log.
+    Batch(StepRows, Option<LogCompaction>),
     /// Runs one round of local SGD.
     Round(StepRows, InnerScaling, ModuleTensors),
     /// Computes the validation loss.
-    Validate(SharedWeights),
+    Validate,
     /// Stores the final weights, including the frozen ones.
-    Export(SharedWeights),
+    Export,
 }
 
 /// The input of one step.
@@ -101,12 +90,13 @@ pub struct ModuleStepInput {
     pub layout: ModuleLayout,
     pub position: TrainingPosition,
     pub request: ModuleRequest,
+    pub tensors: TensorSource,
 }
 
 impl ModuleStepInput {
     /// Returns the data split that the step reads.
     pub fn split(&self) -> DataSplit {
-        if matches!(self.request, ModuleRequest::Validate(_)) { DataSplit::Validation } else { DataSplit::Train }
+        if matches!(self.request, ModuleRequest::Validate) { DataSplit::Validation } else { DataSplit::Train }
     }
 }
 
@@ -114,22 +104,25 @@ impl ModuleStepInput {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ModulePartial {
     Statistics(MlpPartial),
-    /// The layout, warnings for the user, and the initial values of each parameter and then of all buffers.
+    /// The layout, warnings for the user and, in local SGD, the initial values of each parameter and then of all buffers.
     Initialized(ModuleLayout, Vec<String>, Vec<FloatBytes>),
+    Gradient(GradientSums),
+    /// The result of a round of local SGD, or only the loss of validation rows.
     Sums(ModuleSums),
-    /// The new state of the module's own optimizer, and the values of each parameter and then of all buffers.
-    Optimized(FloatBytes, Vec<FloatBytes>),
     /// The hash of the stored weights.
     Exported(String),
     /// An error message. The worker reports failed calls of user code itself, so that they can be retried.
     Failed(String),
+    /// An error message of the store.
+    StoreFailed(String),
 }
 
 impl MergeablePartial for ModulePartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
-            (Self::Failed(_), _) => {}
-            (_, Self::Failed(message)) => *self = Self::Failed(message),
+            (Self::Failed(_) | Self::StoreFailed(_), _) => {}
+            (_, failure @ (Self::Failed(_) | Self::StoreFailed(_))) => *self = failure,
+            (Self::Gradient(left), Self::Gradient(right)) => left.merge(right),
             (Self::Statistics(left), Self::Statistics(right)) => left.merge(right),
             (Self::Sums(left), Self::Sums(right)) => left.merge(right),
             _ => *self = Self::Failed("cannot merge partial results from different steps".into()),

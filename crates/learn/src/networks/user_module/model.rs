@@ -7,16 +7,23 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::blob::{BlobData, SharedBlobStore, decode_f32, missing_store_error};
 use sheaf_learn_core::fit_result::ModelTag;
-use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
+use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, OwnMetricSums, check_shape};
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_model_spec::user_code::UserCodeReply;
+use sheaf_numeric::partial::MergeablePartial;
+use sheaf_numeric::philox::RandomStream;
 use sheaf_numeric::simd::SimdLevel;
-use xxhash_rust::xxh3::xxh3_128;
 
-use super::calls::{BLOCKS_PER_CALL, CallArguments, ModuleCaller, ModuleDefinition, malformed_reply_error, read_schema_scales};
+use super::callbacks::TensorAccess;
+use super::calls::{
+    BLOCKS_PER_CALL, CallArguments, ModuleCaller, ModuleDefinition, cut_into_blocks, malformed_reply_error, read_result,
+    read_schema_scales,
+};
+use super::messages::ModuleLayout;
 use crate::networks::input_scales::InputScales;
 use crate::networks::inputs::NetworkInputs;
+use crate::networks::loss::TrainingTarget;
 use crate::networks::model::select_link;
 
 /// Scoring passes a multiple of this many rows. Matrix kernels work on tiles of 6, 8 or 16 rows, and round the rows of
@@ -34,8 +41,19 @@ pub struct ModuleModel {
     pub weights: String,
     /// The number of rows in every forward pass. Rounding depends on the shape of a batch, so fewer rows are padded.
     scoring_rows: usize,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    custom: Option<CustomTask>,
     #[serde(skip)]
     loaded: Arc<LoadedWeights>,
+}
+
+/// The properties of a model of the task `custom`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct CustomTask {
+    /// The name and the type of each output column.
+    output_columns: Vec<(String, String)>,
+    /// The largest number of rows in a forward pass of training. Evaluation uses it too, because a loss can depend on it.
+    block_rows: usize,
 }
 
 /// The store and the weights, which the clones of a model share. They are not part of its value.
@@ -58,11 +76,13 @@ impl PartialEq for LoadedWeights {
 }
 
 impl ModuleModel {
-    pub(super) fn new(definition: ModuleDefinition, weights: String, block_rows: usize) -> Self {
-        // A tokenizer pads texts to the longest one in their batch, so raw values are scored one row at a time.
+    pub(super) fn new(definition: ModuleDefinition, weights: String, block_rows: usize, layout: ModuleLayout) -> Self {
+        // A module pads texts and lists to the longest one in their batch, so they are scored one row at a time.
         let scoring_rows =
-            if definition.raw_columns.is_empty() { block_rows.next_multiple_of(TILE_ROWS).min(MAX_SCORING_ROWS) } else { 1 };
-        Self { definition: Box::new(definition), weights, scoring_rows, loaded: Arc::default() }
+            if layout.has_ragged_inputs { 1 } else { block_rows.next_multiple_of(TILE_ROWS).min(MAX_SCORING_ROWS) };
+        let custom = (definition.task == PredictionTask::Custom)
+            .then_some(CustomTask { output_columns: layout.output_columns, block_rows });
+        Self { definition: Box::new(definition), weights, scoring_rows, custom, loaded: Arc::default() }
     }
 
     fn store(&self) -> Result<&SharedBlobStore, LearnError> {
@@ -80,12 +100,23 @@ impl ModuleModel {
         Ok((**file).as_ref())
     }
 
-    /// Scores encoded rows. The subprocess constructs the module from the description in the file of weights.
-    fn call_predict(&self, caller: &ModuleCaller, rows: usize, payloads: &[Vec<u8>]) -> Result<UserCodeReply, LearnError> {
-        let blocks = (0..rows).step_by(self.scoring_rows).map(|first| (self.scoring_rows.min(rows - first), 0)).collect();
-        let arguments = CallArguments { blocks, block_rows: self.scoring_rows, ..CallArguments::default() };
-        let weights = (xxh3_128(self.weights.as_bytes()), self.load_weights()?);
-        Ok(caller.call(&self.store()?.user_code(), "predict", &arguments, payloads, Some(weights))?)
+    /// Calls a handler on encoded rows. The subprocess constructs the module from the description in the file of weights.
+    fn call(
+        &self,
+        caller: &ModuleCaller,
+        handler: &str,
+        blocks: Vec<(usize, u32)>,
+        payloads: &[Vec<u8>],
+    ) -> Result<UserCodeReply, LearnError> {
+        let arguments = CallArguments {
+            blocks,
+            block_rows: self.scoring_rows,
+            key: &self.weights,
+            output_columns: self.declared_columns(),
+            ..CallArguments::default()
+        };
+        let weights = TensorAccess::Weights(self.load_weights()?);
+        Ok(caller.call(&self.store()?.user_code(), handler, &arguments, payloads, weights)?)
     }
 }
 
@@ -100,11 +131,15 @@ impl ModelKind for ModuleModel {
 
     fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
         let is_input = |name: &str| schema.features.iter().any(|feature| feature.name == name);
+        let has_valid_task = match &self.custom {
+            Some(custom) => self.task() == PredictionTask::Custom && custom.block_rows > 0 && !custom.output_columns.is_empty(),
+            None => matches!(self.task(), PredictionTask::Regression | PredictionTask::Binary | PredictionTask::Multiclass),
+        };
         check_shape(
-            matches!(self.task(), PredictionTask::Regression | PredictionTask::Binary | PredictionTask::Multiclass)
+            has_valid_task
                 && (1..=MAX_SCORING_ROWS).contains(&self.scoring_rows)
                 && !schema.is_sparse()
-                && self.definition.raw_columns.iter().all(|column| is_input(&column.name)),
+                && self.definition.raw_columns.iter().all(|column| column.is_target || is_input(&column.name)),
         )
     }
 
@@ -118,6 +153,10 @@ impl ModelKind for ModuleModel {
         })
     }
 
+    fn declared_columns(&self) -> &[(String, String)] {
+        self.custom.as_ref().map(|custom| custom.output_columns.as_slice()).unwrap_or_default()
+    }
+
     fn blob_hashes(&self) -> Vec<String> {
         let pretrained = self.definition.files.iter().flat_map(|bundle| &bundle.parts);
         std::iter::once(&self.weights).chain(self.definition.environment.document_hashes()).chain(pretrained).cloned().collect()
@@ -129,7 +168,8 @@ impl ModelKind for ModuleModel {
 
     /// Also constructs the module in a subprocess, by scoring no rows.
     fn load_all_blobs(&self) -> Result<(), LearnError> {
-        self.call_predict(&ModuleCaller::new((*self.definition).clone(), &EncodedSchema::default()), 0, &[]).map(drop)
+        let caller = ModuleCaller::new((*self.definition).clone(), &EncodedSchema::default());
+        self.call(&caller, "predict", Vec::new(), &[]).map(drop)
     }
 
     fn uses_python(&self) -> bool {
@@ -145,6 +185,31 @@ struct ModuleScorer {
     outputs: usize,
 }
 
+impl ModuleScorer {
+    fn encode_rows(
+        &self,
+        shard: &EncodedShard,
+        rows: Range<usize>,
+        targets: &[TrainingTarget],
+    ) -> Result<Vec<Vec<u8>>, LearnError> {
+        let inputs = NetworkInputs::read(&self.schema, &self.scales, shard, rows.clone());
+        self.caller.encode_rows(inputs, targets, shard, &rows.collect::<Vec<_>>())
+    }
+
+    /// Returns the outputs of consecutive ranges of the rows: scores, or Arrow streams for the task `custom`.
+    fn compute_outputs(&self, shard: &EncodedShard, rows: Range<usize>) -> Result<Vec<Vec<u8>>, LearnError> {
+        let block_rows = self.model.scoring_rows;
+        let mut outputs = Vec::new();
+        for start in rows.clone().step_by(BLOCKS_PER_CALL * block_rows) {
+            let end = rows.end.min(start + BLOCKS_PER_CALL * block_rows);
+            let blocks = (start..end).step_by(block_rows).map(|first| (block_rows.min(end - first), 0)).collect();
+            outputs
+                .extend(self.model.call(&self.caller, "predict", blocks, &self.encode_rows(shard, start..end, &[])?)?.payloads);
+        }
+        Ok(outputs)
+    }
+}
+
 impl ModelScorer for ModuleScorer {
     fn load_blobs(&self, store: Option<&SharedBlobStore>) -> Result<(), LearnError> {
         if let Some(store) = store {
@@ -154,18 +219,34 @@ impl ModelScorer for ModuleScorer {
     }
 
     fn try_margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Result<Vec<f64>, LearnError> {
-        let mut margins = Vec::with_capacity(rows.len() * self.outputs);
-        let rows: Vec<usize> = rows.collect();
-        for rows in rows.chunks(BLOCKS_PER_CALL * self.model.scoring_rows) {
-            let inputs = NetworkInputs::read(&self.schema, &self.scales, shard, rows[0]..rows[0] + rows.len());
-            let reply = self.model.call_predict(&self.caller, rows.len(), &self.caller.encode_rows(inputs, &[], shard, rows)?)?;
-            let scores = reply.payloads.concat();
-            if scores.len() != 4 * rows.len() * self.outputs {
-                return Err(malformed_reply_error());
-            }
-            margins.extend(decode_f32(&scores).map(f64::from));
+        if self.model.custom.is_some() {
+            return Err(LearnError::Data("a model of the task `custom` has output columns instead of scores".into()));
         }
-        Ok(margins)
+        let scores = self.compute_outputs(shard, rows.clone())?.concat();
+        if scores.len() != 4 * rows.len() * self.outputs {
+            return Err(malformed_reply_error());
+        }
+        Ok(decode_f32(&scores).map(f64::from).collect())
+    }
+
+    fn predict_declared(&self, shard: &EncodedShard, rows: Range<usize>) -> Result<Vec<Vec<u8>>, LearnError> {
+        self.compute_outputs(shard, rows)
+    }
+
+    fn sum_own_metrics(&self, shard: &EncodedShard, rows: Range<usize>) -> Result<OwnMetricSums, LearnError> {
+        let mut total = OwnMetricSums::default();
+        let Some(custom) = &self.model.custom else { return Ok(total) };
+        let seeds = RandomStream::new(self.model.definition.seed, "module metrics", 0, shard.index.into());
+        for blocks in cut_into_blocks(rows.clone(), custom.block_rows).chunks(BLOCKS_PER_CALL) {
+            let range = blocks[0].start..blocks[blocks.len() - 1].end;
+            let weights = range.clone().map(|row| shard.weight.as_ref().map_or(1.0, |weights| weights[row] as f32));
+            let targets: Vec<_> = weights.map(|weight| TrainingTarget { target: 0.0, weight, offset: 0.0 }).collect();
+            let blocks =
+                blocks.iter().map(|block| (block.len(), seeds.bits((block.start - rows.start) as u128) as u32)).collect();
+            let reply = self.model.call(&self.caller, "sum_metrics", blocks, &self.encode_rows(shard, range, &targets)?)?;
+            total.merge(read_result(&reply)?);
+        }
+        Ok(total)
     }
 
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {

@@ -5,16 +5,18 @@ use std::ops::Range;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::merge_into;
 use sheaf_learn_core::blob::BlobStore;
-use sheaf_learn_core::program::reduce_scatter::slice_evenly;
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};
 use sheaf_model_spec::user_code::UserCodeReply;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::philox::RandomStream;
 
-use super::calls::{BLOCKS_PER_CALL, CallArguments, ModuleCaller, malformed_reply_error};
+use super::callbacks::TensorAccess;
+use super::calls::{BLOCKS_PER_CALL, CallArguments, ModuleCaller, cut_into_blocks, malformed_reply_error, read_result};
 use super::float_bytes::FloatBytes;
-use super::messages::{ModuleLayout, ModulePartial, ModuleRequest, ModuleStepInput, OptimizerInput, SharedWeights, StepRows};
+use super::gradients::{GradientChunk, GradientSums};
+use super::messages::{ModuleLayout, ModulePartial, ModuleRequest, ModuleStepInput, StepRows};
 use super::tensors::{ModuleSums, ModuleTensors};
+use super::update_log::LogCompaction;
 use crate::networks::messages::add_loss;
 use crate::networks::optimizer::NetworkOptimizer;
 use crate::networks::replicas::ReplicaSlice;
@@ -25,6 +27,7 @@ pub struct ShardStep<'a> {
     pub caller: &'a ModuleCaller,
     pub store: &'a dyn BlobStore,
     pub input: &'a ModuleStepInput,
+    pub tensors: TensorAccess<'a>,
     pub block_rows: usize,
     pub max_grad_norm: Option<f64>,
     pub shard: &'a EncodedShard,
@@ -38,16 +41,17 @@ impl ShardStep<'_> {
         let partial = match &self.input.request {
             ModuleRequest::Statistics => return Ok(None),
             ModuleRequest::Initialize => {
-                let reply = self.call("initialize", 0, &self.cut_into_blocks(all_rows)[..1], None)?;
-                let (layout, warnings): (ModuleLayout, Vec<String>) =
-                    serde_json::from_str(reply.result.get()).map_err(|_| malformed_reply_error())?;
+                let reply = self.call("initialize", 0, &cut_into_blocks(all_rows, self.block_rows)[..1], self.tensors)?;
+                let (layout, warnings): (ModuleLayout, Vec<String>) = read_result(&reply)?;
                 ModulePartial::Initialized(layout, warnings, reply.payloads.into_iter().map(FloatBytes).collect())
             }
-            ModuleRequest::Batch(rows, weights) => {
+            ModuleRequest::Batch(rows, compaction) => {
+                if rows.slices.first().filter(is_local).is_some() {
+                    self.compact_log(*compaction)?;
+                }
                 let blocks: Vec<_> = rows.slices.iter().filter(is_local).map(|slice| slice.batch(0)).collect();
-                ModulePartial::Sums(self.compute_gradients(rows.epoch, &blocks, weights)?)
+                ModulePartial::Gradient(self.compute_gradients(rows.epoch, &blocks)?)
             }
-            ModuleRequest::Optimize(input, weights) => self.optimize(input, weights)?,
             ModuleRequest::Round(rows, scaling, start) => {
                 let mut total = None;
                 for slice in rows.slices.iter().filter(is_local) {
@@ -55,27 +59,28 @@ impl ShardStep<'_> {
                 }
                 return Ok(total.map(ModulePartial::Sums));
             }
-            ModuleRequest::Validate(weights) => {
+            ModuleRequest::Validate => {
                 let mut total = ModuleSums::default();
-                for blocks in self.cut_into_blocks(all_rows).chunks(BLOCKS_PER_CALL) {
-                    let loss = read_loss(&self.call("evaluate", 0, blocks, Some(weights))?)?;
+                for blocks in cut_into_blocks(all_rows, self.block_rows).chunks(BLOCKS_PER_CALL) {
+                    let loss = read_result(&self.call("evaluate", 0, blocks, self.tensors)?)?;
                     total.merge(ModuleSums { loss, ..ModuleSums::default() });
                 }
                 ModulePartial::Sums(total)
             }
-            ModuleRequest::Export(weights) => {
-                let file = self.call("export", 0, &[], Some(weights))?.payloads.pop().ok_or_else(malformed_reply_error)?;
+            ModuleRequest::Export => {
+                let file = self.call("export", 0, &[], self.tensors)?.payloads.concat();
                 ModulePartial::Exported(self.store.write_model_part(file)?)
             }
         };
         Ok(Some(partial))
     }
 
-    /// Cuts a range into blocks of nearly equal size, because batch normalization is unstable on a short last block.
-    fn cut_into_blocks(&self, positions: Range<usize>) -> Vec<Range<usize>> {
-        let count = positions.len().div_ceil(self.block_rows);
-        let blocks = (0..count).map(|index| slice_evenly(positions.len(), count, index));
-        blocks.map(|block| positions.start + block.start..positions.start + block.end).collect()
+    fn compact_log(&self, compaction: Option<LogCompaction>) -> Result<(), LearnError> {
+        match (compaction, self.tensors) {
+            (Some(LogCompaction::Segment), TensorAccess::Log(log, store)) => log.write_segment(store),
+            (Some(LogCompaction::Snapshot), _) => self.call("write_snapshot", 0, &[], self.tensors).map(drop),
+            _ => Ok(()),
+        }
     }
 
     /// Calls a handler on blocks, which are ranges of the validation rows or of the epoch's permutation of the training rows.
@@ -84,7 +89,7 @@ impl ShardStep<'_> {
         handler: &str,
         epoch: u32,
         blocks: &[Range<usize>],
-        weights: Option<&SharedWeights>,
+        tensors: TensorAccess<'_>,
     ) -> Result<UserCodeReply, LearnError> {
         let split = self.input.split();
         let cached =
@@ -97,19 +102,40 @@ impl ShardStep<'_> {
         let rows: Vec<usize> = indices.iter().map(|index| self.shard.range(split).start + *index as usize).collect();
         let payloads = self.caller.encode_rows(cached.inputs.take_rows(&indices), &targets, self.shard, &rows)?;
         let seeds = RandomStream::new(self.caller.definition.seed, "module block", epoch.into(), self.shard.index.into());
+        let stage = self.store.name_stage()?;
+        let layout = (!matches!(self.input.request, ModuleRequest::Initialize)).then_some(&self.input.layout);
         let arguments = CallArguments {
             blocks: blocks.iter().map(|block| (block.len(), seeds.bits(block.start as u128) as u32)).collect(),
             block_rows: self.block_rows,
-            fingerprint: weights.is_some().then_some(&self.input.layout.fingerprint),
+            fingerprint: layout.map(|layout| &layout.fingerprint),
             position: Some(self.input.position),
-            gradient_scaling: None,
+            gradient: layout.map(|layout| &layout.gradient),
+            key: &stage,
+            output_columns: &[],
+            log: if let TensorAccess::Log(log, _) = tensors { Some([log.snapshot_step, log.end_step()]) } else { None },
         };
-        Ok(self.caller.call(&self.store.user_code(), handler, &arguments, &payloads, weights.map(SharedWeights::as_payload))?)
+        Ok(self.caller.call(&self.store.user_code(), handler, &arguments, &payloads, tensors)?)
     }
 
-    fn compute_gradients(&self, epoch: u32, blocks: &[Range<usize>], weights: &SharedWeights) -> Result<ModuleSums, LearnError> {
-        let reply = self.call("compute_gradients", epoch, blocks, Some(weights))?;
-        let loss = read_loss(&reply)?;
+    fn compute_gradients(&self, epoch: u32, blocks: &[Range<usize>]) -> Result<GradientSums, LearnError> {
+        let reply = self.call("compute_gradients", epoch, blocks, self.tensors)?;
+        let loss = read_result(&reply)?;
+        let chunks: Option<Vec<GradientChunk>> = reply.payloads.into_iter().map(GradientChunk::parse).collect();
+        let count = self.input.layout.gradient.chunk_ends.len();
+        let chunks = chunks.filter(|chunks| chunks.len() == count).ok_or_else(malformed_reply_error)?;
+        Ok(GradientSums { loss, rows: blocks.iter().map(|block| block.len()).sum(), chunks })
+    }
+
+    /// Returns the sums of a batch of local SGD, and the gradient of each parameter, which is empty if it is unused.
+    fn compute_dense_gradients(
+        &self,
+        epoch: u32,
+        batch: Range<usize>,
+        tensors: &ModuleTensors,
+    ) -> Result<(ModuleSums, Vec<FloatBytes>), LearnError> {
+        let blocks = cut_into_blocks(batch.clone(), self.block_rows);
+        let reply = self.call("compute_dense_gradients", epoch, &blocks, TensorAccess::Weights(&tensors.encode_weights().0))?;
+        let loss = read_result(&reply)?;
         let mut gradients: Vec<FloatBytes> = reply.payloads.into_iter().map(FloatBytes).collect();
         let buffer_changes = gradients.pop().ok_or_else(malformed_reply_error)?;
         let layout = &self.input.layout.parameters;
@@ -117,28 +143,7 @@ impl ShardStep<'_> {
         if gradients.len() != layout.len() || !has_valid_sizes {
             return Err(malformed_reply_error());
         }
-        Ok(ModuleSums {
-            loss,
-            rows: blocks.iter().map(|block| block.len()).sum(),
-            buffer_changes,
-            gradients,
-            replicas: Vec::new(),
-        })
-    }
-
-    fn optimize(&self, input: &OptimizerInput, weights: &SharedWeights) -> Result<ModulePartial, LearnError> {
-        let arguments = CallArguments {
-            fingerprint: Some(&self.input.layout.fingerprint),
-            position: Some(self.input.position),
-            gradient_scaling: Some((input.weight, self.max_grad_norm)),
-            ..CallArguments::default()
-        };
-        let payloads: Vec<&[u8]> =
-            std::iter::once(&input.state).chain(&input.gradients).map(|bytes| bytes.0.as_slice()).collect();
-        let reply = self.caller.call(&self.store.user_code(), "optimize", &arguments, &payloads, Some(weights.as_payload()))?;
-        let mut values = reply.payloads.into_iter().map(FloatBytes);
-        let state = values.next().ok_or_else(malformed_reply_error)?;
-        Ok(ModulePartial::Optimized(state, values.collect()))
+        Ok((ModuleSums { loss, rows: batch.len(), buffer_changes, replicas: Vec::new() }, gradients))
     }
 
     fn train_replica(
@@ -150,20 +155,14 @@ impl ShardStep<'_> {
     ) -> Result<ModuleSums, LearnError> {
         let (mut tensors, mut loss, mut rows) = (start.clone(), [0.0; 2], 0);
         for step in 0..slice.steps {
-            let weights = SharedWeights::new(tensors.encode_weights());
-            let sums = self.compute_gradients(round.epoch, &self.cut_into_blocks(slice.batch(step)), &weights)?;
+            let (sums, gradients) = self.compute_dense_gradients(round.epoch, slice.batch(step), &tensors)?;
             // The learning rate schedule is evaluated at the midpoint of the batch.
             let rounds_done = f64::from(round.step) + (f64::from(step) + 0.5) / f64::from(slice.steps);
             let epoch = f64::from(round.epoch) + rounds_done / f64::from(round.steps);
-            tensors.step(optimizer, &self.input.layout.parameters, &sums, epoch, self.max_grad_norm);
+            tensors.step(optimizer, &self.input.layout.parameters, &sums, &gradients, epoch, self.max_grad_norm);
             add_loss(&mut loss, sums.loss);
             rows += sums.rows;
         }
         Ok(tensors.into_replica_sums(start, loss, rows))
     }
-}
-
-/// Reads the sums of the loss and the weight. The handlers reject those that are not finite.
-fn read_loss(reply: &UserCodeReply) -> Result<[f64; 2], LearnError> {
-    serde_json::from_str(reply.result.get()).map_err(|_| malformed_reply_error())
 }

@@ -3,15 +3,17 @@
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, ProgressMetric};
+use sheaf_learn_core::blob::BlobStore;
+use sheaf_learn_core::program::reduce_scatter::ExchangeResources;
 
 use super::batches::ExactBatches;
 use super::calls::malformed_reply_error;
 use super::float_bytes::FloatBytes;
-use super::messages::{
-    ModuleLayout, ModulePartial, ModulePlan, ModuleRequest, ModuleStepInput, OptimizerInput, SharedWeights, StepRows,
-};
-use super::step_options::{StepOptions, TrainingPosition};
+use super::gradients::{ChunkPosition, GradientSums, MAX_INLINE_GRADIENT_BYTES};
+use super::messages::{ModuleLayout, ModulePartial, ModulePlan, ModuleRequest, ModuleStepInput, StepRows, TensorSource};
+use super::step_options::{StepOptions, TrainingPosition, UpdateSettings};
 use super::tensors::{ModuleSums, ModuleTensors};
+use super::update_log::{LogCompaction, ModuleUpdate, UpdateLog};
 use crate::networks::batching::default_batch_size;
 use crate::networks::messages::add_loss;
 use crate::networks::optimizer::TrainableWeights;
@@ -19,8 +21,7 @@ use crate::networks::outer_optimizer::OuterOptimizer;
 use crate::networks::replicas::{ReplicaSchedule, ReplicaSlice};
 use crate::networks::settings::{MlpTrainingPlan, TrainingSettings};
 
-/// The largest number of weights in a step input. With their gradients and two moments, they must fit in a subprocess's
-/// message of 2 GiB.
+/// The largest number of weights and moments in a round of local SGD, all of which pass through the coordinator.
 const MAX_STEP_VALUES: usize = 120_000_000;
 
 /// The assignment of rows to steps.
@@ -51,7 +52,6 @@ impl StepSchedule {
 enum ModulePhase {
     Initialize,
     Train,
-    Optimize,
     Validate,
     Export,
 }
@@ -64,6 +64,16 @@ pub struct EpochSummary {
     /// The mean loss of the epoch's batches.
     pub loss: f64,
     pub validation_loss: Option<f64>,
+}
+
+/// The epoch with the lowest validation loss, for early stopping.
+#[derive(Debug, Serialize, Deserialize)]
+struct BestEpoch {
+    summary: EpochSummary,
+    /// The number of steps at its end. Synchronous training stores a snapshot of that step before it continues.
+    step: u64,
+    /// Its weights in local SGD.
+    weights: FloatBytes,
 }
 
 /// The training state after the statistics pass.
@@ -79,18 +89,22 @@ pub struct ModuleProgress {
     /// The number of completed steps in all epochs.
     global_step: u64,
     total_steps: u64,
-    /// The shard whose worker initializes and exports the module, and runs its optimizer.
+    /// The shard whose worker initializes and exports the module.
     first_shard: u32,
-    layout: ModuleLayout,
+    pub layout: ModuleLayout,
+    /// The tensors of synchronous training.
+    log: UpdateLog,
+    /// Whether this is the state of a step loop.
+    #[serde(skip)]
+    pub is_leased: bool,
+    /// The tensors of local SGD.
     tensors: ModuleTensors,
-    optimizer_input: OptimizerInput,
     /// In local SGD, the outer optimizer of each parameter.
     outer_optimizers: Option<Vec<OuterOptimizer>>,
     /// The number of completed steps in the current epoch.
     step: u32,
     running_loss: [f64; 2],
-    /// The epoch with the lowest validation loss and its weights, for early stopping.
-    best: Option<(EpochSummary, FloatBytes)>,
+    best: Option<BestEpoch>,
 }
 
 impl ModuleProgress {
@@ -123,11 +137,12 @@ impl ModuleProgress {
             schedule,
             global_step: 0,
             total_steps: options.max_steps.map_or(all_steps, |limit| all_steps.min(limit.into())),
-            optimizer_input: OptimizerInput::default(),
+            log: UpdateLog::default(),
+            is_leased: false,
             first_shard: shards[0].0,
             layout: ModuleLayout::default(),
             tensors: ModuleTensors::default(),
-            outer_optimizers: is_local.then(Vec::new),
+            outer_optimizers: None,
             step: 0,
             running_loss: [0.0; 2],
             best: None,
@@ -135,7 +150,6 @@ impl ModuleProgress {
     }
 
     pub fn step_input(&self, settings: &TrainingSettings) -> ModuleStepInput {
-        let weights = || SharedWeights::new(self.tensors.encode_weights());
         let (active_shards, request) = match self.phase {
             ModulePhase::Initialize => (Some(vec![self.first_shard]), ModuleRequest::Initialize),
             ModulePhase::Train => {
@@ -147,20 +161,43 @@ impl ModuleProgress {
                     Some(outer) => {
                         ModuleRequest::Round(rows, outer[0].inner_scaling(settings.optimizer.method), self.tensors.clone())
                     }
-                    None => ModuleRequest::Batch(rows, weights()),
+                    None => ModuleRequest::Batch(rows, self.choose_compaction()),
                 };
                 (Some(shards), request)
             }
-            ModulePhase::Optimize => {
-                (Some(vec![self.first_shard]), ModuleRequest::Optimize(self.optimizer_input.clone(), weights()))
-            }
-            ModulePhase::Validate => (None, ModuleRequest::Validate(weights())),
-            ModulePhase::Export => {
-                let best = self.best.as_ref().map(|(_, best)| SharedWeights::new(best.clone()));
-                (Some(vec![self.first_shard]), ModuleRequest::Export(best.unwrap_or_else(weights)))
-            }
+            ModulePhase::Validate => (None, ModuleRequest::Validate),
+            ModulePhase::Export => (Some(vec![self.first_shard]), ModuleRequest::Export),
         };
-        ModuleStepInput { active_shards, layout: self.layout.clone(), position: self.position(), request }
+        let tensors = self.select_tensors();
+        ModuleStepInput { active_shards, layout: self.layout.clone(), position: self.position(), request, tensors }
+    }
+
+    fn select_tensors(&self) -> TensorSource {
+        let earlier_best = self.best.as_ref().filter(|best| self.phase == ModulePhase::Export && best.step < self.global_step);
+        match (&self.schedule, earlier_best) {
+            (StepSchedule::Synchronous(_), Some(best)) => TensorSource::Log(UpdateLog::from_snapshot(best.step)),
+            (StepSchedule::Synchronous(_), None) => TensorSource::Log(self.log.clone()),
+            (StepSchedule::Local(_), Some(best)) => TensorSource::Weights(best.weights.clone()),
+            (StepSchedule::Local(_), None) if self.phase == ModulePhase::Train => TensorSource::Weights(FloatBytes::default()),
+            (StepSchedule::Local(_), None) => TensorSource::Weights(self.tensors.encode_weights()),
+        }
+    }
+
+    fn choose_compaction(&self) -> Option<LogCompaction> {
+        if self.best.as_ref().is_some_and(|best| best.step == self.global_step) {
+            return Some(LogCompaction::Snapshot);
+        }
+        self.log.choose_compaction(4 * self.layout.count_parameters(), self.is_leased)
+    }
+
+    /// Removes the blobs that neither this state nor a later one needs.
+    pub fn remove_expired_blobs(&self, store: &dyn BlobStore) -> Result<(), LearnError> {
+        self.log.remove_earlier_blobs(store, self.best.as_ref().map(|best| best.step))
+    }
+
+    /// Returns whether the next step only computes a gradient that travels in messages. The first one starts subprocesses.
+    pub fn is_step_short(&self) -> bool {
+        self.phase == ModulePhase::Train && self.global_step > 0 && self.layout.gradient.bytes <= MAX_INLINE_GRADIENT_BYTES
     }
 
     fn position(&self) -> TrainingPosition {
@@ -174,17 +211,32 @@ impl ModuleProgress {
         }
     }
 
-    /// Returns the number of floats in the input of a training step, and in each of its partial results.
-    fn count_step_values(&self) -> usize {
-        // Local SGD also sends two moments.
-        let copies = if self.outer_optimizers.is_some() { 3 } else { 1 };
-        copies * self.layout.count_parameters() + self.tensors.buffers.len()
+    /// Returns the number of floats in the input of a round of local SGD, and in each of its partial results.
+    fn count_round_values(&self) -> usize {
+        3 * self.layout.count_parameters() + self.tensors.buffers.len()
     }
 
-    /// Returns the size of the partial results of some workers, if the next step is a training step.
-    pub fn estimate_exchange_bytes(&self, workers: u32) -> Option<u64> {
-        (self.phase == ModulePhase::Train)
-            .then(|| 4 * self.count_step_values() as u64 * u64::from(workers.min(self.schedule.round(self.step).len() as u32)))
+    /// Returns the number of partitions, if the workers should merge the partial results of the next step.
+    pub fn count_partitions(&self, resources: ExchangeResources) -> Option<usize> {
+        if self.phase != ModulePhase::Train {
+            return None;
+        }
+        let holders = u64::from(resources.workers).min(self.schedule.round(self.step).len() as u64);
+        if self.outer_optimizers.is_some() {
+            return resources.is_worthwhile(4 * self.count_round_values() as u64 * holders).then_some(resources.workers as usize);
+        }
+        let bytes = self.layout.gradient.bytes as u64;
+        let is_exchanged = match self.is_leased {
+            true => resources.workers > 1,
+            // A large gradient stays off the coordinator on a cluster of any size.
+            false => resources.is_worthwhile(bytes * holders) || (resources.shuffle.workers > 0 && bytes >= resources.min_bytes),
+        };
+        is_exchanged.then_some(self.layout.gradient.chunk_ends.len())
+    }
+
+    /// Returns the position of a chunk of the next gradient.
+    pub fn locate_chunk(&self, index: usize) -> ChunkPosition {
+        ChunkPosition { step: self.global_step, index, count: self.layout.gradient.chunk_ends.len() }
     }
 
     /// Applies the merged result of a step.
@@ -200,12 +252,8 @@ impl ModuleProgress {
                 self.warnings.extend(warnings);
                 self.initialize(settings, options, &values)?;
             }
-            (ModulePhase::Train, Some(ModulePartial::Sums(sums))) => self.apply_step(settings, options, sums)?,
-            (ModulePhase::Optimize, Some(ModulePartial::Optimized(state, values))) => {
-                self.optimizer_input = OptimizerInput { state, ..OptimizerInput::default() };
-                self.set_values(settings, &values)?;
-                self.end_step(settings)?;
-            }
+            (ModulePhase::Train, Some(ModulePartial::Gradient(sums))) => self.append_update(settings, options, sums)?,
+            (ModulePhase::Train, Some(ModulePartial::Sums(sums))) => self.apply_round(settings, &sums)?,
             (ModulePhase::Validate, Some(ModulePartial::Sums(ModuleSums { loss: [loss, weight], .. }))) => {
                 self.summary.validation_loss = (weight > 0.0).then_some(loss / weight);
                 self.select_next_phase(settings);
@@ -213,7 +261,7 @@ impl ModuleProgress {
             (ModulePhase::Validate, None) => self.select_next_phase(settings),
             (ModulePhase::Export, Some(ModulePartial::Exported(hash))) => {
                 self.exported_weights = Some(hash);
-                self.summary = self.best.take().map_or(self.summary, |(summary, _)| summary);
+                self.summary = self.best.take().map_or(self.summary, |best| best.summary);
                 return Ok(AlgorithmProgress::Done);
             }
             _ => return Err(LearnError::Data("partial result does not match the current step".into())),
@@ -231,65 +279,60 @@ impl ModuleProgress {
             let error = LearnError::param(name, "the module defines `configure_optimizers`, so this parameter has no effect");
             return Err(error.hint("remove it, and pass the optimizer's settings in `arguments`"));
         }
-        self.tensors.buffers = values.last().ok_or_else(malformed_reply_error)?.decode();
-        if self.count_step_values() > MAX_STEP_VALUES {
-            let message = format!(
-                "the module has {} trainable parameters and buffer values, but the limit is {MAX_STEP_VALUES}, or a third of \
-                 that with `local_steps`",
-                self.layout.count_parameters() + self.tensors.buffers.len()
-            );
-            return Err(LearnError::param("module", message).hint("name some layers in `freeze`, or use a smaller module"));
-        }
-        self.set_values(settings, values)?;
-        if let (Some(outer), StepSchedule::Local(schedule)) = (&mut self.outer_optimizers, &self.schedule) {
-            let steps = schedule.mean_steps();
-            let sizes = self.layout.parameters.iter().map(|(size, _)| *size);
-            outer.extend(sizes.map(|size| OuterOptimizer::new(settings.optimizer.method, schedule.replicas, steps, size)));
-        }
         self.phase = ModulePhase::Train;
-        Ok(())
-    }
-
-    /// Takes the values of each parameter and then of all buffers from a subprocess.
-    fn set_values(&mut self, settings: &TrainingSettings, values: &[FloatBytes]) -> Result<(), LearnError> {
+        let StepSchedule::Local(schedule) = &self.schedule else { return Ok(()) };
         let (buffers, parameters) = values.split_last().ok_or_else(malformed_reply_error)?;
         let sizes = self.layout.parameters.iter().map(|(size, _)| *size);
-        if parameters.is_empty() || !parameters.iter().map(|values| values.0.len() / 4).eq(sizes) {
+        if parameters.is_empty() || !parameters.iter().map(|values| values.0.len() / 4).eq(sizes.clone()) {
             return Err(malformed_reply_error());
         }
-        let create = |values: &FloatBytes| match self.layout.has_optimizer {
-            true => TrainableWeights { weights: values.decode(), ..TrainableWeights::default() },
-            false => TrainableWeights::new(values.decode(), settings.optimizer.method),
-        };
-        self.tensors = ModuleTensors { parameters: parameters.iter().map(create).collect(), buffers: buffers.decode() };
+        self.tensors.buffers = buffers.decode();
+        if self.count_round_values() > MAX_STEP_VALUES {
+            let count = self.layout.count_parameters() + self.tensors.buffers.len();
+            let message =
+                format!("the module has {count} parameters and buffer values, but the limit is {}", MAX_STEP_VALUES / 3);
+            return Err(LearnError::param("local_steps", message).hint("remove `local_steps`, or name some layers in `freeze`"));
+        }
+        let method = settings.optimizer.method;
+        self.tensors.parameters = parameters.iter().map(|values| TrainableWeights::new(values.decode(), method)).collect();
+        let steps = schedule.mean_steps();
+        self.outer_optimizers = Some(sizes.map(|size| OuterOptimizer::new(method, schedule.replicas, steps, size)).collect());
         Ok(())
     }
 
-    fn apply_step(&mut self, settings: &TrainingSettings, options: &StepOptions, sums: ModuleSums) -> Result<(), LearnError> {
-        add_loss(&mut self.running_loss, sums.loss);
-        if self.layout.has_optimizer {
-            self.tensors.update_buffers(&sums);
-            self.optimizer_input.weight = sums.loss[1];
-            self.optimizer_input.gradients = sums.gradients;
-            self.phase = ModulePhase::Optimize;
-            return Ok(());
-        }
-        if let Some(outer) = &mut self.outer_optimizers {
-            for ((outer, parameter), sum) in outer.iter_mut().zip(&mut self.tensors.parameters).zip(&sums.replicas) {
-                outer.step(parameter, sum);
-            }
-            self.tensors.update_buffers(&sums);
-        } else {
-            // The learning rate schedule is evaluated at the midpoint of the batch.
-            let epoch = f64::from(self.summary.epochs) + (f64::from(self.step) + 0.5) / f64::from(self.schedule.rounds());
-            let optimizer = options.schedule(settings.optimizer, &self.position());
-            self.tensors.step(&optimizer, &self.layout.parameters, &sums, epoch, options.max_grad_norm);
-        }
-        self.end_step(settings)
+    fn append_update(
+        &mut self,
+        settings: &TrainingSettings,
+        options: &StepOptions,
+        sums: GradientSums,
+    ) -> Result<(), LearnError> {
+        let position = self.position();
+        let update_settings = UpdateSettings {
+            position,
+            weight: sums.loss[1],
+            rows: sums.rows,
+            max_grad_norm: options.max_grad_norm,
+            method: settings.optimizer.method,
+            learning_rate: options.compute_learning_rate(&settings.optimizer, &position),
+            momentum: settings.optimizer.momentum,
+            weight_decay: settings.optimizer.weight_decay,
+        };
+        let compaction = self.choose_compaction();
+        self.log.append(compaction, ModuleUpdate { settings: update_settings, chunks: sums.chunks });
+        self.end_step(settings, sums.loss)
     }
 
-    fn end_step(&mut self, settings: &TrainingSettings) -> Result<(), LearnError> {
-        self.phase = ModulePhase::Train;
+    fn apply_round(&mut self, settings: &TrainingSettings, sums: &ModuleSums) -> Result<(), LearnError> {
+        let optimizers = self.outer_optimizers.iter_mut().flatten();
+        for ((outer, parameter), sum) in optimizers.zip(&mut self.tensors.parameters).zip(&sums.replicas) {
+            outer.step(parameter, sum);
+        }
+        self.tensors.update_buffers(sums);
+        self.end_step(settings, sums.loss)
+    }
+
+    fn end_step(&mut self, settings: &TrainingSettings, loss: [f64; 2]) -> Result<(), LearnError> {
+        add_loss(&mut self.running_loss, loss);
         self.step += 1;
         self.global_step += 1;
         if self.step < self.schedule.rounds() && self.global_step < self.total_steps { Ok(()) } else { self.end_epoch(settings) }
@@ -299,10 +342,6 @@ impl ModuleProgress {
         let ([loss, weight], epochs) = (std::mem::take(&mut self.running_loss), self.summary.epochs + 1);
         if weight <= 0.0 {
             return Err(LearnError::Data("the module's `loss` gave all training rows a weight of 0".into()));
-        }
-        if self.tensors.parameters.iter().flat_map(|parameter| &parameter.weights).any(|value| !value.is_finite()) {
-            let message = format!("training diverged after {epochs} epochs (a weight is not finite): decrease `learning_rate`");
-            return Err(LearnError::Data(message));
         }
         (self.step, self.summary.epochs, self.summary.loss) = (0, epochs, loss / weight);
         // The first validation step determines whether there are validation rows.
@@ -319,10 +358,10 @@ impl ModuleProgress {
         let summary = self.summary;
         let mut should_stop = self.global_step >= self.total_steps;
         if let Some(patience) = settings.early_stopping.filter(|_| summary.validation_loss.is_some()) {
-            if self.best.as_ref().is_none_or(|(best, _)| summary.validation_loss < best.validation_loss) {
-                self.best = Some((summary, self.tensors.encode_weights()));
+            if self.best.as_ref().is_none_or(|best| summary.validation_loss < best.summary.validation_loss) {
+                self.best = Some(BestEpoch { summary, step: self.global_step, weights: self.tensors.encode_weights() });
             }
-            should_stop |= self.best.as_ref().is_some_and(|(best, _)| summary.epochs - best.epochs >= patience);
+            should_stop |= self.best.as_ref().is_some_and(|best| summary.epochs - best.summary.epochs >= patience);
         }
         self.phase = if should_stop { ModulePhase::Export } else { ModulePhase::Train };
     }
@@ -330,7 +369,7 @@ impl ModuleProgress {
     /// Returns the metrics of an epoch that has just ended.
     pub fn report(&self) -> Vec<ProgressMetric> {
         let EpochSummary { epochs, loss, validation_loss } = self.summary;
-        if epochs == 0 || self.step > 0 || matches!(self.phase, ModulePhase::Optimize | ModulePhase::Validate) {
+        if epochs == 0 || self.step > 0 || self.phase == ModulePhase::Validate {
             return Vec::new();
         }
         let metrics = [("epochs", Some(f64::from(epochs))), ("loss", Some(loss)), ("validation_loss", validation_loss)];

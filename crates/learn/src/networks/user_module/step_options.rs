@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::networks::optimizer::{LearningRateSchedule, NetworkOptimizer};
+use crate::networks::optimizer::{NetworkOptimizer, OptimizerKind};
 
 /// The options that only the learners of modules have.
 #[derive(Debug, Clone, Copy, Default)]
@@ -32,12 +32,29 @@ pub struct TrainingPosition {
     pub validation_loss: Option<f64>,
 }
 
+/// Everything except the gradient that a subprocess needs for one optimizer step.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct UpdateSettings {
+    pub position: TrainingPosition,
+    /// The total weight of the batch, by which the gradients are divided.
+    pub weight: f64,
+    /// The number of its rows, by which the changes of the buffers are divided.
+    pub rows: usize,
+    pub max_grad_norm: Option<f64>,
+    /// The built-in optimizer, which the remaining fields configure. A module's own optimizer does not read them.
+    pub method: OptimizerKind,
+    pub learning_rate: f64,
+    pub momentum: f64,
+    pub weight_decay: f64,
+}
+
 impl StepOptions {
-    /// Returns the built-in optimizer for one step. A schedule that counts steps decays only after the warm-up, like
-    /// those of Transformers.
-    pub(super) fn schedule(&self, optimizer: NetworkOptimizer, position: &TrainingPosition) -> NetworkOptimizer {
+    /// Returns the built-in optimizer's learning rate in one step. A schedule that counts steps decays only after the
+    /// warm-up, like those of Transformers.
+    pub(super) fn compute_learning_rate(&self, optimizer: &NetworkOptimizer, position: &TrainingPosition) -> f64 {
         if self.max_steps.is_none() && self.warmup_steps.is_none() {
-            return optimizer;
+            // A schedule that counts epochs is evaluated at the midpoint of the batch.
+            return optimizer.learning_rate_at((position.global_step as f64 + 0.5) / f64::from(position.num_training_batches));
         }
         let warmup = self.warmup_steps.map_or(optimizer.warmup * f64::from(position.num_training_batches), f64::from);
         let step = position.global_step as f64;
@@ -45,7 +62,6 @@ impl StepOptions {
             true => step / warmup,
             false => optimizer.schedule.factor((step - warmup) / (position.estimated_stepping_batches as f64 - warmup)),
         };
-        let learning_rate = optimizer.learning_rate * factor;
-        NetworkOptimizer { learning_rate, schedule: LearningRateSchedule::Constant, warmup: 0.0, ..optimizer }
+        optimizer.learning_rate * factor
     }
 }

@@ -1,4 +1,4 @@
-//! The tensors of a module with their optimizer state, and the sums over blocks that update them.
+//! Local SGD: the tensors of a module with their optimizer state, and the sums that update them.
 
 use serde::{Deserialize, Serialize};
 use sheaf_learn_core::blob::decode_f32;
@@ -20,9 +20,7 @@ pub struct ModuleSums {
     pub rows: usize,
     /// The changes of the buffers, each multiplied by its number of rows. A constant buffer thus stays exact.
     pub buffer_changes: FloatBytes,
-    /// In synchronous training, the gradient of each parameter. It is empty if no block used the parameter.
-    pub gradients: Vec<FloatBytes>,
-    /// In local SGD, the results of the replicas for each parameter.
+    /// The results of the replicas for each parameter.
     pub replicas: Vec<ReplicaSum>,
 }
 
@@ -31,25 +29,17 @@ impl MergeablePartial for ModuleSums {
         add_loss(&mut self.loss, right.loss);
         self.rows += right.rows;
         self.buffer_changes.accumulate(right.buffer_changes);
-        self.gradients.iter_mut().zip(right.gradients).for_each(|(left, right)| left.accumulate(right));
         self.replicas.iter_mut().zip(right.replicas).for_each(|(left, right)| left.add(right));
     }
 }
 
 impl ModuleSums {
-    /// Returns the L2 norm of the mean gradient.
-    fn gradient_norm(&self) -> f64 {
-        let values = self.gradients.iter().flat_map(|gradient| decode_f32(&gradient.0)).map(f64::from);
-        values.map(|value| value * value).sum::<f64>().sqrt() / self.loss[1]
-    }
-
     /// Returns one of `count` ranges of every vector, for a reduce-scatter.
     pub fn slice(&self, count: usize, index: usize) -> Self {
         Self {
             loss: self.loss,
             rows: self.rows,
             buffer_changes: self.buffer_changes.slice(count, index),
-            gradients: self.gradients.iter().map(|gradient| gradient.slice(count, index)).collect(),
             replicas: self.replicas.iter().map(|sum| sum.slice(count, index)).collect(),
         }
     }
@@ -57,7 +47,6 @@ impl ModuleSums {
     /// Appends the next range of every vector.
     pub fn append(&mut self, next: Self) {
         self.buffer_changes.0.extend(next.buffer_changes.0);
-        self.gradients.iter_mut().zip(next.gradients).for_each(|(gradient, next)| gradient.0.extend(next.0));
         self.replicas.iter_mut().zip(next.replicas).for_each(|(sum, next)| sum.append(next));
     }
 }
@@ -82,11 +71,14 @@ impl ModuleTensors {
         optimizer: &NetworkOptimizer,
         layout: &[(usize, bool)],
         sums: &ModuleSums,
+        gradients: &[FloatBytes],
         epoch: f64,
         max_grad_norm: Option<f64>,
     ) {
-        let divisor = sums.loss[1] * max_grad_norm.map_or(1.0, |limit| ((sums.gradient_norm() + CLIP_EPSILON) / limit).max(1.0));
-        for ((parameter, (_, has_decay)), gradient) in self.parameters.iter_mut().zip(layout).zip(&sums.gradients) {
+        let values = gradients.iter().flat_map(|gradient| decode_f32(&gradient.0)).map(f64::from);
+        let compute_norm = || values.map(|value| value * value).sum::<f64>().sqrt() / sums.loss[1];
+        let divisor = sums.loss[1] * max_grad_norm.map_or(1.0, |limit| ((compute_norm() + CLIP_EPSILON) / limit).max(1.0));
+        for ((parameter, (_, has_decay)), gradient) in self.parameters.iter_mut().zip(layout).zip(gradients) {
             if sums.loss[1] > 0.0 && !gradient.0.is_empty() {
                 optimizer.step_tensor(parameter, *has_decay, &gradient.decode(), divisor, epoch);
             }
@@ -107,6 +99,6 @@ impl ModuleTensors {
         let weigh_change = |(end, start): (&f32, &f32)| if end == start { 0.0 } else { (end - start) * rows as f32 };
         let changes: Vec<f32> = self.buffers.iter().zip(&start.buffers).map(weigh_change).collect();
         let replicas = start.parameters.iter().zip(self.parameters).map(|(start, end)| ReplicaSum::new(start, end)).collect();
-        ModuleSums { loss, rows, buffer_changes: FloatBytes::concatenate(&[changes.as_slice()]), gradients: Vec::new(), replicas }
+        ModuleSums { loss, rows, buffer_changes: FloatBytes::concatenate(&[changes.as_slice()]), replicas }
     }
 }
