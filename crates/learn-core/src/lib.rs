@@ -22,6 +22,7 @@ pub mod plain_vector;
 pub mod program;
 mod progress;
 pub mod query_group;
+pub mod radix_sort;
 pub mod random_split;
 pub mod scaling;
 pub mod shard;

@@ -10,6 +10,7 @@ pub fn to_sort_key(value: f64) -> u64 {
 }
 
 /// Returns the number that a key represents.
+#[inline]
 pub fn from_sort_key(key: u64) -> f64 {
     f64::from_bits(if key >> 63 == 1 { key & !(1 << 63) } else { !key })
 }

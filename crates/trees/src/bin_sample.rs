@@ -6,6 +6,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sheaf_learn_core::bit_packing::PackedIntegers;
 use sheaf_learn_core::kernels::random::generate_bits;
+use sheaf_learn_core::radix_sort::sort_float_keys;
 use sheaf_numeric::philox::RandomStream;
 
 use super::bins::clamp_to_f32_range;
@@ -110,7 +111,7 @@ impl ColumnSample {
             return self.keys;
         }
         let trailing_zeros = self.count_trailing_zeros();
-        sort_keys(self.keys, trailing_zeros)
+        sort_float_keys(self.keys, trailing_zeros)
     }
 
     /// Returns the number of trailing zero bits that all keys share. It is at most 63, even if there are no keys.
@@ -119,36 +120,10 @@ impl ColumnSample {
     }
 }
 
-/// Sorts keys that all have at least `trailing_zeros` trailing zero bits. Those of `f32` values are radix sorted.
-fn sort_keys(mut keys: Vec<u64>, trailing_zeros: u32) -> Vec<u64> {
-    const DIGIT_BITS: u32 = 12;
-    const SHIFTS: [u32; 3] = [64 - 3 * DIGIT_BITS, 64 - 2 * DIGIT_BITS, 64 - DIGIT_BITS];
-    // Keys with very few significant bits have many duplicates, which the comparison sort handles well.
-    if keys.len() < 1 << DIGIT_BITS || !(SHIFTS[0]..SHIFTS[1]).contains(&trailing_zeros) {
-        keys.sort_unstable();
-        return keys;
-    }
-    let digit = |key: u64, shift: u32| (key >> shift) as usize & ((1 << DIGIT_BITS) - 1);
-    let (mut counts, mut sorted) = ([[0u32; 1 << DIGIT_BITS]; 3], vec![0; keys.len()]);
-    for &key in &keys {
-        counts.iter_mut().zip(SHIFTS).for_each(|(counts, shift)| counts[digit(key, shift)] += 1);
-    }
-    for (positions, shift) in counts.iter_mut().zip(SHIFTS) {
-        positions.iter_mut().fold(0, |start, count| start + std::mem::replace(count, start));
-        for &key in &keys {
-            let position = &mut positions[digit(key, shift)];
-            sorted[*position as usize] = key;
-            *position += 1;
-        }
-        std::mem::swap(&mut keys, &mut sorted);
-    }
-    keys
-}
-
 impl Serialize for ColumnSample {
     /// Serializes the keys in sorted order, so that equal samples have equal bytes.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let sorted = sort_keys(self.keys.clone(), self.count_trailing_zeros());
+        let sorted = sort_float_keys(self.keys.clone(), self.count_trailing_zeros());
         (PackedIntegers::from_sorted(sorted), self.zeros, self.missing).serialize(serializer)
     }
 }
@@ -203,7 +178,7 @@ mod tests {
         let values =
             generate_bits(RandomStream::new(1, "values", 0, 0), 9_000).into_iter().map(|bits| f32::from_bits(bits as u32));
         let mut keys: Vec<u64> = values.filter(|x| x.is_finite()).map(|x| key_of(x.into())).collect();
-        let sorted = sort_keys(keys.clone(), 29);
+        let sorted = sort_float_keys(keys.clone(), 29);
         keys.sort_unstable();
         assert_eq!(sorted, keys);
     }

@@ -2,6 +2,8 @@
 //! [`SortedRuns`], which are sorted lists of distinct values and their counts. Numbers are represented by their
 //! order-preserving integer sort keys.
 
+use sheaf_learn_core::radix_sort::sort_float_keys;
+
 use super::{ColumnProfile, FrequentValue, MAX_TOP_VALUES, NumberProfile, PROBABILITIES, ProfileValue, SortedRuns};
 use crate::compensated::CompensatedSum;
 use crate::histogram::ColumnDistribution;
@@ -13,8 +15,8 @@ use crate::sort_key::{from_sort_key, to_sort_key};
 pub fn count_finite_numbers(numbers: impl Iterator<Item = f64>) -> SortedRuns<u64, u64> {
     let mut keys: Vec<u64> = Vec::with_capacity(numbers.size_hint().0);
     keys.extend(numbers.filter(|number| number.is_finite()).map(to_sort_key));
-    keys.sort_unstable();
-    runs_from_sorted(keys.into_iter().map(|key| (key, 1)))
+    let used_bits = keys.iter().fold(0u64, |bits, key| bits | from_sort_key(*key).to_bits());
+    runs_from_sorted(sort_float_keys(keys, used_bits.trailing_zeros()).into_iter().map(|key| (key, 1)))
 }
 
 /// Returns the sum of all counts.
