@@ -165,6 +165,9 @@ class MockAws:
             except ValueError:
                 # moto crashes if the profile does not have the role.
                 return error_response(404, "NoSuchEntity")
+        if verb := {"StopInstances": "stop", "StartInstances": "restart"}.get(action):
+            for name in parameters["InstanceIds"]:
+                self.hosts[name].start("systemctl", verb, "sheaf-coordinator.service")
         if action == "DescribeInstances" and "NextToken" not in parameters:
             return Response(f"<{action}Response><reservationSet/><nextToken>rest</nextToken></{action}Response>")
         if action != "RunInstances":
@@ -191,7 +194,8 @@ class MockAws:
         """Boots new instances, destroys terminated ones, and terminates those that have powered off."""
         running = {item.id: item for item in self.list_instances("sheaf-cluster") if item.id in self.user_data}
         for name in self.hosts.keys() - running.keys():
-            self.hosts.pop(name).destroy()
+            if self.backend.get_instance(name).state == "terminated":
+                self.hosts.pop(name).destroy()
         for name, instance in running.items():
             if name not in self.hosts:
                 self.hosts[name] = self.boot(instance)

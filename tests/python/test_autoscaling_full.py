@@ -2,20 +2,23 @@
 
 import os
 import signal
+import time
 
 import pyarrow.csv
 import pyarrow.parquet
 from elastic_cluster import ElasticCase, ElasticCluster
+from program import PROGRAM
 
 WORKERS = {"threads": 1, "memory": "1GiB"}
 
 # A machine is a file with a process ID. Every seventh launch is throttled, and every fifth loses its reply.
+# `nice` keeps fifty workers from starving the coordinators.
 LAUNCH = """
 number=${SHEAF_LAUNCH_ID##*-}
 [ $((number % 7)) = 0 ] && { echo throttled >&2; exit 1; }
 sleep 1
 (
-    "$0" "$@" &
+    nice "$0" "$@" &
     echo $! > "machines/$SHEAF_LAUNCH_ID"
     wait
     rm "machines/$SHEAF_LAUNCH_ID"
@@ -49,11 +52,8 @@ class AutoscalingFaultTest(ElasticCase):
 
     def test_killing_leaders_during_50_launches_leaks_no_machine(self):
         (self.directory / "machines").mkdir()
-        # Fifty real workers would starve a small machine, so `sh worker` stands for a machine that is still booting.
-        os.mkfifo(self.directory / "boot")
-        (self.directory / "worker").write_text("read line < boot\n")
         command = {
-            "launch": ["sh", "-c", LAUNCH, "sh"],
+            "launch": ["sh", "-c", LAUNCH, str(PROGRAM)],
             "list": ["ls", "machines"],
             "terminate": ["sh", "-c", TERMINATE],
             "timeout": "30s",
@@ -65,7 +65,9 @@ class AutoscalingFaultTest(ElasticCase):
             for count in (5, 25):
                 cluster.wait_until(lambda count=count: cluster.peak >= count, f"{count} machines")
                 cluster.restart_leader()
-            cluster.wait_until(lambda: cluster.peak >= 50, "50 machines")
+            cluster.wait_for_workers(50)
+            expected = cluster.ask("run small.yaml --workers 1")["model"]["sha256"]
+            self.assertEqual(cluster.ask("submit small.yaml --wait")["model"]["sha256"], expected)
             settings = self.directory / "autoscale.yaml"
             settings.write_text(settings.read_text().replace('"min": 50', '"min": 0'))
             for process in cluster.list_processes():
@@ -74,6 +76,39 @@ class AutoscalingFaultTest(ElasticCase):
                 cluster.start_coordinator(node)
             cluster.wait_for_workers(0)
             self.assertEqual((cluster.peak, len(cluster.lifetimes)), (50, 50))
+
+    def test_a_machine_that_appears_long_after_a_lost_reply_does_not_exceed_the_maximum(self):
+        machines = self.directory / "machines"
+        machines.mkdir()
+        command = {
+            "launch": ["sh", "-c", 'echo "$SHEAF_LAUNCH_ID" >> requests; exit 1'],
+            "list": ["ls", "machines"],
+            "terminate": ["sh", "-c", 'rm -f "machines/$SHEAF_LAUNCH_ID"; touch given-up'],
+        }
+        workers = WORKERS | {"min": 1, "max": 1, "boot_time": "1s"}
+        with ElasticCluster(self.directory, provider="command", id="test", command=command, workers=workers) as cluster:
+            cluster.wait_until((self.directory / "given-up").exists, "the launch to be given up")
+            cluster.restart_leader()
+            cluster.wait_until(
+                lambda: "may still appear" in cluster.run("cluster status", code=None).stdout, "a reason"
+            )
+            requests = self.directory / "requests"
+            [launch] = requests.read_text().split()
+            (machines / launch).touch()
+            cluster.wait_until(lambda: len(requests.read_text().split()) == 2, "a replacement")
+            self.assertEqual(list(machines.iterdir()), [])
+
+    def test_an_idle_coordinator_stops_unless_it_has_a_job_or_a_trigger(self):
+        workers = WORKERS | {"max": 1, "idle": "1s"}
+        with ElasticCluster(self.directory, provider="local", workers=workers, shutdown_after_idle="10s") as cluster:
+            with cluster.held_job("small.yaml") as job:
+                time.sleep(11)
+            cluster.finish(job)
+            cluster.run("triggers add yearly small.yaml --cron '0 3 1 6 *'")
+            cluster.wait_until(lambda: "for its triggers" in (cluster.root / "log").read_text(), "the idle period")
+            cluster.run("triggers remove yearly")
+            self.assertEqual(cluster.coordinators[1].wait(120), 0)
+            self.assertEqual(cluster.list_launched(), [])
 
     def test_a_worker_without_a_cluster_exits(self):
         workers = WORKERS | {"min": 1, "max": 1, "arguments": ["--reconnect-timeout", "3s"]}

@@ -59,6 +59,27 @@ class AwsProvider(ManagedClusterCase):
         }
         return collections.Counter({kind: len(items) for kind, items in resources.items()})
 
+    def check_role(self, expected_action):
+        """Asserts that the coordinators' policy names every action that they have called."""
+        role = next(role["RoleName"] for role in self.iam.list_roles()["Roles"] if "coordinator" in role["RoleName"])
+        policy = json.dumps(self.iam.get_role_policy(RoleName=role, PolicyName="sheaf")["PolicyDocument"])
+        self.assertIn(expected_action, self.aws.role_actions)
+        self.assertEqual([action for action in self.aws.role_actions if f'"{action}"' not in policy], [])
+
+    def test_an_idle_cluster_stops_and_up_starts_it_again(self):
+        self.file["coordinators"]["count"] = 1
+        self.file["shutdown_after_idle"] = "30s"
+        self.enterContext(repeating(self.aws.update_hosts))
+        self.up(self.file)
+        self.sheaf("roles grant ada viewer --namespace *")
+        [coordinator] = self.aws.list_instances("sheaf-settings")
+        wait_for((self.folder / coordinator.id / "sheaf-coordinator.service.exit").exists)
+        wait_for(lambda: coordinator.state == "stopped")
+        self.check_role("ec2:StopInstances")
+        self.up(self.file)
+        self.assertIn("ada", self.sheaf("roles list").stdout)
+        self.down()
+
     def test_a_job_starts_a_worker_and_down_leaves_nothing(self):
         tags = [{"Key": "sheaf-cluster", "Value": "another"}, {"Key": "sheaf-launch", "Value": "w-1"}]
         tagging = [{"ResourceType": "instance", "Tags": tags}]
@@ -84,10 +105,7 @@ class AwsProvider(ManagedClusterCase):
         types = self.file["workers"]["types"]
         self.assertEqual(attempts[:6], [(name, is_spot) for is_spot in (True, True, False) for name in types])
 
-        role = next(role["RoleName"] for role in self.iam.list_roles()["Roles"] if "coordinator" in role["RoleName"])
-        policy = json.dumps(self.iam.get_role_policy(RoleName=role, PolicyName="sheaf")["PolicyDocument"])
-        self.assertIn("ec2:RunInstances", self.aws.role_actions)
-        self.assertEqual([action for action in self.aws.role_actions if f'"{action}"' not in policy], [])
+        self.check_role("ec2:RunInstances")
         self.down()
         self.assertEqual(self.count_resources(), before)
         self.assertEqual(self.list_workers(), foreign)
@@ -151,6 +169,11 @@ class AwsProvider(ManagedClusterCase):
 
     def start_coordinator(self, workers):
         """Starts a coordinator with `--autoscale` on the test's own host."""
+        if not (self.folder / "pki").exists():
+            self.iam.create_instance_profile(InstanceProfileName="workers")
+            self.sheaf("pki init")
+            self.sheaf("pki issue --role coordinator --name c --host 127.0.0.1")
+            self.sheaf("pki issue --role client --name admin")
         aws = self.file["aws"] | {"bundle": "s3://lake/bundle", "bundle_sha256": "0", "instance_profile": "workers"}
         aws["subnets"] = [self.ec2.describe_subnets()["Subnets"][0]["SubnetId"]]
         aws["security_groups"] = [self.ec2.describe_security_groups()["SecurityGroups"][0]["GroupId"]]
@@ -159,11 +182,21 @@ class AwsProvider(ManagedClusterCase):
         flags = "--state state --store store --autoscale autoscale.yaml --pki pki --tls-ca ca.pem --tls-cert c.pem"
         return self.start_server(PROGRAM, "coordinator", *flags.split(), "--tls-key", "c.key")
 
+    def test_a_refusal_after_a_lost_reply_starts_no_second_instance(self):
+        attempts = []
+
+        def lose_and_refuse(action, parameters, execute):
+            if action != "RunInstances":
+                return execute()
+            attempts.append(execute())
+            return Response(status=504) if len(attempts) == 1 else error_response(400, "VcpuLimitExceeded")
+
+        self.aws.intercept = lose_and_refuse
+        self.start_coordinator({"min": 1, "max": 1})
+        wait_for(lambda: attempts and "VcpuLimitExceeded" in self.sheaf(f"cluster status {CLIENT}").stdout)
+        self.assertEqual(len(self.list_workers()), 1)
+
     def test_fifty_launches_with_throttling_lost_replies_and_a_killed_leader(self):
-        self.iam.create_instance_profile(InstanceProfileName="workers")
-        self.sheaf("pki init")
-        self.sheaf("pki issue --role coordinator --name c --host 127.0.0.1")
-        self.sheaf("pki issue --role client --name admin")
         faults = itertools.cycle(["none", "throttle", "none", "lose", "none"])
         sizes = [0]
 

@@ -95,14 +95,28 @@ class KubernetesProvider(ManagedClusterCase):
         spec = {"containers": [{"name": "other", "image": "other", "securityContext": security}]}
         self.assertEqual(self.call("POST", "pods", {"metadata": metadata, "spec": spec})["kind"], "Pod")
 
-    def test_a_job_starts_a_pod_and_down_leaves_nothing(self):
-        self.create_foreign_pod()
-        before = self.kubectl(f"get {KINDS} --output=name")
+    def build_file(self):
         file = read_example("kubernetes") | {"store": "/shared/store", "allow": ["/shared/data"]}
         file["workers"] |= SMALL_WORKERS
         file["coordinators"] |= PATIENT_COORDINATORS
         file["kubernetes"]["container"] = {"volumeMounts": [{"name": "shared", "mountPath": "/shared"}]}
         file["kubernetes"]["pod"] = {"volumes": [{"name": "shared", "persistentVolumeClaim": {"claimName": "shared"}}]}
+        return file
+
+    def test_an_idle_cluster_stops_and_up_starts_it_again(self):
+        file = self.build_file() | {"shutdown_after_idle": "50s"}
+        file["coordinators"]["count"] = 1
+        self.up(file)
+        self.sheaf("roles grant ada viewer --namespace *")
+        wait_for(lambda: not self.call("GET", "pods")["items"])
+        self.up(file)
+        self.assertIn("ada", self.sheaf("roles list").stdout)
+        self.down()
+
+    def test_a_job_starts_a_pod_and_down_leaves_nothing(self):
+        self.create_foreign_pod()
+        before = self.kubectl(f"get {KINDS} --output=name")
+        file = self.build_file()
         file["kubernetes"]["worker_pod"] = {"nodeSelecter": {"pool": "spot"}}
         self.assertIn('unknown field "spec.nodeSelecter"', self.up(file, codes=(1,)).stderr)
         file["kubernetes"]["worker_pod"] = {"nodeSelector": {"pool": "spot"}}
