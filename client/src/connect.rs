@@ -9,6 +9,7 @@ use sheaf_errors::ExitReason;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
+use sheaf_providers::ClusterHome;
 use sheaf_runtime::api_token::ApiToken;
 use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget, FailoverOptions, connect_to_leader};
 use sheaf_runtime::secret::ClusterSecret;
@@ -39,6 +40,15 @@ impl ClusterConnection {
     /// Returns whether the credentials are an API token, whose user is not expected to have access to the store.
     pub fn uses_api_token(&self) -> bool {
         matches!(self.target.credentials, ClusterCredentials::Token { .. })
+    }
+
+    /// Adds the remedy if a cluster from `sheaf cluster up` is unreachable, as after a reboot or an idle shutdown.
+    fn add_restart_hint(&self, mut error: CommandError) -> CommandError {
+        let is_managed = matches!(&self.target.credentials, ClusterCredentials::Tls(files) if ClusterHome::has_issued(files));
+        if is_managed && error.exit == ExitReason::Unreachable {
+            error.message.push_str("; if the cluster has stopped, `sheaf cluster up FILE` starts it again");
+        }
+        error
     }
 }
 
@@ -222,13 +232,13 @@ pub fn read_failover_options(env: EnvLookup) -> Result<FailoverOptions, CommandE
 /// so the call must be idempotent. A single address that is unreachable fails without a retry.
 pub async fn connect_channel(connection: &ClusterConnection) -> Result<ClusterChannel, CommandError> {
     let options = read_failover_options(&env_var)?;
-    Ok(connect_to_leader(&connection.target, options).await?)
+    connect_to_leader(&connection.target, options).await.map_err(|error| connection.add_restart_hint(error.into()))
 }
 
 /// Connects to the leader's job service, as [`connect_channel`] does.
 pub async fn connect(connection: &ClusterConnection) -> Result<JobClient, CommandError> {
     let options = read_failover_options(&env_var)?;
-    connect_with_options(connection, options).await
+    connect_with_options(connection, options).await.map_err(|error| connection.add_restart_hint(error))
 }
 
 /// Works like [`connect`], with the given failover settings.

@@ -58,6 +58,7 @@ class ClusterUp(ManagedClusterCase):
         # The worker outlives its coordinator, and must be found without it.
         os.kill(int((self.home / "coordinator.pid").read_text()), signal.SIGKILL)
         self.assertIn(str(self.data), self.list_processes())
+        self.assertIn("`sheaf cluster up FILE` starts it", self.sheaf("jobs list", codes=(5,)).stderr)
         self.answer_down(b"y\n", 0)
         self.assertNotIn(str(self.data), self.list_processes())
         self.assertRaises(OSError, urllib.request.urlopen, link)

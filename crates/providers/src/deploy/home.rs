@@ -56,6 +56,11 @@ impl ClusterHome {
         Ok(homes)
     }
 
+    /// Returns whether these are the credentials of a saved cluster.
+    pub fn has_issued(files: &TlsFiles) -> bool {
+        files.certificate.with_file_name(RECORD_FILE).exists()
+    }
+
     /// Creates the directory, and excludes other runs of `up` and `down` until the result is dropped.
     pub fn lock(&self) -> Result<File, ProviderError> {
         let failed = file_error("lock", &self.directory);
