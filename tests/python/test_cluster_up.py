@@ -42,6 +42,7 @@ class ClusterUp(ManagedClusterCase):
             self.assertIn(b"Sheaf", page.read())
         self.assertEqual(self.ask("cluster status")["workers"], [])
         self.check_job()
+        self.assertIn("line", self.sheaf("models list").stdout)
         wait_for(lambda: not list(self.home.glob("state/workers/*/*.pid")))
 
         pid = (self.home / "coordinator.pid").read_text()
