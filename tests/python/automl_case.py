@@ -108,8 +108,8 @@ def messy_table(rows, seed=0):
 
 
 class AutoMLCase(Case):
-    def predict(self, name, rows):
-        output = self.sheaf(f"predict {name}@latest --input - --to -", given=stream(rows)).stdout
+    def predict(self, name, rows, flags=""):
+        output = self.sheaf(f"predict {name}@latest --input - --to - {flags}", given=stream(rows)).stdout
         return pa.ipc.open_stream(output).read_pandas()
 
     def assert_is_super_learner(self, name, result, task, weighted=False):
@@ -118,6 +118,21 @@ class AutoMLCase(Case):
         in_sample = predict_members(task, ROWS, ROWS, weights)
         out_of_fold = predict_out_of_fold(task, result, weights)
         self.assert_ensemble(name, result, task, solve_super_learner(task, out_of_fold, ROWS, weights), in_sample)
+
+    def assert_contributions_are_integrated_gradients(self, name, result, task):
+        """Integrates the slopes of scikit-learn's members along the line from the mean row to some rows."""
+        steps, rows, means = 200, ROWS[:20], ROWS[X].mean()
+        path = pd.concat([means + (rows[X] - means) * (step + 0.5) / steps for step in range(steps)], ignore_index=True)
+        weights = [member["weight"] for member in result["tune"]["ensemble"]["members"]] + [0]
+        scored = self.predict(name, rows, "--explain")
+        for column in ("debt", "income", "years"):
+            half_step = np.tile(rows[column] - means[column], steps) / steps / 2
+            ends = pd.concat([path.assign(**{column: path[column] + sign * half_step}) for sign in (1, -1)])
+            after, before = np.split(predict_members(task, ROWS, ends, np.ones(len(ROWS))) @ weights, 2)
+            expected = (after - before).reshape(steps, len(rows), -1).sum(axis=0)
+            found = scored.filter(regex=f"^contribution_.*{column}$")
+            # Sheaf integrates over several classes in 16 steps.
+            assert_allclose(found, expected[:, -found.shape[1] :], atol=2e-3 if task == "multiclass" else 2e-5)
 
     def assert_ensemble(self, name, result, task, expected_weights, member_predictions):
         self.assertEqual((expected_weights > 0.01).tolist(), [True, True, False], "a bound must be active")

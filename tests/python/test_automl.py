@@ -28,6 +28,15 @@ class Stacking(AutoMLCase):
     def test_a_binary_ensemble_matches_scipy(self):
         self.assert_is_super_learner("stack", self.result, "binary")
 
+    def test_contributions_of_a_binary_ensemble_match_scikit_learn(self):
+        self.assert_contributions_are_integrated_gradients("stack", self.result, "binary")
+
+    def test_contributions_of_other_ensembles_match_scikit_learn_in_full_tier(self):
+        for task in ("regression", "multiclass"):
+            with self.subTest(task):
+                result = self.train(f"explained-{task}", ROWS, **stacking_job(task))
+                self.assert_contributions_are_integrated_gradients(f"explained-{task}", result, task)
+
     def test_weighted_regression_and_multiclass_ensembles_match_scipy_in_full_tier(self):
         for task in ("regression", "multiclass"):
             with self.subTest(task):

@@ -1,5 +1,6 @@
 """Adaptive defaults of boosting, target statistics of categories, and explanations of ensembles."""
 
+import itertools
 import json
 
 import lightgbm
@@ -81,8 +82,29 @@ class CategoryStatistics(Fits):
         self.fit("weighted", rows.assign(w=1024.0), train, columns={"target": "y", "weight": "w"})
         assert_allclose(self.run_onnx("classes"), self.predict("weighted", NEW).filter(like="probability_"), atol=1e-5)
 
+    def test_auto_finds_a_combination_of_categories(self):
+        # Every shop and every item has the mean 0, so only their pairs predict the target.
+        shop, shift = np.arange(1760) // 16, np.arange(1760) // 8 % 2
+        rows = pd.DataFrame({'The "shop"': [f"s{number}" for number in shop], "Item.id": (shop + shift) % 110})
+        rows = rows.assign(y=2.0 * shift - 1, part=np.tile(["train"] * 6 + ["validation", "test"], 220))
+        rows["y"] += np.random.default_rng(5).normal(0, 0.2, len(rows))
+        train = {"algorithm": "auto", "algorithms": ["gradient_boosting"], "trials": 2}
+        result = self.fit("pairs", rows, train, columns={"target": "y", "categorical": ["Item.id"]})
+        self.assertLess(result["metrics"]["test"]["rmse"], 0.3)
+        contributions = self.predict("pairs", rows[::40], "--explain").filter(like="contribution_")
+        self.assertIn(" + ", contributions.std().idxmax())
+
 
 class AdaptiveDefaults(Fits):
+    def test_the_noise_penalty_is_proportional_to_the_number_of_features(self):
+        def fit_losses(penalty, **columns):
+            train = BOOSTING | {"trees": 3, "noise_penalty": penalty}
+            return self.fit("narrow", ROWS.drop(columns="shop").assign(**columns), train)["training"]["loss"]
+
+        with_copy = fit_losses(64, copy=ROWS["x"])
+        assert_allclose(fit_losses(128), with_copy, rtol=1e-9)
+        self.assertLess(fit_losses(64)[-1], with_copy[-1])
+
     def test_the_planned_defaults_are_used_and_beat_lightgbm_on_a_noisy_table(self):
         random = np.random.default_rng(3)
         rows = pd.DataFrame(random.normal(size=(1200, 4))).add_prefix("x")
@@ -139,3 +161,45 @@ class EnsembleExplanations(Fits):
         for entry in explanation["importance"]:
             errors = (predict_with(entry["feature"], test[entry["feature"]]) - test["y"].to_numpy()) ** 2
             assert_allclose(entry["mean"], errors.mean() - errors.diagonal().mean(), atol=3 * entry["std"] / 20**0.5)
+
+    def test_contributions_of_a_factorization_machine_are_shapley_values(self):
+        x = pd.DataFrame(np.random.default_rng(6).normal(1, 2, (200, 3)), columns=["a", "b", "c"])
+        train = {"algorithm": "factorization_machine", "task": "regression", "epochs": 10}
+        self.train("fm", x.assign(y=x["a"] * (x["b"] - x["c"])), columns={"target": "y"}, train=train)
+        # The features change from their means to the first row's values, in every order.
+        ranks = np.array(list(itertools.permutations(range(3))))
+        mixed = [x.iloc[0].where(rank < count, x.mean()) for rank in ranks for count in range(4)]
+        scored = self.predict("fm", pd.DataFrame(mixed).reset_index(drop=True), "--explain")
+        gains = np.diff(scored["prediction"].to_numpy().reshape(6, 4))
+        expected = np.take_along_axis(gains, ranks, axis=1).mean(axis=0)
+        assert_allclose(scored.filter(like="contribution_").iloc[-1], expected, atol=1e-5)
+        assert_allclose(scored["base_value"], scored["prediction"][0], atol=1e-5)
+
+    def test_contributions_of_different_learners_add_up_in_full_tier(self):
+        x = pd.DataFrame(np.random.default_rng(7).normal(size=(900, 3)), columns=["a", "b", "c"])
+        learners = [
+            {"algorithm": "gradient_boosting", "trees": 20, "max_leaves": 4, "features": [{"keep": "a"}]},
+            {"algorithm": "random_forest", "trees": 5, "max_leaves": 4, "features": [{"keep": "b"}]},
+            {"algorithm": "factorization_machine", "epochs": 10, "features": [{"keep": "c"}]},
+        ]
+        cases = [
+            ("multiclass", "log_loss", np.digitize(x.sum(axis=1), [-1, 1]), {}, "probability_2", "_2"),
+            ("regression", "rmse", x.sum(axis=1) + 10, {"target_transform": "log"}, "prediction", ""),
+        ]
+        for task, metric, y, roles, output, suffix in cases:
+            result = self.fit(
+                task,
+                x.assign(y=y),
+                [learner | {"task": task} for learner in learners],
+                columns={"target": "y"} | roles,
+                split={"folds": 2},
+                tune={"stack": True, "metric": metric},
+                predict={"to": f"{task}/", "explain": True},
+                shard_rows=256,
+            )
+            self.assertEqual(len(result["tune"]["ensemble"]["members"]), 3)
+            scored = pd.read_parquet(self.folder / task)
+            parts = scored[[*(f"contribution{suffix}_{name}" for name in x), f"base_value{suffix}"]]
+            assert_allclose(parts.sum(axis=1), scored[output], atol=1e-8)
+            self.ask(f"run {task}.yaml --workers 3 --set predict.to={task}-3/")
+            pd.testing.assert_frame_equal(pd.read_parquet(self.folder / f"{task}-3"), scored, check_exact=True)
