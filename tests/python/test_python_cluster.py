@@ -15,6 +15,60 @@ class Faults(FunctionCase):
         self.assert_same_model_through_faults(self.write_step_job())
 
 
+class BatchInference(FunctionCase):
+    def write_inference(self, max_error_fraction=0.001, **settings):
+        (self.directory / "weights.bin").write_text("3")
+        write_gate(self.directory / "src", after_calls=40)
+        table = {"python": "steps:Scale", "from": "rows", "returns": {"id": "int64", "y": "float64"}, **settings}
+        table |= {"pretrained": "weights.bin", "batch_size": 40, "arguments": {"log": str(self.directory / "log")}}
+        tables = {"rows": "rows.parquet", "scaled": table | {"max_error_fraction": max_error_fraction}}
+        sections = {"python": {"code": "src"}, "write": {"prepared": "out"}, "train": None, "columns": None}
+        return self.write_job("inference", tables=tables, **sections)
+
+    def assert_computed_once(self, subprocesses):
+        """Checks the result, and returns the distinct batches."""
+        found = pd.read_parquet(self.directory / "out").sort_values("id")
+        self.assertEqual(found.y.tolist()[1:], (3 * pd.read_parquet(self.directory / "rows.parquet").x).tolist()[1:])
+        self.assertEqual(found.set_index("id").error.dropna().to_dict(), {0: "AssertionError: the id 0 is invalid"})
+        batches = [tuple(line.split()) for line in (self.directory / "log").read_text().splitlines()]
+        (self.directory / "log").unlink()
+        self.assertEqual(max(map(len, batches)), 40)
+        # Each subprocess repeats its first batch as a probe, and a fault interrupts one batch.
+        self.assertLessEqual(sum(map(len, batches)), len(found) + (subprocesses + 1) * 40)
+        return set(batches)
+
+    def test_failed_rows_are_kept_and_a_lost_worker_repeats_no_finished_batch(self):
+        with StandingCluster(self.directory) as cluster:
+            cluster.add_worker()
+            job = self.inject_fault(cluster, self.write_inference(), "killed_worker")
+            cluster.add_worker()
+            cluster.finish(job)
+            self.assert_computed_once(subprocesses=2)
+            summary = cluster.finish(cluster.submit(self.write_inference(0)), "failed")
+            self.assertIn("max_error_fraction of scaled", summary["error"])
+
+    def test_a_restart_on_more_workers_repeats_no_finished_batch_in_full_tier(self):
+        job_file = self.write_inference(buckets=5)
+        with StandingCluster(self.directory) as cluster:
+            cluster.add_worker()
+            cluster.finish(cluster.submit(job_file))
+            expected = self.assert_computed_once(subprocesses=1)
+        # Each bucket ends with a smaller batch, and the batch with the failed row is halved up to six times.
+        self.assertLessEqual(sum(len(batch) < 40 for batch in expected), 5 + 6)
+        with StandingCluster(self.directory) as cluster:
+            cluster.add_worker()
+            with cluster.blocked_job(job_file) as (job, _, pid):
+                for process in cluster.list_processes():
+                    cluster.kill(process)
+                cluster.wait_for_exit({pid})
+            cluster.start_coordinator(1)
+            cluster.wait_until(lambda: cluster.run("cluster status", code=None).returncode == 0, "a leader")
+            for _ in range(3):
+                cluster.add_worker()
+            self.assertGreater(cluster.finish(job)["restarts"], 0)
+            self.assertEqual(self.assert_computed_once(subprocesses=4), expected)
+
+
 class Operations(FunctionCase):
     def setUp(self):
         super().setUp()
@@ -39,31 +93,6 @@ class Operations(FunctionCase):
         done = self.cluster.run(line, code=None)
         self.assertNotEqual(done.returncode, 0, line)
         self.assertIn(message, " ".join(done.stderr.split()), line)
-
-    def test_batch_inference_keeps_failed_rows_and_repeats_no_finished_batch(self):
-        (self.directory / "weights.bin").write_text("3")
-        write_gate(self.directory / "src", after_calls=40)
-        log = self.directory / "batches.log"
-
-        def write(max_error_fraction):
-            table = {"python": "steps:Scale", "from": "rows", "returns": {"id": "int64", "y": "float64"}}
-            table |= {"pretrained": "weights.bin", "batch_size": 40, "arguments": {"log": str(log)}}
-            tables = {"rows": "rows.parquet", "scaled": table | {"max_error_fraction": max_error_fraction}}
-            sections = {"python": {"code": "src"}, "write": {"prepared": "out"}, "train": None, "columns": None}
-            return self.write_job("inference", tables=tables, **sections)
-
-        self.cluster.add_worker()
-        job = self.inject_fault(self.cluster, write(0.001), "killed_worker")
-        self.cluster.add_worker()
-        self.cluster.finish(job)
-        found = pd.read_parquet(self.directory / "out").sort_values("id")
-        self.assertEqual(found.y.tolist()[1:], (3 * pd.read_parquet(self.directory / "rows.parquet").x).tolist()[1:])
-        self.assertEqual(found.set_index("id").error.dropna().to_dict(), {0: "AssertionError: the id 0 is invalid"})
-        sizes = [len(line.split()) for line in log.read_text().splitlines()]
-        self.assertEqual(max(sizes), 40)
-        # Each of the two subprocesses repeats its first batch as a probe, and one batch was interrupted.
-        self.assertLessEqual(sum(sizes), len(found) + 3 * 40)
-        self.assertIn("max_error_fraction of scaled", self.run_job(write(0), state="failed")["error"])
 
     def test_an_exception_fails_the_job_once_with_its_traceback(self):
         self.cluster.add_worker()

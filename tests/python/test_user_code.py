@@ -24,6 +24,14 @@ def square(x: np.ndarray):
     print("squaring")
     return x * x
 
+class Power:
+    def __init__(self, pretrained):
+        self.exponent = int(pathlib.Path(pretrained, "model.bin").read_text())
+
+    def __call__(self, x: np.ndarray):
+        assert len(x) <= 50
+        return x**self.exponent
+
 def divide(x: float):
     return x / 0
 
@@ -86,6 +94,13 @@ class FeatureStep(Case):
             publish={"model": function.replace("_", "-")},
         )
 
+    def request_predictions(self, model):
+        with self.served(f"{model}@latest --allow-python") as url:
+            body = json.dumps({"dataframe_records": [{"x": x} for x in X[:5]]}).encode()
+            request = urllib.request.Request(f"{url}/invocations", body, {"Content-Type": "application/json"})
+            with urllib.request.urlopen(request) as response:
+                return json.load(response)["predictions"]
+
     def assert_run_fails(self, pattern):
         self.assertRegex(self.sheaf("run job.yaml --workers 1", codes=(1, 2)).stderr.decode(), f"(?s){pattern}")
 
@@ -96,11 +111,25 @@ class FeatureStep(Case):
         scored = pd.read_parquet(self.folder / "scored").sort_values("id").prediction
         features = np.column_stack([X, X * X])
         np.testing.assert_allclose(scored, LinearRegression().fit(features, ROWS.y).predict(features), atol=1e-4)
-        with self.served("square@latest --allow-python") as url:
-            body = json.dumps({"dataframe_records": [{"x": x} for x in X[:5]]}).encode()
-            request = urllib.request.Request(f"{url}/invocations", body, {"Content-Type": "application/json"})
-            with urllib.request.urlopen(request) as response:
-                self.assertEqual(json.load(response)["predictions"], list(scored)[:5])
+        self.assertEqual(self.request_predictions("square"), list(scored)[:5])
+
+    def test_the_weights_of_a_step_and_of_a_function_are_served_with_the_model(self):
+        (self.folder / "two.bin").write_text("2")
+        (self.folder / "three.bin").write_text("3")
+        power = {"call": "steps:Power", "batch_size": 50}
+        self.train(
+            "powers",
+            ROWS[:200].assign(y=X[:200] ** 3 - X[:200] ** 2),
+            python={"code": "src/"},
+            functions={"cubed": power | {"pretrained": "three.bin", "returns": "float64"}},
+            prepare="SELECT x, y, cubed(x) AS w FROM rows",
+            columns={"target": "y"},
+            features=[{"python": power | {"pretrained": "two.bin", "columns": "x", "returns": {"z": "float64"}}}],
+            train={"algorithm": "linear_regression", "l2": 0},
+        )
+        for weights in self.folder.glob("*.bin"):
+            weights.unlink()
+        np.testing.assert_allclose(self.request_predictions("powers"), X[:5] ** 3 - X[:5] ** 2, atol=1e-4)
 
     def test_an_exception_shows_the_line(self):
         self.write_job("divide")
