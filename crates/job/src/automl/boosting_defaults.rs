@@ -15,6 +15,8 @@ const OBJECTIVES: [&str; 4] = ["squared_error", "binary", "logistic", "multiclas
 const SIZE_LIMITS: [u64; 3] = [10_000, 100_000, 1_000_000];
 /// From this number of rows, the defaults keep the cost of the fixed ones.
 const LARGE_ROWS: u64 = 5_000_000;
+/// From this number of examples, a forecast has the defaults of a table.
+const LARGE_FORECAST_ROWS: u64 = 1_000_000;
 /// With early stopping, the limit on the trees of a smaller table is this many times higher.
 const EARLY_STOPPING_FACTOR: u32 = 4;
 
@@ -37,6 +39,24 @@ fn list_parameters(rows: u64, stops_early: bool) -> Vec<(&'static str, Value)> {
         ("colsample_bynode", number([0.5, 0.6, 1.0, 1.0])),
         ("noise_penalty", number([1.25, 3.0, 1.0, 1.0])),
         ("relative_l2", integer([10, 8, 30, 30])),
+    ]
+}
+
+/// Returns the parameters of a forecast. Its examples overlap in time, so they are easier to overfit than as many rows.
+fn list_forecast_parameters(rows: u64, stops_early: bool) -> Vec<(&'static str, Value)> {
+    if rows >= LARGE_FORECAST_ROWS {
+        return list_parameters(rows, stops_early);
+    }
+    let trees: u32 = if stops_early { 100 * EARLY_STOPPING_FACTOR } else { 100 };
+    vec![
+        ("trees", json!(trees)),
+        ("learning_rate", json!(0.1)),
+        ("max_leaves", json!(31)),
+        ("max_bins", json!(63)),
+        ("random_thresholds", json!(1.0)),
+        ("colsample_bynode", json!(0.5)),
+        ("noise_penalty", json!(8)),
+        ("relative_l2", json!(300)),
     ]
 }
 
@@ -78,7 +98,8 @@ impl Job {
         if is_set("trees") || is_set("learning_rate") || is_searched("objective") || is_searched("boosting") {
             return BTreeMap::new();
         }
-        let mut defaults = list_parameters(rows, train.params.get("early_stopping").is_some_and(Value::is_object));
+        let list = if self.forecast.is_some() { list_forecast_parameters } else { list_parameters };
+        let mut defaults = list(rows, train.params.get("early_stopping").is_some_and(Value::is_object));
         let has_statistics = rows < LARGE_ROWS && suits_category_statistics(self);
         defaults.extend(has_statistics.then_some(("category_statistics", Value::Bool(true))));
         defaults.retain(|&(name, _)| !is_set(name) && !list_alternatives(name).iter().copied().any(is_set));
