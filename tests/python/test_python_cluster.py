@@ -42,7 +42,8 @@ class BatchInference(FunctionCase):
             cluster.add_worker()
             job = self.inject_fault(cluster, self.write_inference(), "killed_worker")
             cluster.add_worker()
-            cluster.finish(job)
+            checks = {check["name"]: check["violations"] for check in cluster.finish(job)["result"]["checks"]}
+            self.assertEqual(checks["failed rows of scaled"], 1)
             self.assert_computed_once(subprocesses=2)
             summary = cluster.finish(cluster.submit(self.write_inference(0)), "failed")
             self.assertIn("max_error_fraction of scaled", summary["error"])

@@ -141,7 +141,7 @@ fn expand_shorthand(node: &YamlNode) -> YamlNode {
 /// Adds a `no_look_ahead` check to a training job whose tables have `time` columns, unless the job configures one.
 /// Removes the check if it is disabled. Also adds the checks of the Python tables that tolerate errors.
 pub fn add_implicit_checks(reader: &mut JobFileReader<'_>, job: &mut Job) {
-    job.checks.extend(job.tables.iter().filter_map(super::python::create_error_check));
+    job.checks.extend(job.tables.iter().flat_map(super::python::list_error_checks));
     let is_look_ahead = |check: &CheckSpec| check.rule.kind == no_look_ahead::NAME;
     let configured = job.checks.iter().any(is_look_ahead);
     job.checks.retain(|check| !(is_look_ahead(check) && no_look_ahead::is_disabled(&check.rule.args)));

@@ -184,16 +184,24 @@ fn read_error_fraction(
     Number::from_f64(fraction)
 }
 
-/// Returns the data check that enforces a table's `max_error_fraction`. Its samples are the failed rows.
-pub fn create_error_check(table: &TableSpec) -> Option<CheckSpec> {
-    let limit = table.python.as_ref()?.max_error_fraction.as_ref()?;
+/// Returns the data checks of a table's `max_error_fraction`: one enforces it, and one reports the failed rows.
+pub fn list_error_checks(table: &TableSpec) -> Vec<CheckSpec> {
+    let Some(limit) = table.python.as_ref().and_then(|python| python.max_error_fraction.as_ref()) else { return Vec::new() };
     let source = SqlDialect::Sheaf.quote(&table.name);
     let column = SqlDialect::Sheaf.quote(ERROR_COLUMN);
-    let fraction = format!("SELECT CAST(count({column}) AS DOUBLE) / greatest(count(*), 1) FROM {source}");
-    let text = format!("SELECT * FROM {source} WHERE {column} IS NOT NULL AND ({fraction}) > {limit}");
-    let rule = CheckRule { kind: "sql".to_owned(), args: json!({"text": text}) };
-    let name = format!("max_error_fraction of {}", table.name);
-    Some(CheckSpec { name, severity: CheckSeverity::Fail, filter: None, table: None, rule })
+    let fraction = format!("SELECT CAST(count({column}) AS DOUBLE) / greatest(count(*), 1) AS error_fraction FROM {source}");
+    let create_check = |subject: &str, severity: CheckSeverity, text: String| {
+        let rule = CheckRule { kind: "sql".to_owned(), args: json!({"text": text}) };
+        CheckSpec { name: format!("{subject} of {}", table.name), severity, filter: None, table: None, rule }
+    };
+    vec![
+        create_check(
+            "max_error_fraction",
+            CheckSeverity::Fail,
+            format!("SELECT * FROM ({fraction}) WHERE error_fraction > {limit}"),
+        ),
+        create_check("failed rows", CheckSeverity::Warn, format!("SELECT * FROM {source} WHERE {column} IS NOT NULL")),
+    ]
 }
 
 fn read_return_type(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Option<String> {
