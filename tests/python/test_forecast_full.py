@@ -2,7 +2,7 @@
 
 import numpy as np
 import pandas as pd
-from forecast_case import BOOSTING, LINEAR, ForecastCase, make_sales
+from forecast_case import BOOSTING, KEYS, LINEAR, ForecastCase, make_sales
 
 SALES = make_sales()
 
@@ -20,6 +20,18 @@ class Forecasts(ForecastCase):
                 self.assertLess(result["metrics"]["test"]["mase"], result["metrics"]["test"]["naive_mase"])
                 if name != "poisson":
                     self.assertEqual(result["tune"]["metric"], "mase")
+
+    def test_rows_that_a_search_has_refitted_on_are_not_plotted_as_forecasts(self):
+        result = self.fit("refit", SALES, train=LINEAR, tune={"space": {"train.l2": [0.01, 0.1]}}, split=None)
+        self.assertFalse(result["forecast"].get("samples"))
+
+    def test_default_boosting_does_not_overfit_short_random_walks(self):
+        """No forecast of a random walk is better than its last value."""
+        walks = 100 + np.random.default_rng(0).normal(size=(100, 40)).cumsum(axis=1)
+        rows = make_sales(100).groupby(KEYS).head(40).assign(units=walks.ravel())
+        train = {"algorithm": "gradient_boosting", "task": "regression"}
+        best = np.abs(walks[:, -7:] - walks[:, [-8]]).mean()
+        self.assertLess(self.fit("walks", rows, train=train)["metrics"]["test"]["mae"], 1.05 * best)
 
     def test_future_times_follow_the_calendar(self):
         sections = {"columns": {"target": "units", "time": "day"}, "split": None, "train": LINEAR}

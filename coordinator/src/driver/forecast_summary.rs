@@ -9,8 +9,8 @@ use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
 use sheaf_dataflow::forecast::first_values_request;
 use sheaf_dataflow::split::SplitRule;
 use sheaf_errors::ExecutionError;
-use sheaf_job::Job;
 use sheaf_job::forecast::{ForecastSpec, SERIES_COLUMN};
+use sheaf_job::{Job, SplitSpec};
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, CaseMetrics};
 use sheaf_learn_core::shard::DataSplit;
 use sheaf_model_spec::task::PredictionTask;
@@ -40,7 +40,9 @@ pub(super) async fn run(
     let seasons = settings.seasons_at(frequency);
     let summary = ForecastSummary { horizon: settings.horizon, frequency: frequency.to_string(), seasons, samples: Vec::new() };
     let ExampleSelection::History { cutoffs, .. } = &settings.selection else { return Ok(Some(summary)) };
-    let Some(cutoff) = cutoffs.last() else { return Ok(Some(summary)) };
+    // A search that has refitted on the validation period leaves no forecasts to plot, unless there is a test period.
+    let holds_out_rows = matches!(&job.split, Some(SplitSpec::Time(split)) if split.test.is_some() || split.validation.is_some());
+    let Some(cutoff) = cutoffs.last().filter(|_| holds_out_rows) else { return Ok(Some(summary)) };
     if let Some(summary) = driver.enter_phase::<ForecastSummary>("sample series", "").await? {
         return Ok(Some(summary));
     }
