@@ -13,7 +13,7 @@ use super::bins::clamp_to_f32_range;
 
 /// The target number of sampled rows.
 pub const SAMPLE_ROWS: u64 = 1 << 18;
-/// The number of columns sampled per step, which keeps a partial result below 64 MiB.
+/// The number of dense columns sampled per step, which keeps a partial result below 64 MiB.
 pub const COLUMNS_PER_STEP: usize = 32;
 /// The number of sorted runs up to which merging them is faster than sorting their keys again.
 const MAX_MERGED_RUNS: usize = 16;

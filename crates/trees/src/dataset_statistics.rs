@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::query_group::{self, query_ranges};
-use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, F32Column, FeatureKind};
 use sheaf_numeric::math;
 
 use super::MAX_SHARD_ROWS;
@@ -59,6 +59,8 @@ pub struct TreeDatasetStatistics {
     /// feature, its only element is the number of stored entries.
     #[serde(rename = "slots")]
     pub category_counts: Vec<Vec<u64>>,
+    /// An upper bound on each feature's number of training rows that are not zero.
+    pub max_nonzeros: Vec<u64>,
 }
 
 impl TreeDatasetStatistics {
@@ -112,6 +114,7 @@ impl TreeDatasetStatistics {
         }
         stats.category_counts =
             schema.features.iter().zip(&shard.columns).map(|(f, c)| count_categories(&f.kind, c, &train)).collect();
+        stats.max_nonzeros = shard.columns.iter().map(|column| bound_nonzeros(column, train.clone())).collect();
         Ok(stats)
     }
 
@@ -161,6 +164,7 @@ impl TreeDatasetStatistics {
         self.exposure.merge(&other.exposure);
         self.validation_weight.merge(&other.validation_weight);
         self.validation_rows += other.validation_rows;
+        self.max_nonzeros.iter_mut().zip(other.max_nonzeros).for_each(|(a, b)| *a += b);
         for (a, b) in self.category_counts.iter_mut().zip(other.category_counts) {
             a.iter_mut().zip(b).for_each(|(a, b)| *a += b);
         }
@@ -325,6 +329,18 @@ pub(crate) fn check_shape(schema: &EncodedSchema, shard: &EncodedShard) -> Resul
         return Err(LearnError::Data(format!("column `{}` of shard {index}: {problem}", feature.name)));
     }
     Ok(())
+}
+
+/// Counts the values other than zero in a numeric column, however it is stored. Returns the number of rows for any other.
+fn bound_nonzeros(column: &EncodedColumn, rows: std::ops::Range<usize>) -> u64 {
+    match column {
+        EncodedColumn::F32(F32Column::Narrow(column)) => {
+            column.count_values(rows).into_iter().filter(|(value, _)| *value != 0.0).map(|(_, count)| count).sum()
+        }
+        EncodedColumn::F32(F32Column::Plain(values)) => values[rows].iter().filter(|value| **value != 0.0).count() as u64,
+        EncodedColumn::F64(values) => values[rows].iter().filter(|value| **value != 0.0).count() as u64,
+        _ => rows.len() as u64,
+    }
 }
 
 /// Returns the element of [`TreeDatasetStatistics::category_counts`] for one feature.

@@ -32,9 +32,15 @@ impl TreeBoosting {
         features.filter(|(_, f)| matches!(f.kind, FeatureKind::Numeric { .. })).map(|(j, _)| j as u32).collect()
     }
 
-    /// Returns the columns that the next sampling step covers.
+    /// Returns the columns that the next sampling step covers. A sample only counts its zeros, so indicators need few steps.
     pub(super) fn next_columns(&self, state: &BoostingState) -> Vec<u32> {
-        self.numeric_features().into_iter().skip(state.numeric_bins.len()).take(COLUMNS_PER_STEP).collect()
+        let Some(stats) = &state.statistics else { return Vec::new() };
+        let mut values = 0u64;
+        let fits = |column: &u32| {
+            values += stats.max_nonzeros.get(*column as usize).copied().unwrap_or(stats.rows);
+            values <= COLUMNS_PER_STEP as u64 * stats.rows
+        };
+        self.numeric_features().into_iter().skip(state.numeric_bins.len()).take_while(fits).collect()
     }
 
     /// Samples the values of `columns` from the training rows of a shard.
