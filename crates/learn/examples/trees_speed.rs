@@ -189,9 +189,10 @@ fn time_kernels(shard: &EncodedShard, columns: usize) -> Result<(), LearnError> 
     let mut histogram = Histogram::new(0, CellLayout::uniform(columns));
     let all_rows_time = fastest_ns(|| histogram.add(&binned, &pairs, &all));
     let subset_time = fastest_ns(|| histogram.add(&binned, &pairs, &some));
-    let at = |node, j| PartitionSplit {
+    let bin_columns: Vec<_> = (0..columns).map(|j| binned.column(j)).collect();
+    let at = |node, j: usize| PartitionSplit {
         node,
-        column: binned.column(j),
+        column: &bin_columns[j],
         rule: SplitRule::Threshold { bin: 119, missing_left: false },
         missing_bin: 255,
     };

@@ -21,7 +21,7 @@ use super::gradient_pair::GradientScale;
 use super::gradients::{RowGradient, quantize_gradients};
 use super::layout::BinnedShard;
 use super::params::TreeSettings;
-use super::partition::{PartitionSplit, RowPartition};
+use super::partition::RowPartition;
 use super::step_context::TreeStepContext;
 use super::step_input::PartialTree;
 
@@ -41,22 +41,7 @@ pub(super) struct ActiveTree {
 impl ActiveTree {
     /// Applies the splits that have not been applied yet.
     fn apply(&mut self, simd_level: SimdLevel, bins: &BinMappers, binned: &BinnedShard, splits: &[BinnedSplit]) {
-        if let Some(sparse) = binned.sparse() {
-            sparse.apply_splits(simd_level, bins, &splits[self.applied_splits..], &mut self.partition);
-            self.applied_splits = splits.len();
-            return;
-        }
-        let to_partition_split = |&BinnedSplit { node, feature, rule, .. }: &BinnedSplit| {
-            let feature = feature as usize;
-            PartitionSplit {
-                node: node as usize,
-                column: binned.column(feature),
-                rule,
-                missing_bin: bins.features[feature].missing_bin(),
-            }
-        };
-        self.partition
-            .apply_splits(simd_level, &splits[self.applied_splits..].iter().map(to_partition_split).collect::<Vec<_>>());
+        binned.apply_splits(simd_level, bins, &splits[self.applied_splits..], &mut self.partition);
         self.applied_splits = splits.len();
     }
 }

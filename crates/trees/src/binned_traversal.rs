@@ -18,7 +18,7 @@ struct TraversalNode {
 
 /// Adds the leaf values of a tree, multiplied by `factor`, to the scores of whole groups of rows from `first_row`
 /// onward. Returns the first row that it did not update, which is `first_row` if the tree has no splits or a
-/// categorical one.
+/// categorical one, or if the shard does not store all columns.
 pub(super) fn add_leaf_values(
     (tree, factor): (&BinnedTree, f64),
     bins: &BinMappers,
@@ -26,10 +26,11 @@ pub(super) fn add_leaf_values(
     first_row: usize,
     scores: &mut [f64],
 ) -> usize {
+    let Some(columns) = binned.columns() else { return first_row };
     let Some(nodes) = to_traversal_nodes(tree, bins, binned.rows()) else { return first_row };
     let groups = scores[first_row..].as_chunks_mut::<INTERLEAVED_ROWS>().0;
     for (group, scores) in groups.iter_mut().enumerate() {
-        let columns = &binned.columns()[first_row + group * INTERLEAVED_ROWS..];
+        let columns = &columns[first_row + group * INTERLEAVED_ROWS..];
         let (mut positions, mut previous_sum) = ([0; INTERLEAVED_ROWS], 0);
         loop {
             for (row, position) in positions.iter_mut().enumerate() {
@@ -48,7 +49,7 @@ pub(super) fn add_leaf_values(
 }
 
 fn to_traversal_nodes(tree: &BinnedTree, bins: &BinMappers, rows: usize) -> Option<Vec<TraversalNode>> {
-    if bins.sparse.is_some() || tree.splits.is_empty() {
+    if tree.splits.is_empty() {
         return None;
     }
     let leaf = |node| TraversalNode { column_start: 0, left_child: node, right_bins: BinRange::new(0, 0) };

@@ -5,8 +5,11 @@
 //! feature bundling (EFB), but is exact even if the features are not exclusive. Every shard can therefore choose its own
 //! default bins without affecting the model.
 
-use std::sync::{Arc, OnceLock};
+use std::ops::Range;
+use std::sync::Arc;
 
+use sheaf_errors::LearnError;
+use sheaf_learn_core::spill::{SectionReader, StateSection};
 use sheaf_numeric::simd::prefetch;
 
 use super::CELLS_PER_FEATURE;
@@ -36,8 +39,8 @@ pub(super) struct BundledBins {
     /// The first word of each row, followed by the number of words.
     row_starts: Vec<u32>,
     words: Vec<[u16; SLOTS_PER_WORD]>,
-    /// The same entries by slot, once a node with most of the rows has been summed.
-    slot_rows: OnceLock<SlotRows>,
+    /// The same entries by slot.
+    slot_rows: SlotRows,
 }
 
 /// The default bins and the slots of a shard. A *slot* numbers a bin among the bins of all features. Shards with similar
@@ -49,12 +52,37 @@ struct SlotTable {
     first_slots: Vec<u16>,
 }
 
+impl SlotTable {
+    fn slots(&self, feature: usize) -> Range<usize> {
+        usize::from(self.first_slots[feature])..usize::from(self.first_slots[feature + 1])
+    }
+}
+
 /// The rows of each slot, in compressed sparse column form.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct SlotRows {
     /// The first position of each slot, followed by the number of entries.
-    starts: Vec<u32>,
+    starts: Vec<u64>,
     rows: Vec<u16>,
+}
+
+impl SlotRows {
+    fn get(&self, slot: usize) -> &[u16] {
+        &self.rows[self.starts[slot] as usize..self.starts[slot + 1] as usize]
+    }
+
+    fn expand(&self, table: &SlotTable, features: Range<usize>, rows: usize) -> Vec<u8> {
+        let mut columns = Vec::with_capacity(features.len() * rows);
+        for feature in features {
+            let start = columns.len();
+            columns.resize(start + rows, table.default_bins[feature]);
+            let column = &mut columns[start..];
+            for (bin, slot) in table.slots(feature).enumerate() {
+                self.get(slot).iter().for_each(|row| column[usize::from(*row)] = bin as u8);
+            }
+        }
+        columns
+    }
 }
 
 /// The packed sums of a node by slot. They can cover several shards, which then share the cost of [`Self::add_to_cells`].
@@ -93,14 +121,12 @@ impl SlotSums {
 
     /// Adds the sums to packed cells in natural bin order. The layout's features start at `first_feature`.
     pub fn add_to_cells(self, first_feature: usize, layout: &CellLayout, cells: &mut [u64]) {
-        let SlotTable { default_bins, first_slots } = &*self.table;
         for feature in layout.present_features() {
             let (cells, index, mut remainder) = (&mut cells[layout.cells(feature)], first_feature + feature, self.total);
-            let slots = usize::from(first_slots[index])..usize::from(first_slots[index + 1]);
-            for (cell, sum) in cells.iter_mut().zip(&self.sums[slots]) {
+            for (cell, sum) in cells.iter_mut().zip(&self.sums[self.table.slots(index)]) {
                 (*cell, remainder) = (cell.wrapping_add(*sum), remainder.wrapping_sub(*sum));
             }
-            let default_cell = &mut cells[usize::from(default_bins[index])];
+            let default_cell = &mut cells[usize::from(self.table.default_bins[index])];
             *default_cell = default_cell.wrapping_add(remainder);
         }
     }
@@ -125,7 +151,8 @@ impl BundledBins {
             first_slots.push(first_slots[feature].checked_add(bins)?);
         }
         let table = Arc::new(SlotTable { default_bins, first_slots });
-        let mut bundle = Self { table: Arc::clone(&table), row_starts: vec![0], words: Vec::new(), slot_rows: OnceLock::new() };
+        let mut bundle =
+            Self { table: Arc::clone(&table), row_starts: vec![0], words: Vec::new(), slot_rows: SlotRows::default() };
         let mut entries = Vec::new();
         for first_row in (0..rows).step_by(TILE_ROWS) {
             let tile = first_row..rows.min(first_row + TILE_ROWS);
@@ -138,7 +165,35 @@ impl BundledBins {
         }
         bundle.words.shrink_to_fit();
         bundle.row_starts.shrink_to_fit();
+        bundle.slot_rows = bundle.transpose();
         Some(bundle)
+    }
+
+    /// Returns the sections from which [`Self::load_columns`] restores the bins.
+    pub fn save(&self) -> Vec<StateSection<'_>> {
+        vec![
+            StateSection::constant(&self.table.default_bins),
+            StateSection::constant(&self.table.first_slots),
+            StateSection::constant(&self.slot_rows.starts),
+            StateSection::constant(&self.slot_rows.rows),
+        ]
+    }
+
+    /// Returns the column-major bins of a saved bundle.
+    pub fn load_columns(rows: usize, sections: &mut SectionReader<'_>) -> Result<Vec<u8>, LearnError> {
+        let table = SlotTable { default_bins: sections.array()?, first_slots: sections.array()? };
+        Ok(SlotRows { starts: sections.array()?, rows: sections.array()? }.expand(&table, 0..table.default_bins.len(), rows))
+    }
+
+    /// Returns the column-major bins of some features.
+    pub fn expand(&self, features: Range<usize>) -> Vec<u8> {
+        self.slot_rows.expand(&self.table, features, self.rows())
+    }
+
+    /// Returns the number of rows in which a feature is not in its default bin.
+    pub fn count_entries(&self, feature: usize) -> usize {
+        let slots = self.table.slots(feature);
+        (self.slot_rows.starts[slots.end] - self.slot_rows.starts[slots.start]) as usize
     }
 
     /// Appends `rows` rows from their (row, slot) pairs, with a counting sort.
@@ -161,7 +216,7 @@ impl BundledBins {
     /// Returns the heap size in bytes.
     pub fn bytes(&self) -> usize {
         let by_row = size_of_val(self.row_starts.as_slice()) + size_of_val(self.words.as_slice());
-        let by_slot = self.slot_rows.get().map_or(0, |slots| size_of_val(&slots.starts[..]) + size_of_val(&slots.rows[..]));
+        let by_slot = size_of_val(self.slot_rows.starts.as_slice()) + size_of_val(self.slot_rows.rows.as_slice());
         3 * self.table.first_slots.len() + by_row + by_slot
     }
 
@@ -201,9 +256,9 @@ impl BundledBins {
 
     /// Lists the rows of each slot, with a counting sort.
     fn transpose(&self) -> SlotRows {
-        let mut starts = vec![0u32; self.slot_count() + 1];
+        let mut starts = vec![0u64; self.slot_count() + 1];
         (0..self.rows()).flat_map(|row| self.row_slots(row)).for_each(|slot| starts[usize::from(slot)] += 1);
-        let entries = starts.iter_mut().fold(0u32, |start, count| start + std::mem::replace(count, start));
+        let entries = starts.iter_mut().fold(0u64, |start, count| start + std::mem::replace(count, start));
         let mut positions = starts.clone();
         let mut rows = vec![0; entries as usize];
         for row in 0..self.rows() {
@@ -229,9 +284,8 @@ impl BundledBins {
             &node_pairs[..]
         };
         let total = pairs.iter().copied().fold(0, u64::wrapping_add);
-        let slots = self.slot_rows.get_or_init(|| self.transpose());
-        for (sum, bounds) in sums.iter_mut().zip(slots.starts.windows(2)) {
-            let rows = &slots.rows[bounds[0] as usize..bounds[1] as usize];
+        for (slot, sum) in sums.iter_mut().enumerate() {
+            let rows = self.slot_rows.get(slot);
             // SAFETY: `transpose` lists only rows of the shard, and `pairs` has an element for each of those.
             *sum = rows.iter().map(|row| unsafe { *pairs.get_unchecked(usize::from(*row)) }).fold(*sum, u64::wrapping_add);
         }

@@ -457,9 +457,10 @@ mod tests {
 
     fn naive_histogram(binned: &BinnedShard, pairs: &[[i32; 2]], rows: &[u16], features: &[usize]) -> Vec<GradientPair> {
         let mut out = vec![[0; 2]; binned.features() * CELLS_PER_FEATURE];
-        for &row in rows {
-            for &j in features {
-                let cell = &mut out[j * CELLS_PER_FEATURE + usize::from(binned.column(j)[usize::from(row)])];
+        for &j in features {
+            let column = binned.column(j);
+            for &row in rows {
+                let cell = &mut out[j * CELLS_PER_FEATURE + usize::from(column[usize::from(row)])];
                 cell[0] += i64::from(pairs[usize::from(row)][0]);
                 cell[1] += i64::from(pairs[usize::from(row)][1]);
             }
@@ -562,7 +563,7 @@ mod tests {
                 .for_each(|part| histogram.add(&binned, &[pack(0, 1); 2_000], &SEQUENTIAL_ROWS[part]));
             assert_eq!(into_pairs(histogram)[7 * CELLS_PER_FEATURE..][..2], [[0, 1_960], [0, 40]]);
         }
-        assert!(binned.bytes() < rows * features * 11 / 10);
+        assert!(binned.bytes() < rows * features / 5);
     }
 
     #[test]

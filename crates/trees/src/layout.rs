@@ -2,8 +2,11 @@
 //!
 //! The bins are stored twice: row-major for building histograms, and column-major for partitioning rows. The row-major
 //! layout packs the bins of eight features into each 64-bit word. A shard with [`BundledBins`] builds its histograms
-//! from those, and has no row-major bins unless they are asked for.
+//! from those, and has no row-major bins unless they are asked for. It also drops the columns that the bundle can
+//! restore quickly.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::OnceLock;
 
@@ -13,12 +16,16 @@ use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard};
 use sheaf_numeric::simd::SimdLevel;
 
 use super::BINS_PER_WORD;
+use super::binned_tree::BinnedSplit;
 use super::bins::{BinMappers, bin_column};
 use super::bundled_bins::BundledBins;
+use super::partition::{PartitionSplit, RowPartition};
 use super::sparse_layout::SparseBins;
 
 /// Rows that are transposed together, so that their output stays in the CPU cache.
 const TILE_ROWS: usize = 512;
+/// A bundled column is not stored if it has at least this many rows for each one outside its default bin.
+const MIN_ROWS_PER_ENTRY: usize = 16;
 
 /// One aligned cache line, so that a row spans as few lines as possible.
 #[derive(Debug, Clone, Copy)]
@@ -39,7 +46,7 @@ pub(super) const fn bin_swizzle(feature: usize) -> u8 {
 }
 
 /// The binned rows of a shard.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct BinnedShard {
     rows: usize,
     features: usize,
@@ -49,6 +56,8 @@ pub struct BinnedShard {
     lines: OnceLock<Vec<CacheLine>>,
     /// The column-major bins.
     columns: Vec<u8>,
+    /// If there is a bundle, the features that `columns` has, in ascending order.
+    stored_features: Vec<usize>,
     /// The bins other than the most frequent ones, if they are few.
     bundle: Option<BundledBins>,
     /// The bins of sparse features. If present, there are no dense features.
@@ -90,18 +99,25 @@ impl BinnedShard {
         Ok(Self::from_columns(rows, features, columns))
     }
 
-    /// Builds the bundle or the row-major layout from the column-major one, which is the only one that is spilled.
+    /// Builds the bundle or the row-major layout from the column-major one.
     pub(super) fn from_columns(rows: usize, features: usize, columns: Vec<u8>) -> Self {
-        let bundle = BundledBins::new(rows, &columns);
-        let mut binned = Self { rows, features, stride: stride(features), lines: OnceLock::new(), columns, bundle, sparse: None };
-        if binned.bundle.is_none() {
+        let mut binned = Self { rows, features, stride: stride(features), ..Self::default() };
+        if let Some(bundle) = BundledBins::new(rows, &columns) {
+            binned.stored_features = (0..features).filter(|j| bundle.count_entries(*j) * MIN_ROWS_PER_ENTRY > rows).collect();
+            let stored: Vec<&[u8]> = binned.stored_features.iter().map(|j| &columns[j * rows..][..rows]).collect();
+            binned.columns = stored.concat();
+            binned.bundle = Some(bundle);
+        } else {
+            binned.columns = columns;
             binned.lines = binned.build_lines().into();
         }
         binned
     }
 
     fn build_lines(&self) -> Vec<CacheLine> {
-        let Self { rows, stride, ref columns, .. } = *self;
+        let Self { rows, stride, .. } = *self;
+        let expanded = self.bundle.as_ref().map(|bundle| bundle.expand(0..self.features));
+        let columns = expanded.as_ref().unwrap_or(&self.columns);
         let mut lines = vec![CacheLine([0; 8]); (rows * stride).div_ceil(8)];
         for first_row in (0..rows).step_by(TILE_ROWS) {
             for (word_index, group) in columns.chunks(rows * BINS_PER_WORD).enumerate() {
@@ -127,12 +143,12 @@ impl BinnedShard {
                 words[feature / BINS_PER_WORD] ^= to_word(feature, bin ^ default_bins[feature]);
             }
         }
-        Self { rows: rows.len(), features, stride, lines: lines.into(), columns: Vec::new(), bundle: None, sparse: None }
+        Self { rows: rows.len(), features, stride, lines: lines.into(), ..Self::default() }
     }
 
     /// Wraps the bins of sparse features.
     pub(super) fn from_sparse(rows: usize, sparse: SparseBins) -> Self {
-        Self { rows, features: 0, stride: 0, lines: Vec::new().into(), columns: Vec::new(), bundle: None, sparse: Some(sparse) }
+        Self { rows, lines: Vec::new().into(), sparse: Some(sparse), ..Self::default() }
     }
 
     pub(super) fn bundle(&self) -> Option<&BundledBins> {
@@ -166,13 +182,41 @@ impl BinnedShard {
     }
 
     /// Returns the bins of one feature.
-    pub fn column(&self, feature: usize) -> &[u8] {
-        &self.columns[feature * self.rows..(feature + 1) * self.rows]
+    pub fn column(&self, feature: usize) -> Cow<'_, [u8]> {
+        let position = match (&self.bundle, self.stored_features.binary_search(&feature)) {
+            (None, _) => feature,
+            (Some(_), Ok(position)) => position,
+            (Some(bundle), Err(_)) => return Cow::Owned(bundle.expand(feature..feature + 1)),
+        };
+        Cow::Borrowed(&self.columns[position * self.rows..][..self.rows])
     }
 
-    /// Returns the bins of all features in column-major order.
-    pub(super) fn columns(&self) -> &[u8] {
-        &self.columns
+    /// Returns the bins of all features in column-major order, unless they are sparse or bundled.
+    pub(super) fn columns(&self) -> Option<&[u8]> {
+        (self.bundle.is_none() && self.sparse.is_none()).then_some(self.columns.as_slice())
+    }
+
+    /// Applies splits to a partition of these rows.
+    pub(super) fn apply_splits(
+        &self,
+        simd_level: SimdLevel,
+        bins: &BinMappers,
+        splits: &[BinnedSplit],
+        partition: &mut RowPartition,
+    ) {
+        if let Some(sparse) = &self.sparse {
+            return sparse.apply_splits(simd_level, bins, splits, partition);
+        }
+        let mut columns: BTreeMap<u32, Cow<'_, [u8]>> = BTreeMap::new();
+        for split in splits {
+            columns.entry(split.feature).or_insert_with(|| self.column(split.feature as usize));
+        }
+        let to_partition_split = |&BinnedSplit { node, feature, rule, .. }: &BinnedSplit| {
+            let missing_bin = bins.features[feature as usize].missing_bin();
+            PartitionSplit { node: node as usize, column: &columns[&feature], rule, missing_bin }
+        };
+        let splits: Vec<PartitionSplit<'_>> = splits.iter().map(to_partition_split).collect();
+        partition.apply_splits(simd_level, &splits);
     }
 
     /// Returns the heap size in bytes.
@@ -258,6 +302,18 @@ mod tests {
                     "row {row}, feature {feature}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn a_bundled_shard_restores_its_columns() {
+        let (rows, features) = (700, 75);
+        let bin = |row: usize, j: usize| if j % 40 == 5 || (row + j).is_multiple_of(31) { row as u8 } else { j as u8 % 3 };
+        let columns: Vec<u8> = (0..features).flat_map(|j| (0..rows).map(move |row| bin(row, j))).collect();
+        let binned = BinnedShard::from_columns(rows, features, columns.clone());
+        assert_eq!(binned.stored_features, [5, 45]);
+        for (feature, column) in columns.chunks(rows).enumerate() {
+            assert_eq!(&binned.column(feature)[..], column);
         }
     }
 

@@ -16,6 +16,7 @@ use super::active_trees::{ActiveTrees, ActiveTreesHeader};
 use super::binned_traversal;
 use super::binned_tree::BinnedTree;
 use super::bins::BinMappers;
+use super::bundled_bins::BundledBins;
 use super::dataset_statistics::is_valid_row;
 use super::dropout::DroppedTrees;
 use super::exact_sum::ExactSum;
@@ -56,6 +57,7 @@ struct ScoredHeader {
     rows: usize,
     features: usize,
     is_sparse: bool,
+    is_bundled: bool,
     trees: usize,
     #[serde(rename = "has_earlier")]
     has_warm_start: bool,
@@ -100,10 +102,9 @@ impl ScoredShard {
     /// Returns the sections to spill: the bins, which never change, then the arrays that change once per tree, and last
     /// the row partitions, which change with every split.
     pub(super) fn save(&self) -> Vec<StateSection<'_>> {
-        let mut sections = vec![match self.binned.sparse() {
-            Some(sparse) => StateSection::constant(sparse.entries()),
-            None => StateSection::constant(self.binned.columns()),
-        }];
+        let mut sections = self.binned.bundle().map(BundledBins::save).unwrap_or_default();
+        sections.extend(self.binned.sparse().map(|sparse| StateSection::constant(sparse.entries())));
+        sections.extend(self.binned.columns().map(StateSection::constant));
         sections.extend(self.warm_start_scores.as_deref().map(StateSection::constant));
         sections.extend([StateSection::array(&self.scores), StateSection::array(&self.gradients)]);
         sections.extend(self.dropped_scores.as_ref().map(|(_, dropped_scores)| StateSection::array(dropped_scores)));
@@ -111,6 +112,7 @@ impl ScoredShard {
             rows: self.binned.rows(),
             features: self.binned.features(),
             is_sparse: self.binned.sparse().is_some(),
+            is_bundled: self.binned.bundle().is_some(),
             trees: self.trees,
             has_warm_start: self.warm_start_scores.is_some(),
             dropout_round: self.dropped_scores.as_ref().map(|(round, _)| *round),
@@ -123,10 +125,20 @@ impl ScoredShard {
 
     /// Restores the state from the sections of [`ScoredShard::save`].
     pub(super) fn load(sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
-        let ScoredHeader { rows, features, is_sparse, trees, has_warm_start, dropout_round, gradient_stats, active_trees } =
-            sections.header()?;
+        let ScoredHeader {
+            rows,
+            features,
+            is_sparse,
+            is_bundled,
+            trees,
+            has_warm_start,
+            dropout_round,
+            gradient_stats,
+            active_trees,
+        } = sections.header()?;
         let binned = match is_sparse {
             true => BinnedShard::from_sparse(rows, SparseBins::from_entries(rows, sections.array()?)),
+            false if is_bundled => BinnedShard::from_columns(rows, features, BundledBins::load_columns(rows, sections)?),
             false => BinnedShard::from_columns(rows, features, sections.array()?),
         };
         let warm_start_scores = has_warm_start.then(|| sections.array()).transpose()?;
@@ -268,9 +280,10 @@ impl ScoredShard {
             return Ok(());
         };
         let has_all_rows = active_tree.partition.rows() == shard.range(DataSplit::Train).len();
+        let has_simd_traversal = updater.simd_tree.is_some() && self.binned.columns().is_some();
         // Traverse the tree if the partition lacks some of its splits, or if it covers only a sample and SIMD traversal
         // is available.
-        if active_tree.applied_splits < tree.growth_split_count() || (!has_all_rows && updater.simd_tree.is_some()) {
+        if active_tree.applied_splits < tree.growth_split_count() || (!has_all_rows && has_simd_traversal) {
             updater.add(&self.binned, 0, scores);
         } else {
             prefetch_slice(scores);
@@ -395,7 +408,7 @@ impl<'a> ScoreUpdater<'a> {
 
     /// Updates the scores of all rows from `first_row` onward.
     fn add(&self, binned: &BinnedShard, first_row: usize, scores: &mut [f64]) {
-        match self.simd_tree.as_ref().zip(binned.columns().get(first_row..)) {
+        match self.simd_tree.as_ref().zip(binned.columns().and_then(|columns| columns.get(first_row..))) {
             Some((simd_tree, bins)) => simd_tree.add(self.simd_level, bins, binned.rows(), &mut scores[first_row..]),
             None if first_row == scores.len() => {}
             None => {
@@ -407,24 +420,25 @@ impl<'a> ScoreUpdater<'a> {
 
     /// Updates the scores of the given rows without SIMD traversal.
     fn add_rows(&self, binned: &BinnedShard, rows: impl Iterator<Item = usize>, scores: &mut [f64]) {
-        if let Some(sparse) = binned.sparse() {
+        let Some(columns) = binned.columns() else {
             let rows: Vec<u16> = rows.map(|row| row as u16).collect();
             if rows.is_empty() {
                 return;
             }
             let mut partition = RowPartition::new(rows);
-            sparse.apply_splits(self.simd_level, self.bins, &self.tree.splits, &mut partition);
+            binned.apply_splits(self.simd_level, self.bins, &self.tree.splits, &mut partition);
             for (leaf, _) in self.node_splits.iter().enumerate().filter(|(_, split)| split.is_none()) {
                 partition.node(leaf).iter().for_each(|&row| scores[usize::from(row)] += self.tree.values[leaf] * self.factor);
             }
             return;
-        }
+        };
         for row in rows {
             let mut node = 0;
             while let Some(index) = self.node_splits[node] {
                 let split = &self.tree.splits[index as usize];
                 let feature = split.feature as usize;
-                let is_left = split.rule.goes_left(binned.column(feature)[row], self.bins.features[feature].missing_bin());
+                let is_left =
+                    split.rule.goes_left(columns[feature * binned.rows() + row], self.bins.features[feature].missing_bin());
                 node = 2 * index as usize + 2 - usize::from(is_left);
             }
             scores[row] += self.tree.values[node] * self.factor;

@@ -409,7 +409,7 @@ mod tests {
     fn rows_and_histograms_give_the_same_splits() {
         let (bins, binned, mut pairs) = rows(1_000);
         // The rows in which the first feature is missing have weight zero.
-        pairs.iter_mut().zip(binned.column(0)).filter(|(_, bin)| **bin == u8::MAX).for_each(|(pair, _)| *pair = 0);
+        pairs.iter_mut().zip(binned.column(0).iter()).filter(|(_, bin)| **bin == u8::MAX).for_each(|(pair, _)| *pair = 0);
         let features: Vec<u32> = (0..FEATURES as u32).collect();
         let defaults = SplitRegularization { min_samples_leaf: 1, ..TreeSettings::for_tests().regularization };
         let variants = [
