@@ -118,6 +118,13 @@ impl NodeSumsReader<'_> {
         }
     }
 
+    /// Makes later reads of a small node build only the requested feature, and not its neighbors.
+    pub(super) fn stop_reading_ahead(&mut self) {
+        if let NodeSumsReader::Rows(rows) = self {
+            rows.stop_reading_ahead();
+        }
+    }
+
     /// Replaces `out` with the bins of a feature whose sums are not zero, and those sums, in ascending order.
     pub fn occupied_bins(&mut self, feature: usize, out: &mut Vec<(u8, GradientPair)>) {
         if let NodeSumsReader::Rows(rows) = self

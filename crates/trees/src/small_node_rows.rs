@@ -276,6 +276,11 @@ impl<'a> SmallNodeReader<'a> {
         FeatureHistogram::Packed(&self.cells[position])
     }
 
+    pub(super) fn stop_reading_ahead(&mut self) {
+        self.loads_words = false;
+        self.cells.truncate(1);
+    }
+
     /// Returns whether the node has so few rows that [`Self::occupied_bins`] is faster than a scan of all cells.
     pub(super) fn is_sparse(&self) -> bool {
         self.node.words.len() <= MAX_SPARSE_ROWS * self.node.stride()

@@ -153,6 +153,7 @@ pub fn find_best_split(
         && let FeatureBins::Numeric { edges, centers } = &bins.features[*feature as usize]
         && random_bits(*feature).is_none()
     {
+        reader.stop_reading_ahead();
         *bin = center_in_gap(reader.feature(*feature as usize - node.first_feature), edges, centers, usize::from(*bin)) as u8;
     }
     best
