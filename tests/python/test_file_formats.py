@@ -8,6 +8,7 @@ import re
 import subprocess
 
 import duckdb
+import numpy as np
 import polars as pl
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -202,3 +203,38 @@ class Encodings(FormatCase):
                 self.assertRegex(self.error(f"data head {table}"), "invalid UTF-8 data for line [23] .*--encoding")
         shown = self.sheaf("data head fields.csv --encoding latin1 -o json").stdout
         self.assertEqual([json.loads(shown)], pl.read_csv(self.folder / "fields.csv", encoding="latin-1").to_dicts())
+
+
+class ByteColumns(FormatCase):
+    def test_shards_have_the_bytes_that_pyarrow_reads(self):
+        rng, count = np.random.default_rng(5), 18_000
+        fallback = {"dictionary_pagesize_limit": 300, "write_batch_size": 50}
+        tiny_pages = {"data_page_size": 20, "write_batch_size": 101}
+        layouts = [
+            {"compression": "none"},
+            {"compression": "zstd", "data_page_version": "2.0", **tiny_pages},
+            {"compression": "lz4", "write_page_index": True, **tiny_pages},
+            {"version": "1.0", **fallback},
+            {"compression": "gzip", "data_page_version": "2.0", "write_page_index": True, **fallback},
+            {"use_dictionary": ["rare", "holes"], "row_group_size": 17_999},
+        ]
+        (self.folder / "bytes").mkdir()
+        for index, layout in enumerate(layouts):
+            signed = rng.integers(-128, 128, count, dtype="int8")
+            columns = {
+                "rare": (rng.random(count) < 0.02).astype("int8"),
+                "id": np.arange(count) + index * count,
+                "constant": np.full(count, 200, "uint8"),
+                "holes": pa.array(signed.view("uint8"), mask=rng.random(count) < 0.3),
+                "gaps": pa.array(signed // 32, mask=np.arange(count) % 5_000 < 700),
+                "empty": pa.nulls(count, pa.int8()),
+            }
+            table = pa.table(columns).append_column(pa.field("required", pa.int8(), nullable=False), [signed])
+            pq.write_table(table, self.folder / f"bytes/{index}.parquet", **layout)
+        # Shards of this size start after the first batches of a row group.
+        self.write("copy", tables={"t": "bytes"}, shard_rows=17_000, write={"prepared": "copy"})
+        self.sheaf("run copy.yaml --workers 2 --threads 1")
+        self.assertGreater(len(list(self.folder.glob("copy/*.parquet"))), 3, "one task read several shards")
+        copy, expected = (pq.read_table(self.folder / name).sort_by("id") for name in ("copy", "bytes"))
+        for name in expected.column_names:
+            self.assertTrue(copy[name].equals(expected[name]), name)
