@@ -29,14 +29,18 @@ impl RowFormat for LinesFormat {
 /// Returns the next lines, or `None` at the end of the file.
 fn read_batch(file: &mut FileInput, line_number: &mut u64) -> Result<Option<RecordBatch>, String> {
     let mut lines = StringBuilder::new();
-    let mut line = String::new();
+    let mut line = Vec::new();
     while lines.len() < BATCH_ROWS && lines.values_slice().len() < BATCH_BYTES {
         line.clear();
         *line_number += 1;
-        match file.take(MAX_RECORD_BYTES as u64).read_line(&mut line).map_err(|error| format!("line {line_number}: {error}"))? {
+        match file
+            .take(MAX_RECORD_BYTES as u64)
+            .read_until(b'\n', &mut line)
+            .map_err(|error| format!("line {line_number}: {error}"))?
+        {
             0 => break,
             MAX_RECORD_BYTES => return Err(format!("line {line_number}: longer than {} GiB", MAX_RECORD_BYTES >> 30)),
-            _ => lines.append_value(line.lines().next().unwrap_or_default()),
+            _ => lines.append_value(String::from_utf8_lossy(&line).lines().next().unwrap_or_default()),
         }
     }
     if lines.is_empty() {
