@@ -33,15 +33,14 @@ fn read_batch(file: &mut FileInput, line_number: &mut u64) -> Result<Option<Reco
     while lines.len() < BATCH_ROWS && lines.values_slice().len() < BATCH_BYTES {
         line.clear();
         *line_number += 1;
-        match file
-            .take(MAX_RECORD_BYTES as u64)
-            .read_until(b'\n', &mut line)
-            .map_err(|error| format!("line {line_number}: {error}"))?
-        {
+        match file.take(MAX_RECORD_BYTES as u64).read_until(b'\n', &mut line).map_err(|e| format!("line {line_number}: {e}"))? {
             0 => break,
             MAX_RECORD_BYTES => return Err(format!("line {line_number}: longer than {} GiB", MAX_RECORD_BYTES >> 30)),
-            _ => lines.append_value(String::from_utf8_lossy(&line).lines().next().unwrap_or_default()),
+            _ => {}
         }
+        let text = str::from_utf8(&line)
+            .map_err(|error| format!("line {line_number}: {error}; convert the file to UTF-8, for example with `iconv`"))?;
+        lines.append_value(text.lines().next().unwrap_or_default());
     }
     if lines.is_empty() {
         return Ok(None);
