@@ -65,6 +65,13 @@ class RowOrder(Case):
         self.assertEqual(written.sort_by("id")["city"].to_pylist(), CITIES * 60)
         pd.testing.assert_frame_equal(self.query("cities", "SELECT id, city FROM t ORDER BY id"), self.rows)
 
+    def test_text_output(self):
+        text = {"extension": "csv.gz", "header": "id,p"}
+        self.save("lines", "parquet", "SELECT concat(id, ',', p) AS line FROM t ORDER BY n", ordered=True, text=text)
+        rows = pd.concat(map(pd.read_csv, sorted((self.folder / "lines").glob("*.csv.gz"))))
+        self.assertEqual(rows.values.tolist(), [[i, i // 100] for i in range(300)])
+        self.assertIn(b"one column", self.save("wide", "parquet", "SELECT * FROM t", codes=(2,), text=text).stderr)
+
     def test_a_new_delta_table_is_partitioned(self):
         self.save("lake", "parquet", "SELECT id, city FROM t", partition_by=["city"], format="delta")
         table = deltalake.DeltaTable(self.folder / "lake")

@@ -10,7 +10,7 @@ from pyspark.sql.connect import proto
 from pyspark.sql.types import BooleanType, NumericType
 
 from ._context import Context
-from ._errors import AnalysisError
+from ._errors import AnalysisError, UnsupportedError
 from ._expressions import Translator
 from ._frame import Column, Frame, SortKey
 from ._functions import AGGREGATES
@@ -33,6 +33,8 @@ def aggregate(context: Context, node: proto.Aggregate) -> Frame:
         )
     if node.group_type == node.GROUP_TYPE_GROUPBY or not groups:
         return _aggregate_groups(scope, groups, values)
+    if len({group.sql for group in groups}) < len({group.name.lower() for group in groups}):
+        raise UnsupportedError("grouping sets with both a column and its copy", "copy it after the aggregation")
     if node.group_type == node.GROUP_TYPE_GROUPING_SETS:
         ids = {old.sql: new.sql for old, new in zip(written, groups, strict=True)}
         sets = [[ids.get(c.sql, c.sql) for c in scope.outputs(item.grouping_set)] for item in node.grouping_sets]

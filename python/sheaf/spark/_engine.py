@@ -26,7 +26,7 @@ from .._program import InvalidJob, SheafError, call, call_json
 from .._yaml import literal as escape_parameters
 from ._errors import AnalysisError
 from ._frame import Column, Frame, SortKey
-from ._steps import Query, Step, new_id, new_name, render
+from ._steps import Query, Step, find_ids, new_id, new_name, render
 from ._types import from_arrow_type, parse_type, type_sql
 from ._worker import find_arrow_type
 
@@ -132,10 +132,11 @@ class Engine:
         """Returns a location at which the workers can store frames."""
         return str(self.folder) if self.cluster.is_local else self._conf.get("spark.sheaf.scratch")
 
-    def store(self, frame: Frame) -> Frame:
-        """Computes a frame once, so that later queries read its rows instead of its lineage."""
+    def store(self, frame: Frame, statement: str = "") -> Frame:
+        """Computes a frame once, with the hidden columns that `statement` needs, for later queries to read."""
         self.to_cache.pop(frame.step, None)
-        ids = frame.list_ids()
+        hidden = find_ids([statement, frame.partition or ""]) & frame.step.ids
+        ids = list(dict.fromkeys([*frame.list_ids(), *sorted(hidden)]))
         if frame.step.stored is None or not frame.step.stored.ids.issuperset(ids):
             types = dict(zip(ids, self.types(frame, [Column("", id_) for id_ in ids]), strict=True))
             items = ", ".join(f"{_encode(id_, kind)} AS {id_[2:]}" for id_, kind in types.items())
@@ -165,10 +166,9 @@ class Engine:
         if "train" in sections and self._declare_code(query):
             # A model stores its query with the code, and must not contain a pickle.
             for frame in frames:
-                self.store(frame)
+                self.store(frame, statement)
             query = self._prepare(statement, frames)
-        if not query.tables:
-            query = self._add_file(query)
+        query = self.require_table(query)
         with self._locate_errors(query), self._open_job(query, prepare=query.sql, **sections) as (arguments, env):
             result = call_json(["submit", *arguments, "--watch"], env=env, is_notice=_is_error, use_server=True)
         return Run(result["job"], self.cluster, result)
@@ -179,8 +179,10 @@ class Engine:
         namespaces = call_json(["namespaces", "list"], env=self.cluster.env())
         return [root for namespace in namespaces for root in namespace["allowed_locations"]]
 
-    def _add_file(self, query: Query) -> Query:
+    def require_table(self, query: Query) -> Query:
         """Joins generated rows, such as a range, with a file of one row, because a job must read a table."""
+        if query.tables:
+            return query
         file = self.from_arrow(pa.table({"one": [1]})).step
         source = query.steps[0].sources[0]
         sql = query.sql.replace(f" FROM {source}", f" FROM {file.sources[0]} CROSS JOIN {source}", 1)

@@ -15,6 +15,13 @@ class AnalysisError(SparkError):
     java_class = "org.apache.spark.sql.AnalysisException"
 
 
+class PathExistsError(AnalysisError):
+    """An output exists, and may not be changed."""
+
+    def __init__(self, path: object) -> None:
+        super().__init__(f"[PATH_ALREADY_EXISTS] Path {path} already exists. Overwrite it, or choose another path.")
+
+
 class ParseError(SparkError):
     """SQL text or a type is malformed."""
 

@@ -12,6 +12,8 @@ from ._errors import AnalysisError
 from ._steps import Step, new_id
 from ._text import quote
 
+SINGLE_PARTITION = "0"
+
 
 @dataclass(frozen=True)
 class Column:
@@ -48,6 +50,8 @@ class SortKey:
     direction: str = "ASC NULLS FIRST"
     is_position: bool = False
     """Whether the key is an ascending integer, so that the branches of a union can share a column for it."""
+    is_branch: bool = False
+    """Whether the key numbers the branches of a union, so that it has few values."""
 
     def __str__(self) -> str:
         return f"{self.sql} {self.direction}"
@@ -76,6 +80,8 @@ class Frame:
     """The keys that a join by names has left out, which can still be selected through their side."""
     filters: int = 0
     """The number of filters below. It enters random numbers, or the split of a split would reuse those of its seed."""
+    partition: str | None = None
+    """The number of a row's partition, if the program has asked for certain rows to be together."""
 
     @property
     def order(self) -> tuple[SortKey, ...]:
@@ -164,7 +170,13 @@ class Frame:
         step = Step(inputs, {}, (source,), self.step.ids | right.step.ids)
         columns = _pad(self.columns, kind in ("RIGHT", "FULL")) + _pad(right.columns, kind in ("LEFT", "FULL"))
         return replace(
-            self, step=step, columns=columns, key=self.key + right.key, dropped=(), plans=right.plans | self.plans
+            self,
+            step=step,
+            columns=columns,
+            key=self.key + right.key,
+            dropped=(),
+            partition=None,
+            plans=right.plans | self.plans,
         )
 
     def with_new_ids(self) -> Frame:

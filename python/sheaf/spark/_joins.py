@@ -75,7 +75,7 @@ def set_operation(context: Context, node: proto.SetOperation) -> Frame:
     right = context.plan(node.right_input)
     if node.by_name:
         if node.allow_missing_columns:
-            left, right = _add_missing(left, right), _add_missing(right, left)
+            left, right = add_missing(left, right), add_missing(right, left)
         if len(left.columns) == len(right.columns):
             right = right.select([right.column(column.name) for column in left.columns])
             _check_fields(context, left, right)
@@ -90,8 +90,7 @@ def set_operation(context: Context, node: proto.SetOperation) -> Frame:
     branches = [*(context.unions.get(left.step, [left]) if is_nested else [left]), right]
     both = union(branches)
     context.unions[both.step] = branches
-    ids = {old.sql: new.sql for old, new in zip(left.columns, both.columns, strict=True)}
-    both = replace(both, plans=left.remap_plans(ids))
+    both = replace(both, plans=_follow_columns(left, both))
     return both if node.is_all else distinct(both)
 
 
@@ -113,11 +112,20 @@ def _match_rows(context: Context, node: proto.SetOperation, left: Frame, right: 
 def _widen(frame: Frame, types: Sequence[DataType]) -> Frame:
     pairs = zip(frame.columns, types, strict=True)
     result = frame.select([replace(c, sql=f"CAST({c.sql} AS {type_sql(kind)})", type=kind) for c, kind in pairs])
-    ids = {old.sql: new.sql for old, new in zip(frame.columns, result.columns, strict=True)}
-    return replace(result, plans=frame.remap_plans(ids))
+    return replace(result, plans=_follow_columns(frame, result))
 
 
-def _add_missing(frame: Frame, other: Frame) -> Frame:
+def _follow_columns(old: Frame, new: Frame) -> dict[int, tuple[Column, ...]]:
+    """Maps `plans` by position. A column and its copy share an ID, but differ after a union, so names count too."""
+    outputs = {(a.sql, a.name.lower()): b for a, b in zip(old.columns, new.columns, strict=True)}
+    return {
+        plan: tuple(found for column in columns if (found := outputs.get((column.sql, column.name.lower()))))
+        for plan, columns in old.plans.items()
+    }
+
+
+def add_missing(frame: Frame, other: Frame) -> Frame:
+    """Appends nulls for the columns that only the other frame has."""
     names = {column.name.lower() for column in frame.columns}
     return frame.with_columns(*(Column(c.name, "NULL") for c in other.columns if c.name.lower() not in names))
 
@@ -136,7 +144,7 @@ def union(frames: Sequence[Frame]) -> Frame:
         kind = first.type if all(source.type == first.type for source in sources) else None
         nullable = any(source.nullable for source in sources)
         columns.append(Column(first.name, new_id(), kind, first.metadata, nullable, first.qualifier))
-    branch = SortKey(new_id(), is_position=True)
+    branch = SortKey(new_id(), is_position=True, is_branch=True)
     slots: dict[tuple[int, int], SortKey] = {}
     branches = []
     for number, frame in enumerate(frames):

@@ -186,7 +186,7 @@ def _scan_query(context: Context, tokens: list[Token], tables: Mapping[str, Fram
         columns.append(Column(restore_udf_names(context, name), new_id(), from_arrow_type(field.type)))
     items_by_id = {column.sql: f"__item{at}" for at, column in enumerate(columns)}
     step = Step(steps, items_by_id, (f"({sql}) AS __query({', '.join(items_by_id.values())})",))
-    return Frame(step, tuple(columns), ())
+    return Frame(step, tuple(columns), (), filters=sum(table.filters for table in tables.values()))
 
 
 def _select_sort_keys(tokens: list[Token], frame: Frame, keys: list[Expression.SortOrder]) -> bool:

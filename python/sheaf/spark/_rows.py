@@ -12,7 +12,7 @@ from pyspark.sql.connect import proto
 from ._context import Context
 from ._errors import AnalysisError, IllegalArgumentError
 from ._expressions import Translator, sort_key
-from ._frame import Column, Frame
+from ._frame import SINGLE_PARTITION, Column, Frame
 from ._functions import AGGREGATES
 from ._literals import literal, translate_literal
 from ._projections import list_typed, nan_to_null
@@ -43,6 +43,19 @@ def _find_aggregate(frame: Frame, call: proto.Expression.UnresolvedFunction) -> 
         return None
     name = f"{call.function_name}({call.arguments[0].unresolved_attribute.unparsed_identifier})"
     return next((column for column in frame.columns if column.is_named(name)), None)
+
+
+def repartition(context: Context, node: proto.Repartition | proto.RepartitionByExpression) -> Frame:
+    """`repartition` and `coalesce`. The engine chooses its own partitions, so they only matter to files and UDFs."""
+    scope = Translator(context, context.plan(node.input))
+    if node.num_partitions == 1:
+        return replace(scope.frame, partition=SINGLE_PARTITION)
+    if isinstance(node, proto.Repartition):
+        return replace(scope.frame, partition=None) if node.shuffle else scope.frame
+    count = node.num_partitions or int(context.conf["spark.sql.shuffle.partitions"])
+    keys = ", ".join(scope.value(expression).sql for expression in node.partition_exprs)
+    partition = scope.compute(f"pmod(hash({keys}), {count})")
+    return replace(scope.frame, partition=partition)
 
 
 def offset(frame: Frame, rows: int) -> Frame:

@@ -201,10 +201,6 @@ class Session(Context):
         groups = [replace(column, sql=scope.compute(column.sql)) for column in scope.outputs(node.grouping_expressions)]
         return Udf(self.engine, node.func).map_groups(scope.frame, groups)
 
-    def _pass_through(self, node: proto.Hint | proto.Repartition | proto.RepartitionByExpression) -> Frame:
-        """The engine chooses partitions and join strategies itself."""
-        return self.plan(node.input)
-
 
 _RELATIONS: dict[str, Callable[[Session, Any], Frame]] = {
     "aggregate": _aggregates.aggregate,
@@ -222,7 +218,7 @@ _RELATIONS: dict[str, Callable[[Session, Any], Frame]] = {
     "filter": lambda session, node: _rows.where(session, session.plan(node.input), node.condition),
     "freq_items": _statistics.freq_items,
     "group_map": Session._map_groups,
-    "hint": Session._pass_through,
+    "hint": lambda session, node: session.plan(node.input),
     "join": _joins.join,
     "limit": lambda session, node: session.plan(node.input).limit(node.limit),
     "local_relation": lambda session, node: session._load_rows([node.data], node.schema),
@@ -232,8 +228,8 @@ _RELATIONS: dict[str, Callable[[Session, Any], Frame]] = {
     "project": _projections.project,
     "range": Session._range,
     "read": Session._read,
-    "repartition": Session._pass_through,
-    "repartition_by_expression": Session._pass_through,
+    "repartition": _rows.repartition,
+    "repartition_by_expression": _rows.repartition,
     "replace": _projections.replace_values,
     "sample": _rows.sample,
     "sample_by": _rows.sample_by,

@@ -72,10 +72,11 @@ class Udf:
         return name
 
     def map_batches(self, frame: Frame) -> Frame:
-        """Applies the function to runs of consecutive rows."""
+        """Applies the function to the requested partitions, or else to runs of consecutive rows."""
         first = frame.order[0]
-        position = first.sql if first.is_position else f"(row_number() OVER ({frame.order_by()}) - 1)"
-        frame, [batch] = frame.compute([f"{position} DIV {_BATCH_ROWS}"])
+        is_dense = first.is_position and not first.is_branch
+        position = first.sql if is_dense else f"(row_number() OVER ({frame.order_by()}) - 1)"
+        frame, [batch] = frame.compute([f"bigint({frame.partition or f'{position} DIV {_BATCH_ROWS}'})"])
         return self.map_groups(frame, [Column("batch", batch, t.LongType())])
 
     def map_groups(self, frame: Frame, groups: Sequence[Column]) -> Frame:
@@ -95,10 +96,12 @@ class Udf:
         inputs = {f"value{at}": column.sql for at, column in enumerate(frame.columns)} | keys
         inputs["position"] = f"row_number() OVER ({partition} {frame.order_by()})"
         items = ", ".join(f"{sql} AS {name}" for name, sql in inputs.items())
-        query = render(f"SELECT {items} FROM {frame.step.name}", [frame.step])
+        query = self._engine.require_table(render(f"SELECT {items} FROM {frame.step.name}", [frame.step]))
         view, name = new_name("table"), new_name("table")
         table: dict[str, Any] = {"python": f"{_MODULE}:Table", "from": view, "by": list(keys), "order": "position"}
         table |= {"returns": returns, "arguments": {**self._arguments, "names": [c.name for c in frame.columns]}}
         ids = [part.sql for part in key] + [column.sql for column in columns]
         tables = {**query.tables, view: {"sql": query.sql}, name: table}
-        return Frame(Step((), dict(zip(ids, returns, strict=True)), (name,), tables=tables), columns, key)
+        return Frame(
+            Step((), dict(zip(ids, returns, strict=True)), (name,), tables=tables), columns, key, filters=frame.filters
+        )

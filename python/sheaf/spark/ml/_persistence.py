@@ -10,7 +10,6 @@ import dataclasses
 import json
 import re
 import shutil
-import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +20,7 @@ from ..._model import Model as StoredModel
 from ..._model import _import_file
 from ..._program import NotFound
 from ..._registry import select_registry
+from .._directories import stage_directory
 from .._errors import AnalysisError, SparkError, UnsupportedError
 from ._operator import MODELS, Model, Operator
 from ._training import Input, Trained
@@ -42,14 +42,17 @@ def _to_local(location: str) -> Path:
     return Path(path).absolute()
 
 
+def _check_replaceable(path: Path) -> None:
+    if path.exists() and (not path.is_dir() or (any(path.iterdir()) and not any(path.glob("metadata/part-*")))):
+        raise SparkError(f"{path} is not a saved model, so it is not overwritten; remove it or choose another path")
+
+
 def remove_saved(location: str) -> None:
     """Removes a saved operator or model, but no other files."""
     path = _to_local(location)
-    if not path.exists():
-        return
-    if not path.is_dir() or (any(path.iterdir()) and not any(path.glob("metadata/part-*"))):
-        raise SparkError(f"{location} is not a saved model, so it is not overwritten; remove it or choose another path")
-    shutil.rmtree(path)
+    _check_replaceable(path)
+    if path.exists():
+        shutil.rmtree(path)
 
 
 def _encode_parameter(value: Any) -> Any:
@@ -76,16 +79,12 @@ def save(location: str, op: Operator, model: Model | None, overwrite: bool) -> N
     java_class = name_model_class(op) if model else op.java_class
     metadata = {"class": java_class, "uid": op.uid, "paramMap": op.params, "defaultParamMap": {}}
     versions = {"sparkVersion": pyspark.__version__, "sheafFormat": _FORMAT}
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix=".sheaf-", dir=path.parent) as scratch:
-        staged = Path(scratch) / "saved"
+    _check_replaceable(path)
+    with stage_directory(path, "overwrite" if overwrite else "error") as staged:
         (staged / "metadata").mkdir(parents=True)
         (staged / "metadata/part-00000").write_text(json.dumps(metadata | versions, default=_encode_parameter) + "\n")
         if model:
             _write_model(staged / "data", op, model)
-        if overwrite:
-            remove_saved(location)
-        staged.rename(path)
 
 
 def _find_or_import(op: Operator, exported: bytes) -> StoredModel:

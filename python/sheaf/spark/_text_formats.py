@@ -1,0 +1,55 @@
+"""The lines of CSV, JSON and text files, as SQL expressions."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pyspark.sql import types as t
+
+from ._engine import Engine
+from ._errors import AnalysisError
+from ._frame import Column, Frame
+from ._functions import call_function
+from ._options import Options
+from ._text import string
+
+
+def format_lines(engine: Engine, frame: Frame, form: str, options: Options) -> tuple[str, str | None]:
+    """Returns SQL for the line of a row, and the header of each file."""
+    if form == "json":
+        return f"to_json({call_function('struct', frame.columns).sql})", None
+    types = engine.types(frame)
+    if form == "text":
+        if types != [t.StringType()]:
+            raise AnalysisError("the format text needs exactly one column, of strings")
+        return f"coalesce({frame.columns[0].sql}, '')", None
+    line = _format_csv(frame.columns, types, options)
+    if not options.flag("header"):
+        return line, None
+    names = [Column(column.name, string(column.name)) for column in frame.columns]
+    header = _format_csv(names, [t.StringType()] * len(names), options)
+    return line, engine.query(f"SELECT {header} AS header")[0][0].as_py()
+
+
+def _format_csv(columns: Sequence[Column], types: Sequence[t.DataType], options: Options) -> str:
+    mark = options.get("quote", '"')
+    escape = options.get("escape", "\\")
+    patterns = {
+        "date": options.get("dateFormat", "yyyy-MM-dd"),
+        "timestamp": options.get("timestampFormat", "yyyy-MM-dd'T'HH:mm:ss.SSSXXX"),
+        "timestamp_ntz": options.get("timestampNTZFormat", "yyyy-MM-dd'T'HH:mm:ss.SSS"),
+    }
+    fields = []
+    for column, kind in zip(columns, types, strict=True):
+        if not isinstance(kind, t.AtomicType):
+            raise AnalysisError(f"CSV cannot hold the column `{column.name}` of the type {kind.simpleString()}")
+        pattern = patterns.get(kind.simpleString())
+        text = f"date_format({column.sql}, {string(pattern)})" if pattern else f"string({column.sql})"
+        text = f"ltrim({text})" if options.flag("ignoreLeadingWhiteSpace", default=True) else text
+        text = f"rtrim({text})" if options.flag("ignoreTrailingWhiteSpace", default=True) else text
+        escaped = text if escape == mark else f"replace({text}, {string(escape)}, {string(escape * 2)})"
+        quoted = f"concat({string(mark)}, replace({escaped}, {string(mark)}, {string(escape + mark)}), {string(mark)})"
+        tests = " OR ".join(f"contains({text}, {string(x)})" for x in (options.delimiter(), mark, "\n", "\r"))
+        field = quoted if options.flag("quoteAll") else f"if({text} = '' OR {tests}, {quoted}, {text})"
+        fields.append(f"coalesce({field}, {string(options.get('nullValue'))})")
+    return f"concat_ws({string(options.delimiter())}, {', '.join(fields)})"
