@@ -29,6 +29,11 @@ FILES = {
         '1,12,1,2,FALSE,2024-02-03,2024-01-02,3, 2,"say \\"hi\\""\n'
         '2,,,NaN,,,,4,3,""\n'
     ),
+    "numbers.csv": 'nan,Inf,"1,000.5",1e3\n1.5,-Infinity,2,inf\n',
+    "ragged.csv": (
+        'a,b,c\r\n1,x\r\n2,y,z,more\n\n3,"p,q","say \\"hi\\" \\\\ \\d"\n4,"open, end\n5,"u" v,w\n6,"a ""b"", c",d\n'
+        '7,in"ner,""\n8,"s" ,NA\n9,,\n'
+    ),
     "names.csv": "a, b,a,c.d,$e\n1, x ,2,3,4\n",
     "semicolon.csv": "1;1,5;x\n2;2,5;y\n\nz;3;\n",
     "records.json": (

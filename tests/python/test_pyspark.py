@@ -25,6 +25,9 @@ from pyspark_programs import list_cases
 from readme_examples import ROOT, find_block
 from standing_cluster import StandingCluster
 
+from sheaf.spark._directories import stage_directory
+from sheaf.spark._errors import PathExistsError
+
 
 class DataFrames(SessionCase):
     def test_a_sample_of_the_cases_gives_the_answers_of_spark(self):
@@ -69,7 +72,8 @@ class DataFrames(SessionCase):
         Path("a.csv").write_text("1\n")
         for name, action in {
             "timeZone": lambda: self.spark.conf.set("spark.sql.session.timeZone", "Asia/Tokyo"),
-            "nanValue": self.spark.read.csv("a.csv", nanValue="1").collect,
+            "nanValue": lambda: self.spark.read.csv("a.csv", nanValue="1"),
+            "_corrupt_record": lambda: self.spark.read.csv("a.csv", "a int, _corrupt_record string"),
             "nondeterministic": self.spark.range(1).select(F.udf(str).asNondeterministic()("id")).collect,
         }.items():
             with self.assertRaisesRegex(UnsupportedOperationException, name):
@@ -84,9 +88,36 @@ class DataFrames(SessionCase):
                 self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAUTHENTICATED)
 
 
+class LocalCommits(unittest.TestCase):
+    def setUp(self):
+        self.target = Path(self.enterContext(tempfile.TemporaryDirectory()), "out")
+        self.commit("error", "b")
+
+    def commit(self, mode, *files):
+        with stage_directory(self.target, mode) as staged:
+            for file in files:
+                (staged / file).parent.mkdir(parents=True, exist_ok=True)
+                (staged / file).touch()
+
+    def list_files(self):
+        return [path.name for path in self.target.parent.rglob("*") if path.is_file()]
+
+    def test_only_overwrite_replaces_the_output_of_a_faster_writer(self):
+        self.assertRaises(PathExistsError, self.commit, "error", "c")
+        self.assertEqual(self.list_files(), ["b"])
+        self.commit("overwrite", "c")
+        self.assertEqual(self.list_files(), ["c"])
+
+    def test_a_failed_append_is_reverted(self):
+        self.assertRaises(OSError, self.commit, "append", "a/part-0", "b/part-1")
+        self.assertEqual(self.list_files(), ["b"])
+
+
 SCRIPT = """
 import atexit
 import sys
+import findspark
+findspark.init("/opt/spark")
 from pyspark import SparkConf, SparkContext
 from pyspark.sql import SparkSession, SQLContext, functions as F
 
@@ -103,7 +134,19 @@ sys.exit(42)
 """
 
 
-class Submit(unittest.TestCase):
+class SubmitCase(unittest.TestCase):
+    def setUp(self):
+        self.laptop, self.lake = (Path(self.enterContext(tempfile.TemporaryDirectory())).resolve() for _ in range(2))
+
+    def submit_with_a_token(self, *arguments):
+        with StandingCluster(self.lake) as cluster:
+            for _ in range(3):
+                cluster.add_worker("--allow-python=red")
+            cluster.run(f"namespaces create red --allow {self.lake} --allow-python=true")
+            cluster.run("roles grant rita editor --namespace red")
+            token = cluster.ask("tokens create --user rita")["token"]
+            return self.submit("--addr", cluster.addresses[0], "--namespace", "red", *arguments, SHEAF_API_TOKEN=token)
+
     def submit(self, *arguments, **variables):
         env = os.environ | {"PYSPARK_DRIVER_PYTHON": sys.executable} | variables
         command = [PROGRAM, "spark-submit", *map(str, arguments)]
@@ -111,8 +154,9 @@ class Submit(unittest.TestCase):
         self.assertEqual(done.returncode, 42, done.stderr)
         return done.stdout
 
+
+class Submit(SubmitCase):
     def test_an_old_script_gives_the_same_bits_locally_and_on_three_workers_with_a_token(self):
-        self.laptop, lake = (Path(self.enterContext(tempfile.TemporaryDirectory())).resolve() for _ in range(2))
         (self.laptop / "old.py").write_text(SCRIPT)
         (self.laptop / "rows").mkdir()
         for part in range(3):
@@ -120,11 +164,4 @@ class Submit(unittest.TestCase):
             pq.write_table(rows, self.laptop / f"rows/{part}.parquet")
         local = self.submit("--master", "local", "--workers", 1, "old.py", "--help", "out")
         self.assertEqual(re.findall("'(.*?)'", local), ["a!", "b!", "c!"])
-        with StandingCluster(lake) as cluster:
-            for _ in range(3):
-                cluster.add_worker("--allow-python=red")
-            cluster.run(f"namespaces create red --allow {lake} --allow-python=true")
-            cluster.run("roles grant rita editor --namespace red")
-            token = cluster.ask("tokens create --user rita")["token"]
-            options = ["--addr", cluster.addresses[0], "--namespace", "red"]
-            self.assertEqual(self.submit(*options, "old.py", "--to", lake / "out", SHEAF_API_TOKEN=token), local)
+        self.assertEqual(self.submit_with_a_token("old.py", "--to", self.lake / "out"), local)

@@ -1,20 +1,24 @@
-"""The parts of classic PySpark that old scripts use for their setup, and that Spark Connect lacks."""
+"""The parts of classic PySpark that Spark Connect lacks, or to which it gives another meaning."""
 
 from __future__ import annotations
 
+import functools
 import importlib.abc
 import os
 import sys
 import types
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, NoReturn
 
 import pyspark
 import pyspark.sql.context
 from pyspark.sql import SparkSession
+from pyspark.sql.connect import proto
 from pyspark.sql.connect.context import SQLContext as ConnectSQLContext
 from pyspark.sql.connect.dataframe import DataFrame
+from pyspark.sql.connect.readwriter import DataFrameReader
 from pyspark.sql.connect.session import SparkSession as ConnectSession
+from pyspark.sql.connect.udf import UserDefinedFunction
 
 from ._rdd import RDD, reject
 
@@ -101,26 +105,63 @@ class _MllibFinder(importlib.abc.MetaPathFinder):
             raise ImportError(f"Sheaf does not support {fullname}, which needs a JVM; use pyspark.ml")
 
 
+def _create_from_rdd(create: Callable[..., Any], session: Any, data: Any, *args: Any, **kwargs: Any) -> Any:
+    return create(session, data.collect() if isinstance(data, RDD) else data, *args, **kwargs)
+
+
+def _resolve_source(read: Callable[..., Any], reader: Any, plan: Any) -> Any:
+    """Resolves a path or a view at once. By the time of the action, the program may have replaced it."""
+    frame = read(reader, plan)
+    _ = frame.isStreaming
+    return frame
+
+
+def _pickle_at_first_use(build: Callable[..., Any], udf: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Spark Connect pickles at the action, so all UDFs of a loop would see the last value of its variable."""
+    call = build(udf, *args, **kwargs)
+    if not hasattr(udf, "_pickled"):
+        udf._pickled = call._function.to_plan(_get_session().client).SerializeToString()
+    call._function.to_plan = lambda _: proto.PythonUDF.FromString(udf._pickled)
+    return call
+
+
+def _fill_by_name(fill: Callable[..., Any], frame: Any, value: Any, subset: Any = None) -> Any:
+    """Repeats the entry of a dictionary. A single value would skip a column of another type instead of being cast."""
+    result = fill(frame, value, subset)
+    if isinstance(value, dict) and len(value) == 1:
+        result._plan.cols *= 2
+        result._plan.values *= 2
+    return result
+
+
+def _wrap(owner: type, name: str, wrapper: Callable[..., Any]) -> None:
+    """Replaces a method by a function that receives the original as its first argument."""
+    method = getattr(owner, name)
+    setattr(owner, name, functools.wraps(method)(lambda *args, **kwargs: wrapper(method, *args, **kwargs)))
+
+
 def install_classic_api() -> None:
     """Patches PySpark in this process."""
-    create = ConnectSession.createDataFrame
-
-    def create_from_rdd(self: ConnectSession, data: Any, *args: Any, **kwargs: Any) -> Any:
-        return create(self, data.collect() if isinstance(data, RDD) else data, *args, **kwargs)
-
+    _wrap(ConnectSession, "createDataFrame", _create_from_rdd)
+    _wrap(DataFrameReader, "_df", _resolve_source)
+    _wrap(UserDefinedFunction, "_build_common_inline_user_defined_function", _pickle_at_first_use)
+    _wrap(DataFrame, "fillna", _fill_by_name)
     for name in ("context", "rdd"):
         setattr(pyspark, name, types.ModuleType(f"pyspark.{name}"))
         sys.modules[f"pyspark.{name}"] = getattr(pyspark, name)
+    sys.modules["findspark"] = types.ModuleType("findspark")
     patches: list[tuple[Any, dict[str, Any]]] = [
         (pyspark, {"SparkContext": SparkContext, "RDD": RDD, "SQLContext": SQLContext}),
         (sys.modules["pyspark.context"], {"SparkContext": SparkContext, "SparkConf": pyspark.SparkConf}),
         (sys.modules["pyspark.rdd"], {"RDD": RDD}),
+        # The real package would look for an installation of Spark.
+        (sys.modules["findspark"], {"init": lambda *_, **__: None, "find": lambda: pyspark.__path__[0]}),
         (pyspark.sql, {"SQLContext": SQLContext}),
         (pyspark.sql.context, {"SQLContext": SQLContext}),
         # The check rejects a master beside a Connect server, which ignores it anyway.
         (SparkSession.Builder, {"_validate_startup_urls": lambda _: None}),
         (SparkSession, {"__new__": lambda *_, **__: _get_session()}),
-        (ConnectSession, {"sparkContext": SparkContext(), "createDataFrame": create_from_rdd}),
+        (ConnectSession, {"sparkContext": SparkContext()}),
         (DataFrame, {"rdd": property(RDD.from_frame)}),
         # Calls are pruned, probed and retried, so side effects would not happen exactly once.
         (DataFrame, dict.fromkeys(["foreach", "foreachPartition"], lambda *_: reject("foreach and foreachPartition"))),

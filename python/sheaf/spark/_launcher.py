@@ -7,7 +7,9 @@ import functools
 import os
 import runpy
 import sys
+import time
 import traceback
+import warnings
 from pathlib import Path
 
 import pyspark
@@ -39,6 +41,12 @@ def _export_address(server: Server) -> None:
 def _start_server() -> Server:
     if not pyspark.__version__.startswith(_PYSPARK_VERSION):
         raise ImportError(f"sheaf.spark needs PySpark {_PYSPARK_VERSION}x, but {pyspark.__version__} is installed")
+    if time.timezone or time.daylight:
+        warnings.warn(
+            f"Sheaf's session time zone is UTC, whereas Spark would use {time.tzname[0]}. PySpark converts datetime "
+            "objects from and to local time, so their hours and dates shift; set TZ=UTC to prevent that.",
+            stacklevel=4,
+        )
     server = Server()
     _export_address(server)
     install_classic_api()

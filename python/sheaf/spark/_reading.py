@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 import glob
 import itertools
 import os
-from collections import Counter
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -14,10 +15,12 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from pyspark.sql import types as t
 
+from .._program import SheafError
+from ._csv_lines import name_columns, parse_lines
 from ._engine import Engine, scan
 from ._errors import AnalysisError, UnsupportedError
 from ._frame import Column, Frame, SortKey
-from ._joins import union
+from ._joins import add_missing, union
 from ._json_schema import infer_json_schema
 from ._options import Options, locate
 from ._steps import new_id
@@ -26,6 +29,9 @@ from ._types import from_arrow_type, list_field_names, type_sql
 
 _POSITION = "sheaf_row_position"
 _INFERRED_TYPES = (t.IntegerType(), t.LongType(), t.DecimalType(38), t.DoubleType(), t.DateType(), t.TimestampType())
+_IRREGULAR_ROWS = re.compile(r"expected \d+ got|unterminated quoted field|the file is empty")
+"""The engine's errors for the CSV files that Spark reads nevertheless."""
+_NON_FINITE = r"^(-?Inf|\s*[-+]?(NaN|Infinity)\s*)$"
 _ISO_DATE = r"^\d{4}-\d\d-\d\d$"
 
 
@@ -34,6 +40,8 @@ def read(engine: Engine, form: str, paths: Sequence[str], schema: t.StructType |
     options.ignore("mergeSchema", "samplingRatio", "maxColumns", "maxCharsPerColumn", "compression")
     if not paths:
         raise UnsupportedError(f"the format {form} without a path")
+    if form in ("csv", "json") and schema and "_corrupt_record" in schema.names:
+        raise UnsupportedError("the column _corrupt_record", "read the files as text to find malformed records")
     tables = [{"path": _find(engine, path), "format": form} for path in paths]
     if form == "csv":
         frame = _read_csv(engine, tables, schema, options)
@@ -107,10 +115,11 @@ def _scan_columns(table: Mapping[str, Any], columns: tuple[Column, ...]) -> Fram
 
 
 def _concatenate(frames: list[Frame]) -> Frame:
-    names = [column.name for column in frames[0].columns]
-    return (
-        union([frame.select([frame.column(name) for name in names]) for frame in frames]) if frames[1:] else frames[0]
-    )
+    if not frames[1:]:
+        return frames[0]
+    merged = functools.reduce(add_missing, frames)
+    padded = [add_missing(frame, merged) for frame in frames]
+    return union([frame.select([frame.column(column.name) for column in merged.columns]) for frame in padded])
 
 
 def _conform(frame: Frame, field: t.StructField) -> Column:
@@ -141,6 +150,7 @@ def _read_json(engine: Engine, tables: list[dict[str, str]], schema: t.StructTyp
     frame = frame.filter(f"{text.sql} RLIKE r'\\S'")
     schema = schema or infer_json_schema(engine, frame, text.sql)
     fields = [field for field in schema if not any(column.is_named(field.name) for column in partitions)]
+    partitions = [_conform(frame, schema[c.name]) if c.name in schema.names else c for c in partitions]
     # A document is a record or an array of records. A malformed one gives a row of nulls.
     records = f"from_json({text.sql}, {string(type_sql(t.ArrayType(t.StructType(fields))))})"
     frame, _, record = frame.explode(f"coalesce({records}, array(NULL))")
@@ -158,22 +168,47 @@ def _read_csv(engine: Engine, tables: list[dict[str, str]], schema: t.StructType
         "null": options.get("nullValue"),
     }
     dialect = {name: value for name, value in dialect.items() if value != ""}
+    if "quote" not in dialect:
+        dialect["quote"] = "\x01"  # An empty option turns quoting off.
     is_file = os.path.isfile(tables[0]["path"])
     keys = [] if is_file else [column.name for column in _open(engine, tables[0] | {"format": "files"}).columns[3:]]
-    frame = _concatenate([_open_as_strings(engine, {**table, "csv": dialect}, keys) for table in tables])
+    fields = schema and t.StructType([field for field in schema if field.name not in keys])
+    has_lines = not options.flag("multiLine") and str(dialect.get("encoding", "utf8")).lower() in ("utf-8", "utf8")
+    if frame := _open_regular(engine, [{**table, "csv": dialect} for table in tables], keys, has_lines=has_lines):
+        count = str(len(frame.columns) - len(keys))
+    else:
+        frame, count = parse_lines(engine, _read_text(engine, tables, is_whole=False), dialect, len(fields or ()))
     declared = {field.name: field for field in schema or ()}
     partitions = [_conform(frame, declared[key]) if key in declared else frame.column(key) for key in keys]
     frame = frame.select([column for column in frame.columns if column.name not in keys])
-    frame = _convert_csv(engine, frame, schema and t.StructType([f for f in schema if f.name not in keys]), options)
-    return frame.with_columns(*partitions)
+    return _convert_csv(engine, frame, count, fields, options).with_columns(*partitions)
 
 
-def _convert_csv(engine: Engine, frame: Frame, schema: t.StructType | None, options: Options) -> Frame:
+def _open_regular(engine: Engine, tables: list[dict[str, Any]], keys: list[str], *, has_lines: bool) -> Frame | None:
+    """Uses the engine's faster CSV reader, unless that would disagree with Spark about files of one row per line."""
+    try:
+        frames = [_open_as_strings(engine, table, keys) for table in tables]
+    except SheafError as error:
+        if has_lines and _IRREGULAR_ROWS.search(str(error)):
+            return None
+        raise
+    if len({tuple(column.name.lower() for column in frame.columns) for frame in frames}) > 1:
+        raise UnsupportedError("reading CSV files with different columns at once", "read each, and use unionByName")
+    frame = _concatenate(frames)
+    dialect = tables[0]["csv"]
+    text = f"concat_ws('', {', '.join(column.sql for column in frame.columns)})"
+    marks = sorted({"\n", dialect["quote"]} - {dialect.get("escape")})
+    suspects = frame.filter(" OR ".join(f"contains({text}, {string(mark)})" for mark in marks))
+    return None if has_lines and len(engine.query(f"SELECT 1 FROM {suspects.step.name} LIMIT 1", suspects)) else frame
+
+
+def _convert_csv(engine: Engine, frame: Frame, count: str, schema: t.StructType | None, options: Options) -> Frame:
+    """Gives types to fields. `count` is SQL for the number of fields of a row."""
     for option, function in (("ignoreLeadingWhiteSpace", "ltrim"), ("ignoreTrailingWhiteSpace", "rtrim")):
         if options.flag(option):
             strip = str.lstrip if function == "ltrim" else str.rstrip
             frame = frame.select([Column(strip(c.name), f"nullif({function}({c.sql}), '')") for c in frame.columns])
-    options.ignore("multiLine", "dateFormat", "timestampFormat")
+    options.ignore("dateFormat", "timestampFormat")
     if schema is None:
         is_inferred = options.flag("inferSchema")
         types = _infer_types(engine, frame, options) if is_inferred else [t.StringType()] * len(frame.columns)
@@ -184,6 +219,7 @@ def _convert_csv(engine: Engine, frame: Frame, schema: t.StructType | None, opti
         for text, field in zip(texts, schema, strict=False)
     ]
     is_valid = " AND ".join(f"({x} IS NULL OR {c.sql} IS NOT NULL)" for x, c in zip(texts, columns, strict=False))
+    is_valid += f" AND {count} = {len(schema)}"
     match options.get("mode", "PERMISSIVE").upper():
         case "DROPMALFORMED":
             frame = frame.filter(is_valid)
@@ -199,8 +235,7 @@ def _open_as_strings(engine: Engine, table: dict[str, Any], partition_keys: list
     partitions = [column for column in columns if column.name in partition_keys]
     frame = _scan_columns(table | {"schema": {field.name: "utf8" for field in fields}}, (*fields, *partitions))
     header = _read_header(engine, table, len(fields)) if table["csv"]["header"] else [""] * len(fields)
-    counts = Counter(name.lower() for name in header)
-    names = [name if name and counts[name.lower()] == 1 else f"{name or '_c'}{at}" for at, name in enumerate(header)]
+    names = name_columns(header)
     return frame.select([replace(field, name=name) for field, name in zip(fields, names, strict=True)] + partitions)
 
 
@@ -217,6 +252,11 @@ def _parse(text: str, kind: t.DataType, options: Options) -> str:
     match kind:
         case t.IntegralType():
             return f"if({text} = trim({text}), {cast}, NULL)"
+        case t.FloatType() | t.DoubleType():
+            # The cast also accepts other spellings, such as `nan` and `inf`.
+            return f"if({text} RLIKE '[nN]' AND NOT {text} RLIKE {string(_NON_FINITE)}, NULL, {cast})"
+        case t.DecimalType():
+            return f"try_cast(replace({text}, ',', '') AS {type_sql(kind)})"
         case t.BooleanType():
             return f"CASE lower({text}) WHEN 'true' THEN true WHEN 'false' THEN false END"
         case t.DateType() if pattern := options.get("dateFormat"):
