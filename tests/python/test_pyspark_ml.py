@@ -1,8 +1,11 @@
 """`pyspark.ml` on Sheaf: Spark's recorded results, saved and published pipelines, and errors."""
 
 import contextlib
+import gc
+import inspect
 import json
 import os
+import re
 import urllib.request
 from unittest import mock
 
@@ -11,14 +14,15 @@ import program
 import pyspark_ml_cases as cases
 from pyspark.errors import IllegalArgumentException, PySparkException, UnsupportedOperationException
 from pyspark.ml import Pipeline, PipelineModel
-from pyspark.ml.classification import GBTClassifier, LogisticRegression
+from pyspark.ml.classification import DecisionTreeClassifier, GBTClassifier, LogisticRegression
 from pyspark.ml.clustering import KMeans
 from pyspark.ml.feature import StandardScaler, StringIndexerModel, VectorAssembler
 from pyspark.ml.linalg import Vectors
 
 import sheaf.spark.ml
+from sheaf.spark.ml._operator import ESTIMATORS, EVALUATORS, TRANSFORMERS
 
-DEFAULT_TIER = ("logistic_elastic_net", "tree", "invalid_values", "text", "statistics")
+DEFAULT_TIER = ("logistic_elastic_net", "tree_with_a_separable_class", "invalid_values", "text", "statistics")
 
 
 @contextlib.contextmanager
@@ -46,12 +50,17 @@ class SessionCase(program.Case):
         for name in names:
             with self.subTest(name):
                 actual = cases.to_plain(cases.CASES[name](self.rows))
-                self.assertEqual(cases.list_differences(actual, recorded[name]), [])
+                self.assertEqual(cases.list_differences(actual, recorded[name], cases.TOLERANCES.get(name, 1e-5)), [])
 
 
 class Operators(SessionCase):
     def test_main_operators_match_spark(self):
         self.compare_with_spark(DEFAULT_TIER)
+
+    def test_every_operator_has_a_recorded_case(self):
+        mentioned = set(re.findall(r"\w+", inspect.getsource(cases)))
+        self.assertEqual({*ESTIMATORS, *EVALUATORS, *TRANSFORMERS} - mentioned, set())
+        self.assertEqual(cases.CASES.keys(), cases.read_recorded().keys())
 
     def test_saved_pipeline_is_published_served_and_monitored(self):
         fitted = Pipeline(stages=[*cases.encoders(), LogisticRegression(regParam=0.1)]).fit(self.raw)
@@ -81,14 +90,23 @@ class Operators(SessionCase):
         with self.assertRaisesRegex(PySparkException, "Unseen label in town: York"):
             known = [town for town in cases.TOWNS if town != "York"]
             StringIndexerModel.from_labels(known, "town", "i").transform(self.raw).collect()
-        with self.assertRaisesRegex(PySparkException, "gap contains NULL"):
+        with self.assertRaisesRegex(PySparkException, "gap contains (NULL|NaN)"):
             KMeans().fit(VectorAssembler(inputCols=["gap"], outputCol="features").transform(self.raw))
         with self.assertRaisesRegex(IllegalArgumentException, "from 0 to 1, but one is 2"):
             GBTClassifier(labelCol="kind").fit(self.rows)
         with self.assertRaisesRegex(UnsupportedOperationException, "distanceMeasure"):
             KMeans(distanceMeasure="cosine").fit(self.rows)
+        with self.assertRaisesRegex(UnsupportedOperationException, "impurity"):
+            DecisionTreeClassifier(impurity="entropy").fit(self.rows)
         with self.assertRaisesRegex(PySparkException, "out of bounds for a vector of size 2"):
             self.spark.sql("SELECT ml_sparse(2, array(2), array(1))").collect()
+
+    def test_dropping_a_model_sends_no_request(self):
+        model = StringIndexerModel.from_labels(["a"], "town", "i")
+        with mock.patch.object(self.spark.client, "execute_command") as request:
+            del model
+            gc.collect()
+        request.assert_not_called()
 
     def test_overwrite_removes_only_saved_models(self):
         (self.folder / "notes").mkdir()

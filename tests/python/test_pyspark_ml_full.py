@@ -17,11 +17,13 @@ from pyspark.ml.evaluation import BinaryClassificationEvaluator
 from pyspark.ml.recommendation import ALS
 from pyspark.ml.regression import FMRegressor
 from pyspark.ml.tuning import TrainValidationSplit, TrainValidationSplitModel
+from test_pyspark import SubmitCase
 from test_pyspark_ml import DEFAULT_TIER, SessionCase, open_session
 
 
 class SparksOwnPrograms(program.Case):
     def test_docstrings_pass(self):
+        self.assertGreaterEqual(len(set(examples.read_list("docstrings"))), 35)
         docstrings = examples.find_docstrings()
         with open_session(self.folder) as spark:
             for name in examples.read_list("docstrings"):
@@ -30,6 +32,8 @@ class SparksOwnPrograms(program.Case):
 
     def test_examples_run_and_print_what_spark_prints(self):
         matching = examples.read_list("matching_examples")
+        self.assertGreaterEqual(len(set(matching)), 44)
+        self.assertGreaterEqual(len({*matching, *examples.read_list("running_examples")}), 63)
         # An earlier session has pointed these variables at Sheaf.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("SPARK_")}
         environment["PYSPARK_PYTHON"] = sys.executable
@@ -83,3 +87,42 @@ class Clusters(program.Case):
                 for model in [fitted] if workers == 1 else [fitted, TrainValidationSplitModel.load("search")]:
                     results.append((model.validationMetrics, model.transform(rows).select("probability").collect()))
         self.assertEqual(results, results[:1] * 3)
+
+
+SCRIPT = """
+import sys
+from pathlib import Path
+from pyspark.ml.tuning import CrossValidatorModel
+from pyspark.ml.linalg import VectorUDT
+from pyspark.sql.functions import udf
+from pyspark_ml_cases import *
+from sheaf.spark.ml import publish
+
+spark = SparkSession.builder.getOrCreate()
+rows = make_rows(spark)
+pipeline = Pipeline(stages=[*encoders(), c.LogisticRegression(regParam=0.1)])
+search = CrossValidator(estimator=pipeline, estimatorParamMaps=[{}], evaluator=e.BinaryClassificationEvaluator())
+model = search.setNumFolds(2).fit(rows)
+if not Path("search").exists():
+    model.save("search")
+CrossValidatorModel.load("search").transform(rows).select("id", "prediction").write.csv(sys.argv[1], header=True)
+print(model.avgMetrics, model.bestModel.stages[-1].coefficients, spark.read.csv(sys.argv[1], header=True).collect())
+print(publish(model, "towns", rows))
+
+points = rows.select(udf(lambda a, b: Vectors.dense(a, b), VectorUDT())("a", "b").alias("features"), "label")
+clusters = clustering.KMeans().fit(points)
+clusters.write().overwrite().save("clusters")
+print(clusters.computeCost(points), r.GBTRegressor(maxIter=2).fit(points).featureImportances)
+factors = ALS(userCol="b", itemCol="n", ratingCol="y", rank=1, maxIter=1).fit(rows).itemFactors
+print(factors.collect(), fpm.FPGrowth().fit(rows.selectExpr("array(town) items")).freqItemsets.collect())
+sys.exit(42)
+"""
+
+
+class Submit(SubmitCase):
+    def test_models_have_the_same_bits_locally_and_on_a_cluster_with_a_token(self):
+        (self.laptop / "train.py").write_text(SCRIPT)
+        shutil.copy(cases.__file__, self.laptop)
+        local = self.submit("train.py", "scores")
+        self.assertNotIn(".pickle", (self.laptop / "clusters/data/model.sheaf").read_text())
+        self.assertEqual(self.submit_with_a_token("train.py", self.lake / "scores"), local)

@@ -71,8 +71,10 @@ def assemble_columns(op: Operator, frame: Frame) -> Frame:
                 f"VectorAssembler: {column.name} contains {{}}. Set handleInvalid to keep or skip.", column.sql
             )
             value = f"double({column.sql})"
-            if column.nullable and mode != "skip":
-                value = f"coalesce({value}, {NAN if mode == 'keep' else error})"
+            if mode == "error":
+                value = f"if({value} IS NULL OR isnan({value}), {error}, {value})"
+            elif mode == "keep":
+                value = f"coalesce({value}, {NAN})"
             blocks.append(Block("number", value, name=column.name))
             attributes[size] = {**column.metadata.get("ml_attr", {}), "name": column.name}
             size += 1

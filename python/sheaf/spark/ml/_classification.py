@@ -88,18 +88,20 @@ class BayesClassifier(Classifier):
         frame, (shift,) = frame.compute([shift])
         return frame, [f"{score} + {shift}" for score in raw]
 
-    def _read_matrix(self, name: str) -> Matrix:
+    def _read_matrix(self, op: Operator, name: str) -> Matrix:
         values = self.trained.parameters[name]
         if not values:
             return DenseMatrix(0, 0, [])
         rows = self.trained.to_vector_order(np.reshape(values, (-1, len(self.seen_classes))).T)
+        if op["modelType"] == "bernoulli":  # Sheaf stores log odds, and Spark log probabilities.
+            rows = -np.logaddexp(0, -rows)
         return to_matrix(self.to_class_order(rows, math.nan))
 
     def attributes(self, op: Operator) -> Attributes:
         return super().attributes(op) | {
             "pi": DenseVector(self.to_class_order(np.log(self.priors), -math.inf)),
-            "theta": lambda: self._read_matrix("values"),
-            "sigma": lambda: self._read_matrix("variances"),
+            "theta": lambda: self._read_matrix(op, "values"),
+            "sigma": lambda: self._read_matrix(op, "variances"),
         }
 
 
@@ -110,6 +112,10 @@ def _fit_naive_bayes(op: Operator, frame: Frame) -> Model:
     learner: dict[str, object] = {"algorithm": "naive_bayes", "task": "multiclass", "model_type": kind}
     if kind != "gaussian":
         learner |= {"smoothing": op["smoothing"] or 1e-300, "prior": "smoothed"}
+    if kind == "bernoulli":
+        vector = read_features(op, frame)
+        (is_binary,) = op.aggregate(vector.frame, [f"every(forall({vector.sql}.values, x -> x IN (0, 1)))"])
+        op.check(is_binary, "the Bernoulli model needs features that are 0 or 1; apply a Binarizer")
     trained = train_classifier(op, frame, "dense" if kind == "gaussian" else "uniform", learner)
     counts = np.add(labels.weights, 0 if kind == "gaussian" else op["smoothing"])
     return BayesClassifier(trained, labels.classes, (counts / counts.sum()).tolist())

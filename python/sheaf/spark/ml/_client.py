@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-import atexit
 import functools
 import inspect
+from collections import deque
 from collections.abc import Callable
 from typing import Any
 
 from pyspark.ml import clustering, feature, recommendation, regression, util
 from pyspark.sql import Column, functions
 from pyspark.sql.internal import InternalFunction
+
+RELEASED_MODELS: deque[str] = deque()
+"""The references of the models that the client has dropped."""
 
 _RELATION_METHODS = {
     clustering.LDAModel: "describeTopics",
@@ -36,6 +39,10 @@ def _find_argmax(arr: Column) -> Column:
     return functions.coalesce(functions.array_position(arr, functions.array_max(numbers)), functions.lit(0)) - 1
 
 
+def _compute_cost(model: Any, dataset: Any) -> Any:
+    return model._call_java("computeCost", dataset)
+
+
 @functools.cache
 def patch_client() -> None:
     """Applies the corrections, once."""
@@ -43,5 +50,7 @@ def patch_client() -> None:
         for name in names.split():
             setattr(owner, name, _pass_positionally(getattr(owner, name)))
     InternalFunction.array_argmax = _find_argmax  # type: ignore[method-assign]
-    # A model's finalizer sends a request, which would wait forever once the interpreter has stopped the server.
-    atexit.register(setattr, util, "del_remote_cache", lambda reference: None)
+    # Spark 3 removed this method, but many programs still call it.
+    clustering.KMeansModel.computeCost = _compute_cost  # type: ignore[attr-defined]
+    # A model's finalizer would send a request. That deadlocks if the garbage collector runs it inside another one.
+    util.del_remote_cache = RELEASED_MODELS.append  # type: ignore[assignment]

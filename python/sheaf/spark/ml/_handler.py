@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -16,7 +17,7 @@ from pyspark.sql.connect import proto
 
 from .._errors import SparkError, UnsupportedError
 from .._frame import Column, Frame
-from ._client import patch_client
+from ._client import RELEASED_MODELS, patch_client
 from ._functions import call_function, parse_libsvm
 from ._operator import ESTIMATORS, EVALUATORS, HELPERS, TRANSFORMERS, Attributes, Model, Operator, find_client_class
 from ._persistence import load, name_model_class, remove_saved, save
@@ -143,6 +144,9 @@ class MlHandler:
         return self._to_result(True)
 
     def _add(self, entry: _Fitted | _Summary) -> str:
+        with contextlib.suppress(IndexError):  # Another thread may take the last one.
+            while RELEASED_MODELS:
+                self._objects.pop(RELEASED_MODELS.pop(), None)
         reference = str(uuid.uuid4())
         self._objects[reference] = entry
         return reference

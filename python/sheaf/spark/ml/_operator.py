@@ -129,6 +129,11 @@ class Operator:
         value = self.double(frame, self[parameter])
         return require(f"{value} IS NOT NULL", value, f"{self.name}: the column {self[parameter]} contains {{}}")
 
+    def finite(self, frame: Frame, parameter: str) -> str:
+        """Like `present`, but also fails for NaN and infinity. A training job would skip a row without a label."""
+        value = self.double(frame, self[parameter])
+        return require(f"abs({value}) < double('inf')", value, f"{self.name}: {self[parameter]} contains {{}}")
+
     def weight(self, frame: Frame) -> str:
         """Returns the weight of a row."""
         if not self.get("weightCol"):

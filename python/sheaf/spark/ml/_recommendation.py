@@ -77,7 +77,7 @@ class Factors(TrainedModel):
 def _fit_als(op: Operator, frame: Frame) -> Model:
     values = {side: _read_key(op, frame, side) for side in _SIDES}
     keys = {side: [key for (key,) in op.query(frame, [sql], "GROUP BY 1 ORDER BY 1")] for side, sql in values.items()}
-    values["target"] = op.double(frame, op["ratingCol"]) if op["ratingCol"] else "1D"
+    values["target"] = op.finite(frame, "ratingCol") if op["ratingCol"] else "1D"
     learner = {"algorithm": "als", "rank": op["rank"], "l2": op["regParam"], "epochs": op["maxIter"]}
     learner |= {"nonnegative": op["nonnegative"], "cold_start": "drop", "task": "regression"}
     if op["implicitPrefs"]:

@@ -30,7 +30,7 @@ def train_regressor(
     op: Operator, frame: Frame, encoding: Encoding, learner: Mapping[str, Any], **roles: str
 ) -> Trained:
     """Trains a learner on a numeric label."""
-    return train(op, read_features(op, frame), encoding, learner, target=op.double(frame, op["labelCol"]), **roles)
+    return train(op, read_features(op, frame), encoding, learner, target=op.finite(frame, "labelCol"), **roles)
 
 
 @dataclass
@@ -159,7 +159,7 @@ class SurvivalRegressor(LinearRegressor):
 def _fit_survival_regression(op: Operator, frame: Frame) -> Model:
     op.ignore("maxIter", reason=CONVERGES)
     learner = {"algorithm": "aft", "l2": 0, "fit_intercept": op["fitIntercept"], "tolerance": op["tol"]}
-    return SurvivalRegressor(train_regressor(op, frame, "uniform", learner, event=op.double(frame, op["censorCol"])))
+    return SurvivalRegressor(train_regressor(op, frame, "uniform", learner, event=op.finite(frame, "censorCol")))
 
 
 @dataclass
@@ -197,7 +197,7 @@ class IsotonicRegressor(TrainedModel):
 
 @register(ESTIMATORS, "IsotonicRegression")
 def _fit_isotonic_regression(op: Operator, frame: Frame) -> Model:
-    values = {"feature": _read_isotonic_feature(op, frame), "label": op.double(frame, op["labelCol"])}
+    values = {"feature": _read_isotonic_feature(op, frame), "label": op.finite(frame, "labelCol")}
     values["weight"] = op.weight(frame)
     learner = {"algorithm": "isotonic_regression", "increasing": op["isotonic"], "max_bins": 2**22}
     roles = {"target": "label", "weight": "weight"}

@@ -6,18 +6,19 @@ import math
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from pyspark.sql.types import DoubleType
 
+from .._errors import UnsupportedError
 from .._frame import Column, Frame
 from ._classifier import Classifier, inspect_labels, train_classifier
 from ._linear import to_sparse
 from ._lookup import look_up
 from ._operator import ESTIMATORS, Attributes, Model, Operator, register
 from ._regression import Regressor, train_regressor
-from ._sql import constant_array
+from ._sql import array, constant_array
 from ._training import Floats, Trained, TrainedModel, read_features
 from ._vectors import dense_column
 
@@ -26,9 +27,22 @@ def _normalize(values: Floats) -> Floats:
     return values / (float(values.sum()) or 1.0)
 
 
+class _Node(NamedTuple):
+    """A node of a tree, with the condition that leads to it."""
+
+    stored: tuple[int, ...]
+    """The node of each copy that contains it. Leaf `n` is `~n`."""
+    depth: int
+    condition: str
+
+    @property
+    def is_leaf(self) -> bool:
+        return max(self.stored) < 0
+
+
 @dataclass
 class Tree(Model):
-    """One tree of a model. Sheaf stores a multiclass tree as one copy per class, with that class's leaf values."""
+    """One tree of a model. A multiclass tree has a stored copy per class, without the splits that do not affect it."""
 
     trained: Trained
     position: int
@@ -39,25 +53,46 @@ class Tree(Model):
         count = len(self.trained.parameters["base"])
         return list(self.trained.parameters["trees"][self.position * count : (self.position + 1) * count])
 
-    def walk(self) -> Iterator[tuple[int, int, str]]:
-        """Yields each node in preorder with its depth and the condition that leads to it. Leaf `n` is `~n`."""
-        tree = self.copies[0]
-        pending = [(0 if tree["feature"] else -1, 0, "")]
-        while pending:
-            node, depth, condition = pending.pop()
-            yield node, depth, condition
-            if node >= 0:
-                index, names = self.trained.features[tree["feature"][node]]
-                left, right = f"<= {tree['threshold'][node]}", f"> {tree['threshold'][node]}"
-                if tree["categorical"][node]:
-                    left = f"in {{{','.join(str(float(names[slot])) for slot in tree['slots'][node])}}}"
-                    right = f"not {left}"
-                pending.append((tree["right"][node], depth + 1, f"Else (feature {index} {right})"))
-                pending.append((tree["left"][node], depth + 1, f"If (feature {index} {left})"))
+    def _describe_split(self, tree: dict[str, Any], node: int) -> tuple[str, str]:
+        index, names = self.trained.features[tree["feature"][node]]
+        left, right = f"<= {tree['threshold'][node]}", f"> {tree['threshold'][node]}"
+        if tree["categorical"][node]:
+            left = f"in {{{','.join(map(str, sorted(float(names[slot]) for slot in tree['slots'][node])))}}}"
+            right = f"not {left}"
+        return f"If (feature {index} {left})", f"Else (feature {index} {right})"
 
-    def _predict(self, op: Operator, leaf: int) -> float:
+    def walk(self) -> Iterator[_Node]:
+        """Yields the nodes in preorder, by descending all copies together."""
+        pending = [_Node(tuple(0 if tree["feature"] else -1 for tree in self.copies), 0, "")]
+        while pending:
+            node = pending.pop()
+            yield node
+            places = list(zip(self.copies, node.stored, strict=True))
+            splits = {self._describe_split(tree, at) for tree, at in places if at >= 0}
+            if len(splits) > 1:
+                raise UnsupportedError(
+                    "the nodes of a tree with this many classes and features: each class has its own"
+                )
+            for left, right in splits:
+                for side, condition in (("right", right), ("left", left)):
+                    children = tuple(tree[side][at] if at >= 0 else at for tree, at in places)
+                    pending.append(_Node(children, node.depth + 1, condition))
+
+    def count_nodes(self) -> int:
+        """Returns the number of splits and leaves."""
+        return sum(1 for _ in self.walk())
+
+    def number_leaf(self, leaves: str) -> str:
+        """Returns the position of a row's leaf from the left, given the result of `predict_leaves`."""
+        paths = np.array([node.stored for node in self.walk() if node.is_leaf])
+        # A copy's leaf stands for a run of leaves. The row's leaf is where the last of its runs starts.
+        starts = (constant_array(np.unique(~column, return_index=True)[1]) for column in paths.T)
+        numbers = (f"get({own}, {leaves}[{at}])" for at, own in enumerate(starts, self.position * len(self.copies)))
+        return f"array_max({array(numbers)})"
+
+    def _predict(self, op: Operator, leaf: _Node) -> float:
         model = self.trained.parameters
-        values = np.array([tree["value"][leaf] for tree in self.copies])
+        values = np.array([tree["value"][~at] for tree, at in zip(self.copies, leaf.stored, strict=True)])
         if op.name.startswith("GBT"):
             margin = values[0] + (0 if self.position else model["base"][0])
             return float(margin / _list_weights(op)[self.position] / (2 if model["task"] == "binary" else 1))
@@ -69,9 +104,9 @@ class Tree(Model):
     def describe(self, op: Operator, indent: int) -> str:
         """Returns the rules in the format of `toDebugString`."""
         text = ""
-        for node, depth, condition in self.walk():
-            text += f"{' ' * (indent + depth - 1)}{condition}\n" if condition else ""
-            text += f"{' ' * (indent + depth)}Predict: {self._predict(op, ~node)}\n" if node < 0 else ""
+        for node in self.walk():
+            text += f"{' ' * (indent + node.depth - 1)}{node.condition}\n" if node.condition else ""
+            text += f"{' ' * (indent + node.depth)}Predict: {self._predict(op, node)}\n" if node.is_leaf else ""
         return text
 
     def sum_gains(self) -> Floats:
@@ -85,8 +120,8 @@ class Tree(Model):
     def attributes(self, op: Operator) -> Attributes:
         return {
             "numFeatures": self.trained.size,
-            "numNodes": 2 * len(self.copies[0]["feature"]) + 1,
-            "depth": lambda: max(depth for _, depth, _ in self.walk()),
+            "numNodes": self.count_nodes,
+            "depth": lambda: max(node.depth for node in self.walk()),
             "featureImportances": lambda: to_sparse(_normalize(self.sum_gains())),
             "rules": lambda: self.describe(op, 2),
         }
@@ -115,7 +150,7 @@ def _describe_trees(model: TrainedModel, op: Operator) -> Attributes:
         "trees": [(op, tree) for tree in trees],
         "getNumTrees": len(trees),
         "treeWeights": weights,
-        "totalNumNodes": sum(tree.attributes(op)["numNodes"] for tree in trees),
+        "totalNumNodes": lambda: sum(tree.count_nodes() for tree in trees),
         "featureImportances": compute_importances,
         "rules": lambda: "".join(
             f"  Tree {i} (weight {w}):\n{trees[i].describe(op, 4)}" for i, w in enumerate(weights)
@@ -128,10 +163,7 @@ def _append_leaves(trained: Trained, op: Operator, frame: Frame) -> Frame:
     if not op["leafCol"]:
         return frame
     frame, (leaves,) = trained.call(op, frame, "predict_leaves")
-    numbers = []
-    for tree in _list_trees(trained):
-        ranks = np.argsort([~node for node, _, _ in tree.walk() if node < 0])
-        numbers.append(f"get({constant_array(ranks)}, {leaves}[{tree.position * len(tree.copies)}])")
+    numbers = [tree.number_leaf(leaves) for tree in _list_trees(trained)]
     is_single = op.name.startswith("DecisionTree")
     name = op["leafCol"]
     return op.append(frame, Column(name, numbers[0], DoubleType()) if is_single else dense_column(name, numbers))
@@ -148,8 +180,11 @@ class TreeClassifier(Classifier):
         if op.name == "RandomForestClassifier":
             return frame, [f"{probability} * {op['numTrees']}" for probability in probabilities]
         frame, (leaves,) = self.trained.call(op, frame, "predict_leaves")
-        covers = dict(enumerate(self.trained.parameters["trees"][0]["leaf_cover"]))
-        frame, cover = look_up(op, frame, covers, f"{leaves}[0]")
+        covers = []
+        for at, tree in enumerate(self.trained.parameters["trees"]):
+            frame, cover = look_up(op, frame, dict(enumerate(tree["leaf_cover"])), f"{leaves}[{at}]")
+            covers.append(cover)
+        frame, (cover,) = frame.compute([f"array_min({array(covers)})"])
         counts = [f"{probability} * {cover}" for probability in probabilities]
         return frame, counts if op.get("weightCol") else [f"rint({count})" for count in counts]
 
@@ -185,8 +220,7 @@ def _choose_feature_share(op: Operator, size: int) -> float:
 
 
 def _choose_learner(op: Operator, frame: Frame, task: str) -> dict[str, Any]:
-    op.reject("validationIndicatorCol")
-    op.ignore("impurity", "minInfoGain", reason="Sheaf takes every split that lowers the Gini impurity or the loss")
+    op.reject("validationIndicatorCol", "impurity", "minInfoGain")
     learner = {"task": task, "max_depth": op["maxDepth"], "max_bins": min(op["maxBins"], 255)}
     learner |= {"min_samples_leaf": op["minInstancesPerNode"], "min_data_per_group": 1, "cat_smooth": 1}
     if share := op["minWeightFractionPerNode"]:
@@ -196,7 +230,7 @@ def _choose_learner(op: Operator, frame: Frame, task: str) -> dict[str, Any]:
         return learner | {"algorithm": "decision_tree"}
     learner["colsample_bynode"] = _choose_feature_share(op, read_features(op, frame).size)
     if op.name.startswith("RandomForest"):
-        op.ignore("subsamplingRate", "bootstrap", reason="Sheaf grows each tree on a full bootstrap sample")
+        op.reject("subsamplingRate", "bootstrap")
         return learner | {"algorithm": "random_forest", "trees": op["numTrees"]}
     learner |= {"algorithm": "gradient_boosting", "growth": "depth_wise", "trees": op["maxIter"], "l2": 0}
     learner |= {"subsample": op["subsamplingRate"], "colsample_bytree": 1, "early_stopping": False}
