@@ -14,6 +14,16 @@ class Spilling(Case):
         rng = np.random.default_rng(1)
         rows = pd.DataFrame(rng.normal(size=(3000, 10)).astype("float32")).add_prefix("x")
         rows["y"] = (rows.x0 * rows.x1 + rng.normal(size=len(rows)) > 0).astype("int8")
+        self.compare_memory_limits(rows)
+
+    def test_bundled_indicators_are_spilled_too(self):
+        rng = np.random.default_rng(2)
+        rows = pd.DataFrame((rng.random((3000, 40)) < 0.04).astype("int8")).add_prefix("x")
+        rows["x7"] = rng.random(len(rows)).round(1)
+        rows["y"] = (rows.sum(axis=1) + rng.normal(size=len(rows)) > 2).astype("int8")
+        self.compare_memory_limits(rows)
+
+    def compare_memory_limits(self, rows):
         rows.to_parquet(self.folder / "rows.parquet", index=False)
         learners = [
             {"algorithm": "gradient_boosting", "task": "binary", "trees": 3, "max_leaves": 8, "subsample": 0.8},
