@@ -99,7 +99,8 @@ from pyspark_ml_cases import *
 from sheaf.spark.ml import publish
 
 spark = SparkSession.builder.getOrCreate()
-rows = make_rows(spark)
+make_rows(spark).write.parquet("rows", mode="ignore")
+rows = spark.read.parquet("rows")
 pipeline = Pipeline(stages=[*encoders(), c.LogisticRegression(regParam=0.1)])
 search = CrossValidator(estimator=pipeline, estimatorParamMaps=[{}], evaluator=e.BinaryClassificationEvaluator())
 model = search.setNumFolds(2).fit(rows)
@@ -113,6 +114,7 @@ points = rows.select(udf(lambda a, b: Vectors.dense(a, b), VectorUDT())("a", "b"
 clusters = clustering.KMeans().fit(points)
 clusters.write().overwrite().save("clusters")
 print(clusters.computeCost(points), r.GBTRegressor(maxIter=2).fit(points).featureImportances)
+print(r.RandomForestRegressor(numTrees=2).fit(assemble(rows, "a", "b").cache()).featureImportances)
 factors = ALS(userCol="b", itemCol="n", ratingCol="y", rank=1, maxIter=1).fit(rows).itemFactors
 print(factors.collect(), fpm.FPGrowth().fit(rows.selectExpr("array(town) items")).freqItemsets.collect())
 sys.exit(42)

@@ -45,6 +45,7 @@ class Context(abc.ABC):
         """Stores a frame at its next action. Without a place for it, recomputing gives the same rows."""
         default = proto.StorageLevel(use_disk=True, use_memory=True, deserialized=True, replication=1)
         self.storage_levels.setdefault(frame, level or default)
+        self.engine.persisted.add(frame.step)
         if self.engine.find_scratch():
             self.engine.to_cache[frame.step] = frame
 

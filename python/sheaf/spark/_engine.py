@@ -52,6 +52,8 @@ class Engine:
         self.functions: dict[str, Any] = {}
         self.to_cache: dict[Step, Frame] = {}
         """The frames that are stored when an action first reads them."""
+        self.persisted: weakref.WeakSet[Step] = weakref.WeakSet()
+        """The steps that are Parquet files, an uploaded file or still a query, depending on the cluster."""
         self.origins: weakref.WeakKeyDictionary[Step, dict[str, str]] = weakref.WeakKeyDictionary()
         """The expressions over each step, and how the user wrote them."""
         self._conf = conf
@@ -148,6 +150,7 @@ class Engine:
             else:
                 table["path"] = str(self.download(statement, frame))
             frame.step.stored = scan(table, {id_: _decode(id_[2:], kind) for id_, kind in types.items()})
+        self.persisted.update([frame.step, frame.step.stored])
         return replace(frame, step=frame.step.stored, dropped=(), join_keys=())
 
     def write(self, statement: str, frame: Frame, output: dict[str, Any]) -> bool:
@@ -168,6 +171,9 @@ class Engine:
             for frame in frames:
                 self.store(frame, statement)
             query = self._prepare(statement, frames)
+        if "train" in sections and not self.persisted.isdisjoint(query.steps):
+            # A generator makes the job order and identify the rows by their values, and not by their place in files.
+            query = self._prepare(f"SELECT t.* FROM ({statement}) t LATERAL VIEW explode(array(0)) v AS __once", frames)
         query = self.require_table(query)
         with self._locate_errors(query), self._open_job(query, prepare=query.sql, **sections) as (arguments, env):
             result = call_json(["submit", *arguments, "--watch"], env=env, is_notice=_is_error, use_server=True)
