@@ -1,6 +1,8 @@
-"""What it costs that prepared rows are canonical shards. The same join is computed twice by each program: once only
-counted, and once with its rows kept: by DataFusion as it comes, by our cluster exchanged by our hash, sorted and written
-as shards. What keeping costs beyond counting is compared. A table on stderr, JSON on stdout.
+"""Measures the cost of writing a query result as canonical shards.
+
+Each system runs the same join twice, first counting and then writing its rows, and the differences are compared.
+DataFusion writes rows as they arrive, whereas Sheaf shuffles and sorts them. Prints a table to standard error and JSON
+to standard output.
 
     python measure.py SHEAF TPCH DATA [ROUNDS]
 

@@ -1,12 +1,12 @@
-"""Runs the 22 TPC-H queries in one process of plain DataFusion and on our cluster (a coordinator and two workers of
-one thread each), in turn, and compares CPU seconds of all processes and wall seconds. With SPARK=1 Spark runs too,
-once, on two worker processes; with SPARK=only nothing else runs. A table on stderr, JSON on stdout.
+"""Compares the 22 TPC-H queries on two Sheaf workers of one thread each with DataFusion in one process.
+
+With SPARK=1, Spark also runs once on two workers; with SPARK=only, nothing else runs. Prints a table to standard error
+and JSON to standard output.
 
     python compare.py SHEAF TPCH DATA STATEMENTS [ROUNDS]
 
-SHEAF is the program, TPCH the example `tpch` of the tests' crate. CPU of the cluster is that of coordinator, workers and
-22 clients, from their start to the last answer; of the others that of the process tree, from its start to its end.
-Wall time is that of the queries alone, one after the other. Our answers are checked against DataFusion's.
+SHEAF is the executable, and TPCH the example `tpch` of `sheaf-tests`. CPU time covers all processes from their start,
+including Sheaf's 22 clients. Wall time covers only the queries. Sheaf's results are checked against DataFusion's.
 """
 
 import json

@@ -1,7 +1,8 @@
-"""Quality of boosted trees at equal parameters: `sheaf run`, LightGBM and XGBoost on the sets of quality_sets.py. Each set
-is judged on rows that no model has seen (where a set has five folds: on all rows, each by the models of the other folds);
-where it names several numbers of bins, by the mean over them. A table on stderr, JSON on stdout; ends with 1 where ours is
-worse than a peer by more than 0.001 AUC or 0.5 %.
+"""Compares the accuracy of boosted trees with LightGBM and XGBoost at equal parameters, on quality_sets.py.
+
+Metrics come from held-out rows or five folds, and are averaged over a dataset's numbers of bins, which alone move the
+AUC by up to 0.003. Prints a table to standard error and JSON to standard output. The exit code is 1 if Sheaf is worse
+than a peer by more than 0.001 AUC or 0.5%.
 
     python quality.py SHEAF [--only NAME]... [--scale SHARE]
 """
