@@ -37,8 +37,9 @@ class SparksOwnPrograms(program.Case):
         # An earlier session has pointed these variables at Sheaf.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("SPARK_")}
         environment["PYSPARK_PYTHON"] = sys.executable
-        expected = json.loads(subprocess.check_output([sys.executable, examples.__file__, *matching], env=environment))
         shutil.copytree(examples.PACKAGE / "data", self.folder / "data")
+        command = [sys.executable, examples.__file__, *matching]
+        expected = json.loads(subprocess.check_output(command, cwd=self.folder, env=environment))
         with open_session(self.folder):
             for name in matching + examples.read_list("running_examples"):
                 with self.subTest(name):
