@@ -96,7 +96,7 @@ class _UserFunction:
             self.call_with_group([], rows, consume)
 
     def call_with_group(self, keys: list[Any], rows: Any, consume: Callable[[Any], None]) -> None:
-        """Calls the function anew, and passes each part of its result to `consume`."""
+        """Starts a new call of the function, and passes each part of its result to `consume`."""
         result = self.call(*keys, iter([rows]) if self._takes_iterator else rows)
         for part in result if isinstance(result, Iterator) else [result]:
             consume(part)
