@@ -224,6 +224,11 @@ impl BundledBins {
         &self.table.default_bins
     }
 
+    /// Starts to load the entries of some rows, so that their cache misses overlap.
+    pub fn prefetch_rows(&self, rows: &[u16]) {
+        rows.iter().for_each(|row| prefetch(self.words.as_ptr().wrapping_add(self.row_starts[usize::from(*row)] as usize)));
+    }
+
     /// Returns the features of a row that are not in their default bins, with their bins.
     pub fn other_bins(&self, row: usize) -> impl Iterator<Item = (usize, u8)> {
         let first_slots = &self.table.first_slots;

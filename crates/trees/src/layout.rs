@@ -129,6 +129,7 @@ impl BinnedShard {
 
     /// Expands some rows of a bundle to a shard that has only row-major bins.
     pub(super) fn from_bundled_rows(bundle: &BundledBins, rows: &[u16]) -> Self {
+        bundle.prefetch_rows(rows);
         let default_bins = bundle.default_bins();
         let (features, stride) = (default_bins.len(), stride(default_bins.len()));
         let to_word = |feature: usize, byte: u8| u64::from(byte) << (8 * (feature % BINS_PER_WORD));
