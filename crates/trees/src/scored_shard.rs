@@ -420,8 +420,9 @@ impl<'a> ScoreUpdater<'a> {
 
     /// Updates the scores of the given rows without SIMD traversal.
     fn add_rows(&self, binned: &BinnedShard, rows: impl Iterator<Item = usize>, scores: &mut [f64]) {
-        let Some(columns) = binned.columns() else {
-            let rows: Vec<u16> = rows.map(|row| row as u16).collect();
+        let rows: Vec<u16> = rows.map(|row| row as u16).collect();
+        // Partitioning the rows is faster than walking the tree for each, unless there are only a few per split.
+        let Some(columns) = binned.columns().filter(|_| rows.len() < 8 * self.tree.splits.len()) else {
             if rows.is_empty() {
                 return;
             }
@@ -432,7 +433,7 @@ impl<'a> ScoreUpdater<'a> {
             }
             return;
         };
-        for row in rows {
+        for row in rows.into_iter().map(usize::from) {
             let mut node = 0;
             while let Some(index) = self.node_splits[node] {
                 let split = &self.tree.splits[index as usize];
