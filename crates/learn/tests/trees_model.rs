@@ -9,6 +9,7 @@ use sheaf_learn::registry;
 use sheaf_learn_core::program::{ProgramSpec, run};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_numeric::simd::SimdLevel;
+use sheaf_trees::category_encoding::CategoryEncoding;
 use sheaf_trees::importance::importance;
 use sheaf_trees::model::TreeModel;
 use sheaf_trees::shap::{contributions, contributions_with_simd_level};
@@ -570,5 +571,40 @@ fn batch_scores_match_row_by_row_scores() {
             let alone: Vec<f64> = staged.chunks(30 + outputs).flat_map(|row| &row[30..]).copied().collect();
             assert!(model.scores(&schema, &shard, 3..rows, 30) == alone, "{leaves} leaves, {outputs} outputs");
         }
+    }
+}
+
+#[test]
+fn batch_scores_with_categories_and_encodings_match_row_by_row_scores() {
+    let mut shards = shards(false);
+    let params = json!({"task": "regression", "trees": 30, "max_leaves": 31, "min_samples_leaf": 2});
+    let (mut model, _) = common::fit_trees("gradient_boosting", params, &schema(), &shards);
+    let mut random = MmixRng(5);
+    let mut below = |limit| random.below(limit) as usize;
+    // Replace a third of the splits with random sets of categories, and a third with thresholds on an encoding.
+    model.encodings.push(CategoryEncoding { feature: 3, values: vec![0, 255, 7, 8, 128, 254, 127] });
+    for tree in &mut model.trees {
+        for split in (0..tree.splits()).filter(|split| split % 3 != 0) {
+            let is_set = split % 3 == 1;
+            tree.categorical[split] = is_set;
+            tree.feature[split] = if is_set { 3 } else { 3 + model.encodings.len() as u32 };
+            tree.left_categories[split] = (0..=CATEGORIES as u32).filter(|_| is_set && below(2) == 0).collect();
+            tree.threshold[split] = [0.0, 7.0, 7.5, 127.0, 254.5, 255.0, f64::from(f32::MAX)][below(7)];
+            tree.missing_left[split] = below(2) == 0;
+        }
+    }
+    let shard = &mut shards[0];
+    let rows = 2_500;
+    shard.rows = rows;
+    for column in &mut shard.columns[..3] {
+        *column = EncodedColumn::F64((0..rows).map(|_| below(400) as f64 / 100.0 - 2.0).collect());
+    }
+    // The last three codes are unseen or missing.
+    shard.columns[3] = EncodedColumn::Code((0..rows).map(|_| [0, 1, 2, 3, 4, 5, 6, 70, u32::MAX][below(9)]).collect());
+    for outputs in [1, 3] {
+        model.base.resize(outputs, 0.5);
+        let staged = model.staged_scores(&schema(), shard, 3..rows);
+        let alone: Vec<f64> = staged.chunks(30 + outputs).flat_map(|row| &row[30..]).copied().collect();
+        assert!(model.scores(&schema(), shard, 3..rows, 30) == alone, "{outputs} outputs");
     }
 }

@@ -1,8 +1,10 @@
 //! Category encodings: lookup tables from a category to the bin of one of its target statistics.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 use sheaf_learn_core::kernels::random::generate_bits;
-use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard};
 use sheaf_numeric::philox::RandomStream;
 
 /// The number of cross-fitting folds.
@@ -15,6 +17,20 @@ pub struct CategoryEncoding {
     pub feature: u32,
     /// The value of each category, followed by that of missing and unseen categories.
     pub values: Vec<u8>,
+}
+
+impl CategoryEncoding {
+    /// Returns the value of each row.
+    ///
+    /// # Panics
+    /// Panics if the feature's column is not categorical.
+    pub(super) fn look_up(&self, shard: &EncodedShard, rows: Range<usize>) -> impl Iterator<Item = u8> {
+        let EncodedColumn::Code(codes) = &shard.columns[self.feature as usize] else {
+            panic!("column {} was encoded for a different model", self.feature)
+        };
+        let values = self.values.as_slice();
+        codes[rows].iter().map(move |code| values[(*code as usize).min(values.len() - 1)])
+    }
 }
 
 /// The form of an encoding during training.

@@ -24,7 +24,7 @@
 //! * Variants: [`quantile_leaves`] (leaf values that are quantiles of residuals) and [`dropout`] (DART).
 //! * Finished trees: [`binned_tree`] (thresholds are bins, applied by workers) and [`tree`] (thresholds are values,
 //!   stored in the model).
-//! * Prediction: [`split_inputs`] converts feature values, and [`simd_traversal`] evaluates many rows at once.
+//! * Prediction: [`split_inputs`] converts feature values, and [`simd_ensemble`] evaluates many rows at once.
 //! * Sparse features: [`sparse`] for training, and [`sparse_predict`] for prediction.
 //! * Imported models that accumulate in `f32`: [`predict_f32`].
 //! * Explanations: [`importance`] and [`shap`].
@@ -87,6 +87,7 @@ mod scored_shard;
 pub mod shap;
 pub mod shard_rows;
 pub mod shard_state;
+mod simd_ensemble;
 mod simd_traversal;
 pub mod small_node_rows;
 pub mod sparse;

@@ -19,7 +19,8 @@ use super::importance::importance;
 use super::numeric_traversal::{BLOCK_ROWS, NumericTree};
 use super::objective::{LinkFunction, TreeObjective};
 use super::predict_f32;
-use super::simd_traversal::{MIN_SIMD_ROWS, SimdEnsemble};
+use super::simd_ensemble::SimdEnsemble;
+use super::simd_traversal::MIN_SIMD_ROWS;
 use super::sparse_predict::SparseScorer;
 use super::split_inputs::{NO_CATEGORY, SplitInputEncoder};
 use super::tree::DecisionTree;
@@ -223,8 +224,7 @@ impl TreeScorer {
     /// Prepares the first `trees` trees of a model that was checked against the schema.
     fn new(model: &TreeModel, simd_level: SimdLevel, schema: &EncodedSchema, trees: usize) -> Self {
         let trees = model.first_trees(trees);
-        let simd_trees =
-            if model.single_precision || !model.encodings.is_empty() { None } else { SimdEnsemble::new(trees, schema) };
+        let simd_trees = if model.single_precision { None } else { SimdEnsemble::new(trees, schema, &model.encodings) };
         let encoder = SplitInputEncoder::new(trees, model.single_precision, schema.features.len(), &model.encodings);
         let traversals = encoder.trees.iter().map(TreeTraversal::new).collect();
         let schema = EncodedSchema { features: schema.features.clone(), classes: Vec::new() };

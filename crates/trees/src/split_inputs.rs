@@ -88,12 +88,8 @@ impl<'a> SplitInputEncoder<'a> {
         out: impl Iterator<Item = &'b mut u32>,
     ) {
         if let Some(index) = feature_index.checked_sub(schema.features.len()) {
-            let CategoryEncoding { feature, values } = &self.encodings[index];
-            let EncodedColumn::Code(codes) = &shard.columns[*feature as usize] else {
-                panic!("column {feature} was encoded for a different model")
-            };
-            let look_up = |code: u32| f32::from(values[(code as usize).min(values.len() - 1)]);
-            return out.zip(&codes[rows]).for_each(|(encoded, &code)| *encoded = look_up(code).to_bits());
+            let values = self.encodings[index].look_up(shard, rows);
+            return out.zip(values).for_each(|(encoded, value)| *encoded = f32::from(value).to_bits());
         }
         let (feature, rank_thresholds) = (&schema.features[feature_index], &self.rank_thresholds[feature_index]);
         match (&shard.columns[feature_index], &feature.kind) {
