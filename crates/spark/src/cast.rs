@@ -80,7 +80,7 @@ fn convert_array(array: &ArrayRef, to: &DataType, null_on_failure: bool) -> Resu
     build_array(values.collect::<Result<_>>()?, &to)
 }
 
-fn convert<'a>(value: Datum<'a>, from: &DataType, to: &DataType, null_on_failure: bool) -> Result<Datum<'a>> {
+pub(crate) fn convert<'a>(value: Datum<'a>, from: &DataType, to: &DataType, null_on_failure: bool) -> Result<Datum<'a>> {
     use DataType as T;
     Ok(match (value, from, to) {
         (Datum::Null, ..) => Datum::Null,

@@ -4,6 +4,7 @@ mod convert;
 mod document;
 mod path;
 mod schema;
+mod variant;
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use datafusion::common::{Result, exec_err, plan_err};
 use crate::datum::{Datum, build_array};
 use crate::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, VARIADIC, scalar};
 use crate::text_options::TextFunction;
-use crate::types::{contains_type, list_of, map_types, parse_schema, type_name};
+use crate::types::{contains_type, list_of, map_types, parse_schema, parse_type, type_name};
 use convert::TimeReader;
 pub(crate) use convert::has_zone;
 use document::{JsonSyntax, JsonValue};
@@ -33,11 +34,33 @@ pub(crate) const FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
     scalar("to_json(x)", 1..=VARIADIC, resolve_to_json, to_json, "Writes a struct, an array or a map as JSON, without null struct fields."),
 ];
 
-/// The functions that only the translator calls: one column of the generator `json_tuple`, and `from_json`.
+/// The functions that only the translator calls: one column of the generator `json_tuple`, `from_json`, and those of VARIANT.
 pub(crate) const OPERATORS: &[FunctionEntry<ScalarKernel>] = &[
     scalar("op_json_tuple(json, key)", 2..=2, |call| resolve_strings(call, DataType::Utf8), tuple_member, ""),
     scalar("op_from_json(json, schema)", 2..=VARIADIC, resolve_from_json, from_json_or_fail, ""),
+    scalar("op_parse_json(json, is_try)", 2..=2, |call| resolve_fallible(call, DataType::Utf8), variant::parse_json, ""),
+    scalar("op_variant_get(variant, path)", 2..=2, |call| resolve_strings(call, DataType::Utf8), variant::get, ""),
+    scalar("op_variant_cast(variant, type, is_try)", 3..=3, resolve_variant_cast, variant::cast, ""),
+    scalar("op_variant_to_json(variant)", 1..=1, |call| resolve_strings(call, DataType::Utf8), variant::to_json, ""),
 ];
+
+/// Resolves a call that starts with a document and ends with the flag `is_try`.
+fn resolve_fallible(call: &mut CallTypes<'_>, result: DataType) -> Result<DataType> {
+    call.coerce(0, DataType::Utf8)?;
+    call.coerce(call.types.len() - 1, DataType::Boolean)?;
+    Ok(result)
+}
+
+fn resolve_variant_cast(call: &mut CallTypes<'_>) -> Result<DataType> {
+    let target = parse_type(call.string_literal(1)?)?;
+    if contains_type(&target, is_unreadable) {
+        return plan_err!(
+            "cannot cast a VARIANT to {}; choose a type without intervals, and with strings as keys",
+            type_name(&target)
+        );
+    }
+    resolve_fallible(call, target)
+}
 
 fn resolve_strings(call: &mut CallTypes<'_>, result: DataType) -> Result<DataType> {
     (0..2).try_for_each(|index| call.coerce(index, DataType::Utf8))?;
@@ -96,10 +119,13 @@ fn is_interval(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Interval(_) | DataType::Duration(_))
 }
 
+fn is_unreadable(data_type: &DataType) -> bool {
+    is_interval(data_type) || map_types(data_type).is_some_and(|(key, _)| *key != DataType::Utf8)
+}
+
 fn resolve_from_json(call: &mut CallTypes<'_>) -> Result<DataType> {
     let schema = parse_schema(call.string_literal(1)?)?;
-    let is_unsupported = |part: &DataType| is_interval(part) || map_types(part).is_some_and(|(key, _)| *key != DataType::Utf8);
-    if !schema.is_nested() || contains_type(&schema, is_unsupported) {
+    if !schema.is_nested() || contains_type(&schema, is_unreadable) {
         let name = type_name(&schema);
         return plan_err!("from_json cannot read {name}; it reads structs, arrays and maps with string keys, without intervals");
     }

@@ -14,6 +14,9 @@ pub use ddl::{parse_schema, parse_type};
 /// The largest precision of a decimal.
 const MAX_PRECISION: i32 = 38;
 
+/// Stands for VARIANT during translation. Arrow does not allow this type, so no column has it.
+pub(crate) const VARIANT: DataType = DataType::Time32(TimeUnit::Nanosecond);
+
 /// Returns Spark's `TIMESTAMP`.
 pub fn timestamp_type() -> DataType {
     DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
@@ -120,6 +123,7 @@ pub fn type_name(data_type: &DataType) -> String {
             let fields: Vec<String> = fields.iter().map(|f| format!("{}:{}", f.name(), type_name(f.data_type()))).collect();
             return format!("struct<{}>", fields.join(","));
         }
+        other if other == VARIANT => "variant",
         other => return other.to_string(),
     };
     name.to_owned()

@@ -18,6 +18,8 @@ pub(super) const NON_FINITE_NUMBERS: [&str; 6] = ["NaN", "Infinity", "+Infinity"
 /// The extension of JSON that a function accepts besides single quotes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum JsonSyntax {
+    /// None, and no single quotes either.
+    Standard,
     /// Unescaped control characters in strings.
     ControlCharacters,
     /// Unquoted [`NON_FINITE_NUMBERS`].
@@ -202,6 +204,8 @@ impl<'a> JsonParser<'a> {
 
     fn parse_string(&mut self) -> Option<Cow<'a, str>> {
         let quote = ['"', '\''].into_iter().find(|&quote| self.consume(quote))?;
+        let is_standard = self.syntax == JsonSyntax::Standard;
+        (quote == '"' || !is_standard).then_some(())?;
         let lowest = if self.syntax == JsonSyntax::ControlCharacters { 0 } else { b' ' };
         let mut text = Cow::Borrowed("");
         loop {
@@ -221,6 +225,7 @@ impl<'a> JsonParser<'a> {
                 "n" => "\n",
                 "r" => "\r",
                 "t" => "\t",
+                "'" if is_standard => return None,
                 literal @ ("\"" | "'" | "\\" | "/") => literal,
                 _ => return None,
             };

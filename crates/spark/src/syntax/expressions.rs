@@ -1,7 +1,7 @@
 //! Parses expressions, with Spark's operator precedence.
 
 use super::Parser;
-use super::ast::{Expr, ExprKind, Like, Literal, Query};
+use super::ast::{Call, Expr, ExprKind, Like, Literal, Query};
 use super::lexer::TokenKind;
 use crate::error::{SqlResult, reject};
 
@@ -171,13 +171,14 @@ impl Parser<'_> {
         } else {
             self.primary()?
         };
-        while let Some(postfix) = self.eat_any("[ . ::") {
+        while let Some(postfix) = self.eat_any("[ . :: :") {
             let value = Box::new(expr);
             let kind = match postfix {
                 "." => match &value.kind {
                     ExprKind::Name(parts) => ExprKind::Name([parts.clone(), self.qualified_name()?].concat()),
                     _ => ExprKind::Field(value, self.identifier()?),
                 },
+                ":" => self.json_path(*value)?,
                 "::" => ExprKind::Cast { value, target: self.data_type()?, is_try: false },
                 _ => {
                     let index = self.expression()?;
@@ -188,6 +189,35 @@ impl Parser<'_> {
             expr = self.node(start, kind)?;
         }
         Ok(expr)
+    }
+
+    /// Parses what follows `value:`. The result is a call of `:` with the value, the path and the name of the column.
+    fn json_path(&mut self, value: Expr) -> SqlResult<ExprKind> {
+        let start = self.offset();
+        let mut path = "$".to_owned();
+        let mut key = String::new();
+        loop {
+            if self.eat("[") {
+                if matches!(self.peek(0), TokenKind::String(_)) {
+                    key = self.string()?;
+                    path += &format!("['{key}']");
+                } else {
+                    path += &format!("[{}]", self.digits()?);
+                }
+                self.expect("]")?;
+            } else if path == "$" || self.eat(".") {
+                key = self.identifier()?;
+                path += &format!(".{key}");
+            } else {
+                break;
+            }
+        }
+        let name = if key.is_empty() { path[1..].to_owned() } else { key };
+        let mut args = vec![value];
+        for text in [path, name] {
+            args.push(self.node(start, ExprKind::Literal(Literal::String(text)))?);
+        }
+        Ok(ExprKind::Call(Box::new(Call { name: ":".to_owned(), args, ..Call::default() })))
     }
 
     fn primary(&mut self) -> SqlResult<Expr> {

@@ -25,15 +25,17 @@ pub(crate) const MAX_SQL_BYTES: usize = 1 << 20;
 /// The maximum nesting depth of expressions, queries and types.
 const MAX_DEPTH: usize = 50;
 
+/// The functions that have another value in each row, whatever their arguments are.
+pub(crate) const ROW_FUNCTIONS: &str = "monotonically_increasing_id rand randn random uuid";
+
 /// Keywords that end an expression or a table, and so cannot be an alias without AS.
 const CLAUSE_KEYWORDS: &str = "and anti cluster collate cross distribute else except fetch for from full group having inner intersect \
     into join lateral left limit minus natural offset on or order pivot qualify right select semi sort tablesample then union unpivot \
     using when where window with";
 
 /// The first tokens of syntax that has no translation, its name, and what to write instead.
-const UNSUPPORTED_SYNTAX: [(&str, &str, &str); 7] = [
+const UNSUPPORTED_SYNTAX: [(&str, &str, &str); 6] = [
     ("|>", "the pipe operator `|>`", "write subqueries or a WITH clause"),
-    (":", "the JSON path operator `:`", "write get_json_object(column, '$.field')"),
     ("collate", "COLLATE", "to ignore case, compare lower(a) with lower(b)"),
     ("using", "TRANSFORM … USING", "use a Python function or a Python table"),
     ("as of", "time travel with AS OF", "set the version in the table's definition"),

@@ -22,7 +22,7 @@ pub struct QueryOutline {
 pub struct TableFilter {
     /// The name and the alias of each table.
     pub tables: Vec<(String, String)>,
-    /// The byte range of each conjunct that has no subquery.
+    /// The byte range of each conjunct that has no subquery and no random function.
     pub predicates: Vec<Range<usize>>,
     /// Whether the select list has a `*`.
     pub has_wildcard: bool,
@@ -60,6 +60,7 @@ impl QueryOutline {
         }
         let reads_more = |kind: &ExprKind| {
             matches!(kind, ExprKind::Subquery(_) | ExprKind::Exists(_) | ExprKind::InQuery(..) | ExprKind::Star { .. })
+                || matches!(kind, ExprKind::Call(call) if super::is_listed(super::ROW_FUNCTIONS, &call.name))
         };
         let conjuncts = filter.conjuncts().into_iter();
         let predicates = conjuncts

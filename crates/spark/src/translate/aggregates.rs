@@ -6,6 +6,7 @@ use super::Translator;
 use super::arguments::{check_plain, to_plain_literal, wrong_argument_count};
 use super::conditionals::{case, test_null};
 use super::predicates::connect;
+use super::row_identity::FIRST_AND_LAST;
 use super::scope::Scope;
 use super::value::{Form, Value, check_comparable, join_sql};
 use crate::error::{SqlResult, reject, unsupported};
@@ -15,7 +16,6 @@ use crate::syntax::is_listed;
 use crate::types::type_name;
 
 const COLLECTING: &str = "array_agg collect_list listagg string_agg";
-const FIRST_AND_LAST: &str = "first first_value last last_value";
 const UNIVARIATE: &str = "std stddev stddev_pop stddev_samp var_pop var_samp variance";
 const BIVARIATE: &str =
     "corr covar_pop covar_samp regr_avgx regr_avgy regr_count regr_intercept regr_r2 regr_slope regr_sxx regr_sxy regr_syy";
@@ -143,6 +143,7 @@ impl Translator<'_> {
     fn within_group(&mut self, call: &Call, args: &mut Vec<Value>, scope: Scope<'_>) -> SqlResult<String> {
         let flag = |truth: bool| Value::literal(Literal::Boolean(truth));
         match (call.name.as_str(), &call.within_group[..], args.len()) {
+            (name, [], _) if is_listed(FIRST_AND_LAST, name) => return self.implicit_order(name, scope),
             (_, [], _) => {}
             ("percentile_cont" | "percentile_disc", [key], 1) => {
                 *args = vec![self.expr(&key.expr, scope)?, args[0].clone(), flag(key.is_descending)]

@@ -10,14 +10,16 @@ use sheaf_table_spec::quote_identifier;
 use super::arguments::{check_plain, to_plain_literal, wrong_argument_count};
 use super::conditionals::{case, coalesce, test_null};
 use super::predicates::compare;
+use super::row_identity::misplaced_row_function;
 use super::scope::{Column, Scope};
-use super::value::{Form, Value, unify};
+use super::value::{Form, Value, reject_variant, unify};
+use super::variants::VARIANT_FUNCTIONS;
 use super::{Translator, aggregates, arithmetic, generators, windows};
 use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal};
-use crate::syntax::is_listed;
 use crate::syntax::types::{DAYS, find_simple_type, is_interval};
-use crate::types::{canonical_type, common_type, list_of, map_types, struct_of, timestamp_type, type_name};
+use crate::syntax::{ROW_FUNCTIONS, is_listed};
+use crate::types::{VARIANT, canonical_type, common_type, list_of, map_types, struct_of, timestamp_type, type_name};
 
 /// The functions that [`expand`] handles.
 const EXPANDED: &str = "coalesce curdate current_date current_timestamp equal_null if ifnull isnotnull isnull localtimestamp mod \
@@ -30,7 +32,7 @@ const ROUNDING: &str = "bround ceil ceiling floor round";
 /// The functions that fail for ordinary values.
 const FALLIBLE: &str = "element_at elt make_date make_timestamp mod parse_url pmod slice split_part to_binary to_date to_number \
     to_timestamp to_unix_timestamp unix_timestamp url_decode";
-const NONDETERMINISTIC: &str = "monotonically_increasing_id rand randn random randstr shuffle spark_partition_id uniform uuid";
+const NONDETERMINISTIC: &str = "randstr shuffle spark_partition_id uniform";
 
 impl Translator<'_> {
     pub(super) fn call(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Value> {
@@ -45,8 +47,9 @@ impl Translator<'_> {
             return self.aggregate(call, scope);
         }
         let is_higher_order = session.higher_order_functions().contains_key(&function);
-        let is_special =
-            [EXPANDED, CASTS, generators::GENERATORS, "session_window struct window"].iter().any(|list| is_listed(list, name));
+        let is_special = [EXPANDED, CASTS, VARIANT_FUNCTIONS, generators::GENERATORS, "session_window struct window"]
+            .iter()
+            .any(|list| is_listed(list, name));
         if !(is_user_function || is_special || is_higher_order || session.scalar_functions().contains_key(&function)) {
             return Err(self.unknown_function(name));
         }
@@ -57,10 +60,15 @@ impl Translator<'_> {
                 let args: Vec<Value> = self.exprs(&call.args, scope)?.into_iter().map(to_plain_literal).collect();
                 self.typed_call(name, &args)
             }
+            _ if is_listed(VARIANT_FUNCTIONS, name) => self.variant_call(call, scope),
             "struct" => self.struct_fields(&call.args, scope).map(Value::named_struct),
             "arrays_zip" => self.zip_arrays(call, scope),
             "from_csv" | "from_json" | "to_csv" | "to_json" => {
                 let args = self.arguments_with_options(call, scope)?;
+                if matches!(&args[..], [only] if only.data_type == VARIANT) {
+                    return Ok(Value::call("spark_op_variant_to_json", &args, DataType::Utf8));
+                }
+                args.iter().try_for_each(|arg| reject_variant(&arg.data_type))?;
                 self.scalar_call(name, &function, args)
             }
             "session_window" => self.session_window(call, scope),
@@ -123,7 +131,7 @@ impl Translator<'_> {
     /// Translates the arguments of a JSON or CSV function. The keys and values of its options become further arguments.
     fn arguments_with_options(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Vec<Value>> {
         let (required, options) = call.args.split_at(call.args.len().min(if call.name.starts_with("from") { 2 } else { 1 }));
-        let mut args = self.exprs(required, scope)?;
+        let mut args = self.exprs(required, Scope { allows_variant: call.name == "to_json", ..scope })?;
         match options {
             [] => {}
             [Expr { kind: ExprKind::Call(map), .. }] if map.name == "map" => args.extend(self.exprs(&map.args, scope)?),
@@ -210,6 +218,9 @@ impl Translator<'_> {
     }
 
     fn unknown_function(&self, name: &str) -> SparkSqlError {
+        if is_listed(ROW_FUNCTIONS, name) {
+            return misplaced_row_function(name);
+        }
         if is_listed(NONDETERMINISTIC, name) {
             return SparkSqlError::new(
                 format!("{name}() is nondeterministic"),

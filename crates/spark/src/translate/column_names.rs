@@ -38,6 +38,7 @@ pub(super) fn output_name(input: &[Column], expr: &Expr) -> String {
             ExprKind::Name(parts) if std::ptr::eq(inner, expr) || without_table(input, parts).len() == 1 => {
                 return parts[parts.len() - 1].clone();
             }
+            ExprKind::Call(call) if call.name == ":" && call.args.len() == 3 => return describe(input, &call.args[2]),
             ExprKind::Cast { value, .. } => value,
             ExprKind::Call(call) if call.args.len() == 1 && find_simple_type(&call.name).is_some() => &call.args[0],
             _ => return describe(input, expr),
@@ -168,6 +169,17 @@ fn describe_call(input: &[Column], call: &Call) -> String {
         "from_csv" | "from_json" | "to_csv" | "to_json" if !call.args.is_empty() => {
             format!("{name}({})", describe(input, &call.args[0]))
         }
+        ":" if call.args.len() == 3 => {
+            format!("variant_get({}) AS {}", describe_all(input, &call.args[..2]), describe(input, &call.args[2]))
+        }
+        "variant_get" | "try_variant_get" if call.args.len() == 3 => format!("{name}({})", describe_all(input, &call.args[..2])),
+        "first" | "first_value" | "last" | "last_value"
+            if call.args.len() == 2 && call.window.is_none() && call.within_group.is_empty() =>
+        {
+            format!("{name}({})", describe(input, &call.args[0]))
+        }
+        "random" => format!("rand({args})"),
+        "uuid" => "uuid()".to_owned(),
         "session_window" | "window" => name.to_owned(),
         _ if is_listed(UPPER_CASE, name) => format!("{}({args})", name.to_uppercase()),
         _ => format!("{name}({args})"),

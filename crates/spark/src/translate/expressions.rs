@@ -4,19 +4,26 @@ use arrow::datatypes::{DataType, IntervalUnit};
 
 use super::conditionals::{case, test_null};
 use super::predicates::{compare, negate};
+use super::row_identity::find_row_function;
 use super::scope::{Scope, Usage, access_field, unknown_column};
-use super::value::{Form, Value, check_width};
+use super::value::{Form, Value, check_width, reject_variant};
 use super::{Translator, arithmetic, calls};
 use crate::cast::can_cast;
 use crate::error::{SqlResult, reject, unsupported};
 use crate::syntax::ast::{Expr, ExprKind, Literal};
 use crate::syntax::types::{DAYS, is_interval};
 use crate::syntax::{is_listed, with_stack};
-use crate::types::{contains_type, type_name};
+use crate::types::{VARIANT, contains_type, type_name};
 
 impl Translator<'_> {
     pub(super) fn expr(&mut self, expr: &Expr, scope: Scope<'_>) -> SqlResult<Value> {
+        if let Some(value) = find_row_function(expr, scope) {
+            return Ok(value);
+        }
         let value = with_stack(|| self.dispatch(&expr.kind, scope.enter(&expr.kind))).map_err(|e| e.at(expr.span.start))?;
+        if !scope.allows_variant {
+            reject_variant(&value.data_type).map_err(|e| e.at(expr.span.start))?;
+        }
         self.charge(value.sql.len())?;
         self.check_in_subquery_use(expr, &scope).map_err(|e| e.at(expr.span.start))?;
         scope.match_key(value)
@@ -94,7 +101,7 @@ impl Translator<'_> {
                 self.typed_call("spark_concat", &operands)
             }
             ExprKind::Chain(operator, operands) => self.connective(operator, operands, scope),
-            ExprKind::IsNull { value, is_negated } => Ok(test_null(&self.expr(value, scope)?, *is_negated)),
+            ExprKind::IsNull { value, is_negated } => Ok(test_null(&self.variant_operand(value, scope)?, *is_negated)),
             ExprKind::Between(operands) => {
                 let value = self.expr(&operands[0], scope)?;
                 let above = compare(">=", value.clone(), self.expr(&operands[1], scope)?)?;
@@ -118,8 +125,12 @@ impl Translator<'_> {
                 case(&conditions, results, "CASE")
             }
             ExprKind::Cast { value, target, is_try } => {
-                let value = self.expr(value, scope)?;
-                self.cast(value, target, *is_try)
+                let value = self.variant_operand(value, scope)?;
+                if value.data_type == VARIANT {
+                    self.cast_variant(value, target, *is_try)
+                } else {
+                    self.cast(value, target, *is_try)
+                }
             }
             ExprKind::Call(call) => self.call(call, scope),
             ExprKind::Row(items) => self.struct_fields(items, scope).map(Value::named_struct),

@@ -95,6 +95,18 @@ impl Translator<'_> {
         self.bind(Rows { sql: format!("({})", rows.sql), ..rows }, "", alias)
     }
 
+    /// Turns the relation into a subquery that computes its columns and ends with `filter`. The columns keep their names.
+    pub(super) fn wrap_in_subquery(&mut self, relation: &mut Relation, filter: &str) -> SqlResult<()> {
+        let mut rows = project("SELECT", &relation.columns, &relation.sql);
+        rows.sql += filter;
+        let Relation { sql, columns, .. } = self.derived_table(rows, None)?;
+        relation.sql = sql;
+        for (column, computed) in relation.columns.iter_mut().zip(columns) {
+            column.value = computed.value;
+        }
+        Ok(())
+    }
+
     /// Gives a table a unique alias, and brings its columns into scope.
     fn bind(&mut self, table: Rows, name: &str, alias: Option<&TableAlias>) -> SqlResult<Relation> {
         let name = alias.map_or(name, |alias| &alias.name);

@@ -18,10 +18,12 @@ mod in_subquery;
 mod pivot;
 mod predicates;
 mod queries;
+mod row_identity;
 mod scope;
 mod select;
 mod session_windows;
 mod value;
+mod variants;
 mod windows;
 
 use std::collections::{HashMap, HashSet};
@@ -31,6 +33,7 @@ use datafusion::execution::SessionState;
 use queries::{OutputColumn, Rows};
 use scope::{Column, Scope, Usage};
 use sheaf_table_spec::quote_identifier;
+use twox_hash::XxHash64;
 
 use crate::error::{SparkSqlError, SqlResult, reject};
 use crate::syntax::ast::ExprKind;
@@ -68,16 +71,19 @@ pub struct TranslatedQuery {
     pub loses_order: bool,
     /// Whether it collects rows of VALUES or of a generator into a list, which Spark would usually keep in their order.
     pub sorts_collected_rows: bool,
+    /// Whether a function orders rows by their values where Spark would use their order of arrival.
+    pub orders_by_values: bool,
 }
 
 /// Translates one Spark query, which is given without the dialect marker. `is_result` is false for a view.
 pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Result<TranslatedQuery, SparkSqlError> {
     let (query, _) = syntax::parse(sql)?;
-    let mut translator = Translator::new(catalog, is_result);
+    let mut translator = Translator { text_hash: XxHash64::oneshot(0, sql.as_bytes()), ..Translator::new(catalog, is_result) };
     for (name, _) in catalog.tables() {
         translator.cte_names.add(name);
     }
     let rows = translator.query(&query, None)?;
+    rows.columns.iter().try_for_each(|column| value::reject_variant(&column.data_type))?;
     let fields: Vec<Field> = rows.columns.into_iter().map(OutputColumn::into_field).collect();
     Ok(TranslatedQuery {
         sql: rows.sql,
@@ -85,6 +91,7 @@ pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Resu
         is_sorted: rows.is_sorted,
         loses_order: rows.is_sorted && !queries::has_own_order(&query),
         sorts_collected_rows: translator.has_positional_rows && translator.order_dependent_lists > 0,
+        orders_by_values: translator.orders_by_values,
     })
 }
 
@@ -143,6 +150,12 @@ struct Translator<'a> {
     query_depth: usize,
     /// Whether the query or a view that it reads has an IN subquery outside a filter, so far.
     has_in_subquery: bool,
+    /// See [`TranslatedQuery::orders_by_values`].
+    orders_by_values: bool,
+    /// One function of each SELECT so far that [identifies its rows](row_identity).
+    row_functions: Vec<String>,
+    /// The hash of the query's text, from which missing seeds are derived.
+    text_hash: u64,
 }
 
 impl<'a> Translator<'a> {
@@ -159,6 +172,9 @@ impl<'a> Translator<'a> {
             is_result,
             query_depth: 0,
             has_in_subquery: false,
+            orders_by_values: false,
+            row_functions: Vec::new(),
+            text_hash: 0,
         }
     }
 

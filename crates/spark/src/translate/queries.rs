@@ -6,6 +6,7 @@ use arrow::datatypes::{DataType, Field};
 use sheaf_table_spec::quote_identifier;
 
 use super::in_subquery::IN_SUBQUERY_KEY;
+use super::row_identity::misplaced_row_function;
 use super::scope::{Column, Scope, Usage};
 use super::value::{Form, check_comparable, check_width, has_floats, widen};
 use super::{Translator, UniqueNames};
@@ -146,10 +147,15 @@ impl Translator<'_> {
     /// Translates a CTE of WITH RECURSIVE. The first operand of its UNION defines the columns that the others may read.
     fn recursive_cte(&mut self, alias: &TableAlias, sql_name: &str, query: &Query, outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
         let QueryBody::SetOperations(first, _) = &query.body else { return self.query(query, outer) };
+        let earlier_calls = self.row_functions.len();
         let anchor = self.body(first, &[], outer)?;
         let types = anchor.types();
         self.define_cte(alias, sql_name, anchor)?;
         let rows = self.query(query, outer)?;
+        // Equal rows of different iterations would get the same values.
+        if let Some(name) = self.row_functions.get(earlier_calls).filter(|_| rows.sql.contains(sql_name)) {
+            return Err(misplaced_row_function(name));
+        }
         if rows.sql.contains(sql_name) && rows.types() != types {
             return reject(
                 format!("the recursive part of `{}` has wider types than its first part", alias.name),

@@ -7,7 +7,7 @@ use sheaf_errors::suggest::closest_name;
 use sheaf_table_spec::wildcard_table::TABLE_SUFFIX;
 
 use super::Translator;
-use super::value::{Form, Value};
+use super::value::{Form, Value, reject_variant};
 use crate::error::{SparkSqlError, SqlResult, reject};
 use crate::syntax::ast::{ExprKind, Literal, Select};
 use crate::syntax::is_same_name;
@@ -87,6 +87,8 @@ pub(super) struct Scope<'a> {
     pub is_filter: bool,
     /// Whether an odd number of NOTs is among the AND, OR and NOT directly around the expression.
     pub is_negated: bool,
+    /// Whether the expression may be a VARIANT. Its operands do not inherit this.
+    pub allows_variant: bool,
 }
 
 impl<'a> Scope<'a> {
@@ -107,7 +109,12 @@ impl<'a> Scope<'a> {
             },
             _ => None,
         };
-        Self { is_filter: self.is_filter && negates.is_some(), is_negated: negates == Some(!self.is_negated), ..self }
+        Self {
+            is_filter: self.is_filter && negates.is_some(),
+            is_negated: negates == Some(!self.is_negated),
+            allows_variant: false,
+            ..self
+        }
     }
 
     /// Returns a value as it is spelled in GROUP BY, if it is a key.
@@ -270,6 +277,9 @@ impl Translator<'_> {
         self.charge(columns.iter().map(|column| column.value.sql.len()).sum())?;
         let mut columns = remove_columns(columns, except)?;
         for column in &mut columns {
+            if !scope.allows_variant {
+                reject_variant(&column.value.data_type)?;
+            }
             column.value = scope.match_key(column.value.clone())?;
             self.record_use(column);
         }

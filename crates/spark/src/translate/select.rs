@@ -12,7 +12,7 @@ use super::generators::as_generator;
 use super::predicates::connect;
 use super::queries::{Rows, project};
 use super::scope::{Column, Scope, Usage, find_column};
-use super::value::{Form, Value, has_floats};
+use super::value::{Form, Value, has_floats, reject_variant};
 use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Select, SelectItem, SortKey};
 use crate::syntax::is_same_name;
@@ -57,6 +57,10 @@ fn check_qualify_names(condition: &Expr, scope: Scope<'_>) -> SqlResult<()> {
 impl Translator<'_> {
     pub(super) fn select(&mut self, select: &Select, order_by: &[SortKey], outer: Option<&Scope<'_>>) -> SqlResult<Rows> {
         let mut relation = select.from.as_ref().map(|from| self.relation(from, outer)).transpose()?.unwrap_or_default();
+        // A correlated subquery would need other values for each outer row.
+        if outer.is_none() {
+            self.add_row_functions(&mut relation, select, order_by)?;
+        }
         self.join_time_windows(&mut relation, select)?;
         self.add_session_windows(&mut relation, select)?;
         let input = Scope { select: Some(select), has_sorted_input: relation.is_sorted, ..Scope::new(&relation.columns, outer) };
@@ -113,11 +117,11 @@ impl Translator<'_> {
 
     fn select_item(&mut self, item: &SelectItem, from: &mut String, scope: Scope<'_>) -> SqlResult<Vec<Column>> {
         let columns = if let ExprKind::Star { target, except } = &item.expr.kind {
-            self.expand_star(target, except, scope)?
+            self.expand_star(target, except, Scope { allows_variant: true, ..scope })?
         } else if let Some(call) = as_generator(&item.expr) {
             self.select_generator(call, from, scope)?
         } else {
-            let (value, usage) = self.tracked_expr(&item.expr, scope)?;
+            let (value, usage) = self.tracked_expr(&item.expr, Scope { allows_variant: true, ..scope })?;
             let name = if item.aliases.is_empty() { output_name(scope.columns, &item.expr) } else { String::new() };
             let depends_on_in_subquery = self.depends_on_in_subquery(&item.expr, &scope);
             vec![Column { usage: Some(Box::new(usage)), depends_on_in_subquery, ..Column::new("", name, value) }]
@@ -274,6 +278,7 @@ impl Translator<'_> {
         let mut keys = Vec::new();
         for (position, options) in ordering {
             let value = &items[*position].value;
+            reject_variant(&value.data_type)?;
             let key = match &value.form {
                 Form::Column(name) if is_wrapped || *name == rows.columns[*position].sql_name => {
                     value.clone().into_sort_key()?.sql

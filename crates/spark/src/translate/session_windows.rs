@@ -8,7 +8,6 @@ use super::Translator;
 use super::arguments::wrong_argument_count;
 use super::from::Relation;
 use super::generators::{constant_duration, window_bound_type};
-use super::queries::project;
 use super::scope::{Column, Scope};
 use super::value::{Value, join_sql};
 use crate::error::{SqlResult, reject, unsupported};
@@ -92,15 +91,10 @@ impl Translator<'_> {
 
     /// Turns the relation into a subquery that also computes two integers, and returns them.
     fn compute_bounds(&mut self, relation: &mut Relation, bounds: [String; 2], filter: &str) -> SqlResult<[Value; 2]> {
-        let mut items = relation.columns.clone();
-        items.extend(bounds.map(|sql| Column::new("", "session_bound".to_owned(), Value::new(sql, DataType::Int64))));
-        let mut rows = project("SELECT", &items, &relation.sql);
-        rows.sql += filter;
-        let Relation { sql, columns, .. } = self.derived_table(rows, None)?;
-        relation.sql = sql;
-        for (column, computed) in relation.columns.iter_mut().zip(&columns) {
-            column.value = computed.value.clone();
-        }
-        Ok([items.len() - 2, items.len() - 1].map(|index| columns[index].value.clone()))
+        let width = relation.columns.len();
+        relation.columns.extend(bounds.map(|sql| Column::new("", "session_bound".to_owned(), Value::new(sql, DataType::Int64))));
+        self.wrap_in_subquery(relation, filter)?;
+        let computed = relation.columns.split_off(width);
+        Ok([0, 1].map(|index| computed[index].value.clone()))
     }
 }

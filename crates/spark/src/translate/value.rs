@@ -2,10 +2,10 @@
 
 use arrow::datatypes::DataType;
 
-use crate::error::{SqlResult, reject};
+use crate::error::{SqlResult, reject, unsupported};
 use crate::syntax::ast::Literal;
 use crate::syntax::types::{DAYS, DURATION, MONTHS, is_interval, type_ddl};
-use crate::types::{common_type, contains_type, list_of, struct_of, type_name};
+use crate::types::{VARIANT, common_type, contains_type, list_of, struct_of, type_name};
 
 /// An expression in the default dialect. Its SQL can be used as an operand without further parentheses.
 #[derive(Clone)]
@@ -210,7 +210,15 @@ pub(super) fn has_floats(data_type: &DataType) -> bool {
     contains_type(data_type, DataType::is_floating)
 }
 
+pub(super) fn reject_variant(data_type: &DataType) -> SqlResult<()> {
+    if *data_type == VARIANT {
+        return unsupported("this use of a VARIANT", "cast it, as in v:field::string, or write to_json(v)");
+    }
+    Ok(())
+}
+
 pub(super) fn check_comparable(data_type: &DataType) -> SqlResult<()> {
+    reject_variant(data_type)?;
     if contains_type(data_type, |part| matches!(part, DataType::Map(..))) {
         return reject(
             format!("values of the type {} cannot be compared", type_name(data_type)),
@@ -222,6 +230,7 @@ pub(super) fn check_comparable(data_type: &DataType) -> SqlResult<()> {
 
 /// Returns the least common type of two types. `place` names their use for the error message.
 pub(super) fn widen(left: &DataType, right: &DataType, place: &str) -> SqlResult<DataType> {
+    [left, right].into_iter().try_for_each(reject_variant)?;
     match common_type(left, right) {
         Some(common) => Ok(common),
         None => reject(

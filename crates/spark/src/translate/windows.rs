@@ -5,6 +5,7 @@ use arrow::datatypes::DataType;
 use super::Translator;
 use super::arguments::{constant_integer, wrong_argument_count};
 use super::conditionals::{case, test_null};
+use super::row_identity::FIRST_AND_LAST;
 use super::scope::Scope;
 use super::value::{Form, Value, join_sql};
 use crate::error::{SqlResult, reject, unsupported};
@@ -34,7 +35,7 @@ fn find_definition<'a>(mut window: &'a Window, scope: Scope<'a>) -> SqlResult<&'
 pub(super) fn is_window_function(call: &Call, scope: Scope<'_>) -> SqlResult<bool> {
     Ok(match &call.window {
         Some(window) if call.name == "any_value" => !find_definition(window, scope)?.order_by.is_empty(),
-        None if !call.within_group.is_empty() => false,
+        None if !call.within_group.is_empty() || is_listed(FIRST_AND_LAST, &call.name) => false,
         _ => is_listed(WINDOW_FUNCTIONS, &call.name),
     })
 }
@@ -88,15 +89,8 @@ impl Translator<'_> {
     pub(super) fn window_function(&mut self, call: &Call, scope: Scope<'_>) -> SqlResult<Value> {
         let name = if call.name == "any_value" { "first" } else { call.name.as_str() };
         let picks_an_end = name.starts_with("first") || name.starts_with("last");
-        let window = match &call.window {
-            Some(window) => window,
-            None if picks_an_end => {
-                return reject(
-                    format!("{name} without a window depends on the order in which rows arrive"),
-                    "write first(x ORDER BY time), min_by(x, time) or max_by(x, time), or any_value(x) if any row will do",
-                );
-            }
-            None => return reject(format!("{name} needs a window"), "add OVER (PARTITION BY … ORDER BY …)"),
+        let Some(window) = &call.window else {
+            return reject(format!("{name} needs a window"), "add OVER (PARTITION BY … ORDER BY …)");
         };
         if call.is_distinct || call.filter.is_some() || !call.within_group.is_empty() {
             return unsupported(&format!("{name} with DISTINCT, FILTER or WITHIN GROUP"), "remove the clause");

@@ -17,7 +17,7 @@ use sheaf_spark::types::{canonical_type, timestamp_type, type_name};
 use sheaf_table_spec::history::{self, HistorySpec};
 use sheaf_table_spec::{JobParam, SqlDialect, SqlQuery};
 
-use super::spark_warnings::{LOST_ORDER, SORTED_LIST};
+use super::spark_warnings::{LOST_ORDER, SORTED_LIST, VALUE_ORDER};
 use super::{
     JOB_PATH, PlanRequest, SqlTable, SqlView, bundles, message, params, parse, plan_request, planning_cost, rules, select_all_sql,
 };
@@ -113,11 +113,13 @@ pub(super) async fn translate_all(
     let mut catalog = JobCatalog { state: session.state(), tables: schemas, sorted_views: Vec::new(), job_params };
     let mut views = views.to_vec();
     let mut sorts_collected_rows = false;
+    let mut orders_by_values = false;
     for index in 0..views.len() {
         let mut known_schema = None;
         if let Some(translated) = catalog.translate(&views[index].sql, &views[index].path, /* is_result */ false)? {
             views[index].sql = SqlQuery::plain(translated.sql);
             sorts_collected_rows |= translated.sorts_collected_rows;
+            orders_by_values |= translated.orders_by_values;
             if views[index].python.is_none() {
                 known_schema = Some(translated.schema);
                 catalog.sorted_views.extend(translated.is_sorted.then(|| views[index].name.clone()));
@@ -147,7 +149,12 @@ pub(super) async fn translate_all(
     let query = catalog.translate(sql, path, /* is_result */ true)?;
     let loses_order = query.as_ref().is_some_and(|query| query.loses_order);
     sorts_collected_rows |= query.as_ref().is_some_and(|query| query.sorts_collected_rows);
-    let warnings = loses_order.then_some(LOST_ORDER).into_iter().chain(sorts_collected_rows.then_some(SORTED_LIST));
+    orders_by_values |= query.as_ref().is_some_and(|query| query.orders_by_values);
+    let warnings = loses_order
+        .then_some(LOST_ORDER)
+        .into_iter()
+        .chain(sorts_collected_rows.then_some(SORTED_LIST))
+        .chain(orders_by_values.then_some(VALUE_ORDER));
     Ok((views, query.map_or_else(|| sql.clone(), |query| SqlQuery::plain(query.sql)), warnings.collect()))
 }
 

@@ -15,10 +15,12 @@ const SUFFIX: &str = ", or use the Spark dialect";
 pub(super) const LOST_ORDER: &str = "the result does not keep the order of a subquery or view; add ORDER BY to the outer query";
 pub(super) const SORTED_LIST: &str = "collect_list sorts its values, and does not keep the order of VALUES or of a generator; for a \
     list of x in the order of pos, write sort_array(collect_list(struct(pos, x))).x";
+pub(super) const VALUE_ORDER: &str = "first, last and monotonically_increasing_id follow the order of the values, not of the files; \
+    if the order matters, write first(x ORDER BY t) or row_number() OVER (ORDER BY t)";
 
 /// Returns whether a warning is one of this module's. They do not depend on the types of columns.
 pub(crate) fn is_dialect_warning(warning: &str) -> bool {
-    warning.ends_with(SUFFIX) || warning.ends_with(LOST_ORDER) || warning.ends_with(SORTED_LIST)
+    [SUFFIX, LOST_ORDER, SORTED_LIST, VALUE_ORDER].into_iter().any(|ending| warning.ends_with(ending))
 }
 
 /// Returns one warning for each kind of such an expression in a statement as it was written.
