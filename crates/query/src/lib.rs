@@ -205,6 +205,8 @@ fn extract_debug_message(text: &str) -> String {
         return "Divide by zero error".to_owned();
     }
     let Some(inner) = quoted() else { return text.to_owned() };
+    // A `DataError` has two fields. Quotes inside them are escaped, so this matches only the separator.
+    let inner = inner.replacen("\", message: \"", ": ", 1);
     let mut message = String::with_capacity(inner.len());
     let mut is_escaped = false;
     for c in inner.chars() {
@@ -261,6 +263,8 @@ mod tests {
         let nested = "Task failed due to runtime execution error: DataFusionError(Shared(External(DataFusionError(Execution(\"cast \
              \\\"a\\\"\")))))";
         assert_eq!(parse_task_error(nested).to_string(), "query: cast \"a\"");
+        let input = format!("DataFusionError(External({:?}))", DataError::input("n.jsonl", "cannot parse `x`"));
+        assert_eq!(parse_task_error(&input).to_string(), "query: n.jsonl: cannot parse `x`");
         let unsupported =
             "This feature is not implemented: Physical plan does not support logical expression ScalarSubquery(<subquery>)";
         let unserializable =
