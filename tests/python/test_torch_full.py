@@ -51,6 +51,9 @@ class Torch(ModuleCase):
         self.assertLess(stopped["training"]["iterations"], 20)
         shorter = self.fit(noise, PERCEPTRON, {"epochs": stopped["training"]["iterations"]}, split=SPLIT)
         self.assertEqual(stopped["metrics"], shorter["metrics"])
+        for name in ("loss", "validation_loss"):
+            self.assertEqual(len(shorter["training"][name]), stopped["training"]["iterations"])
+            self.assertEqual(stopped["training"][name][:-2], shorter["training"][name])
 
     def test_arguments_are_tuned_with_cross_validation_and_a_target_transform(self):
         rows = create_rows().assign(y=lambda rows: 1 + rows.x00.abs() + rows.x01.abs())

@@ -369,7 +369,7 @@ impl ModuleProgress {
     /// Returns the metrics of an epoch that has just ended.
     pub fn report(&self) -> Vec<ProgressMetric> {
         let EpochSummary { epochs, loss, validation_loss } = self.summary;
-        if epochs == 0 || self.step > 0 || self.phase == ModulePhase::Validate {
+        if epochs == 0 || self.step > 0 || self.phase == ModulePhase::Validate || self.exported_weights.is_some() {
             return Vec::new();
         }
         let metrics = [("epochs", Some(f64::from(epochs))), ("loss", Some(loss)), ("validation_loss", validation_loss)];
