@@ -46,6 +46,11 @@ class Forecasts(ForecastCase):
         inputs = [self.read(name).drop(columns=["units", "forecast_scaled_target"]) for name in ["examples", "other"]]
         pd.testing.assert_frame_equal(*inputs, check_exact=True)
 
+    def test_a_call_in_sql_is_referred_to_sheaf_predict(self):
+        for query in (b"SELECT * FROM ML.PREDICT(MODEL sales, TABLE past)", b"SELECT predict('sales', *) FROM past"):
+            done = self.sheaf("sql --workers 1 --table past=sales.parquet", codes=range(1, 100), given=query)
+            self.assertRegex(" ".join(done.stderr.decode().split()), "forecasts from the history.*sheaf predict sales")
+
     def test_the_report_plots_sample_series(self):
         summary = self.result["forecast"]
         self.assertEqual((summary["frequency"], summary["seasons"]), ("day", [7, 364]))

@@ -60,6 +60,11 @@ pub fn pin_models<'a>(
             let identity = match pinned.get(&reference) {
                 Some(model) => [model.version.clone(), model.sha256.clone(), model.artifact.clone()],
                 None => match registry.resolve(&reference).await {
+                    Ok(record) if record.job.forecast.is_some() => {
+                        let message = format!("{reference} forecasts from the history of each series, so SQL cannot call it");
+                        let hint = format!("run `sheaf predict {reference} --table NAME=PATH --to DIR`, and query its output");
+                        return Err(JobError::at(path, message).hint(hint).into());
+                    }
                     Ok(record) => [record.pinned_reference(), record.sha256, record.artifact],
                     Err(RegistryError::Store(error)) => return Err(error),
                     Err(other) => return Err(JobError::at(path, other.to_string()).into()),
