@@ -1,8 +1,12 @@
 """Python code on a standing cluster: faults, isolation between jobs, opt-in, permissions and GPU placement."""
 
+import os
 import re
+import sys
+from unittest import mock
 
 import pandas as pd
+from program import Case, stream
 from python_cluster_case import FunctionCase
 from standing_cluster import StandingCluster, list_descendants, write_gate
 
@@ -68,6 +72,57 @@ class BatchInference(FunctionCase):
                 cluster.add_worker()
             self.assertGreater(cluster.finish(job)["restarts"], 0)
             self.assertEqual(self.assert_computed_once(subprocesses=4), expected)
+
+
+class ErrorLimits(Case):
+    """Scoring and queries enforce `max_error_fraction`, although they have no data checks."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.enterClassContext(mock.patch.dict(os.environ, SHEAF_WORKER_PYTHON=sys.executable))
+        (cls.folder / "src").mkdir()
+        (cls.folder / "src/steps.py").write_text("def copy(rows: dict):\n assert rows['x'].all(), 'zero'\n return rows")
+        for failed in (2, 3, 20):
+            rows = pd.DataFrame({"x": [0] * failed + list(range(failed, 20)), "y": range(20)})
+            rows.to_parquet(cls.folder / f"{failed}.parquet")
+        table = {"python": "steps:copy", "from": "rows", "returns": {"x": "int64", "y": "int64"}, "buckets": 1}
+        cls.write(
+            "line",
+            python={"code": "src"},
+            tables={"rows": "2.parquet", "copied": table | {"max_error_fraction": 0.1}},
+            prepare="SELECT x, y FROM copied WHERE error IS NULL",
+            columns={"target": "y"},
+            train={"algorithm": "linear_regression"},
+            publish={"alias": "production"},
+        )
+        cls.sheaf("run line.yaml --workers 1 --threads 1")
+
+    def assert_fails(self, line, message, given=None):
+        error = " ".join(self.sheaf(line, range(1, 100), given).stderr.decode().split())
+        self.assertIn(message, error)
+        self.assertIn("max_error_fraction of copied", error)
+        self.assertEqual(list(self.folder.glob("rejected/*")), [])
+
+    def test_sql(self):
+        line = "sql --job line.yaml --workers 1 --threads 1 -o csv"
+        query = b"SELECT x FROM copied WHERE error IS NULL"
+        self.assertEqual(len(self.sheaf(line, given=query).stdout.split()), 1 + 18)
+        self.assert_fails(f"{line} --table rows=20.parquet", "20 of 20 rows", query)
+        self.sheaf(f"{line} --table rows=20.parquet", given=b"DESCRIBE copied")
+
+    def test_predict(self):
+        for number, flags in enumerate(["", "--workers 1"]):
+            line = f"predict line --threads 1 {flags} --table"
+            self.sheaf(f"{line} rows=2.parquet --to scored{number}")
+            self.assertEqual(len(pd.read_parquet(self.folder / f"scored{number}")), 18)
+            self.assert_fails(f"{line} rows=3.parquet --to rejected", "3 of 20 rows")
+        rows = stream(pd.read_parquet(self.folder / "3.parquet"))
+        self.assert_fails("predict line --table rows=- --to -", "on a stream", rows)
+
+    def test_a_job_with_an_existing_model(self):
+        self.write("again", model="line@production", tables={"rows": "3.parquet"})
+        self.assert_fails("run again.yaml --workers 1 --threads 1", "3 of 20 rows")
 
 
 class Operations(FunctionCase):

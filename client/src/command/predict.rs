@@ -10,13 +10,14 @@ use std::sync::{Arc, LazyLock};
 
 use sheaf_coordinator::driver::file_boundaries;
 use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_dataflow::error_limits::list_error_limit_jobs;
 use sheaf_dataflow::microseconds;
 use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::score::{pipeline_features, set_scoring_input, training_parse_options};
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_job::PredictionDetails;
+use sheaf_job::{Job, PredictionDetails};
 use sheaf_numeric::partial::MergeablePartial as _;
 use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger};
 use sheaf_output::StagedFile;
@@ -244,6 +245,20 @@ fn output_root(destination: &str) -> Result<Option<PathBuf>, CommandError> {
     Ok(Some(parent.to_owned()))
 }
 
+/// Runs the jobs of [`list_error_limit_jobs`] in this process.
+async fn enforce_error_limits(
+    jobs: Vec<Job>,
+    execution: &ExecutionContext,
+    scratch: &Path,
+    now_ns: i64,
+) -> Result<(), CommandError> {
+    for (number, job) in jobs.iter().enumerate() {
+        let planned = plan(job, execution, now_ns).await?;
+        prepare_dataset(&planned, execution, &scratch.join(format!("error-limit-{number}"))).await?;
+    }
+    Ok(())
+}
+
 /// Scores in this process, with the same planning, reading and scoring functions that workers use.
 ///
 /// Returns the job result and a description of any violated monitoring thresholds.
@@ -274,6 +289,7 @@ async fn predict_in_process(
             .schema();
         target.check_columns(&execution.stores, columns, /* is_complete */ true).await?;
     }
+    Box::pin(enforce_error_limits(list_error_limit_jobs(&job, &job_plan), execution, scratch, now_ns)).await?;
     let dataset = prepare_dataset(&job_plan, execution, scratch).await?;
     let reader = ShardReader::open(Arc::new(dataset.clone()), execution.stores.clone(), output_spec.inputs()).await?;
     let mut compiled =

@@ -11,6 +11,7 @@ use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
+use sheaf_dataflow::error_limits::find_error_limit;
 use sheaf_dataflow::features::FitError;
 use sheaf_dataflow::score::{StreamingScorer, WholeTable};
 use sheaf_errors::{ExecutionError, ExitReason};
@@ -105,6 +106,13 @@ pub fn score_stdin(
             false => runtime.block_on(StreamingScorer::for_table(&scorer, &job, &schema, &session, now_ns)),
         };
         if plan.is_err() && !is_prepared && runtime.block_on(WholeTable::is_needed(&job, &schema, &session, now_ns)) {
+            if let Some(table) = job.tables.iter().find(|table| find_error_limit(table).is_some()) {
+                return Err(CommandError::usage(format!(
+                    "the max_error_fraction of {} cannot be enforced on a stream; use `--table NAME=PATH --to DIR`, or in Python \
+                     `model.predict(NAME=frame, keep=[...])`",
+                    table.name
+                )));
+            }
             // The query cannot run batch by batch, so read the whole stream into memory first.
             let input_rows = batches.collect::<Result<Vec<_>, _>>().and_then(|input_rows| concat_batches(&schema, &input_rows));
             let input_rows = input_rows.map_err(|e| invalid_stream(&e))?;

@@ -4,6 +4,7 @@
 //! check, and fetches example rows for failed checks.
 
 use sheaf_dataflow::checks::{self, CheckContext, CheckSource, PlannedChecks};
+use sheaf_dataflow::error_limits::list_error_limit_jobs;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::time_quantiles;
 use sheaf_dataset::Dataset;
@@ -68,6 +69,17 @@ pub async fn run(
     }
     driver.finish_phase(&outcomes).await?;
     Ok(outcomes)
+}
+
+/// Fails if a Python table of a model's query exceeds its `max_error_fraction`. The batches are not computed again.
+pub async fn enforce_error_limits(driver: &mut JobDriver, job: &Job, planned: &DatasetPlan) -> Result<(), ExecutionError> {
+    for limit_job in list_error_limit_jobs(job, planned) {
+        let limit_plan = plan(&limit_job, &driver.context.execution, driver.now_ns).await?;
+        let role = std::mem::replace(&mut driver.dataset_role, DatasetRole::ErrorLimit(driver.phase_number));
+        Box::pin(phases::prepare_allowing_empty(driver, &limit_job, &limit_plan)).await?;
+        driver.dataset_role = role;
+    }
+    Ok(())
 }
 
 /// Returns the past dates at which the look-ahead check recomputes the rows to detect features that use future data.

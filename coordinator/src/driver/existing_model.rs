@@ -8,6 +8,7 @@ use sheaf_errors::ExecutionError;
 use sheaf_registry::job_result::{ModelIdentity, ResultState};
 use sheaf_score::existing_model_job::ExistingModelJob;
 
+use super::checks::enforce_error_limits;
 use super::evaluation_requests::EvaluationData;
 use super::forecast::{CheckedRows, prepare_and_check};
 use super::{DriverOutput, JobDriver, monitor, phases, predict, thresholds, write_section};
@@ -31,6 +32,8 @@ pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<
     if let Some(violation) = describe_failed_checks(&report.checks) {
         return Ok(DriverOutput { result: report.build_result(driver, job, ResultState::Failed), violation: Some(violation) });
     }
+    // The job inherits the model's tables, but not their checks.
+    Box::pin(enforce_error_limits(driver, job, &plan)).await?;
     let artifact = ModelArtifact::load(&driver.context.documents, &model.artifact, &model.sha256).await?;
     write_section::write_prepared(driver, job, &dataset, &mut report).await?;
     write_section::write_features(driver, job, &artifact.pipeline, &plan, &dataset, &mut report).await?;

@@ -99,6 +99,8 @@ enum DatasetRole {
     Job,
     /// The rows of another table that a group of checks reads, identified by the group number.
     Check(u32),
+    /// The result of a query that enforces `max_error_fraction`, identified by the phase number.
+    ErrorLimit(u32),
     /// The rows that are scored after all other phases have succeeded.
     Prediction,
     /// The monitored rows that have labels.
@@ -255,6 +257,7 @@ impl JobDriver {
         match self.dataset_role {
             DatasetRole::Job => directory,
             DatasetRole::Check(number) => format!("{directory}/checked-{number}"),
+            DatasetRole::ErrorLimit(number) => format!("{directory}/error-limit-{number}"),
             DatasetRole::Prediction => format!("{directory}/scored"),
             DatasetRole::Gaps => format!("{directory}/gaps"),
             DatasetRole::Examples => format!("{directory}/examples"),
@@ -295,7 +298,7 @@ impl JobDriver {
             DatasetRole::Gaps => &format!("{phase} gaps"),
             DatasetRole::Examples => &format!("{phase} examples"),
             DatasetRole::Labels => &format!("{phase} labels"),
-            DatasetRole::Check(_) => &format!("{phase} for checks"),
+            DatasetRole::Check(_) | DatasetRole::ErrorLimit(_) => &format!("{phase} for checks"),
             _ => phase,
         };
         let elapsed_before_s =

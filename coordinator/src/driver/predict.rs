@@ -8,6 +8,7 @@ use sheaf_registry::observation::MonitoringObservation;
 use sheaf_requests::job_request::{PredictRequest, predict_request_for_section};
 use sheaf_score::drift_monitor::{self, DriftMonitor};
 
+use super::checks::enforce_error_limits;
 use super::write_output::{self, OutputDestination, WrittenOutput};
 use super::{DatasetRole, DriverOutput, JobDriver, monitor, phases, timing_report};
 use crate::validate::load_artifact;
@@ -56,7 +57,9 @@ async fn score(
     request: &PredictRequest,
 ) -> Result<(WrittenOutput, Option<MonitoringObservation>), ExecutionError> {
     let dataset_plan = phases::plan_and_verify(driver, &request.job).await?;
-    let dataset = phases::prepare(driver, &request.job, &dataset_plan).await?;
+    let dataset = phases::prepare_allowing_empty(driver, &request.job, &dataset_plan).await?;
+    Box::pin(enforce_error_limits(driver, &request.job, &dataset_plan)).await?;
+    dataset.check_rows()?;
     let artifact = load_artifact(&driver.context, request).await?;
     let drift_monitor = DriftMonitor::for_request(&driver.context.registry, request, &artifact).await?;
     let output_rows = sheaf_score::scored_output(artifact, request, drift_monitor.as_ref(), &dataset_plan.schema);

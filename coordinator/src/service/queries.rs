@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
+use sheaf_dataflow::error_limits::list_error_limit_queries;
 use sheaf_dataset::query::wire::{QueryResultEncoder, split_batch};
 use sheaf_dataset::query::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, QueryRunner};
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
@@ -263,6 +264,7 @@ async fn send_rows_and_progress(
     let (progress, updates) = watch::channel(QueryProgress::default());
     let DecodedQuery { request, max_rows, max_bytes, .. } = query;
     let rows = async {
+        enforce_error_limits(runner, &request, &progress).await?;
         let result = runner.run(request, progress).await?;
         stream_rows(result, max_rows, max_bytes, responses).await
     };
@@ -271,6 +273,24 @@ async fn send_rows_and_progress(
         end = rows => end,
         never = send_progress(updates, responses) => match never {},
     }
+}
+
+/// Fails if a Python table that the query reads exceeds its `max_error_fraction`.
+async fn enforce_error_limits(
+    runner: &dyn QueryRunner,
+    request: &QueryRequest,
+    progress: &watch::Sender<QueryProgress>,
+) -> Result<(), DataError> {
+    let queries = list_error_limit_queries(request)?;
+    // Plan first, so that no code runs for an invalid query, or for one that needs only the schema.
+    if queries.is_empty() || !runner.explain(request.clone()).await?.contains("PythonTableExec") {
+        return Ok(());
+    }
+    for query in queries {
+        let mut result = runner.run(query, progress.clone()).await?;
+        while result.next().await?.is_some() {}
+    }
+    Ok(())
 }
 
 /// Sends progress updates as they occur, until the future is dropped.

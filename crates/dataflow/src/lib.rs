@@ -12,6 +12,7 @@ pub mod checks;
 pub mod custom_metrics;
 pub mod data_profile;
 pub mod encoding;
+pub mod error_limits;
 mod feature_lineage;
 pub mod features;
 mod fitted_pipeline;
