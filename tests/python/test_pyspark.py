@@ -55,6 +55,19 @@ class DataFrames(SessionCase):
         # The same seed must divide a part again, as cross-validation does.
         self.assertAlmostEqual(train.filter(F.rand(1) < 0.5).count(), 250, delta=70)
 
+    def test_random_values_are_the_same_in_every_action(self):
+        self.spark.range(4).createOrReplaceTempView("four")
+        rows = self.spark.sql("SELECT uuid() AS a FROM four x CROSS JOIN four y").withColumn("b", F.expr("uuid()"))
+        values = {value for row in rows.collect() for value in row}
+        self.assertEqual(len(values), 32)
+        self.assertEqual({row[0] for name in "ab" for row in rows.select(name).collect()}, values)
+        with self.assertRaisesRegex(UnsupportedOperationException, "first in a query"):
+            self.spark.sql("SELECT first(id) FROM four GROUP BY id % 2").collect()
+
+    def test_a_json_path_is_not_a_parameter(self):
+        rows = self.spark.sql("SELECT parse_json(:a):a::int AS x", args={"a": '{"a": 7}'})
+        self.assertEqual(rows.first().x, 7)
+
     def test_a_cached_frame_does_not_read_its_source_again(self):
         pq.write_table(pa.table({"x": [3, 1, 2]}), "source.parquet")
         rows = self.spark.read.parquet("source.parquet").cache()

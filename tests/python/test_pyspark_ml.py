@@ -16,7 +16,7 @@ from pyspark.errors import IllegalArgumentException, PySparkException, Unsupport
 from pyspark.ml import Pipeline, PipelineModel
 from pyspark.ml.classification import DecisionTreeClassifier, GBTClassifier, LogisticRegression
 from pyspark.ml.clustering import KMeans
-from pyspark.ml.feature import StandardScaler, StringIndexerModel, VectorAssembler
+from pyspark.ml.feature import HashingTF, StandardScaler, StringIndexerModel, VectorAssembler
 from pyspark.ml.linalg import Vectors
 
 import sheaf.spark.ml
@@ -56,6 +56,11 @@ class SessionCase(program.Case):
 class Operators(SessionCase):
     def test_main_operators_match_spark(self):
         self.compare_with_spark(DEFAULT_TIER)
+
+    def test_the_index_of_a_term_matches_spark(self):
+        # The results of the same calls in Spark 4.3.
+        for term, index in {"é日本": 978, 5: 466, 2**40: 313, 1.5: 749, None: 42}.items():
+            self.assertEqual(HashingTF(numFeatures=1000).indexOf(term), index)
 
     def test_every_operator_has_a_recorded_case(self):
         mentioned = set(re.findall(r"\w+", inspect.getsource(cases)))

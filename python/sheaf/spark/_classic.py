@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import importlib.abc
+import importlib.machinery
 import os
 import sys
 import types
@@ -12,7 +13,7 @@ from typing import Any, NoReturn
 
 import pyspark
 import pyspark.sql.context
-from pyspark.sql import SparkSession
+from pyspark.sql import SparkSession, functions
 from pyspark.sql.connect import proto
 from pyspark.sql.connect.context import SQLContext as ConnectSQLContext
 from pyspark.sql.connect.dataframe import DataFrame
@@ -105,6 +106,32 @@ class _MllibFinder(importlib.abc.MetaPathFinder):
             raise ImportError(f"Sheaf does not support {fullname}, which needs a JVM; use pyspark.ml")
 
 
+class _FeatureFinder(importlib.abc.MetaPathFinder):
+    """Patches `pyspark.ml.feature` when a program imports it, which is too slow to do for every program."""
+
+    def find_spec(self, fullname: str, path: Any = None, target: Any = None) -> Any:
+        spec = importlib.machinery.PathFinder.find_spec(fullname, path) if fullname == "pyspark.ml.feature" else None
+        if spec:
+            _wrap(spec.loader, "exec_module", _import_features)
+        return spec
+
+
+def _import_features(execute: Callable[..., None], module: types.ModuleType) -> None:
+    execute(module)
+    _patch_features()
+
+
+def _patch_features() -> None:
+    if hasher := getattr(sys.modules.get("pyspark.ml.feature"), "HashingTF", None):
+        hasher.indexOf = _find_term_index
+
+
+def _find_term_index(self: Any, term: Any) -> int:
+    terms = _get_session().range(1).select(functions.array(functions.lit(term)).alias("terms"))
+    counts = self.transform(terms, {self.inputCol: "terms", self.outputCol: "counts"})
+    return int(counts.first().counts.indices[0])
+
+
 def _create_from_rdd(create: Callable[..., Any], session: Any, data: Any, *args: Any, **kwargs: Any) -> Any:
     return create(session, data.collect() if isinstance(data, RDD) else data, *args, **kwargs)
 
@@ -134,7 +161,7 @@ def _fill_by_name(fill: Callable[..., Any], frame: Any, value: Any, subset: Any 
     return result
 
 
-def _wrap(owner: type, name: str, wrapper: Callable[..., Any]) -> None:
+def _wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> None:
     """Replaces a method by a function that receives the original as its first argument."""
     method = getattr(owner, name)
     setattr(owner, name, functools.wraps(method)(lambda *args, **kwargs: wrapper(method, *args, **kwargs)))
@@ -170,4 +197,5 @@ def install_classic_api() -> None:
         for name, value in attributes.items():
             setattr(target, name, value)
     pyspark.__all__[:] = [name for name in pyspark.__all__ if hasattr(pyspark, name)]
-    sys.meta_path.insert(0, _MllibFinder())
+    sys.meta_path[:0] = [_MllibFinder(), _FeatureFinder()]
+    _patch_features()

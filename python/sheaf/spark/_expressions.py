@@ -156,7 +156,7 @@ class Translator(Scope):
         if ROW_KEY_FUNCTIONS.fullmatch(name):
             seed = to_python(call.arguments[0].literal) if call.arguments else next(self.context.seeds)
             id_ = self.compute(call_with_row_key(name, seed, self.frame))
-            return Column(f"{name}({seed if call.arguments else ''})", id_, nullable=False)
+            return Column(f"{name}({seed if call.arguments and name != 'uuid' else ''})", id_, nullable=False)
         self.has_aggregate |= not over and bool(AGGREGATES.fullmatch(name))
         if name == "count" and not is_distinct and _is_star(call.arguments[0]):
             arguments = [Column("1", "1")]

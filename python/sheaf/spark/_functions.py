@@ -16,7 +16,7 @@ AGGREGATES = re.compile(
 )
 ORDERED_AGGREGATES = re.compile("array_agg|collect_list|(first|last)(_value)?")
 NUMBERING_FUNCTIONS = re.compile("row_number|ntile|lag|lead")
-ROW_KEY_FUNCTIONS = re.compile("rand|random|randn|monotonically_increasing_id|distributed_sequence_id")
+ROW_KEY_FUNCTIONS = re.compile("rand|random|randn|uuid|monotonically_increasing_id|distributed_sequence_id")
 
 _OPERATORS = {name: name for name in ("+", "-", "*", "/", "%", "<", "<=", ">", ">=", "=", "<=>", "&", "|", "^")}
 _OPERATORS |= {"==": "=", "and": "AND", "or": "OR"}
@@ -89,6 +89,9 @@ def call_with_row_key(name: str, seed: int, frame: Frame) -> str:
     if name == "randn":
         # The Box-Muller transform.
         return f"(sqrt(-2 * ln(1 - {frame.random(seed)})) * cos(2 * pi() * {frame.random(~seed)}))"
+    if name == "uuid":
+        digest = f"md5(concat_ws(' ', {frame.random(seed)}, {frame.random(~seed)}))"
+        return f"regexp_replace({digest}, '^(.{{8}})(.{{4}}).(...).(...)', {string('$1-$2-4$3-8$4-')})"
     return frame.random(seed)
 
 

@@ -16,7 +16,7 @@ from pyspark.sql.connect.proto import Expression
 
 from ._catalog import find_table, list_tables, normalize
 from ._context import Context
-from ._errors import AnalysisError, ParseError
+from ._errors import AnalysisError, ParseError, UnsupportedError
 from ._expressions import sort_key
 from ._frame import Column, Frame, SortKey
 from ._functions import AGGREGATES, ROW_KEY_FUNCTIONS
@@ -27,7 +27,7 @@ from ._reading import read
 from ._rows import offset, order_by, where
 from ._steps import Step, new_id, new_name
 from ._text import Token, as_name, quote, split_alias, split_list, to_text, tokenize, walk, word_at
-from ._text_expressions import bind_udfs, restore_udf_names
+from ._text_expressions import bind_udfs, restore_udf_names, skip_call
 from ._types import from_arrow_type
 
 _FILE_FORMATS = ("parquet", "csv", "json", "text", "orc", "delta")
@@ -142,6 +142,7 @@ def _select_from_view(
 def _pass_to_engine(
     context: Context, tokens: list[Token], tables: Mapping[str, Frame], keys: list[Expression.SortOrder]
 ) -> Frame:
+    _bind_row_functions(context, tokens)
     is_values = _is_plain_values(tokens)
     frame = _scan_query(context, tokens, tables)
     width = len(frame.columns)
@@ -157,6 +158,22 @@ def _pass_to_engine(
         table = context.engine.query(to_text(tokens))
         frame = context.engine.from_arrow(table, context.engine.schema(frame))
     return replace(_sort(context, frame, keys), columns=frame.columns[:width])
+
+
+def _bind_row_functions(context: Context, tokens: list[Token]) -> None:
+    """Adds missing seeds, so that every action sees the same values. Rejects calls that need the order of a frame."""
+    for level, at in walk(tokens):
+        name = level[at].word
+        if word_at(level, at + 1) != "(" or name in context.udfs:
+            continue
+        arguments = level[at + 1].children
+        if re.fullmatch("(first|last)(_value)?|monotonically_increasing_id", name):
+            words = {token.word for token in (*arguments, *level[at : skip_call(level, at) + 1])}
+            if not ({"order", "by"} <= words or words & {"over", "within"}):
+                hint = "use the DataFrame API, any_value(x), first(x ORDER BY t) or row_number()"
+                raise UnsupportedError(f"{name} in a query that does not keep the order of its rows", hint)
+        elif ROW_KEY_FUNCTIONS.fullmatch(name) and not arguments:
+            arguments.append(Token(str(next(context.seeds))))
 
 
 def _is_plain_values(tokens: list[Token]) -> bool:

@@ -34,6 +34,9 @@ def bind_parameters(context: Context, node: proto.SQL) -> str:
                 raise AnalysisError("[UNBOUND_SQL_PARAMETER] The statement has more `?` than arguments.")
             level[at].text = f" {scope.value(positional.pop(0)).sql} "
         elif level[at].text == ":" and word_at(level, at + 1) and level[at + 1].text in node.named_arguments:
+            # Directly after an operand, the colon starts a JSON path.
+            if at and not level[at].space and (level[at - 1].name or level[at - 1].text in ("(", "]")):
+                continue
             level[at].text = f" {scope.value(node.named_arguments[level.pop(at + 1).text]).sql} "
     return to_text(tokens)
 

@@ -115,6 +115,14 @@ def _expand_star(scope: Scope, call: Token) -> None:
         call.children = tokenize(", ".join(columns if to_text(item) == "*" else to_text(item) for item in items))
 
 
+def skip_call(level: list[Token], at: int) -> int:
+    """Returns the index after a call and its clauses, where OVER may follow."""
+    after = at + 2
+    while (word := word_at(level, after)) in ("ignore", "respect", "filter", "within"):
+        after += 3 if word == "within" else 2
+    return after
+
+
 def _bind_row_order(scope: Scope, level: list[Token], at: int) -> bool:
     """Gives the row key or the row order to a call that needs it, and returns whether it did."""
     if word_at(level, at + 1) != "(":
@@ -127,10 +135,8 @@ def _bind_row_order(scope: Scope, level: list[Token], at: int) -> bool:
             raise AnalysisError(f"the seed of {name} must be an integer literal, not {seed}")
         level[at : at + 2] = [Token(scope.compute(call_with_row_key(name, int(seed), scope.frame)))]
         return True
-    after = at + 2
-    while (word := word_at(level, after)) in ("ignore", "respect", "filter", "within"):
-        after += 3 if word == "within" else 2
-    if word == "over" and level[after + 1 :]:
+    after = skip_call(level, at)
+    if word_at(level, after) == "over" and level[after + 1 :]:
         return _break_ties(scope, name, level[after + 1].children)
     scope.has_aggregate |= bool(AGGREGATES.fullmatch(name))
     if ORDERED_AGGREGATES.fullmatch(name) and not {"distinct", "order"} & {token.word for token in arguments}:
