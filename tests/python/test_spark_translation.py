@@ -11,8 +11,8 @@ from program import PROGRAM, Case, stream
 
 
 class SparkTranslation(Case):
-    def sql(self, statement, *flags, code=0):
-        command = [PROGRAM, "sql", statement, "--workers=1", "-o", "arrow", *flags]
+    def sql(self, statement, *flags, code=0, workers=1):
+        command = [PROGRAM, "sql", statement, f"--workers={workers}", "-o", "arrow", *flags]
         done = subprocess.run(command, cwd=self.folder, capture_output=True, timeout=300, check=False)
         self.assertEqual(done.returncode, code, done.stderr.decode())
         return done
@@ -24,6 +24,26 @@ class SparkTranslation(Case):
         self.train("halves", rows, dialect="spark", prepare=prepare, **sections)
         piped = self.sheaf("predict halves --table rows=- --to -", given=stream(pd.DataFrame({"Size": [1, 0, 7]})))
         assert_allclose(pa.ipc.open_stream(piped.stdout).read_pandas()["prediction"], [1.5, nan, 10.5], atol=1e-4)
+
+    def test_scoring_drops_a_random_sample(self):
+        rows = pd.DataFrame({"x": range(100), "y": [x * 1.5 for x in range(100)]})
+        sections = {"columns": {"target": "y"}, "train": {"algorithm": "linear"}}
+        self.train("sampled", rows, dialect="spark", prepare="SELECT * FROM rows WHERE rand(1) < 0.5", **sections)
+        for given in (rows, rows[["x"]]):
+            piped = self.sheaf("predict sampled --table rows=- --to -", given=stream(given))
+            assert_allclose(pa.ipc.open_stream(piped.stdout).read_pandas()["prediction"], rows["y"], atol=1e-3)
+
+    def test_row_functions_do_not_depend_on_workers_or_files(self):
+        rows = pd.DataFrame({"part": range(3000), "x": range(3000)}) % [6, 35]
+        rows[["x", "part"]][::-1].to_parquet(self.folder / "whole.parquet", index=False)
+        rows.to_parquet(self.folder / "parts", partition_cols=["part"])
+        statement = """SELECT x, first(r), last(z), first(g), sum(id * r), count(DISTINCT g), count(DISTINCT part)
+            FROM (SELECT *, rand() AS r, randn(2) AS z, uuid() AS g, monotonically_increasing_id() AS id
+                FROM t WHERE rand(1) < (part + 1) / 8) GROUP BY x ORDER BY x"""
+        one = self.sql(statement, "--dialect=spark", "--table=t=whole.parquet")
+        three = self.sql(statement, "--dialect=spark", "--table=t=parts", workers=3)
+        self.assertEqual(*(pa.ipc.open_stream(done.stdout).read_all().to_pydict() for done in (one, three)))
+        self.assertIn(b"follow the order of the values", one.stderr)
 
     def test_partitions_are_pruned_with_fractional_division(self):
         pd.DataFrame({"part": [2, 3, 4], "v": [20, 30, 40]}).to_parquet(self.folder / "t", partition_cols=["part"])

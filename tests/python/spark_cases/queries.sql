@@ -32,8 +32,8 @@ each: {n <> 0 AND i / n > 1 AND b AND 1 / n < 1|b OR n = 0 OR i / n > 10 OR k = 
 SELECT g.z, size(array(g)) AS w, count(*) AS c FROM (SELECT struct(y * 0 AS z) AS g FROM t) GROUP BY g HAVING g.z = 0
 -- Rejections.
 error: SELECT k FROM t, u
-rejected hash_random: SELECT rand()
-rejected min_by: SELECT first(i) FROM t
+rejected hash_random: SELECT randstr(3)
+rejected min_by: SELECT last(i) FROM (SELECT i FROM t ORDER BY n)
 rejected strpos: SELECT strpos(s, 'a') FROM t
 rejected COLLATE: SELECT s COLLATE UTF8_LCASE FROM t
 rejected order of a subquery: SELECT collect_list(i) FROM (SELECT i FROM t ORDER BY n)
