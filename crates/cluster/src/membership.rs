@@ -165,6 +165,11 @@ impl WorkerMembership {
         self.workers.iter().map(|(id, worker)| (*id, worker))
     }
 
+    /// Returns whether the worker was marked by [`Self::mark_timed_out`], and is about to be removed.
+    pub fn has_timed_out(&self, id: WorkerId) -> bool {
+        self.workers.get(&id).is_some_and(|worker| worker.timed_out)
+    }
+
     /// Marks and returns the workers that have sent no message for longer than `timeout`.
     ///
     /// Marked workers get no new shards, so the shards of one are not reassigned to another. If the leader itself was

@@ -405,7 +405,8 @@ impl SchedulerStateMachine {
         if let Some((key, layout)) = run.cacheable_placement() {
             self.placement_cache.store(key, run.shards(), &layout);
         }
-        out.extend(run.members().map(|worker| SchedulerCommand::CloseStage { worker, stage: stage.clone() }));
+        let connected = run.members().filter(|worker| !self.workers.has_timed_out(*worker));
+        out.extend(connected.map(|worker| SchedulerCommand::CloseStage { worker, stage: stage.clone() }));
     }
 
     fn close_stages(&mut self, job: &JobId, out: &mut Vec<SchedulerCommand>) {

@@ -55,8 +55,8 @@ fn without_speculation_shards_are_neither_duplicated_nor_rebalanced() {
     script.check_at(now, lost(3), &["compute 1 a/0#4 1.3 [5..6]", "compute 2 a/0#4 1.3 [6..8]"]);
 }
 
-#[test]
-fn a_poison_shard_is_identified_after_three_worker_losses() {
+/// Returns a script in which worker 1 computes shard 3 alone, after two losses. Worker 3 is alive too.
+fn isolate_a_shard() -> Script {
     let mut script = Script::running(4);
     let two = |n: u64| format!("compute {n} a/0#0 1.2 [{}..{}]", 2 * (n - 1), 2 * n);
     let assignments: Vec<String> = (1..=4).map(two).collect();
@@ -70,6 +70,21 @@ fn a_poison_shard_is_identified_after_three_worker_losses() {
     // Shard 3 runs in isolation as soon as a worker has no other outstanding shards.
     script.check(block(1, 0, 4, 0, 6), &["accept a/0#0 0.6"]);
     script.check(block(1, 0, 3, 0, 2), &["accept a/0#0 0.2", "compute 1 a/0#0 1.5 [3..4]"]);
+    script
+}
+
+#[test]
+fn a_stage_is_not_closed_on_a_worker_that_times_out_at_the_same_time() {
+    let message = "fail a Data: shard 3 of stage a/0 crashed 3 workers, the last of which was computing only this shard: worker 2: \
+         stream broke; worker 4: stream broke; worker 1: it was silent for";
+    let timeout = SchedulingOptions::default().heartbeat_timeout;
+    let expected = ["disconnect 1", "disconnect 3", &format!("{message} {timeout} ms")];
+    isolate_a_shard().check_at(timeout.0 + 1, SchedulerEvent::Tick, &expected);
+}
+
+#[test]
+fn a_poison_shard_is_identified_after_three_worker_losses() {
+    let mut script = isolate_a_shard();
     let message = "fail a Data: shard 3 of stage a/0 crashed 3 workers, the last of which was computing only this shard: worker 2: \
          stream broke; worker 4: stream broke; worker 1: stream broke";
     script.check(lost(1), &["close 3 a/0", message]);
