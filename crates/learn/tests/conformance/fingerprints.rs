@@ -3,6 +3,8 @@
 //! A fingerprint covers the partial results and checkpoints as well as the model, because the machines of a cluster
 //! exchange them and compare their bytes.
 
+use std::sync::Arc;
+
 use serde_json::Value;
 use sheaf_learn::model::Model;
 use sheaf_learn::registry::learner;
@@ -122,6 +124,11 @@ fn every_instruction_set_gives_the_same_fingerprints() {
             return;
         }
         insert_special_values(case, &mut shards);
+        // Other rows make another job, which has its own blobs.
+        let case = match case {
+            ConformanceCase::Module(spec, _) => &ConformanceCase::Module(spec.clone(), Arc::default()),
+            other => other,
+        };
         check_and_print(&format!("special values: {case}"), |level| fingerprint(case, &shards, level));
     });
 }
