@@ -307,14 +307,7 @@ fn check_export(job: &Job, fitter: &PipelineFitter) -> Option<JobError> {
     if let Some(error) = task_of(job.train.as_ref()?).find_unsupported(TaskOption::Export) {
         return Some(JobError::at("publish.export", error.message).hint(error.hint));
     }
-    let train = job.train.as_ref()?;
-    // A one-vs-rest model can be exported if its classifier can. A search could choose another classifier.
-    let algorithm = if train.algorithm == "one_vs_rest" && job.tune.is_none() {
-        train.params.get("classifier").and_then(|classifier| classifier["algorithm"].as_str()).unwrap_or("logistic_regression")
-    } else {
-        &train.algorithm
-    };
-    if let Some(learner) = registry::learner(algorithm).ok().filter(|learner| !learner.exports_to_onnx) {
+    if let Some(learner) = registry::learner(&job.train.as_ref()?.algorithm).ok().filter(|learner| !learner.exports_to_onnx) {
         let error = JobError::at("publish.export", format!("`{}` models cannot be exported to ONNX", learner.name));
         return Some(error.hint("remove `export`, and use `sheaf predict` or `sheaf serve`"));
     }

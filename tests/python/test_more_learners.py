@@ -376,12 +376,6 @@ class Usage(LearnerCase):
     def test_serve_matches_predict_in_full_tier(self):
         self.assert_serves_like_predict(list_jobs())
 
-    def test_one_vs_rest_is_exported_if_its_classifier_is_linear(self):
-        rows = generate(15, 3)
-        self.fit(rows, ONE_VS_REST, publish={"export": "onnx"})
-        self.assertTrue(list(self.folder.rglob("*.onnx")))
-        self.assert_rejected("cannot be exported", rows, ONE_VS_REST | {"classifier": FM}, publish={"export": "onnx"})
-
     def test_invalid_parameters_and_data_are_rejected(self):
         numbers, classes = generate(18), generate(18, 2)
         for pattern, rows, train in [
