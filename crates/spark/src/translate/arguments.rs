@@ -3,7 +3,7 @@
 use arrow::datatypes::DataType;
 
 use super::value::{Form, Value};
-use crate::error::{SqlResult, reject};
+use crate::error::{SparkSqlError, SqlResult, reject};
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal};
 
 /// Rejects the clauses that only aggregate and window functions take.
@@ -47,4 +47,12 @@ pub(super) fn constant_integer(expr: &Expr, place: &str) -> SqlResult<i64> {
         _ => None,
     };
     number.map_or_else(|| reject(format!("{place} must be a constant integer"), "write a number"), Ok)
+}
+
+pub(super) fn misplaced_row_function(name: &str) -> SparkSqlError {
+    SparkSqlError::unsupported(
+        &format!("{name}() in this place"),
+        "compute it in a SELECT of its own in WITH or a view, without aggregates, generators, lambdas or recursion; or use \
+         hash_random(seed, key, …)",
+    )
 }

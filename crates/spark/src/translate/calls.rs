@@ -7,10 +7,9 @@ use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use sheaf_errors::suggest::closest_name;
 use sheaf_table_spec::quote_identifier;
 
-use super::arguments::{check_plain, to_plain_literal, wrong_argument_count};
+use super::arguments::{check_plain, misplaced_row_function, to_plain_literal, wrong_argument_count};
 use super::conditionals::{case, coalesce, test_null};
 use super::predicates::compare;
-use super::row_identity::misplaced_row_function;
 use super::scope::{Column, Scope};
 use super::value::{Form, Value, reject_variant, unify};
 use super::variants::VARIANT_FUNCTIONS;

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use arrow::datatypes::{DataType, Field};
 use sheaf_table_spec::quote_identifier;
 
+use super::arguments::misplaced_row_function;
 use super::in_subquery::IN_SUBQUERY_KEY;
-use super::row_identity::misplaced_row_function;
 use super::scope::{Column, Scope, Usage};
 use super::value::{Form, check_comparable, check_width, has_floats, widen};
 use super::{Translator, UniqueNames};

@@ -11,7 +11,7 @@ use super::from::Relation;
 use super::generators::GENERATORS;
 use super::scope::{Column, Scope};
 use super::value::{Value, join_sql};
-use crate::error::{SparkSqlError, SqlResult, reject};
+use crate::error::{SqlResult, reject};
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal, QueryBody, Select, SortKey, TableSource};
 use crate::syntax::types::is_interval;
 use crate::syntax::{ROW_FUNCTIONS, is_listed, is_same_name};
@@ -42,14 +42,6 @@ pub(super) fn find_row_function(expr: &Expr, scope: Scope<'_>) -> Option<Value> 
     }
     let name = hidden_name(expr.span.start);
     scope.columns.iter().rfind(|column| column.is_hidden && column.name == name).map(|column| column.value.clone())
-}
-
-pub(super) fn misplaced_row_function(name: &str) -> SparkSqlError {
-    SparkSqlError::unsupported(
-        &format!("{name}() in this place"),
-        "compute it in a SELECT of its own in WITH or a view, without aggregates, generators, lambdas or recursion; or use \
-         hash_random(seed, key, …)",
-    )
 }
 
 /// Names the first table of a SELECT and its depth. As part of the row hash, it makes a sample of a sample independent.
