@@ -107,8 +107,8 @@ impl CompiledPrepare {
         let mut names = output_columns.clone();
         names.extend(key.iter().filter(|k| !output_columns.contains(k)).cloned());
         let is_materialized = dataset.source == DatasetSource::Materialized;
-        let mut query = match is_materialized {
-            true => materialized_query(dataset, &names, ids)?,
+        let mut query = match is_materialized || is_unmodified_table(dataset) {
+            true => identity_query(dataset, &names, ids && is_materialized)?,
             false => compile_query(dataset, stores, &names).await?,
         };
         let has_unique_lookup_keys = query.lookups_mut().all(|join| join.has_unique_keys());
@@ -250,8 +250,20 @@ fn source_types(dataset: &Dataset) -> Vec<DataType> {
     types
 }
 
-/// Returns the identity query for a materialized dataset, whose files hold the prepared columns followed by the row id.
-fn materialized_query(dataset: &Dataset, names: &[String], ids: bool) -> Result<RowwiseQuery, DataError> {
+/// Returns whether the prepared rows are exactly those of the table, so that no query has to be planned.
+fn is_unmodified_table(dataset: &Dataset) -> bool {
+    let is_prepared =
+        |column: &types::ColumnSpec| types::parse(&column.kind).is_some_and(|ty| types::prepared_type(&ty) == Some(ty));
+    dataset.sql.is_none()
+        && dataset.views.is_empty()
+        && dataset.extras.lookup_tables.is_empty()
+        && dataset.columns == dataset.table_columns
+        && dataset.columns.iter().all(is_prepared)
+}
+
+/// Returns the query for a table that holds the prepared columns. `ids` adds the row id that follows them in a
+/// materialized file.
+fn identity_query(dataset: &Dataset, names: &[String], ids: bool) -> Result<RowwiseQuery, DataError> {
     let schema = dataset.schema();
     let positions = types::index_by_name(&schema);
     let mut source = names.iter().map(|name| find_position(&positions, name)).collect::<Result<Vec<_>, _>>()?;
