@@ -303,7 +303,16 @@ impl EncodingSpec {
 
     /// Compiles the specification for batches with the schema `prepared`.
     pub fn compile(&self, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledEncoding, FitError> {
-        CompiledEncoding::new(self, prepared, session)
+        CompiledEncoding::new(self, prepared, &session)
+    }
+
+    /// Like [`Self::compile`], but creates the session only if it is needed, because that takes longer than most encodings.
+    pub fn compile_with_lazy_session(
+        &self,
+        prepared: SchemaRef,
+        create_session: impl FnOnce() -> SessionContext,
+    ) -> Result<CompiledEncoding, FitError> {
+        CompiledEncoding::new(self, prepared, &std::cell::LazyCell::new(create_session))
     }
 
     /// Returns the output features, and the affine operations that the learner applies instead of the encoder.

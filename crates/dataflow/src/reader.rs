@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::compute::concat;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{FieldRef, SchemaRef};
 use datafusion::error::DataFusionError;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, try_unfold};
@@ -312,24 +312,30 @@ impl ShardCursor {
             batches.push(batch.batch);
         }
         self.pending_rows -= rows;
-        Ok(PreparedShard { index: self.next_shard, batch: concat_shard(&self.prepare.schema, &batches, rows)?, row_ids })
+        Ok(PreparedShard { index: self.next_shard, batch: concat_shard(&self.prepare.schema, batches, rows)?, row_ids })
     }
 }
 
 /// Concatenates the batches. A string column stays a dictionary only if it is one in all of them.
-fn concat_shard(schema: &SchemaRef, batches: &[RecordBatch], rows: usize) -> Result<RecordBatch, DataError> {
+fn concat_shard(schema: &SchemaRef, batches: Vec<RecordBatch>, rows: usize) -> Result<RecordBatch, DataError> {
     if batches.is_empty() {
         return Ok(RecordBatch::new_empty(Arc::clone(schema)));
     }
-    let concat_column = |column: usize| -> Result<ArrayRef, DataFusionError> {
-        let arrays = || batches.iter().map(|batch| batch.column(column));
-        let first_type = batches[0].column(column).data_type();
-        let is_uniform = arrays().all(|array| array.data_type() == first_type);
-        let data_type = if is_uniform { first_type } else { schema.field(column).data_type() };
-        let arrays = arrays().map(|array| cast_strict(array, data_type)).collect::<Result<Vec<_>, _>>()?;
-        Ok(concat(&arrays.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>())?)
+    // Each column's pieces are freed at once, so that the next column reuses their memory while it is in the CPU cache.
+    let mut batches: Vec<_> = batches.into_iter().map(|batch| batch.into_parts().1.into_iter()).collect();
+    let mut pieces: Vec<ArrayRef> = Vec::new();
+    let concat_column = |field: &FieldRef| -> Result<ArrayRef, DataFusionError> {
+        pieces.clear();
+        pieces.extend(batches.iter_mut().filter_map(Iterator::next));
+        if let [piece] = &pieces[..] {
+            return Ok(Arc::clone(piece));
+        }
+        if pieces.windows(2).any(|pair| pair[0].data_type() != pair[1].data_type()) {
+            pieces = pieces.iter().map(|piece| cast_strict(piece, field.data_type())).collect::<Result<_, _>>()?;
+        }
+        Ok(concat(&pieces.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>())?)
     };
-    let columns = (0..schema.fields().len()).map(concat_column).collect::<Result<Vec<_>, _>>();
+    let columns = schema.fields().iter().map(concat_column).collect::<Result<Vec<_>, _>>();
     let batch = columns.and_then(|columns| new_batch_with_dictionaries(schema, columns, rows));
     batch.map_err(|e| DataError::internal("shard", e))
 }

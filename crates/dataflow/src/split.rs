@@ -439,7 +439,7 @@ impl SplitPermutation {
     }
 
     /// Returns a copy of `values` in the new order.
-    pub(crate) fn gather_slice<T: Copy + Default>(&self, values: &[T]) -> Vec<T> {
+    pub(crate) fn gather_slice<T: Copy>(&self, values: &[T]) -> Vec<T> {
         let Some(order) = &self.order else { return values.to_vec() };
         match self.runs.get_or_init(|| RowRuns::find(order)) {
             Some(runs) => runs.gather(values),

@@ -4,6 +4,7 @@
 //! converts the Arrow arrays to plain vectors.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
@@ -75,7 +76,11 @@ struct CompiledPredicate {
 }
 
 impl CompiledEncoding {
-    pub(super) fn new(spec: &EncodingSpec, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledEncoding, FitError> {
+    pub(super) fn new(
+        spec: &EncodingSpec,
+        prepared: SchemaRef,
+        session: &dyn Deref<Target = SessionContext>,
+    ) -> Result<CompiledEncoding, FitError> {
         let (ops, inputs) = spec.required_ops();
         let types: BTreeMap<&String, FeatureType> = spec.columns.iter().map(|(name, ty)| (name, *ty)).collect();
         let positions = sheaf_formats::types::index_by_name(&prepared);
@@ -231,10 +236,10 @@ impl CompiledEncoding {
         permute: impl Fn(&SplitAssignment) -> SplitPermutation,
     ) -> Result<(EncodedShard, ShardRowLayout), FitError> {
         let rows = batch.num_rows();
-        let mut columns = ColumnsByName::new();
-        for reader in &self.step_inputs {
-            columns.insert(reader.name.clone(), ColumnValues::Plain(reader.read_categories(batch)?, reader.ty));
-        }
+        // The inputs are sorted by name, so collecting them builds the map without a search for each.
+        let read_input =
+            |reader: &ColumnReader| Ok((reader.name.clone(), ColumnValues::Plain(reader.read_categories(batch)?, reader.ty)));
+        let mut columns = self.step_inputs.iter().map(read_input).collect::<Result<ColumnsByName, FitError>>()?;
         // Assign splits and folds before running the steps, because target encoders treat training rows differently.
         let read_split = if self.spec.split.column().is_some() { ColumnReader::read_categories } else { ColumnReader::read };
         let split_values = self.split.as_ref().map(|r| read_split(r, batch)).transpose()?;
@@ -438,7 +443,7 @@ fn column_reader_at(
 fn compile_predicates(
     spec: &EncodingSpec,
     prepared: &SchemaRef,
-    session: &SessionContext,
+    session: &dyn Deref<Target = SessionContext>,
 ) -> Result<BTreeMap<String, CompiledPredicate>, FitError> {
     let mut predicates = BTreeMap::new();
     for sql in spec.predicates() {

@@ -4,6 +4,7 @@
 //! need, compiled, and run batch by batch.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::ops::Deref;
 
 use datafusion::prelude::SessionContext;
 use serde::{Serialize, Serializer};
@@ -179,7 +180,7 @@ pub(crate) enum CompiledOp {
 }
 
 /// Compiles SQL expressions and builds lookup tables. Other operations need no preparation.
-pub(crate) fn compile(ops: Vec<TypedOp>, session: &SessionContext) -> Result<Vec<CompiledOp>, FitError> {
+pub(crate) fn compile(ops: Vec<TypedOp>, session: &dyn Deref<Target = SessionContext>) -> Result<Vec<CompiledOp>, FitError> {
     let compile_op = |TypedOp { op, input_types: reads, path: step_path, .. }| match op {
         FeatureOp::Sql(sql) => {
             let path = format!("{step_path}.{}", sql.column);

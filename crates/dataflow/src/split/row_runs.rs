@@ -8,8 +8,12 @@ const MAX_RUN_ROWS: usize = 8;
 
 /// A row order as runs of consecutive rows.
 pub(super) struct RowRuns {
-    /// The source row and the output position at which each run starts, in output order.
+    /// The source row and the output position at which each run starts, in output order, except for those in `tail`.
     starts: Vec<(u32, u32)>,
+    /// The source row and the output position of each row of the runs that are too close to the end for a whole move.
+    tail: Vec<(usize, usize)>,
+    /// The highest source row plus one.
+    source_rows: usize,
     /// The number of output rows.
     rows: usize,
 }
@@ -19,7 +23,7 @@ impl RowRuns {
     pub(super) fn find(order: &[u32]) -> Option<Self> {
         let mut starts = vec![(0, 0); order.len()];
         let (mut count, mut length, mut previous_row) = (0, MAX_RUN_ROWS, 0_u32);
-        for (position, row) in (0..).zip(order) {
+        for (position, row) in (0..u32::try_from(order.len()).ok()?).zip(order) {
             // Write every row and keep only those that start a run, because a branch would be unpredictable.
             let is_start = (*row != previous_row.wrapping_add(1)) | (length == MAX_RUN_ROWS);
             starts[count] = (*row, position);
@@ -28,30 +32,40 @@ impl RowRuns {
             previous_row = *row;
         }
         starts.truncate(count);
-        (2 * count <= order.len()).then_some(Self { starts, rows: order.len() })
+        if 2 * count > order.len() {
+            return None;
+        }
+        let source_rows = order.iter().copied().reduce(u32::max).map_or(0, |row| row as usize + 1);
+        let mut tail = Vec::new();
+        starts.retain(|&(row, start)| {
+            let is_whole_move = row as usize + MAX_RUN_ROWS <= source_rows;
+            if !is_whole_move {
+                tail.extend(
+                    (start as usize..order.len()).take(MAX_RUN_ROWS).map(|position| (order[position] as usize, position)),
+                );
+            }
+            is_whole_move
+        });
+        Some(Self { starts, tail, source_rows, rows: order.len() })
     }
 
     /// Returns `values` in the new order.
-    pub(super) fn gather<T: Copy + Default>(&self, values: &[T]) -> Vec<T> {
-        let mut out = vec![T::default(); self.rows + MAX_RUN_ROWS];
-        for (row, position) in &self.starts {
-            let (row, position) = (*row as usize, *position as usize);
-            let target = &mut out[position..position + MAX_RUN_ROWS];
-            match values.get(row..row + MAX_RUN_ROWS) {
-                Some(run) => target.copy_from_slice(run),
-                None => copy_tail(&values[row..], target),
-            }
+    pub(super) fn gather<T: Copy>(&self, values: &[T]) -> Vec<T> {
+        let values = &values[..self.source_rows];
+        let mut out = Vec::<T>::with_capacity(self.rows + MAX_RUN_ROWS);
+        let target = out.as_mut_ptr();
+        // Bounds checks would take more instructions than the moves.
+        for &(row, position) in &self.starts {
+            // SAFETY: `find` keeps only moves that end within `source_rows`, and every position is less than `rows`.
+            unsafe { values.as_ptr().add(row as usize).copy_to_nonoverlapping(target.add(position as usize), MAX_RUN_ROWS) };
         }
-        out.truncate(self.rows);
+        for &(row, position) in &self.tail {
+            out.spare_capacity_mut()[position].write(values[row]);
+        }
+        // SAFETY: every position belongs to a run of at most `MAX_RUN_ROWS` rows, which one of the loops has written.
+        unsafe { out.set_len(self.rows) };
         out
     }
-}
-
-/// Copies the last values of a column, which are too few for a whole move.
-#[cold]
-#[inline(never)]
-fn copy_tail<T: Copy>(tail: &[T], target: &mut [T]) {
-    target[..tail.len()].copy_from_slice(tail);
 }
 
 #[cfg(test)]
