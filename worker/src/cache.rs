@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use sheaf_errors::ExecutionError;
-use sheaf_learn_core::shard::{EncodedColumn, F32Column, NarrowColumn};
+use sheaf_learn_core::shard::{EncodedColumn, F32Column, NarrowColumn, ShardRowLayout};
 use sheaf_numeric::canonical_json;
 use sheaf_runtime::memory::{MemoryBudget, MemoryGrant};
 use sheaf_storage::stores::metadata_cache::{InputCache, Reservation};
@@ -289,21 +289,31 @@ impl ShardCache {
 
     /// Returns the parts of a shard, or `None` if any of them is missing.
     pub fn get(&self, keys: &[PartKey], shard: u32) -> Result<Option<CachedShard>, ExecutionError> {
-        // `Ok` is a part in memory. `Err` is a spilled part, which is read after the lock is released.
-        let mut lookups: Vec<Result<PartValues, SpilledPart>> = Vec::with_capacity(keys.len());
+        let mut values = Vec::with_capacity(keys.len());
+        let mut spilled_parts = Vec::new();
         {
+            // A clone is an atomic operation, which waits for all earlier loads. Separate passes let the CPU cache misses of
+            // the lookups overlap.
             let parts = self.parts();
-            for key in keys {
-                match parts.get(key).and_then(|part| part.shards.get(&shard)) {
+            let found: Vec<_> = keys.iter().map(|key| parts.get(key)).collect();
+            let entries: Vec<_> = found.into_iter().map(|part| part?.shards.get(&shard)).collect();
+            for entry in entries {
+                match entry {
                     None => return Ok(None),
-                    Some(CacheEntry::Memory { values, .. }) => lookups.push(Ok(values.clone())),
-                    Some(CacheEntry::Spilled(spilled)) => lookups.push(Err(spilled.clone())),
+                    Some(CacheEntry::Memory { values: part, .. }) => values.push(part.clone()),
+                    Some(CacheEntry::Spilled(spilled)) => {
+                        // The part replaces this placeholder after the lock is released.
+                        spilled_parts.push((values.len(), spilled.clone()));
+                        values.push(PartValues::RowLayout(ShardRowLayout::default()));
+                    }
                 }
             }
         }
-        let spilled_bytes: u64 = lookups.iter().filter_map(|part| part.as_ref().err()).map(SpilledPart::bytes).sum();
+        let spilled_bytes: u64 = spilled_parts.iter().map(|(_, spilled)| spilled.bytes()).sum();
         let grant = (spilled_bytes > 0).then(|| self.inner.budget.force_reserve(spilled_bytes));
-        let values = lookups.into_iter().map(|part| part.or_else(|spilled| spilled.read())).collect::<Result<_, _>>()?;
+        for (position, spilled) in spilled_parts {
+            values[position] = spilled.read()?;
+        }
         Ok(Some(CachedShard { values, grant }))
     }
 

@@ -20,7 +20,7 @@ use sheaf_dataset::paged_file_list::StageDataset;
 use sheaf_errors::{ExecutionError, LearnError};
 use sheaf_learn_core::algorithm::MergeStrategy;
 use sheaf_learn_core::program::{BroadcastVariables, DistributedProgram, ErasedPartial, ErasedShardState, ProgramStep};
-use sheaf_learn_core::shard::EncodedShard;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedShard, F32Column};
 use sheaf_numeric::canonical_json;
 use sheaf_runtime::memory::MemoryGrant;
 use tokio::sync::{OnceCell, OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
@@ -28,6 +28,7 @@ use tokio::sync::{OnceCell, OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock}
 use crate::accumulate::{AccumulatorMemory, ReservedPartial, accumulate_ranges};
 use crate::cache::{PartKey, PartUsageGuard, PinnedShards, ShardCache};
 use crate::error::{ShardFault, retryable};
+use crate::exchange::lock;
 use crate::owner_cache::OwnerCaches;
 use crate::partial_merge::{MergedPartials, compute_and_merge};
 use crate::resources::WorkerResources;
@@ -62,6 +63,9 @@ pub(crate) struct IterativeStage {
     pub(crate) keys: Vec<PartKey>,
     /// The parts other than the feature columns, and their cache keys.
     non_column_parts: (Vec<ShardPart>, Vec<PartKey>),
+    /// The shards that have been assembled from those parts. They share their values with the cache, which keeps them in
+    /// memory while the stage is open.
+    shards_without_columns: Mutex<BTreeMap<u32, Arc<EncodedShard>>>,
     /// The cache keys of the feature columns.
     column_keys: Vec<PartKey>,
     pub(crate) usage_guard: PartUsageGuard,
@@ -176,6 +180,7 @@ impl IterativeStage {
         Ok(Self {
             non_column_parts: non_columns.map(|(part, key)| (*part, *key)).unzip(),
             column_keys: columns.map(|(_, key)| *key).collect(),
+            shards_without_columns: Mutex::default(),
             usage_guard: resources.cache.mark_in_use(&keys),
             unit_boundaries,
             dataset,
@@ -206,8 +211,9 @@ impl IterativeStage {
             let encoding = self.encoding.select_parts(&parts);
             let reader =
                 ShardReader::open_for_encoding(self.dataset.clone(), resources.execution.stores.clone(), &encoding).await?;
-            let session = resources.execution.create_session(self.dataset.without_paged_files().now_ns.unwrap_or_default());
-            let encoding = encoding.compile(reader.schema(), &session)?;
+            let create_session =
+                || resources.execution.create_session(self.dataset.without_paged_files().now_ns.unwrap_or_default());
+            let encoding = encoding.compile_with_lazy_session(reader.schema(), create_session)?;
             Ok::<_, ExecutionError>(PartEncoder {
                 reader,
                 view: encoding,
@@ -281,15 +287,19 @@ impl IterativeStage {
         cache: &ShardCache,
         index: u32,
         with_columns: bool,
-    ) -> Result<(EncodedShard, Option<MemoryGrant>), ExecutionError> {
+    ) -> Result<(Arc<EncodedShard>, Option<MemoryGrant>), ExecutionError> {
+        if !with_columns && let Some(shard) = lock(&self.shards_without_columns).get(&index) {
+            return Ok((Arc::clone(shard), None));
+        }
         let (parts, keys) =
             if with_columns { (&self.parts, &self.keys) } else { (&self.non_column_parts.0, &self.non_column_parts.1) };
         let cached_shard =
             cache.get(keys, index)?.ok_or_else(|| retryable("the shard was evicted from the cache before it was used"))?;
-        Ok((
-            assemble_shard(index, parts.iter().copied().zip(cached_shard.values), self.encoding.held_out_fold)?,
-            cached_shard.grant,
-        ))
+        let shard = Arc::new(assemble_shard(index, parts.iter().copied().zip(cached_shard.values), self.encoding.held_out_fold)?);
+        if !with_columns && cached_shard.grant.is_none() {
+            lock(&self.shards_without_columns).insert(index, Arc::clone(&shard));
+        }
+        Ok((shard, cached_shard.grant))
     }
 
     /// Computes the partials of pinned shards for one step, which uses the first `broadcast_count` variables.
@@ -392,6 +402,10 @@ impl IterativeStage {
     }
 }
 
+fn is_widened(column: &EncodedColumn) -> bool {
+    matches!(column, EncodedColumn::F32(F32Column::Narrow(column)) if column.widened().is_some())
+}
+
 /// The execution of one step over some shards.
 struct StepExecution<'a> {
     stage: &'a IterativeStage,
@@ -465,15 +479,22 @@ impl StepExecution<'_> {
         let (program, columns) = (stage.program.as_ref(), stage.column_keys.as_slice());
         let context = StateContext { program, step, column_keys: columns, cache: &resources.cache, metrics: &resources.metrics };
         let result = stage.shard_states.update(&context, shard, |state| {
-            let (encoded, _grant) =
+            let (encoded, grant) =
                 stage.load_cached_shard(&resources.cache, shard, resources.paranoid || step.reads_columns(state))?;
             let earlier_failures = stage.calls.count_failures();
-            let value = compute(&encoded, state)?;
+            let value = compute(&encoded, state);
+            let rows = encoded.rows as u64;
+            let has_widened = encoded.columns.iter().any(is_widened);
+            drop((encoded, grant));
+            if has_widened {
+                resources.cache.settle_widened(columns, shard);
+            }
+            let value = value?;
             // The error discards the state, which may hold placeholders for the results of the failed call.
             if stage.calls.count_failures() > earlier_failures {
                 return Err(retryable("a call of Python code failed"));
             }
-            Ok((value, encoded.rows as u64))
+            Ok((value, rows))
         });
         result.map_err(|fault| ShardFault { shard, fault })
     }

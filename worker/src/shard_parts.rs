@@ -63,7 +63,7 @@ pub fn assemble_shard(
     parts: impl Iterator<Item = (ShardPart, PartValues)>,
     held_out: Option<u32>,
 ) -> Result<EncodedShard, ExecutionError> {
-    let mut shard = EncodedShard { index, ..EncodedShard::default() };
+    let mut shard = EncodedShard { index, columns: Vec::with_capacity(parts.size_hint().0), ..EncodedShard::default() };
     let mut row_layout = ShardRowLayout::default();
     for (part, values) in parts {
         match (part, values) {

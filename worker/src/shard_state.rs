@@ -123,12 +123,7 @@ impl ShardStates {
                 (context.restore(shard, &mut file), None, working_grant)
             }
         };
-        let reads_columns = context.step.reads_columns(&state);
-        let value = update(&mut state);
-        if reads_columns {
-            context.cache.settle_widened(context.column_keys, shard);
-        }
-        let value = value?;
+        let value = update(&mut state)?;
         drop(working_grant);
 
         let bytes = context.step.shard_state_bytes(&state) as u64;
