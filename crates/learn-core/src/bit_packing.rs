@@ -7,6 +7,23 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const BLOCK_VALUES: usize = 32;
+/// This many values fill a whole number of bytes at every width.
+const GROUP_VALUES: usize = 8;
+
+/// A packed block, with padding so that 16 bytes can be read at each of its values.
+type PaddedBlock = [u8; 8 * BLOCK_VALUES + 16];
+
+/// Selects the instance of a function for a bit width. A constant width unrolls its loop into constant shifts.
+macro_rules! select_width {
+    ($function:ident, $width:expr) => {
+        select_width!($function, $width,
+            0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32
+            33 34 35 36 37 38 39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56 57 58 59 60 61 62 63 64)
+    };
+    ($function:ident, $width:expr, $($constant:literal)*) => {
+        (const { &[$($function::<$constant>),*] })[$width]
+    };
+}
 
 /// Integers that are bit-packed when they are serialized.
 #[derive(Debug)]
@@ -53,40 +70,59 @@ fn pack_block(block: &[u64], out: &mut Vec<u8>) {
     let shift = used_bits.trailing_zeros() % u64::BITS;
     let width = u64::BITS - (used_bits >> shift).leading_zeros();
     out.extend([shift as u8, width as u8]);
-    let (mut pending, mut pending_bits) = (0u128, 0u32);
-    for &value in block {
-        pending |= u128::from(value >> shift) << pending_bits;
-        pending_bits += width;
-        if pending_bits >= u64::BITS {
-            out.extend_from_slice(&(pending as u64).to_le_bytes());
-            pending >>= u64::BITS;
-            pending_bits -= u64::BITS;
+    let mut values = [0u64; BLOCK_VALUES];
+    values.iter_mut().zip(block).for_each(|(shifted, value)| *shifted = value >> shift);
+    let mut padded: PaddedBlock = [0; _];
+    select_width!(pack_values, width as usize)(&values, &mut padded);
+    out.extend_from_slice(&padded[..(block.len() * width as usize).div_ceil(8)]);
+}
+
+/// Concatenates values of `WIDTH` bits, starting at the lowest bit.
+fn pack_values<const WIDTH: usize>(values: &[u64; BLOCK_VALUES], padded: &mut PaddedBlock) {
+    for group in 0..BLOCK_VALUES / GROUP_VALUES {
+        let mut words = [0u64; GROUP_VALUES + 1];
+        for index in 0..GROUP_VALUES {
+            let position = index * WIDTH;
+            let bits = u128::from(values[group * GROUP_VALUES + index]) << (position % 64);
+            words[position / 64] |= bits as u64;
+            words[position / 64 + 1] = (bits >> 64) as u64;
+        }
+        padded[group * WIDTH..][..WIDTH].copy_from_slice(&words.map(u64::to_le_bytes).as_flattened()[..WIDTH]);
+    }
+}
+
+/// The inverse of [`pack_values`].
+fn unpack_values<const WIDTH: usize>(padded: &PaddedBlock) -> [u64; BLOCK_VALUES] {
+    let mut values = [0u64; BLOCK_VALUES];
+    for group in 0..BLOCK_VALUES / GROUP_VALUES {
+        for index in 0..GROUP_VALUES {
+            let position = index * WIDTH;
+            let mut bytes = [0u8; 16];
+            bytes.copy_from_slice(&padded[group * WIDTH + position / 8..][..16]);
+            let bits = u128::from_le_bytes(bytes) >> (position % 8);
+            values[group * GROUP_VALUES + index] = (bits & ((1 << WIDTH) - 1)) as u64;
         }
     }
-    out.extend_from_slice(&pending.to_le_bytes()[..pending_bits.div_ceil(8) as usize]);
+    values
 }
 
 /// Returns `None` if the bytes are truncated or corrupt.
 fn unpack(bytes: &[u8]) -> Option<Vec<u64>> {
     let (count, mut bytes) = bytes.split_first_chunk::<8>()?;
     let count = usize::try_from(u64::from_le_bytes(*count)).ok().filter(|count| count / BLOCK_VALUES <= bytes.len())?;
-    let mut values = vec![0u64; count];
-    // A block is copied here, so that 16 bytes can be read at each of its values.
-    let mut padded = [0u8; 8 * BLOCK_VALUES + 16];
-    for block in values.chunks_mut(BLOCK_VALUES) {
+    let mut values = Vec::with_capacity(count);
+    let mut padded: PaddedBlock = [0; _];
+    while values.len() < count {
+        let length = BLOCK_VALUES.min(count - values.len());
         let (header, rest) = bytes.split_first_chunk::<2>()?;
         let [shift, width] = header.map(usize::from);
         if shift >= 64 || shift + width > 64 {
             return None;
         }
-        let (packed, rest) = rest.split_at_checked((block.len() * width).div_ceil(8))?;
+        let (packed, rest) = rest.split_at_checked((length * width).div_ceil(8))?;
         padded[..packed.len()].copy_from_slice(packed);
-        let mask = ((1u128 << width) - 1) as u64;
-        for (index, value) in block.iter_mut().enumerate() {
-            let position = index * width;
-            let bits = u128::from_le_bytes(*padded[position / 8..].first_chunk::<16>()?) >> (position % 8);
-            *value = (bits as u64 & mask) << shift;
-        }
+        let block = select_width!(unpack_values, width)(&padded);
+        values.extend(block[..length].iter().map(|value| value << shift));
         bytes = rest;
     }
     bytes.is_empty().then_some(values)
