@@ -88,7 +88,8 @@ impl CellCounts {
         let next_edge = edges.get(gap).copied().unwrap_or(f64::INFINITY);
         let (mut sum, mut total_rows, mut length) = (self.sums[gap], 0u64, 0usize);
         for &(value, rows) in value_counts {
-            let next_sum = sum + value * rows as f64;
+            // Before AVX-512, x86 converts only signed integers in one instruction.
+            let next_sum = sum + value * rows as i64 as f64;
             if !(last < value && value < next_edge && next_sum.is_finite()) {
                 break;
             }

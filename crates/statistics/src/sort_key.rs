@@ -4,15 +4,16 @@
 /// NaN.
 #[inline(always)]
 pub fn to_sort_key(value: f64) -> u64 {
-    let bits = if value == 0.0 { 0 } else { value.to_bits() };
+    // Adding 0.0 changes only −0.0.
+    let bits = (value + 0.0).to_bits();
     // Inverting a negative number reverses its order, and setting the sign bit puts a positive one above all negatives.
-    if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
+    bits ^ ((bits as i64 >> 63) as u64 | 1 << 63)
 }
 
 /// Returns the number that a key represents.
 #[inline]
 pub fn from_sort_key(key: u64) -> f64 {
-    f64::from_bits(if key >> 63 == 1 { key & !(1 << 63) } else { !key })
+    f64::from_bits(key ^ ((!key as i64 >> 63) as u64 | 1 << 63))
 }
 
 #[cfg(test)]

@@ -23,6 +23,8 @@ const TABLE_SLOTS: usize = 4 * MAX_EXACT_DISTINCT;
 const MAX_COMPARED_NUMBERS: usize = 12;
 /// The number of rows that are compared with one number after another, few enough to stay in the L1 cache.
 const COMPARED_ROWS: usize = 512;
+/// The number of rows that are hashed before their registers are updated.
+const HASHED_ROWS: usize = 256;
 
 /// A value that can be counted: the sort key of a number, or the bytes of a string.
 pub(super) trait DistinctKey: Ord + Sized {
@@ -256,15 +258,29 @@ impl<T: ColumnFloat> SimdKernel for SketchKernel<'_, T> {
     #[inline(always)]
     fn run<V: SimdVector>(self) -> HyperLogLog {
         // Each register has one bit for every rank that it has seen.
-        let (mut ranks, mut hashes, first_value) = ([0_u64; REGISTERS], [0_u64; 256], self.0[0].as_f64());
-        for values in self.0.chunks(hashes.len()) {
-            for (hash, value) in hashes.iter_mut().zip(values) {
-                *hash = to_sort_key(if value.as_f64().is_finite() { value.as_f64() } else { first_value }).hash_bits();
+        let mut ranks = [0_u64; REGISTERS];
+        let mut hashes = [0_u64; HASHED_ROWS];
+        let mut registers = [0_u64; HASHED_ROWS];
+        let mut rank_bits = [0_u64; HASHED_ROWS];
+        let first_value = self.0[0].as_f64();
+        for values in self.0.chunks(HASHED_ROWS) {
+            // These loops are vectorized. Separate loops have short dependency chains, which the CPU can overlap.
+            let hashes = &mut hashes[..values.len()];
+            for (key, value) in hashes.iter_mut().zip(values) {
+                *key = to_sort_key(if value.as_f64().is_finite() { value.as_f64() } else { first_value });
             }
-            for hash in &hashes[..values.len()] {
+            for key in hashes.iter_mut() {
+                *key = key.hash_bits();
+            }
+            for ((register, rank_bit), hash) in registers.iter_mut().zip(&mut rank_bits).zip(&*hashes) {
                 let bits = hash | 1 << RANK_BITS;
+                *register = hash >> RANK_BITS;
                 // `bits & -bits` isolates the lowest set bit, whose position is the rank.
-                ranks[(hash >> RANK_BITS) as usize] |= bits & bits.wrapping_neg();
+                *rank_bit = bits & bits.wrapping_neg();
+            }
+            // A short last chunk repeats earlier updates, which changes nothing.
+            for (register, rank_bit) in registers.iter().zip(&rank_bits) {
+                ranks[*register as usize % REGISTERS] |= rank_bit;
             }
         }
         HyperLogLog(ranks.iter().map(|rank_bits| (u64::BITS - rank_bits.leading_zeros()) as u8).collect())

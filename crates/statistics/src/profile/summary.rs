@@ -3,20 +3,26 @@
 //! order-preserving integer sort keys.
 
 use sheaf_learn_core::radix_sort::sort_float_keys;
+use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
 use super::{ColumnProfile, FrequentValue, MAX_TOP_VALUES, NumberProfile, PROBABILITIES, ProfileValue, SortedRuns};
 use crate::compensated::CompensatedSum;
 use crate::histogram::ColumnDistribution;
 use crate::quantiles::interpolated_quantile;
-use crate::runs_from_sorted;
 use crate::sort_key::{from_sort_key, to_sort_key};
 
 /// Counts the finite numbers by sort key.
 pub fn count_finite_numbers(numbers: impl Iterator<Item = f64>) -> SortedRuns<u64, u64> {
-    let mut keys: Vec<u64> = Vec::with_capacity(numbers.size_hint().0);
-    keys.extend(numbers.filter(|number| number.is_finite()).map(to_sort_key));
-    let used_bits = keys.iter().fold(0u64, |bits, key| bits | from_sort_key(*key).to_bits());
-    runs_from_sorted(sort_float_keys(keys, used_bits.trailing_zeros()).into_iter().map(|key| (key, 1)))
+    let mut numbers: Vec<f64> = numbers.collect();
+    numbers.retain(|number| number.is_finite());
+    let used_bits = numbers.iter().fold(0u64, |bits, number| bits | number.to_bits());
+    let keys = sort_float_keys(numbers.into_iter().map(to_sort_key).collect(), used_bits.trailing_zeros());
+    let mut runs = Vec::with_capacity(keys.len());
+    for run in keys.chunk_by(|left, right| left == right) {
+        runs.push((run[0], run.len() as u64));
+    }
+    runs.shrink_to_fit();
+    runs
 }
 
 /// Returns the sum of all counts.
@@ -35,9 +41,11 @@ impl NumberCounts {
 
     /// Computes the numeric profile of the values.
     pub(super) fn profile(&self, infinite: u64) -> NumberProfile {
-        let [mean, variance, third_moment, fourth_moment] = self.moments();
+        let rows = total_count(&self.0);
+        let [mean, variance, third_moment, fourth_moment] =
+            SimdLevel::detect().run(CentralMomentsKernel { counts: &self.0, rows: rows as f64 });
         let if_finite = |value: f64| value.is_finite().then_some(value);
-        let zeros = self.0.iter().filter(|(value, _)| *value == 0.0).map(|(_, rows)| rows).sum();
+        let zeros = self.0.binary_search_by(|(value, _)| value.total_cmp(&0.0)).map_or(0, |index| self.0[index].1);
         NumberProfile {
             infinite,
             zeros,
@@ -47,7 +55,7 @@ impl NumberCounts {
             variance: if_finite(variance),
             skewness: if_finite(third_moment / (variance * variance.sqrt())),
             kurtosis: if_finite(fourth_moment / (variance * variance) - 3.0),
-            quantiles: self.quantiles(),
+            quantiles: self.quantiles(rows),
         }
     }
 
@@ -56,15 +64,37 @@ impl NumberCounts {
         Some(ColumnDistribution::from_numbers(&self.0, edges?))
     }
 
-    /// Returns the mean and the second, third and fourth central moments, or NaN if there are no values.
-    fn moments(&self) -> [f64; 4] {
-        let rows = total_count(&self.0) as f64;
-        let mean = match &self.0[..] {
-            [(constant, _)] => *constant,
-            counts => CompensatedSum::from_terms(counts.iter().map(|(value, count)| value * *count as f64)).value() / rows,
+    /// Returns the quantiles at [`PROBABILITIES`], or an empty list if there are no values.
+    fn quantiles(&self, rows: u64) -> Vec<f64> {
+        let mut end = 0;
+        let accumulate = move |(_, count): &(f64, u64)| {
+            end += count;
+            end
         };
+        let cumulative_counts: Vec<u64> = self.0.iter().map(accumulate).collect();
+        let value_at_rank = |rank: u64| self.0[cumulative_counts.partition_point(|end| *end <= rank)].0;
+        PROBABILITIES.iter().filter(|_| rows > 0).map(|p| interpolated_quantile(rows, *p, value_at_rank)).collect()
+    }
+}
+
+/// A SIMD kernel that returns the mean and the second, third and fourth central moments, or NaN if there are no values.
+struct CentralMomentsKernel<'a> {
+    counts: &'a [(f64, u64)],
+    rows: f64,
+}
+
+impl SimdKernel for CentralMomentsKernel<'_> {
+    type Output = [f64; 4];
+
+    #[inline(always)]
+    fn run<V: SimdVector>(self) -> [f64; 4] {
+        let mut total = CompensatedSum::default();
+        for &(value, count) in self.counts {
+            total.add(value * count as f64);
+        }
+        let mean = if let [(constant, _)] = self.counts { *constant } else { total.value() / self.rows };
         let mut sums = [CompensatedSum::default(); 3];
-        for &(value, count) in &self.0 {
+        for &(value, count) in self.counts {
             let deviation = value - mean;
             let mut power = deviation;
             for sum in &mut sums {
@@ -72,20 +102,8 @@ impl NumberCounts {
                 sum.add(power * count as f64);
             }
         }
-        let [variance, third_moment, fourth_moment] = sums.map(|sum| sum.value() / rows);
+        let [variance, third_moment, fourth_moment] = sums.map(|sum| sum.value() / self.rows);
         [mean, variance, third_moment, fourth_moment]
-    }
-
-    /// Returns the quantiles at [`PROBABILITIES`], or an empty list if there are no values.
-    fn quantiles(&self) -> Vec<f64> {
-        let mut cumulative_counts = Vec::with_capacity(self.0.len());
-        let mut rows = 0;
-        for (_, count) in &self.0 {
-            rows += count;
-            cumulative_counts.push(rows);
-        }
-        let value_at_rank = |rank: u64| self.0[cumulative_counts.partition_point(|end| *end <= rank)].0;
-        PROBABILITIES.iter().filter(|_| rows > 0).map(|p| interpolated_quantile(rows, *p, value_at_rank)).collect()
     }
 }
 
