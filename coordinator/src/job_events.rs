@@ -112,7 +112,7 @@ impl JobFeed {
         let start = state.events.partition_point(|(sequence, _)| *sequence <= cursor);
         let mut new_events: Vec<(u64, Event)> = state.events[start..].to_vec();
         new_events.extend(state.latest_only.values().filter(|(sequence, _)| *sequence > cursor).cloned());
-        let log_lines = state.lines.iter().filter(|l| l.sequence > cursor && !l.derived);
+        let log_lines = state.lines_after(cursor).filter(|l| !l.derived);
         new_events.extend(log_lines.map(|l| (l.sequence, Event::Log(l.line.clone()))));
         // The end event always comes last.
         new_events.sort_by_key(|(sequence, event)| (matches!(event, Event::Ended(_)), *sequence));
@@ -123,7 +123,7 @@ impl JobFeed {
     /// Returns the log lines after `cursor` (0 for all), the new cursor, and whether the job has ended.
     pub fn lines_since(&self, cursor: u64) -> (Vec<v1::LogLine>, u64, bool) {
         let state = self.lock();
-        let lines = state.lines.iter().filter(|l| l.sequence > cursor).map(|l| l.line.clone()).collect();
+        let lines = state.lines_after(cursor).map(|l| l.line.clone()).collect();
         (lines, state.last_sequence, state.ended)
     }
 
@@ -176,6 +176,10 @@ const PROGRESS: &str = "progress";
 const STEP: &str = "step";
 
 impl FeedState {
+    fn lines_after(&self, cursor: u64) -> impl Iterator<Item = &FeedLine> {
+        self.lines.range(self.lines.partition_point(|line| line.sequence <= cursor)..)
+    }
+
     fn append_event(&mut self, event: Event) {
         if let Some(line) = derive_log_line(&event, self.last_step.as_ref()) {
             self.append_line(line, /* derived */ true);
