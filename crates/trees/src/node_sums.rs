@@ -109,7 +109,7 @@ impl NodeSumsReader<'_> {
     ///
     /// # Panics
     /// Panics if the feature is out of bounds.
-    #[inline]
+    #[inline(always)]
     pub fn feature(&mut self, feature: usize) -> FeatureHistogram<'_> {
         match self {
             NodeSumsReader::Packed(layout, words) => FeatureHistogram::Packed(&words[layout.cells(feature)]),
@@ -118,11 +118,9 @@ impl NodeSumsReader<'_> {
         }
     }
 
-    /// Makes later reads of a small node build only the requested feature, and not its neighbors.
-    pub(super) fn stop_reading_ahead(&mut self) {
-        if let NodeSumsReader::Rows(rows) = self {
-            rows.stop_reading_ahead();
-        }
+    /// Returns whether [`Self::occupied_bins`] is faster than [`Self::feature`], because the node has very few rows.
+    pub(super) fn is_sparse(&self) -> bool {
+        matches!(self, NodeSumsReader::Rows(rows) if rows.is_sparse())
     }
 
     /// Replaces `out` with the bins of a feature whose sums are not zero, and those sums, in ascending order.

@@ -8,13 +8,15 @@
 //!
 //! The search also enforces monotone constraints.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
 use super::binned_tree::SplitRule;
 use super::bins::{BinMappers, FeatureBins};
 use super::gain_prefilter::GainPrefilter;
-use super::gradient_pair::{FeatureHistogram, GradientPair, MAX_PACKED_ROWS};
+use super::gradient_pair::{FeatureHistogram, GradientPair};
 use super::node_sums::NodeSums;
 use super::params::SplitRegularization;
 use super::split_gain::{FeatureSplit, NodeTotals, SplitEvaluator};
@@ -91,16 +93,23 @@ pub fn find_best_split(
     let evaluator = SplitEvaluator::new(regularization, &node.totals);
     let (mut reader, mut occupied) = (node.sums.reader_for(features.len()), Vec::new());
     let (mut best, mut prefilter): (Option<SplitCandidate>, Option<GainPrefilter>) = (None, None);
+    // The occupied bins on both sides of the best threshold.
+    let mut gap = None;
     for &feature in features {
         let feature_bins = &bins.features[feature as usize];
         let relative_feature = feature as usize - node.first_feature;
         let is_scalar = !feature_bins.is_numeric() || node.totals.rows.min(feature_bins.count() as u64) <= MAX_SCALAR_BINS as u64;
         // Skip a numeric feature if the prefilter shows that it cannot match the best split so far.
-        if let Some(prefilter) = prefilter.filter(|_| !is_scalar)
-            && let FeatureHistogram::Packed(cells) = reader.feature(relative_feature)
-            && !prefilter.passes(simd_level, cells, feature_bins.count())
-        {
-            continue;
+        let mut thresholds = 0..feature_bins.count();
+        if let Some(prefilter) = prefilter.as_ref().filter(|_| feature_bins.is_numeric()) {
+            if is_scalar {
+                if !reader.is_sparse() && !prefilter.passes(reader.feature(relative_feature), feature_bins.count()) {
+                    continue;
+                }
+            } else if let FeatureHistogram::Packed(cells) = reader.feature(relative_feature) {
+                let Some(candidates) = prefilter.find_candidates(simd_level, cells, feature_bins.count()) else { continue };
+                thresholds = candidates;
+            }
         }
         if is_scalar {
             reader.occupied_bins(relative_feature, &mut occupied);
@@ -116,6 +125,7 @@ pub fn find_best_split(
                         &evaluator,
                         reader.feature(relative_feature),
                         centers,
+                        thresholds,
                         monotone,
                         random_bits(feature),
                     ),
@@ -142,37 +152,42 @@ pub fn find_best_split(
                 tie_breaker: tie_breaker(feature),
                 fallback_rank: 0,
             });
-            // The prefilter needs packed cells, and does not pay off for tiny nodes or random thresholds.
-            let use_prefilter =
-                (MAX_SCALAR_BINS as u64..=MAX_PACKED_ROWS as u64).contains(&evaluator.rows) && random_bits(feature).is_none();
+            gap = match rule {
+                SplitRule::Threshold { bin, .. } if random_bits(feature).is_none() => match is_scalar {
+                    true => find_gap(bin, feature_bins.count(), occupied.iter().map(|(bin, _)| usize::from(*bin))),
+                    false => {
+                        let histogram = reader.feature(relative_feature);
+                        let later_bins = usize::from(bin)..feature_bins.count();
+                        find_gap(bin, feature_bins.count(), later_bins.filter(|&bin| histogram.bin_sums(bin) != [0; 2]))
+                    }
+                },
+                _ => None,
+            };
+            // The prefilter does not pay off for tiny nodes or random thresholds.
+            let use_prefilter = evaluator.rows > MAX_SCALAR_BINS as u64 && random_bits(feature).is_none();
             prefilter = if use_prefilter { evaluator.prefilter(gain) } else { None };
         }
     }
     // Center the threshold if it is followed by empty bins.
     if let Some(SplitCandidate { feature, rule: SplitRule::Threshold { bin, .. }, .. }) = &mut best
         && let FeatureBins::Numeric { edges, centers } = &bins.features[*feature as usize]
-        && random_bits(*feature).is_none()
+        && let Some(gap) = gap
     {
-        reader.stop_reading_ahead();
-        *bin = center_in_gap(reader.feature(*feature as usize - node.first_feature), edges, centers, usize::from(*bin)) as u8;
+        *bin = nearest_edge_to_midpoint(edges, centers, gap) as u8;
     }
     best
 }
 
-/// Centers a threshold in the gap of empty bins after `bin`, which does not change how the node's rows are partitioned.
-///
-/// Returns the edge nearest to the midpoint between the occupied bins on both sides, the lower one on a tie. If no
-/// later bin is occupied, returns the last bin.
-fn center_in_gap(histogram: FeatureHistogram<'_>, edges: &[f64], centers: &[f64], bin: usize) -> usize {
-    if histogram.bin_sums(bin) == [0; 2] {
-        return bin;
-    }
-    let next_occupied = (bin + 1..centers.len()).find(|&bin| histogram.bin_sums(bin) != [0; 2]);
-    nearest_edge_to_midpoint(edges, centers, [bin, next_occupied.unwrap_or(centers.len())])
+/// Returns `bin` and the next of the ascending `occupied` bins, or `bin_count` if there is none. Returns `None` if `bin`
+/// itself is empty.
+fn find_gap(bin: u8, bin_count: usize, mut occupied: impl Iterator<Item = usize>) -> Option<[usize; 2]> {
+    Some([occupied.find(|other| *other == usize::from(bin))?, occupied.next().unwrap_or(bin_count)])
 }
 
-/// Like `center_in_gap`, given the occupied bins on both sides. `next` is `centers.len()` if there is none on the
-/// right.
+/// Centers a threshold in the gap between two occupied bins, which does not change how the node's rows are partitioned.
+///
+/// Returns the edge nearest to their midpoint, the lower one on a tie. If no later bin is occupied, `next` is
+/// `centers.len()` and the result is the last bin.
 pub fn nearest_edge_to_midpoint(edges: &[f64], centers: &[f64], [bin, next]: [usize; 2]) -> usize {
     if next == centers.len() {
         return next - 1;
@@ -185,12 +200,13 @@ pub fn nearest_edge_to_midpoint(edges: &[f64], centers: &[f64], [bin, next]: [us
 /// Returns the best threshold of a numeric feature, trying missing values on the right and, if there are any, on the
 /// left.
 ///
-/// `centers` holds the bin centers. If `random_bits` is set, only the random threshold that it selects is tried.
+/// `centers` holds the bin centers. Only `thresholds` are tried or, if `random_bits` is set, the one that it selects.
 fn search_numeric(
     simd_level: SimdLevel,
     evaluator: &SplitEvaluator,
     histogram: FeatureHistogram<'_>,
     centers: &[f64],
+    thresholds: Range<usize>,
     monotone: i8,
     random_bits: Option<u64>,
 ) -> Option<FeatureSplit> {
@@ -199,11 +215,13 @@ fn search_numeric(
     let has_missing = missing != [0; 2];
     // Putting all value bins on the left is only a split if missing values go right.
     let threshold_count = if has_missing { bin_count } else { bin_count - 1 };
-    if threshold_count == 0 {
+    let thresholds =
+        if random_bits.is_some() { 0..threshold_count } else { thresholds.start..thresholds.end.min(threshold_count) };
+    if thresholds.is_empty() {
         return None;
     }
     let mut prefix = PrefixSums { gradient: [0.0; CELLS_PER_FEATURE], hessian: [0.0; CELLS_PER_FEATURE] };
-    simd_level.run(PrefixSumKernel { histogram, count: threshold_count, out: &mut prefix });
+    simd_level.run(PrefixSumKernel { histogram, range: thresholds.clone(), out: &mut prefix });
     // With a random threshold, the direction of missing values is random too.
     let mut random_direction = None;
     // Select the thresholds to evaluate: one random threshold between the occupied bins, or all of them.
@@ -216,7 +234,7 @@ fn search_numeric(
             random_direction = Some(random_missing_left(first < end, bits));
             bin..bin + 1
         }
-        None => 0..threshold_count,
+        None => thresholds,
     };
     let mut best: Option<FeatureSplit> = None;
     for missing_goes_left in [false, true] {
@@ -311,8 +329,8 @@ struct PrefixSums {
 /// A SIMD kernel that computes the [`PrefixSums`] of one feature.
 struct PrefixSumKernel<'a> {
     histogram: FeatureHistogram<'a>,
-    /// The number of bins to sum.
-    count: usize,
+    /// The bins whose prefix sums are needed.
+    range: Range<usize>,
     out: &'a mut PrefixSums,
 }
 
@@ -324,8 +342,9 @@ impl SimdKernel for PrefixSumKernel<'_> {
         let out = self.out;
         match self.histogram {
             FeatureHistogram::Packed(packed_cells) => {
-                let (mut sums, mut sum) = ([0u64; CELLS_PER_FEATURE], 0u64);
-                for (out, packed_cell) in sums[..self.count].iter_mut().zip(packed_cells) {
+                let mut sums = [0u64; CELLS_PER_FEATURE];
+                let mut sum = packed_cells[..self.range.start].iter().copied().fold(0, u64::wrapping_add);
+                for (out, packed_cell) in sums[self.range.clone()].iter_mut().zip(&packed_cells[self.range]) {
                     sum = sum.wrapping_add(*packed_cell);
                     *out = sum;
                 }
@@ -337,7 +356,7 @@ impl SimdKernel for PrefixSumKernel<'_> {
             }
             FeatureHistogram::Wide(pairs) => {
                 let mut sum = [0i64; 2];
-                for (i, pair) in pairs.iter().enumerate().take(self.count) {
+                for (i, pair) in pairs.iter().enumerate().take(self.range.end) {
                     sum = [sum[0] + pair[0], sum[1] + pair[1]];
                     out.gradient[i] = sum[0] as f64;
                     out.hessian[i] = sum[1] as f64;
@@ -370,7 +389,7 @@ pub fn random_missing_left(has_several_bins: bool, bits: u64) -> bool {
 struct ThresholdScan<'a> {
     evaluator: &'a SplitEvaluator,
     prefix: &'a PrefixSums,
-    range: std::ops::Range<usize>,
+    range: Range<usize>,
     extra_left: GradientPair,
 }
 
@@ -410,10 +429,10 @@ impl SimdKernel for ThresholdScan<'_> {
             (evaluator.total.map(|x| x as f64), extra_left.map(|x| x as f64));
         // Compute the gain of every threshold. A threshold that leaves a child too small gets −∞.
         let mut gains = [f64::NEG_INFINITY; CELLS_PER_FEATURE];
-        let chunk_count = range.end.div_ceil(LANES);
+        let gains = &mut gains[..range.len().next_multiple_of(LANES)];
         // The compiler vectorizes a loop over chunks with gathers, so this one is flat.
-        let sums = prefix.gradient.iter().zip(&prefix.hessian);
-        for (out, (gradient, hessian)) in gains[..chunk_count * LANES].iter_mut().zip(sums) {
+        let sums = prefix.gradient[range.start..].iter().zip(&prefix.hessian[range.start..]);
+        for (out, (gradient, hessian)) in gains.iter_mut().zip(sums) {
             let (left_gradient, left_hessian) = (gradient + extra_gradient, hessian + extra_hessian);
             let (right_gradient, right_hessian) = (total_gradient - left_gradient, total_hessian - left_hessian);
             let (left, right) = (left_gradient * gradient_unit, right_gradient * gradient_unit);
@@ -422,9 +441,7 @@ impl SimdKernel for ThresholdScan<'_> {
             *out = if (left_hessian >= min_hessian) & (right_hessian >= min_hessian) { gain } else { f64::NEG_INFINITY };
         }
         // Exclude the thresholds outside `range`.
-        let gains = &mut gains[..chunk_count * LANES];
-        gains[..range.start].fill(f64::NEG_INFINITY);
-        gains[range.end..].fill(f64::NEG_INFINITY);
+        gains[range.len()..].fill(f64::NEG_INFINITY);
         // Find the maximum gain, and then the first threshold that has it.
         let mut max_gain = [f64::NEG_INFINITY; LANES];
         for gains in gains.as_chunks::<LANES>().0 {
@@ -435,6 +452,6 @@ impl SimdKernel for ThresholdScan<'_> {
         let best = max_gain.into_iter().fold(f64::NEG_INFINITY, |a, b| if b > a { b } else { a });
         let best_lanes = (0..LANES).filter(|lane| max_gain[*lane] == best);
         let bin = best_lanes.filter_map(|lane| (lane..gains.len()).step_by(LANES).find(|bin| gains[*bin] == best)).min()?;
-        (best > f64::NEG_INFINITY).then_some((bin, best))
+        (best > f64::NEG_INFINITY).then_some((range.start + bin, best))
     }
 }
