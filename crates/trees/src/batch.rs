@@ -197,6 +197,12 @@ impl TreeBatch {
         if self.range_index > 0 {
             return self.query_counts.clone();
         }
+        // The queries need not be built if the histograms of both children of each would fit.
+        let pending_counts = self.trees.iter().map(TreeGrower::pending_count);
+        let max_cost = 2 * pending_counts.clone().sum::<usize>() * (range.len() * CELLS_PER_FEATURE).max(1);
+        if self.remote.is_none() && max_cost <= limits.max_cells {
+            return pending_counts.map(|count| count as u32).collect();
+        }
         let mut remaining_cells = limits.max_cells;
         let mut is_first_query = true;
         // Counts the leading queries of a tree that fit into the remaining budget.

@@ -372,7 +372,8 @@ impl FeatureRangeOwner {
         let mut sample = sample_node_features(context.settings, context.bins, (tree, open_node.node), &open_node.path_features);
         let columns_in_range = |features: Vec<u32>| {
             let mut columns = context.bins.columns_of(features);
-            columns.retain(|&j| self.range.contains(&(j as usize)));
+            columns.truncate(columns.partition_point(|&j| (j as usize) < self.range.end));
+            columns.drain(..columns.partition_point(|&j| (j as usize) < self.range.start));
             columns
         };
         let best_split = find_split(&columns_in_range(std::mem::take(&mut sample.sampled)));

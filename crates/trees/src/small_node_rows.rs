@@ -74,15 +74,20 @@ impl SmallNodeRows {
         }
         self.words.resize(start + rows.len() * stride, 0);
         let new_words = &mut self.words[start..];
-        new_words.chunks_exact_mut(stride).zip(rows).for_each(|(out, &row)| out[0] = pairs[usize::from(row)]);
-        for (word_index, feature) in (0..self.features).step_by(BINS_PER_WORD).enumerate() {
-            // Undo the swizzle that the shard's row-major layout applies to the bins.
-            let swizzle_mask = u64::from_le_bytes(std::array::from_fn(|k| bin_swizzle(first_feature + feature + k)));
+        // The masks undo the swizzle that the shard's row-major layout applies to the bins.
+        let swizzle_mask = |feature: usize| {
+            let mask = u64::from_le_bytes(std::array::from_fn(|k| bin_swizzle(first_feature + feature + k)));
             // Clear the bytes of the mask that lie beyond the last feature.
-            let swizzle_mask = swizzle_mask & u64::MAX >> (8 * (feature + BINS_PER_WORD).saturating_sub(self.features));
-            for (out, &row) in new_words.chunks_exact_mut(stride).zip(rows) {
-                out[1 + word_index] = words[usize::from(row) * binned.stride() + word_index] ^ swizzle_mask;
-            }
+            mask & u64::MAX >> (8 * (feature + BINS_PER_WORD).saturating_sub(self.features))
+        };
+        let masks: Vec<u64> = (0..self.features).step_by(BINS_PER_WORD).map(swizzle_mask).collect();
+        // Specialize the copy for narrow rows.
+        match *masks {
+            [a] => copy_rows(words, binned.stride(), &[a], pairs, rows, new_words),
+            [a, b] => copy_rows(words, binned.stride(), &[a, b], pairs, rows, new_words),
+            [a, b, c] => copy_rows(words, binned.stride(), &[a, b, c], pairs, rows, new_words),
+            [a, b, c, d] => copy_rows(words, binned.stride(), &[a, b, c, d], pairs, rows, new_words),
+            _ => copy_rows(words, binned.stride(), &masks, pairs, rows, new_words),
         }
     }
 
@@ -236,6 +241,18 @@ impl SmallNodeRows {
     }
 }
 
+/// Writes the gradient pair of each row to `out`, followed by the row's first bin words XORed with `masks`.
+#[inline(always)]
+fn copy_rows(words: &[u64], stride: usize, masks: &[u64], pairs: &[u64], rows: &[u16], out: &mut [u64]) {
+    for (out, &row) in out.chunks_exact_mut(1 + masks.len()).zip(rows) {
+        out[0] = pairs[usize::from(row)];
+        let words = &words[usize::from(row) * stride..][..masks.len()];
+        for ((out, word), mask) in out[1..].iter_mut().zip(words).zip(masks) {
+            *out = word ^ mask;
+        }
+    }
+}
+
 impl PartialEq for SmallNodeRows {
     /// Compares the rows regardless of their order.
     fn eq(&self, other: &Self) -> bool {
@@ -274,11 +291,6 @@ impl<'a> SmallNodeReader<'a> {
             self.load(feature - position);
         }
         FeatureHistogram::Packed(&self.cells[position])
-    }
-
-    pub(super) fn stop_reading_ahead(&mut self) {
-        self.loads_words = false;
-        self.cells.truncate(1);
     }
 
     /// Returns whether the node has so few rows that [`Self::occupied_bins`] is faster than a scan of all cells.
