@@ -130,14 +130,9 @@ pub(crate) async fn run_on_pool<T: Send + 'static>(
 ) -> Result<T, ExecutionError> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     resources.pool.spawn(move || {
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(task));
         // The receiver is gone if the step has ended in the meantime.
-        let _ = sender.send(catch_panic(task));
+        let _ = sender.send(result.unwrap_or_else(|_| Err(retryable("a computation panicked; see the worker's log"))));
     });
     receiver.await.map_err(|_| retryable("the compute thread pool has shut down"))?
-}
-
-/// Runs a computation on this thread, and turns a panic into an error.
-pub(crate) fn catch_panic<T>(task: impl FnOnce() -> Result<T, ExecutionError>) -> Result<T, ExecutionError> {
-    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(task));
-    result.unwrap_or_else(|_| Err(retryable("a computation panicked; see the worker's log")))
 }

@@ -52,8 +52,6 @@ pub(crate) struct Replica {
     iteration: u64,
     /// The caches of the partitions that this member owns.
     owner_caches: BTreeMap<u32, (ErasedOwnerCache, Option<MemoryGrant>)>,
-    /// Whether the last reduction of those partitions was too short to be worth a thread switch.
-    was_reduction_short: bool,
     /// The reservation for the state, by its encoded size.
     grant: Option<MemoryGrant>,
 }
@@ -194,14 +192,7 @@ impl StepLoop {
             let load = move || {
                 let grant = cache.reserve_with_eviction(state.len() as u64);
                 let state = stage.program().load_for_loop(&state)?;
-                Ok(Replica {
-                    state,
-                    broadcast_count: 0,
-                    iteration: 0,
-                    owner_caches: BTreeMap::new(),
-                    was_reduction_short: false,
-                    grant,
-                })
+                Ok(Replica { state, broadcast_count: 0, iteration: 0, owner_caches: BTreeMap::new(), grant })
             };
             Arc::new(Mutex::new(run_on_pool(runner.resources(), load).await?))
         };

@@ -16,7 +16,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use sheaf_errors::ExecutionError;
-use sheaf_learn_core::parallel::{count_threads, map_in_pool};
+use sheaf_learn_core::parallel::map_in_pool;
 use sheaf_learn_core::program::ErasedPartial;
 use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, OwnerTask};
 use sheaf_learn_core::shared_merger::SharedMerger;
@@ -26,15 +26,11 @@ use sheaf_runtime::memory::MemoryGrant;
 use super::{LoopError, Replica, StepLoop};
 use crate::compute_result::ComputeResult;
 use crate::error::retryable;
-use crate::exchange::lock;
 use crate::iterative_stage::{BroadcastWriteGuard, RangePartials};
-use crate::partition_owner::catch_panic;
 use crate::timing::elapsed_nanos;
 
 /// The total size from which the pieces of a partition are decoded and merged on several threads.
 const MIN_PARALLEL_BYTES: usize = 64 << 10;
-/// The CPU time of a reduction up to which the next one may run on the network thread, in nanoseconds.
-const MAX_INLINE_NANOS: u64 = 500_000;
 
 /// A step whose partials are divided among the owners.
 #[derive(Default)]
@@ -142,7 +138,10 @@ impl StepLoop {
         }
         let mut results = Vec::new();
         if !owned.is_empty() {
-            let values = self.schedule_reduction(owned, planned_partitions.is_some()).await?;
+            let reduce = move |this: &Self, replica: &mut Replica, broadcasts: &mut BroadcastWriteGuard| {
+                this.reduce(replica, broadcasts, owned, planned_partitions.is_some()).map_err(LoopError::Step)
+            };
+            let values = self.on_pool(reduce).await?;
             let message =
                 FollowLoopResponse { values, has_more: false, phase: result_phase, time_used: self.measure_time().into() };
             self.streams.keys().for_each(|member| self.outbox.send(*member, message.clone(), max_bytes));
@@ -159,26 +158,6 @@ impl StepLoop {
     async fn receive(&self, member: u64, phase: u64) -> Result<FollowLoopResponse, LoopError> {
         let message = self.streams[&member].receive(&self.request.exchange.peers, phase).await;
         message.map_err(|status| LoopError::Step(retryable(&format!("read from worker {member}: {}", status.message()))))
-    }
-
-    /// Runs [`Self::reduce`] on the compute thread pool, or on this thread if it is expected to be short.
-    async fn schedule_reduction(
-        self: &Arc<Self>,
-        owned: BTreeMap<u32, OwnedPartition>,
-        is_planned: bool,
-    ) -> Result<Vec<BlockValue>, LoopError> {
-        let bytes: usize = owned.values().flat_map(|partition| &partition.received_pieces).map(|piece| piece.value.len()).sum();
-        let is_short = is_planned && bytes < MIN_PARALLEL_BYTES && lock(&self.replica).was_reduction_short;
-        let reduce = move |this: &Self, replica: &mut Replica, broadcasts: &mut BroadcastWriteGuard| {
-            this.reduce(replica, broadcasts, owned, is_planned).map_err(LoopError::Step)
-        };
-        if !is_short {
-            return self.on_pool(reduce).await;
-        }
-        // Let the connections send this member's pieces first, because the other owners are waiting for them.
-        tokio::task::yield_now().await;
-        let mut broadcasts = self.stage.lock_broadcasts_mut().await;
-        catch_panic(|| Ok(reduce(self, &mut lock(&self.replica), &mut broadcasts))).map_err(LoopError::Lost)?
     }
 
     /// Merges and reduces the partitions that this member owns.
@@ -205,9 +184,7 @@ impl StepLoop {
             };
             results.push(label_value(partition, result));
         }
-        let merge_ns = elapsed_nanos(start_time);
-        replica.was_reduction_short = is_planned && merge_ns <= MAX_INLINE_NANOS / count_threads() as u64;
-        self.record_work(ComputeResult { merge_ns, ..ComputeResult::default() });
+        self.record_work(ComputeResult { merge_ns: elapsed_nanos(start_time), ..ComputeResult::default() });
         Ok(results)
     }
 
