@@ -53,6 +53,13 @@ impl SimdLevel {
         self.0 >= InstructionSet::Avx2
     }
 
+    /// Returns whether the F, VL, DQ and BW instructions of AVX-512 may be used.
+    #[cfg(target_arch = "x86_64")]
+    #[inline]
+    pub fn has_avx512(self) -> bool {
+        self.0 >= InstructionSet::Avx512
+    }
+
     /// Returns all instruction sets that this CPU supports, narrowest first.
     pub fn available() -> Vec<SimdLevel> {
         #[cfg_attr(

@@ -82,7 +82,7 @@ impl RowPartition {
             let mut split_indices: Vec<usize> = (0..count).collect();
             split_indices.sort_unstable_by_key(|&i| splits[i].column.as_ptr());
             let max_rows = splits[..count].iter().map(|split| self.spans[split.node].len()).max().unwrap_or(0);
-            let (mut bins, mut scratch) = (vec![0; max_rows], vec![0; max_rows]);
+            let (mut bins, mut scratch) = (Vec::new(), vec![0; max_rows]);
             self.spans.resize(node_count + 2 * count, 0..0);
             let by_column = split_indices.chunk_by(|&a, &b| splits[a].column.as_ptr() == splits[b].column.as_ptr());
             for (i, same_column) in by_column.flat_map(|group| group.iter().map(move |i| (*i, group))) {
@@ -94,9 +94,8 @@ impl RowPartition {
                     }
                 }
                 let Range { start, end } = self.spans[splits[i].node];
-                let (rows, bins) = (&mut self.rows[start as usize..end as usize], &mut bins[..(end - start) as usize]);
-                let right_bins = splits[i].gather(simd_level, rows, bins);
-                let middle = start + stable_partition(simd_level, rows, &mut scratch, bins, right_bins) as u32;
+                let rows = &mut self.rows[start as usize..end as usize];
+                let middle = start + splits[i].partition(simd_level, rows, &mut bins, &mut scratch) as u32;
                 (self.spans[node_count + 2 * i], self.spans[node_count + 2 * i + 1]) = (start..middle, middle..end);
             }
             splits = &splits[count..];
@@ -110,6 +109,28 @@ impl RowPartition {
 }
 
 impl PartitionSplit<'_> {
+    /// Moves the rows that go left to the front, preserving order on both sides, and returns their count.
+    fn partition(&self, simd_level: SimdLevel, rows: &mut [u16], bins: &mut Vec<u8>, scratch: &mut [u16]) -> usize {
+        #[cfg(target_arch = "x86_64")]
+        if simd_level.has_avx512()
+            && rows.len() * MAX_MEAN_GAP > self.column.len()
+            && let Some(right_bins) = self.rule.right_bins(self.missing_bin)
+        {
+            // SAFETY: AVX-512 is available.
+            let progress = unsafe { partition_avx512(rows, scratch, self.column, right_bins) };
+            return finish_partition(rows, scratch, progress, |_, row| right_bins.contains(self.column[usize::from(row)]));
+        }
+        bins.resize(rows.len(), 0);
+        let right_bins = self.gather(simd_level, rows, bins);
+        let progress = match simd_level {
+            // SAFETY: the guard checks that AVX2 is available.
+            #[cfg(target_arch = "x86_64")]
+            simd_level if simd_level.has_avx2() => unsafe { partition_avx2(rows, scratch, bins, right_bins) },
+            _ => (0, 0),
+        };
+        finish_partition(rows, scratch, progress, |position, _| right_bins.contains(bins[position]))
+    }
+
     /// Gathers one byte per row into `bins`, and returns the range of byte values that go right. The loads are
     /// independent, so their latencies overlap.
     fn gather(&self, simd_level: SimdLevel, rows: &[u16], bins: &mut [u8]) -> BinRange {
@@ -139,6 +160,9 @@ impl PartitionSplit<'_> {
 const BINS_PER_CACHE_LINE: usize = 64;
 /// The number of rows per SIMD register.
 const SIMD_ROWS: usize = 8;
+/// The mean distance between the rows of a node up to which [`partition_avx512`] is faster than gathering their bins.
+#[cfg(target_arch = "x86_64")]
+const MAX_MEAN_GAP: usize = 12;
 
 #[inline(always)]
 fn gather_group(column: &[u8], rows: &[u16; SIMD_ROWS], out: &mut [u8; SIMD_ROWS]) {
@@ -169,18 +193,19 @@ fn gather_avx2(column: &[u8], groups: &[[u16; SIMD_ROWS]], out: &mut [[u8; SIMD_
     }
 }
 
-/// Moves the rows that go left to the front, preserving order on both sides, and returns their count.
-fn stable_partition(simd_level: SimdLevel, rows: &mut [u16], scratch: &mut [u16], bins: &[u8], right_bins: BinRange) -> usize {
-    let (processed, mut right_count) = match simd_level {
-        // SAFETY: the guard checks that AVX2 is available.
-        #[cfg(target_arch = "x86_64")]
-        simd_level if simd_level.has_avx2() => unsafe { partition_avx2(rows, scratch, bins, right_bins) },
-        _ => (0, 0),
-    };
-    for i in processed..rows.len() {
+/// Partitions the rows that a SIMD kernel has left, appends all that go right, and returns the number that go left.
+#[inline(always)]
+fn finish_partition(
+    rows: &mut [u16],
+    scratch: &mut [u16],
+    (processed, mut right_count): (usize, usize),
+    goes_right: impl Fn(usize, u16) -> bool,
+) -> usize {
+    for position in processed..rows.len() {
+        let row = rows[position];
         // Write the row to both sides and advance only one, which avoids a branch.
-        (rows[i - right_count], scratch[right_count]) = (rows[i], rows[i]);
-        right_count += usize::from(right_bins.contains(bins[i]));
+        (rows[position - right_count], scratch[right_count]) = (row, row);
+        right_count += usize::from(goes_right(position, row));
     }
     let left_count = rows.len() - right_count;
     rows[left_count..].copy_from_slice(&scratch[..right_count]);
@@ -226,9 +251,76 @@ fn partition_avx2(rows: &mut [u16], scratch: &mut [u16], bins: &[u8], right_bins
     (processed, right_count)
 }
 
+/// Like [`partition_avx2`], but reads the column itself. It marks the column's rows that go right in a bitset. A group of
+/// 16 rows mostly lies within 1,024 bits, so one permutation of two registers replaces a load per row.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx512f,avx512vl,avx512bw,popcnt")]
+fn partition_avx512(rows: &mut [u16], scratch: &mut [u16], column: &[u8], right_bins: BinRange) -> (usize, usize) {
+    use std::arch::x86_64::*;
+
+    let max_row = usize::from(rows.iter().copied().fold(0, u16::max));
+    assert!(max_row < column.len() && rows.len() <= scratch.len(), "expected one bin and one spare element per row");
+    let (shift, end) = (_mm512_set1_epi8(right_bins.shift), _mm512_set1_epi8(right_bins.end));
+    let (blocks, rest) = column.as_chunks::<64>();
+    let mut bitset = vec![0u64; blocks.len() + 1 + 1_024 / 64];
+    for (bits, bins) in bitset.iter_mut().zip(blocks) {
+        // SAFETY: a block has 64 bytes.
+        *bits = _mm512_cmpgt_epi8_mask(end, _mm512_add_epi8(unsafe { _mm512_loadu_si512(bins.as_ptr().cast()) }, shift));
+    }
+    bitset[blocks.len()] = rest.iter().rfold(0, |bits, bin| 2 * bits + u64::from(right_bins.contains(*bin)));
+    // All masks are computed first, so that their loads do not wait behind stores that depend on earlier masks.
+    let mut masks = vec![0u16; rows.len() / 16];
+    for (mask, group) in masks.iter_mut().zip(rows.as_chunks::<16>().0) {
+        let first_word = group[0] / 32;
+        // SAFETY: a group has 32 bytes, and the bitset has 1,024 bits from any row's word on.
+        unsafe {
+            let group = _mm512_cvtepu16_epi32(_mm256_loadu_si256(group.as_ptr().cast()));
+            let word_indices = _mm512_srli_epi32::<5>(group);
+            let offsets = _mm512_sub_epi32(word_indices, _mm512_set1_epi32(first_word.into()));
+            let words = if _mm512_test_epi32_mask(offsets, _mm512_set1_epi32(!31)) == 0 {
+                let [low, high] = bitset.as_ptr().cast::<u32>().add(first_word.into()).cast::<[__m512i; 2]>().read_unaligned();
+                _mm512_permutex2var_epi32(low, offsets, high)
+            } else {
+                _mm512_i32gather_epi32::<4>(word_indices, bitset.as_ptr().cast())
+            };
+            *mask = _mm512_test_epi32_mask(_mm512_rorv_epi32(words, group), _mm512_set1_epi32(1));
+        }
+    }
+    let (mut processed, mut right_count) = (0, 0);
+    for mask in masks {
+        // SAFETY: `right_count <= processed`, and both slices have `processed + 16` elements.
+        unsafe {
+            let group = _mm512_cvtepu16_epi32(_mm256_loadu_si256(rows.as_ptr().add(processed).cast()));
+            let compact = |mask: u16| _mm512_cvtepi32_epi16(_mm512_mask_compress_epi32(group, mask, group));
+            _mm256_storeu_si256(rows.as_mut_ptr().add(processed - right_count).cast(), compact(!mask));
+            _mm256_storeu_si256(scratch.as_mut_ptr().add(right_count).cast(), compact(mask));
+        }
+        processed += 16;
+        right_count += mask.count_ones() as usize;
+    }
+    (processed, right_count)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rows_may_repeat_descend_and_have_long_gaps() {
+        for length in [1, 63, 64, 5_003, 1 << 16] {
+            let column: Vec<u8> = (0..length).map(|row: usize| (row * row / 7) as u8).collect();
+            let rule = SplitRule::Threshold { bin: 99, missing_left: true };
+            let with_gaps = (0..length).filter(|row| row % 3_000 < 700).flat_map(|row| [row; 2]);
+            let rows: Vec<u16> = with_gaps.chain((0..length).rev()).chain(0..length).map(|row| row as u16).collect();
+            let (left, right): (Vec<u16>, Vec<u16>) =
+                rows.iter().partition(|row| rule.goes_left(column[usize::from(**row)], 255));
+            for simd_level in SimdLevel::available() {
+                let mut partition = RowPartition::new(rows.clone());
+                partition.apply_splits(simd_level, &[PartitionSplit { node: 0, column: &column, rule, missing_bin: 255 }]);
+                assert!(partition.node(1) == left && partition.node(2) == right, "{length} rows, {}", simd_level.name());
+            }
+        }
+    }
 
     #[test]
     fn partitioning_is_stable() {
