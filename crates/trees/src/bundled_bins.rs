@@ -23,10 +23,8 @@ const SLOT_COST: usize = 2;
 const ROW_COST: usize = 6;
 /// The number of slots that are moved to the histogram at the cost of one cell update.
 const SLOTS_PER_UPDATE: usize = 2;
-/// The number of rows whose entries are collected together, so that they stay in the CPU cache.
-const TILE_ROWS: usize = 1_024;
 /// The number of rows that are prefetched together before they are added.
-const GATHERED_ROWS: usize = 64;
+const GATHERED_ROWS: usize = 32;
 /// The number of 16-bit slots in a word. Rows are padded to whole words with the slots below this, which are ignored.
 const SLOTS_PER_WORD: usize = 4;
 /// The mean number of rows per slot from which summing slot by slot is faster than row by row.
@@ -59,7 +57,7 @@ impl SlotTable {
 }
 
 /// The rows of each slot, in compressed sparse column form.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct SlotRows {
     /// The first position of each slot, followed by the number of entries.
     starts: Vec<u64>,
@@ -69,6 +67,51 @@ struct SlotRows {
 impl SlotRows {
     fn get(&self, slot: usize) -> &[u16] {
         &self.rows[self.starts[slot] as usize..self.starts[slot + 1] as usize]
+    }
+
+    /// Appends the slots of a feature.
+    fn append_feature(&mut self, column: &[u8], default_bin: u8) {
+        let start = self.rows.len();
+        append_other_rows(column, default_bin, &mut self.rows);
+        let rows = &mut self.rows[start..];
+        let bin_of = |row: &u16| usize::from(column[usize::from(*row)]);
+        let highest_bin = rows.iter().map(bin_of).fold(usize::from(default_bin).max(1), usize::max);
+        // Rounding up gives most shards the same slots, even if some lack a feature's last bins.
+        let mut positions = vec![0; (highest_bin + 1).next_power_of_two()];
+        if highest_bin == 1 {
+            positions[usize::from(1 - default_bin)..].fill(rows.len());
+        } else {
+            // A counting sort, after which each position is the end of its bin.
+            let unsorted = rows.to_vec();
+            unsorted.iter().for_each(|row| positions[bin_of(row)] += 1);
+            positions.iter_mut().fold(0, |start, count| start + std::mem::replace(count, start));
+            for row in &unsorted {
+                rows[positions[bin_of(row)]] = *row;
+                positions[bin_of(row)] += 1;
+            }
+        }
+        self.starts.extend(positions.into_iter().map(|end| (start + end) as u64));
+    }
+
+    /// Returns the first word of each row and the words, with a counting sort.
+    fn transpose(&self, rows: usize) -> (Vec<u32>, Vec<[u16; SLOTS_PER_WORD]>) {
+        // A row's element holds first its count, and then its next free position.
+        let mut positions = vec![0usize; rows];
+        self.rows.iter().for_each(|row| positions[usize::from(*row)] += 1);
+        let mut word_count = 0;
+        let row_ends = positions.iter_mut().map(|position| {
+            word_count += std::mem::replace(position, word_count * SLOTS_PER_WORD).div_ceil(SLOTS_PER_WORD);
+            word_count as u32
+        });
+        let row_starts = std::iter::once(0).chain(row_ends).collect();
+        let mut words = vec![[0, 1, 2, 3]; word_count];
+        for slot in 0..self.starts.len() - 1 {
+            for row in self.get(slot).iter().map(|row| usize::from(*row)) {
+                words.as_flattened_mut()[positions[row]] = slot as u16;
+                positions[row] += 1;
+            }
+        }
+        (row_starts, words)
     }
 
     fn expand(&self, table: &SlotTable, features: Range<usize>, rows: usize) -> Vec<u8> {
@@ -145,28 +188,14 @@ impl BundledBins {
             return None;
         }
         let mut first_slots = vec![SLOTS_PER_WORD as u16];
-        for (feature, column) in columns.chunks(rows).enumerate() {
-            // Rounding up gives most shards the same slots, even if some lack a feature's last bins.
-            let bins = (u16::from(column.iter().copied().fold(1, u8::max)) + 1).next_power_of_two();
-            first_slots.push(first_slots[feature].checked_add(bins)?);
+        let mut slot_rows = SlotRows { starts: vec![0; SLOTS_PER_WORD + 1], rows: Vec::new() };
+        for (column, default_bin) in columns.chunks(rows).zip(&default_bins) {
+            slot_rows.append_feature(column, *default_bin);
+            first_slots.push(u16::try_from(slot_rows.starts.len() - 1).ok()?);
         }
-        let table = Arc::new(SlotTable { default_bins, first_slots });
-        let mut bundle =
-            Self { table: Arc::clone(&table), row_starts: vec![0], words: Vec::new(), slot_rows: SlotRows::default() };
-        let mut entries = Vec::new();
-        for first_row in (0..rows).step_by(TILE_ROWS) {
-            let tile = first_row..rows.min(first_row + TILE_ROWS);
-            entries.clear();
-            for ((column, default_bin), first_slot) in columns.chunks(rows).zip(&table.default_bins).zip(&table.first_slots) {
-                let push = |row, bin| entries.push((row as u16, first_slot + u16::from(bin)));
-                for_each_other_bin(&column[tile.clone()], *default_bin, push);
-            }
-            bundle.append_rows(tile.len(), &entries);
-        }
-        bundle.words.shrink_to_fit();
-        bundle.row_starts.shrink_to_fit();
-        bundle.slot_rows = bundle.transpose();
-        Some(bundle)
+        slot_rows.rows.shrink_to_fit();
+        let (row_starts, words) = slot_rows.transpose(rows);
+        Some(Self { table: Arc::new(SlotTable { default_bins, first_slots }), row_starts, words, slot_rows })
     }
 
     /// Returns the sections from which [`Self::load_columns`] restores the bins.
@@ -194,23 +223,6 @@ impl BundledBins {
     pub fn count_entries(&self, feature: usize) -> usize {
         let slots = self.table.slots(feature);
         (self.slot_rows.starts[slots.end] - self.slot_rows.starts[slots.start]) as usize
-    }
-
-    /// Appends `rows` rows from their (row, slot) pairs, with a counting sort.
-    fn append_rows(&mut self, rows: usize, entries: &[(u16, u16)]) {
-        // A row's element holds first its count, and then its next free position.
-        let (mut positions, mut words) = (vec![0usize; rows], 0);
-        entries.iter().for_each(|(row, _)| positions[usize::from(*row)] += 1);
-        for position in &mut positions {
-            words += std::mem::replace(position, words * SLOTS_PER_WORD).div_ceil(SLOTS_PER_WORD);
-            self.row_starts.push((self.words.len() + words) as u32);
-        }
-        let mut slots = vec![[0, 1, 2, 3]; words];
-        for &(row, slot) in entries {
-            slots.as_flattened_mut()[positions[usize::from(row)]] = slot;
-            positions[usize::from(row)] += 1;
-        }
-        self.words.extend(slots);
     }
 
     /// Returns the heap size in bytes.
@@ -256,23 +268,7 @@ impl BundledBins {
     pub fn is_faster(&self, layout: &CellLayout, rows: usize) -> bool {
         let row_cost = SLOT_COST * SLOTS_PER_WORD * self.words.len() / self.row_starts.len() + ROW_COST;
         let cost = rows * row_cost + self.slot_count() / SLOTS_PER_UPDATE;
-        rows > 0 && layout.present_features().nth(cost / rows).is_some()
-    }
-
-    /// Lists the rows of each slot, with a counting sort.
-    fn transpose(&self) -> SlotRows {
-        let mut starts = vec![0u64; self.slot_count() + 1];
-        (0..self.rows()).flat_map(|row| self.row_slots(row)).for_each(|slot| starts[usize::from(slot)] += 1);
-        let entries = starts.iter_mut().fold(0u64, |start, count| start + std::mem::replace(count, start));
-        let mut positions = starts.clone();
-        let mut rows = vec![0; entries as usize];
-        for row in 0..self.rows() {
-            for slot in self.row_slots(row).map(usize::from) {
-                rows[positions[slot] as usize] = row as u16;
-                positions[slot] += 1;
-            }
-        }
-        SlotRows { starts, rows }
+        cost < rows * layout.present_count()
     }
 
     /// Like [`Self::sum_by_row`], but visits all rows of the shard. It keeps each sum in a register, so an entry takes
@@ -289,10 +285,17 @@ impl BundledBins {
             &node_pairs[..]
         };
         let total = pairs.iter().copied().fold(0, u64::wrapping_add);
+        // SAFETY: `append_feature` lists only rows of the shard, and `pairs` has an element for each of those.
+        let pair = |row: u16| unsafe { *pairs.get_unchecked(usize::from(row)) };
+        // Loads limit the speed, so each fetches two indices.
+        let sum_two = |rows: &[u16; 2]| {
+            // SAFETY: the array has four bytes.
+            let both = unsafe { rows.as_ptr().cast::<u32>().read_unaligned() };
+            pair(both as u16).wrapping_add(pair((both >> 16) as u16))
+        };
         for (slot, sum) in sums.iter_mut().enumerate() {
-            let rows = self.slot_rows.get(slot);
-            // SAFETY: `transpose` lists only rows of the shard, and `pairs` has an element for each of those.
-            *sum = rows.iter().map(|row| unsafe { *pairs.get_unchecked(usize::from(*row)) }).fold(*sum, u64::wrapping_add);
+            let (groups, rest) = self.slot_rows.get(slot).as_chunks();
+            *sum = groups.iter().map(sum_two).chain(rest.iter().copied().map(pair)).fold(*sum, u64::wrapping_add);
         }
         total
     }
@@ -302,6 +305,12 @@ impl BundledBins {
     fn sum_by_row(&self, pairs: &[u64], rows: &[u16], sums: &mut [u64]) -> u64 {
         assert_eq!(sums.len(), self.slot_count(), "expected one sum per slot");
         let (mut total, mut tile) = (0u64, [(0, &self.words[..0]); GATHERED_ROWS]);
+        let prefetch_row = |row: &u16| {
+            prefetch(pairs.as_ptr().wrapping_add(usize::from(*row)));
+            prefetch(self.row_starts.as_ptr().wrapping_add(usize::from(*row)));
+        };
+        let mut later_rows = rows.iter();
+        later_rows.by_ref().take(GATHERED_ROWS).for_each(prefetch_row);
         for rows in rows.chunks(GATHERED_ROWS) {
             // Locate the rows first. These loads are independent, so their cache misses overlap.
             for (row, out) in rows.iter().map(|row| usize::from(*row)).zip(&mut tile) {
@@ -310,6 +319,7 @@ impl BundledBins {
                 prefetch(out.1.as_ptr_range().end.wrapping_sub(1));
             }
             for &(pair, words) in &tile[..rows.len()] {
+                later_rows.next().inspect(|row| prefetch_row(row));
                 total = total.wrapping_add(pair);
                 for word in words {
                     for slot in word.map(usize::from) {
@@ -334,25 +344,28 @@ fn estimate_default_bin(column: &[u8]) -> (u8, usize) {
     (counts.iter().position(|other| *other == count).unwrap_or_default() as u8, usize::from(count))
 }
 
-/// Calls `visit` with the row and bin of every value of a tile other than `default_bin`.
-#[inline(always)]
-fn for_each_other_bin(column: &[u8], default_bin: u8, mut visit: impl FnMut(usize, u8)) {
-    let (words, rest) = column.as_chunks::<8>();
-    let compare = |bins: &[u8; 8]| u64::from_le_bytes(*bins) ^ u64::from_le_bytes([default_bin; 8]);
-    // First mark the words that differ, because a branch on each would be unpredictable.
-    const { assert!(TILE_ROWS / 8 <= u128::BITS as usize) };
-    let mark = |words: &[[u8; 8]]| words.iter().rfold(0u64, |marks, bins| 2 * marks + u64::from(compare(bins) != 0));
-    let mut marks = words.chunks(64).rfold(0u128, |marks, words| (marks << 64) | u128::from(mark(words)));
-    while marks != 0 {
-        let index = marks.trailing_zeros() as usize;
-        marks &= marks - 1;
-        let bins = &words[index];
-        let mut difference = compare(bins);
-        while difference != 0 {
-            let byte = difference.trailing_zeros() as usize / 8;
-            visit(index * 8 + byte, bins[byte]);
-            difference &= !(0xff << (8 * byte));
+/// Appends the rows whose bin is not `default_bin`.
+fn append_other_rows(column: &[u8], default_bin: u8, out: &mut Vec<u16>) {
+    let (blocks, rest) = column.as_chunks::<64>();
+    for (first_row, block) in (0u32..).step_by(64).zip(blocks) {
+        let mut others = !block.as_chunks().0.iter().rfold(0, |bits, bins| bits << 16 | u64::from(mark_equal(bins, default_bin)));
+        while others != 0 {
+            out.push((first_row + others.trailing_zeros()) as u16);
+            others &= others - 1;
         }
     }
-    (words.len() * 8..).zip(rest).filter(|(_, bin)| **bin != default_bin).for_each(|(row, bin)| visit(row, *bin));
+    out.extend((blocks.len() * 64..).zip(rest).filter(|(_, bin)| **bin != default_bin).map(|(row, _)| row as u16));
+}
+
+/// Returns one bit for each of `bins`, which is set if it equals `bin`.
+#[inline(always)]
+fn mark_equal(bins: &[u8; 16], bin: u8) -> u16 {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: there are 16 bytes, and SSE2 is part of x86-64.
+    unsafe {
+        use std::arch::x86_64::*;
+        _mm_movemask_epi8(_mm_cmpeq_epi8(_mm_loadu_si128(bins.as_ptr().cast()), _mm_set1_epi8(bin as i8))) as u16
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    (0..16).fold(0, |bits, position| bits | u16::from(bins[position] == bin) << position)
 }

@@ -20,6 +20,8 @@ const COMPACT_FLAG: u16 = 1 << 15;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CellLayout {
     features: usize,
+    /// The number of features that have cells.
+    present_count: usize,
     /// For a compact layout, the first cell of each feature, followed by the end of the last one.
     offsets: Option<Arc<[u32]>>,
     max_small_rows: usize,
@@ -29,7 +31,7 @@ impl CellLayout {
     /// Creates the uniform layout. The rows of its small nodes take no more memory than the cells.
     pub fn uniform(features: usize) -> Self {
         let max_small_rows = MAX_SMALL_NODE_ROWS.min(features * CELLS_PER_FEATURE / (1 + features.div_ceil(BINS_PER_WORD)));
-        Self { features, offsets: None, max_small_rows }
+        Self { features, present_count: features, offsets: None, max_small_rows }
     }
 
     /// Creates a compact layout from the number of value bins of each feature, which is 0 for a feature without cells.
@@ -42,7 +44,8 @@ impl CellLayout {
         });
         let offsets: Arc<[u32]> = std::iter::once(0).chain(ends).collect();
         let uniform = Self::uniform(offsets.len() - 1);
-        Self { offsets: Some(offsets), ..uniform }
+        let present_count = offsets.iter().zip(&offsets[1..]).filter(|(start, end)| start < end).count();
+        Self { present_count, offsets: Some(offsets), ..uniform }
     }
 
     /// Lowers the number of rows that a small node may have.
@@ -56,6 +59,10 @@ impl CellLayout {
 
     pub(super) fn features(&self) -> usize {
         self.features
+    }
+
+    pub(super) fn present_count(&self) -> usize {
+        self.present_count
     }
 
     pub(super) fn is_uniform(&self) -> bool {

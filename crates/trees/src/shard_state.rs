@@ -191,16 +191,16 @@ impl TreeShardState {
             let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
             let gradients = &scored_shard.gradients[partial_tree.tree as usize % outputs * rows..][..rows];
             prefetch_slice(gradients);
+            let factors = LeafSum::factors(partial_tree.scale);
             let score = |row| scored_shard.score_after_dropout(0, row);
             let exact_pair = fixed_point_gradients(objective, shard, partial_tree.scale, gradients, score);
             for (&leaf, out) in partial_tree.nodes.iter().zip(out.by_ref()) {
                 let rows = active_tree.partition.node(leaf as usize);
-                let (mut gradient_sum, mut hessian_sum) = (0i64, 0i64);
-                for &row in rows {
-                    let [gradient, hessian] = exact_pair(usize::from(row));
-                    gradient_sum = gradient_sum.wrapping_add(gradient);
-                    hessian_sum = hessian_sum.wrapping_add(hessian);
-                }
+                let [gradient_sum, hessian_sum] = match objective {
+                    TreeObjective::SquaredError(_) => sum_pairs(rows, &exact_pair),
+                    // The same values, without a test per row.
+                    _ => sum_pairs(rows, move |row| to_fixed_point(gradients[row].map(f64::from), factors)),
+                };
                 out.weight += match init.row_weights(shard) {
                     Some(weight) => rows.iter().map(|&row| round_to_i64(weight(usize::from(row)) * init.weight_scale)).sum(),
                     None => rows.len() as i64 * init.weight_scale as i64,
@@ -267,12 +267,28 @@ pub(super) fn fixed_point_gradients(
     // leaf mean less precise.
     let target = shard.target.as_deref().filter(|_| matches!(objective, TreeObjective::SquaredError(_)));
     let weights = shard.weight.as_deref();
-    let [gradient_factor, hessian_factor] = LeafSum::factors(scale);
+    let factors = LeafSum::factors(scale);
     move |row| {
         let [stored_gradient, hessian] = gradients[row].map(f64::from);
         let gradient = target.map_or(stored_gradient, |target| (score(row) - target[row]) * weights.map_or(1.0, |w| w[row]));
-        [round_to_i64(gradient * gradient_factor), round_to_i64(hessian * hessian_factor)]
+        to_fixed_point([gradient, hessian], factors)
     }
+}
+
+#[inline(always)]
+fn to_fixed_point(pair: [f64; 2], factors: [f64; 2]) -> [i64; 2] {
+    [round_to_i64(pair[0] * factors[0]), round_to_i64(pair[1] * factors[1])]
+}
+
+/// Sums the pairs of some rows. As a function of its own, the loop keeps a pair in one SIMD register.
+#[inline(never)]
+fn sum_pairs(rows: &[u16], pair: impl Fn(usize) -> [i64; 2]) -> [i64; 2] {
+    let add = |sums: [i64; 2], row: &u16| {
+        let pair = pair(usize::from(*row));
+        [sums[0].wrapping_add(pair[0]), sums[1].wrapping_add(pair[1])]
+    };
+    let (groups, rest) = rows.as_chunks::<4>();
+    rest.iter().fold(groups.iter().fold([0; 2], |sums, group| group.iter().fold(sums, add)), add)
 }
 
 /// Returns a function that gives a row's weight in the units of a [`LeafSum`].
