@@ -71,7 +71,14 @@ impl NumericMoments {
             }
         }
         if out.finite > 0 {
-            (out.mean, out.m2) = simd.run(DeviationsKernel { values: &column.decode(rows), extremes: out, sum });
+            let center = sum / out.finite as f64;
+            let sums = match column.bit_words(rows.clone()) {
+                Some(words) => {
+                    simd.run(BitDeviationsKernel { words, rows: rows.len(), deviations: [out.min - center, out.max - center] })
+                }
+                None => simd.run(DeviationsKernel { values: &column.decode(rows), center }),
+            };
+            (out.mean, out.m2) = mean_and_m2(&out, center, sums);
         }
         out
     }
@@ -96,25 +103,64 @@ impl<T: ColumnFloat + 'static> SimdKernel for MomentsKernel<'_, T> {
         let mut out = counts_and_extremes::<V, _>(self.0);
         if out.finite > 0 {
             let [sum, _] = sum_deviations::<V, _>(self.0, 0.0);
-            (out.mean, out.m2) = mean_and_m2::<V, _>(self.0, &out, sum);
+            let center = sum / out.finite as f64;
+            (out.mean, out.m2) = mean_and_m2(&out, center, sum_deviations::<V, _>(self.0, center));
         }
         out
     }
 }
 
-/// Runs [`mean_and_m2`] on its own.
+/// Runs [`sum_deviations`] on its own.
 struct DeviationsKernel<'a> {
     values: &'a [f32],
-    extremes: NumericMoments,
-    sum: f64,
+    center: f64,
 }
 
 impl SimdKernel for DeviationsKernel<'_> {
-    type Output = (f64, f64);
+    type Output = [f64; 2];
 
     #[inline(always)]
-    fn run<V: SimdVector>(self) -> (f64, f64) {
-        mean_and_m2::<V, _>(self.values, &self.extremes, self.sum)
+    fn run<V: SimdVector>(self) -> [f64; 2] {
+        sum_deviations::<V, _>(self.values, self.center)
+    }
+}
+
+/// Gives the result of [`sum_deviations`] for rows that each select one of two deviations with a bit.
+struct BitDeviationsKernel {
+    words: Vec<u64>,
+    rows: usize,
+    deviations: [f64; 2],
+}
+
+impl SimdKernel for BitDeviationsKernel {
+    type Output = [f64; 2];
+
+    #[inline(always)]
+    fn run<V: SimdVector>(self) -> [f64; 2] {
+        let [low, high] = self.deviations;
+        let (mut first, mut second) = ([0.0; LANES], [0.0; LANES]);
+        for block in 0..self.rows / LANES {
+            let bits = self.words[block * LANES / 64] >> (block * LANES % 64);
+            let mut deviations = [low; LANES];
+            for (lane, deviation) in deviations.iter_mut().enumerate() {
+                // A selection is vectorized only with wide registers, and becomes a branch otherwise.
+                *deviation = match V::WIDTH {
+                    2 => self.deviations[(bits >> lane & 1) as usize],
+                    _ => std::hint::select_unpredictable(bits & 1 << lane == 0, low, high),
+                };
+            }
+            for part in 0..V::PARTS {
+                let deviation = V::load(&deviations, part);
+                V::load(&first, part).plus(deviation).store(&mut first, part);
+                V::load(&second, part).plus(deviation.times(deviation)).store(&mut second, part);
+            }
+        }
+        for (lane, row) in (self.rows / LANES * LANES..self.rows).enumerate() {
+            let deviation = if self.words[row / 64] >> (row % 64) & 1 == 0 { low } else { high };
+            first[lane] += deviation;
+            second[lane] += deviation * deviation;
+        }
+        [lane_sum(&first), lane_sum(&second)]
     }
 }
 
@@ -161,15 +207,13 @@ fn first_equal_value<T: ColumnFloat>(values: &[T], value: f64) -> f64 {
 }
 
 /// Computes the mean and the sum of squared deviations with the corrected two-pass algorithm, whose first pass gave
-/// `sum`. A constant column gets exactly its value as the mean and zero variance.
+/// `initial_mean`. A constant column gets exactly its value as the mean and zero variance.
 #[inline(always)]
-fn mean_and_m2<V: SimdVector, T: ColumnFloat>(values: &[T], extremes: &NumericMoments, sum: f64) -> (f64, f64) {
+fn mean_and_m2(extremes: &NumericMoments, initial_mean: f64, [residual_sum, squares]: [f64; 2]) -> (f64, f64) {
     if extremes.min == extremes.max {
         return (extremes.min, 0.0);
     }
     let n = extremes.finite as f64;
-    let initial_mean = sum / n;
-    let [residual_sum, squares] = sum_deviations::<V, _>(values, initial_mean);
     let m2 = squares - residual_sum * residual_sum / n;
     // Rounding can make the result negative. A NaN caused by overflow is preserved.
     (initial_mean + residual_sum / n, if m2 < 0.0 { 0.0 } else { m2 })

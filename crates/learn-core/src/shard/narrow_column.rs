@@ -133,6 +133,11 @@ impl NarrowColumn {
         self.decode_stored(self.locate(rows))
     }
 
+    /// If the codes are bits, returns those of some rows, least significant first. Later bits are unspecified.
+    pub fn bit_words(&self, rows: Range<usize>) -> Option<Vec<u64>> {
+        self.layout.is_bits.then(|| read_words(&self.storage.codes, self.locate(rows)))
+    }
+
     /// Maps the rows from `first_row` onward to one byte each. `fill_table` is called once, with the value of every
     /// code, and writes the byte for each.
     pub fn map_to_bytes(&self, first_row: usize, out: &mut [u8], fill_table: impl FnOnce(&[f32], &mut [u8])) {
@@ -181,12 +186,9 @@ impl NarrowColumn {
             codes.for_each(|(row, code)| counts[usize::from(*code)] += u64::from(read_bit(mask, row)));
             return self.list_counts(counts);
         }
-        let (mut rows, mut ones) = (0, 0);
-        for row in (0..8 * mask.len()).step_by(64) {
-            let selected = read_word(mask, row);
-            rows += u64::from(selected.count_ones());
-            ones += u64::from((selected & read_word(&self.storage.codes, first + row)).count_ones());
-        }
+        let (mask, codes) = (read_words(mask, 0..8 * mask.len()), read_words(&self.storage.codes, self.layout.rows.clone()));
+        let rows: u64 = mask.iter().map(|selected| u64::from(selected.count_ones())).sum();
+        let ones: u64 = mask.iter().zip(codes).map(|(selected, codes)| u64::from((selected & codes).count_ones())).sum();
         self.list_counts([rows - ones, ones])
     }
 
@@ -248,6 +250,16 @@ fn read_word(bits: &[u8], position: usize) -> u64 {
         None => bytes.iter().rfold(0u128, |wide, byte| (wide << 8) | u128::from(*byte)),
     };
     (wide >> (position % 8)) as u64
+}
+
+/// Returns the words that cover a range of bits, from its start on.
+fn read_words(bits: &[u8], range: Range<usize>) -> Vec<u64> {
+    let mut words = Vec::with_capacity(range.len().div_ceil(64));
+    if range.start.is_multiple_of(8) {
+        words.extend(bits[range.start / 8..range.end / 8].as_chunks().0.iter().map(|word| u64::from_le_bytes(*word)));
+    }
+    words.extend(range.step_by(64).skip(words.len()).map(|position| read_word(bits, position)));
+    words
 }
 
 /// Divides a range into three, of which the middle one consists of all whole, aligned blocks of `size`.
