@@ -36,6 +36,9 @@ impl RunDecoder {
         let indices_per_word = 56 / width.max(1);
         let mut start = 0;
         while start < out.len() {
+            if let (1, 0, &[zero, one]) = (width, self.remaining, table) {
+                start += self.read_short_runs([zero, one], &mut out[start..]);
+            }
             self.start_run()?;
             let count = self.remaining.min(out.len() - start);
             let run = &mut out[start..start + count];
@@ -55,6 +58,37 @@ impl RunDecoder {
             start += count;
         }
         Some(())
+    }
+
+    /// Decodes whole runs of one-bit indices, up to a long one or nearly the end of `out`, and returns the number of values.
+    ///
+    /// A rare indicator has two runs for each 1. Writes of a fixed size, whose excess the next run overwrites, avoid
+    /// branches on their lengths.
+    fn read_short_runs(&mut self, table: [u8; 2], out: &mut [u8]) -> usize {
+        const BYTE_ONES: u64 = 0x0101_0101_0101_0101;
+        let (data, mut offset, mut start) = (&self.data[..], self.next_run, 0);
+        while let (Some(&[header, first, second, third]), Some(run)) =
+            (data.get(offset..offset + 4), out.get_mut(start..start + 128))
+        {
+            let length = usize::from(header / 2);
+            if header % 2 == 0 && (header < 0x80) | (first == 1) {
+                // A header of two bytes that ends in 1 has the value of its first byte.
+                let index = if header < 0x80 { first } else { second };
+                run.fill(table[usize::from(index % 2)]);
+                (offset, start) = (offset + 2 + usize::from(header / 0x80), start + length);
+            } else if length <= 3 {
+                for (group, bits) in run.as_chunks_mut().0.iter_mut().zip([first, second, third]) {
+                    // Keep bit `k` in byte `k`, and carry it to the top of that byte.
+                    let flags = ((((u64::from(bits) * BYTE_ONES) & 0x8040_2010_0804_0201) + 0x7f * BYTE_ONES) >> 7) & BYTE_ONES;
+                    *group = ((flags * u64::from(table[0] ^ table[1])) ^ (BYTE_ONES * u64::from(table[0]))).to_le_bytes();
+                }
+                (offset, start) = (offset + 1 + length, start + 8 * length);
+            } else {
+                break;
+            }
+        }
+        self.next_run = offset;
+        start
     }
 
     fn mask(&self) -> u64 {
@@ -106,6 +140,30 @@ impl RunDecoder {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_bit_runs_of_every_length_are_decoded() {
+        let (mut data, mut expected) = (Vec::new(), Vec::new());
+        for length in 1..300usize {
+            let header = 2 * length;
+            data.extend(if header < 0x80 { vec![header as u8] } else { vec![header as u8 | 0x80, (header >> 7) as u8] });
+            data.push(length as u8 % 2);
+            expected.extend(vec![b"ny"[length % 2]; length]);
+            let groups = 1 + length % 5;
+            data.push(2 * groups as u8 + 1);
+            for bits in (0..groups).map(|group| (length * 7 + group * 83) as u8) {
+                data.push(bits);
+                expected.extend((0..8).map(|bit| b"ny"[usize::from(bits >> bit & 1)]));
+            }
+        }
+        for batch in [1, 127, 128, 129, 1_000, expected.len()] {
+            let mut decoder = RunDecoder::new(data.clone().into(), 1).expect("the width is valid");
+            let mut out = vec![0; expected.len()];
+            assert_eq!(out.chunks_mut(batch).try_for_each(|part| decoder.read(b"ny", part)), Some(()));
+            assert!(out == expected, "batches of {batch}");
+            assert_eq!(decoder.read(b"ny", &mut [0; 200]), None);
+        }
+    }
 
     #[test]
     fn runs_are_decoded_and_bad_indices_are_rejected() {
