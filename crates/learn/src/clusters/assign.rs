@@ -9,7 +9,7 @@ use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
 use super::assignment::{AssignmentDetail, ClusterAssignment};
 use super::bounds::DistanceBounds;
-use super::distances::FeatureSpace;
+use super::distances::{BlockReader, FeatureSpace};
 use super::nearest::CenterSearch;
 use super::sparse::assign_sparse_rows;
 use super::tile::{ClusterTable, TILE_ROWS, Tile, create_tile, squared_norms};
@@ -103,15 +103,16 @@ impl SimdKernel for AssignKernel<'_> {
         let center_count = self.search.centers.count;
         let tile = &mut *create_tile(design.width);
         let spare_tile = &mut *create_tile(design.width);
+        let reader = BlockReader::new(space, design, self.origin);
         let keeps_bounds = center_count >= MIN_BOUNDED_CENTERS;
-        let is_assigned = keeps_bounds && self.assign_by_bounds::<V>(tile, spare_tile);
+        let is_assigned = keeps_bounds && self.assign_by_bounds::<V>(&reader, tile, spare_tile);
         let mut sums = ClusterTable::new(center_count, design.width);
         let mut assignment =
             ClusterAssignment { sse: 0.0, weights: vec![0.0; center_count], sums: Vec::new(), farthest_rows: Vec::new() };
         let mut total_squares = 0.0;
         for first_row in (0..design.rows).step_by(TILE_ROWS) {
             let rows = first_row..design.rows.min(first_row + TILE_ROWS);
-            space.fill_block::<V, _>(design, self.origin, first_row, rows.len(), tile);
+            reader.read::<V>(first_row, tile);
             let mut clusters = [0; TILE_ROWS];
             if is_assigned {
                 clusters[..rows.len()].copy_from_slice(&self.cache.bounds.clusters[rows.clone()]);
@@ -143,8 +144,13 @@ impl AssignKernel<'_> {
     /// Searches only the rows that their bounds leave unresolved, and stores the clusters with the bounds. Returns
     /// false if there are so many of them that it is faster to search all rows.
     #[inline(always)]
-    fn assign_by_bounds<V: SimdVector>(&mut self, tile: &mut Tile, gathered: &mut Tile) -> bool {
-        let (space, design, _) = self.rows;
+    fn assign_by_bounds<V: SimdVector>(
+        &mut self,
+        reader: &BlockReader<'_, TILE_ROWS>,
+        tile: &mut Tile,
+        gathered: &mut Tile,
+    ) -> bool {
+        let (_, design, _) = self.rows;
         let center_count = self.search.centers.count;
         let unresolved = self.cache.bounds.move_centers(self.search, design.rows);
         if unresolved.len() * (center_count + COPY_COST) + design.rows * READ_COST > design.rows * center_count {
@@ -156,7 +162,7 @@ impl AssignKernel<'_> {
                 let source = *row as usize % TILE_ROWS;
                 let first_row = *row as usize - source;
                 if filled_row.replace(first_row) != Some(first_row) {
-                    space.fill_block::<V, _>(design, self.origin, first_row, TILE_ROWS.min(design.rows - first_row), tile);
+                    reader.read::<V>(first_row, tile);
                 }
                 gathered.iter_mut().zip(&*tile).for_each(|(out, values)| out[position] = values[source]);
             }
@@ -189,19 +195,24 @@ fn add_distances(assignment: &mut ClusterAssignment, tile: &Tile, centers: &Tile
     }
 }
 
-/// Returns the concatenated sums of the weighted points of `count` clusters, given the cluster of each row.
-pub(super) fn sum_by_cluster(simd_level: SimdLevel, rows: WeightedRows<'_>, clusters: &[u32], count: usize) -> Vec<f64> {
+/// Returns the concatenated sums of the weighted points of `count` clusters, given the cluster of each row, and
+/// Σ weight · ‖x‖².
+pub(super) fn sum_by_cluster(simd_level: SimdLevel, rows: WeightedRows<'_>, clusters: &[u32], count: usize) -> (Vec<f64>, f64) {
     let (_, design, weights) = rows;
     if !design.is_all_sparse() {
         return simd_level.run(SumKernel { rows, clusters, count });
     }
     let mut sums = vec![0.0; count * design.width];
+    let mut total_squares = 0.0;
     for (row, cluster) in clusters.iter().enumerate() {
         let sums = &mut sums[*cluster as usize * design.width..];
         let weight = weights.map_or(1.0, |weights| weights[row]);
-        design.for_each_entry(row, |feature_index, value| sums[feature_index] += weight * value);
+        design.for_each_entry(row, |feature_index, value| {
+            sums[feature_index] += weight * value;
+            total_squares += weight * value * value;
+        });
     }
-    sums
+    (sums, total_squares)
 }
 
 /// The SIMD kernel of [`sum_by_cluster`].
@@ -212,19 +223,23 @@ struct SumKernel<'a> {
 }
 
 impl SimdKernel for SumKernel<'_> {
-    type Output = Vec<f64>;
+    type Output = (Vec<f64>, f64);
 
     #[inline(always)]
-    fn run<V: SimdVector>(self) -> Vec<f64> {
+    fn run<V: SimdVector>(self) -> (Vec<f64>, f64) {
         let (space, design, weights) = self.rows;
         let origin = vec![0.0; design.width];
         let tile = &mut *create_tile(design.width);
         let mut sums = ClusterTable::new(self.count, design.width);
+        let reader = BlockReader::new(space, design, &origin);
+        let mut total_squares = 0.0;
         for (first_row, clusters) in (0..).step_by(TILE_ROWS).zip(self.clusters.chunks(TILE_ROWS)) {
-            space.fill_block::<V, _>(design, &origin, first_row, clusters.len(), tile);
-            sums.add_rows::<V>(tile, clusters, weights.map_or(&[1.0; TILE_ROWS], |weights| &weights[first_row..]));
+            reader.read::<V>(first_row, tile);
+            let weights = &weights.map_or(&[1.0; TILE_ROWS][..], |weights| &weights[first_row..])[..clusters.len()];
+            sums.add_rows::<V>(tile, clusters, weights);
+            squared_norms(tile).iter().zip(weights).for_each(|(norm, weight)| total_squares += weight * norm);
         }
-        sums.points().flatten().copied().collect()
+        (sums.points().flatten().copied().collect(), total_squares)
     }
 }
 

@@ -114,6 +114,12 @@ impl FeatureSpace {
         point
     }
 
+    #[inline(always)]
+    fn affine(&self, feature_index: usize, origin: &[f64]) -> Affine {
+        let (shift, scale) = (self.shift[feature_index], self.scale[feature_index]);
+        Affine { shift, scale, origin: origin[feature_index], is_scaled: shift != 0.0 || scale != 1.0 }
+    }
+
     /// Fills `block` with the points of `rows` rows starting at `first_row`, relative to `origin`. The origin must be 0
     /// for non-numeric features.
     #[inline(always)]
@@ -126,7 +132,7 @@ impl FeatureSpace {
         block: &mut [[f64; ROWS]],
     ) {
         for &(feature_index, column) in &design.columns {
-            let affine = || [self.shift[feature_index], self.scale[feature_index], origin[feature_index]];
+            let affine = || self.affine(feature_index, origin);
             match column {
                 DesignColumn::F32(x) => {
                     fill_numeric::<V, _, _>(&x[first_row..first_row + rows], affine(), &mut block[feature_index])
@@ -161,11 +167,64 @@ impl FeatureSpace {
     }
 }
 
+/// The transform from the values of a numeric column to coordinates.
+#[derive(Clone, Copy)]
+struct Affine {
+    shift: f64,
+    scale: f64,
+    origin: f64,
+    is_scaled: bool,
+}
+
+/// Reads the points of blocks of `ROWS` rows. It resolves the numeric columns once, which otherwise takes as long as
+/// converting their values.
+pub(super) struct BlockReader<'a, const ROWS: usize> {
+    space: &'a FeatureSpace,
+    design: &'a DesignMatrix<'a>,
+    origin: &'a [f64],
+    /// The feature index, the transform and the whole blocks of each column.
+    f32_columns: Vec<(usize, Affine, &'a [[f32; ROWS]])>,
+    f64_columns: Vec<(usize, Affine, &'a [[f64; ROWS]])>,
+    other_columns: DesignMatrix<'a>,
+}
+
+impl<'a, const ROWS: usize> BlockReader<'a, ROWS> {
+    /// Creates a reader of points relative to `origin`, which must be 0 for non-numeric features.
+    pub(super) fn new(space: &'a FeatureSpace, design: &'a DesignMatrix<'a>, origin: &'a [f64]) -> Self {
+        let other_columns = DesignMatrix { columns: Vec::new(), ..*design };
+        let mut reader = Self { space, design, origin, f32_columns: Vec::new(), f64_columns: Vec::new(), other_columns };
+        for &(index, column) in &design.columns {
+            match column {
+                DesignColumn::F32(x) => reader.f32_columns.push((index, space.affine(index, origin), x.as_chunks().0)),
+                DesignColumn::F64(x) => reader.f64_columns.push((index, space.affine(index, origin), x.as_chunks().0)),
+                _ => reader.other_columns.columns.push((index, column)),
+            }
+        }
+        reader
+    }
+
+    /// Fills `block` with the rows from `first_row` on, which is a multiple of `ROWS`.
+    #[inline(always)]
+    pub(super) fn read<V: SimdVector>(&self, first_row: usize, block: &mut [[f64; ROWS]]) {
+        let rows = ROWS.min(self.design.rows - first_row);
+        if rows == ROWS {
+            for &(index, affine, blocks) in &self.f32_columns {
+                fill_numeric::<V, _, _>(&blocks[first_row / ROWS], affine, &mut block[index]);
+            }
+            for &(index, affine, blocks) in &self.f64_columns {
+                fill_numeric::<V, _, _>(&blocks[first_row / ROWS], affine, &mut block[index]);
+            }
+        }
+        let remaining = if rows == ROWS { &self.other_columns } else { self.design };
+        self.space.fill_block::<V, _>(remaining, self.origin, first_row, rows, block);
+    }
+}
+
 /// Writes the coordinates of up to `ROWS` values of a numeric column. `ROWS` is a multiple of `LANES`.
 #[inline(always)]
 fn fill_numeric<V: SimdVector, T: ColumnFloat, const ROWS: usize>(
     values: &[T],
-    [shift, scale, origin]: [f64; 3],
+    Affine { shift, scale, origin, is_scaled }: Affine,
     out: &mut [f64; ROWS],
 ) {
     const { assert!(ROWS.is_multiple_of(LANES)) };
@@ -175,7 +234,6 @@ fn fill_numeric<V: SimdVector, T: ColumnFloat, const ROWS: usize>(
     let Some(values) = values.first_chunk::<ROWS>() else {
         return out.iter_mut().zip(values).for_each(|(out, value)| *out = (value.as_f64() - shift) * scale - origin);
     };
-    let is_scaled = shift != 0.0 || scale != 1.0;
     for (values, out) in values.as_chunks().0.iter().zip(out.as_chunks_mut().0) {
         for part in 0..V::PARTS {
             let values = T::load::<V>(values, part);

@@ -37,6 +37,7 @@ impl WeightedReservoir {
 
     /// Adds a row to the sample if its key is among the smallest. `uniform` is a random number in [0, 1), and `point`
     /// is called only if the row is sampled.
+    #[inline(always)]
     pub(super) fn add_row(&mut self, weight: f64, uniform: f64, point: impl FnOnce() -> Vec<f64>) {
         let is_full = self.points.len() == self.capacity as usize;
         // Because −ln(1 − u) ≥ u, most rows can be rejected without computing a logarithm.

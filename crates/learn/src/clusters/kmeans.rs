@@ -235,7 +235,7 @@ impl KMeans {
         shard: &EncodedShard,
         shard_state: &KMeansShardState,
     ) -> Result<KMeansPartial, LearnError> {
-        let (design, weight) = self.training_rows(shard)?;
+        let (design, weights) = self.training_rows(shard)?;
         let space = FeatureSpace::from_schema(&self.schema);
         let stream = RandomStream::new(self.seed, "k-means", u64::from(round), u64::from(shard.index));
         let sample_size = if round == 0 { 1 } else { OVERSAMPLING * self.k };
@@ -249,7 +249,7 @@ impl KMeans {
             invalid_values: vec![0; width],
             invalid_weights: 0,
         };
-        let weight = |row: usize| weight.map_or(1.0, |weight| weight[row]);
+        let weight = |row: usize| weights.map_or(1.0, |weights| weights[row]);
         for (row, bits) in generate_bits(stream, design.rows as u32).into_iter().enumerate() {
             let squared_distance = if round == 0 { 1.0 } else { shard_state.squared_distances[row] };
             sample
@@ -259,26 +259,21 @@ impl KMeans {
         if round > 0 {
             return Ok(KMeansPartial::Candidates(Box::new(sample)));
         }
-        // Passing no centers visits only the points, without computing distances.
-        space.for_each_block(self.simd_level, &design, (&[], &vec![0.0; width]), |first_row, rows, block, _| {
-            let (sums, invalid_values) = (&mut sample.sums[..width], &mut sample.invalid_values[..width]);
-            for lane in 0..rows {
-                let (weight, mut sum_of_squares) = (weight(first_row + lane), sample.sum_of_squares);
-                sample.weight += weight;
-                sample.invalid_weights += u64::from(!(weight.is_finite() && weight >= 0.0));
-                block.for_each_coordinate(lane, |feature_index, value| {
-                    sums[feature_index] += weight * value;
-                    sum_of_squares += weight * value * value;
-                });
-                // A missing or infinite value shows in the sum of squares.
-                if !sum_of_squares.is_finite() {
-                    block.for_each_coordinate(lane, |feature_index, value| {
-                        invalid_values[feature_index] += u64::from(!value.is_finite())
-                    });
+        for weight in (0..design.rows).map(weight) {
+            sample.weight += weight;
+            sample.invalid_weights += u64::from(!(weight.is_finite() && weight >= 0.0));
+        }
+        (sample.sums, sample.sum_of_squares) =
+            sum_by_cluster(self.simd_level, (&space, &design, weights), &vec![0; design.rows], 1);
+        // A missing or infinite value shows in the sum of squares.
+        if !sample.sum_of_squares.is_finite() {
+            // Passing no centers visits only the points, without computing distances.
+            space.for_each_block(self.simd_level, &design, (&[], &vec![0.0; width]), |_, rows, block, _| {
+                for lane in 0..rows {
+                    block.for_each_coordinate(lane, |index, value| sample.invalid_values[index] += u64::from(!value.is_finite()));
                 }
-                sample.sum_of_squares = sum_of_squares;
-            }
-        });
+            });
+        }
         Ok(KMeansPartial::Candidates(Box::new(sample)))
     }
 
@@ -298,7 +293,7 @@ impl KMeans {
         let mut sums = Vec::new();
         if candidate_count * design.width <= MAX_CANDIDATE_SUMS {
             let space = FeatureSpace::from_schema(&self.schema);
-            sums = sum_by_cluster(self.simd_level, (&space, &design, weight), candidates, candidate_count);
+            (sums, _) = sum_by_cluster(self.simd_level, (&space, &design, weight), candidates, candidate_count);
         }
         Ok(KMeansPartial::CandidateWeights(weights, sums))
     }

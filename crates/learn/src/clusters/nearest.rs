@@ -6,7 +6,7 @@
 use sheaf_learn_core::kernels::DesignMatrix;
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
-use super::distances::{FeatureSpace, clamp_non_negative, nearest_centers};
+use super::distances::{BlockReader, FeatureSpace, clamp_non_negative, nearest_centers};
 use super::screening::{CenterScreen, ScreenedTile};
 use super::tile::{ClusterTable, LowestTwo, TILE_ROWS, Tile, create_tile, squared_norms};
 
@@ -137,8 +137,8 @@ pub(super) fn update_nearest(
         let nearest = indices[first_row..].iter_mut().zip(&mut squared_distances[first_row..]);
         for ((index, squared_distance), (cluster, square)) in nearest.zip(clusters.iter().zip(squares)) {
             let is_nearer = square < squared_distance;
-            *index = if is_nearer { first_index + cluster } else { *index };
-            *squared_distance = if is_nearer { *square } else { *squared_distance };
+            *index = std::hint::select_unpredictable(is_nearer, first_index + cluster, *index);
+            *squared_distance = std::hint::select_unpredictable(is_nearer, *square, *squared_distance);
         }
     };
     if design.is_all_sparse() {
@@ -169,8 +169,9 @@ impl<F: FnMut(usize, &[u32], &[f64])> SimdKernel for NearestDistanceKernel<'_, F
         let width = self.design.width;
         let tile = &mut *create_tile(width);
         let centers = &mut *create_tile(width);
+        let reader = BlockReader::new(self.space, self.design, self.origin);
         for first_row in (0..self.design.rows).step_by(TILE_ROWS) {
-            self.space.fill_block::<V, _>(self.design, self.origin, first_row, TILE_ROWS.min(self.design.rows - first_row), tile);
+            reader.read::<V>(first_row, tile);
             let clusters = self.search.find_nearest(tile).clusters;
             self.search.centers.gather::<V>(&clusters, centers);
             let mut products = [0.0; TILE_ROWS];

@@ -134,6 +134,7 @@ impl ClusterTable {
         let mut tile_weights = [0.0; TILE_ROWS];
         tile_weights.iter_mut().zip(weights).for_each(|(out, weight)| *out = *weight);
         let blocks = &mut *self.blocks;
+        assert!(clusters.iter().copied().fold(0, u32::max) as usize <= self.count && tile.len() <= self.stride * LANES);
         for (row_part, starts) in starts.chunks_exact(V::WIDTH).enumerate() {
             let weights = load_rows::<V>(&tile_weights, row_part);
             for (feature_part, features) in tile.chunks_exact(V::WIDTH).enumerate() {
@@ -143,7 +144,8 @@ impl ClusterTable {
                 }
                 V::transpose(&mut square);
                 for row in 0..V::WIDTH {
-                    let sums = &mut blocks[starts[row] + feature_part / V::PARTS];
+                    // SAFETY: as asserted, the table has a point for the cluster, with all features of the tile.
+                    let sums = unsafe { blocks.get_unchecked_mut(starts[row] + feature_part / V::PARTS) };
                     V::load(sums, feature_part % V::PARTS).plus(square[row]).store(sums, feature_part % V::PARTS);
                 }
             }

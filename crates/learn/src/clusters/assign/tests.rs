@@ -308,7 +308,7 @@ fn initialization_matches_a_plain_loop() {
                 update_nearest(level, (&space, &data.design()), (&centers, round.start as u32), (&mut found.0, &mut found.1));
             }
             assert_eq!((&found.0, bits(&found.1)), (&expected.0, bits(&expected.1)), "{name}, {}", level.name());
-            let sums = sum_by_cluster(level, (&space, &data.design(), data.weights.as_deref()), &found.0, 20);
+            let (sums, _) = sum_by_cluster(level, (&space, &data.design(), data.weights.as_deref()), &found.0, 20);
             assert_eq!(bits(&sums), bits(&expected_sums), "{name}, {}", level.name());
         }
     }
