@@ -7,8 +7,8 @@ Needs Linux, `ip` and `tc` from iproute2, an idle machine, and root or `unshare 
 comparison, and the Markdown tables of docs/operations/scaling.md.
 
 The parts are `peers` and `trees` (the benchmark), `fit-trees` and `fit-hashed` (the calibration of the cost model), and
-`hashed`, `overhead` and `latency` (further tests of that model). `latency` needs the packages vde-switch and
-vde-wirefilter. Parts that are not measured come from the results file, and `--parts none` only prints it.
+`hashed`, `overhead` and `latency` (further tests of that model). Parts that are not measured come from the
+results file, and `--parts none` only prints it.
 """
 
 import argparse
