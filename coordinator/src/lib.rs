@@ -19,7 +19,6 @@ pub mod fleet;
 mod fleet_status;
 pub mod gc;
 pub mod health;
-pub mod hold;
 mod job_activity;
 pub mod job_events;
 pub mod job_log;

@@ -26,6 +26,7 @@ use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, OwnerTask};
 use sheaf_learn_core::program::{DistributedProgram, broadcast_variables_from};
 use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_proto::v1::LoopStatus;
+use sheaf_runtime::hold;
 use sheaf_storage::stores::StoreRegistry;
 use tracing::warn;
 
@@ -34,7 +35,6 @@ use self::leased_state::{AlgorithmState, LoopPolicy};
 use self::merging::{MergedValue, StepMerger};
 use crate::aggregator_handle::{AggregatorCommand, LoopResult, StageAggregator, StageOutput, StepOffer};
 use crate::event_loop::{KeyedPayload, LoopHandle, LoopInput, ReadyStep};
-use crate::hold;
 use crate::merge_pool::MergePool;
 use crate::stage_progress::CheckpointSchedule;
 

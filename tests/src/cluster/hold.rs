@@ -1,4 +1,4 @@
-//! Holding a job at a step of its training, so that a fault does not have to race it. See [`sheaf_coordinator::hold`].
+//! Holding a job at a step of its training, so that a fault does not have to race it. See [`sheaf_runtime::hold`].
 
 use std::path::PathBuf;
 

@@ -24,11 +24,11 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 use sheaf_client::connect::ClusterConnection;
-use sheaf_coordinator::hold::HOLD_VARIABLE;
 use sheaf_job::file::{self, JobOverrides, JobSource};
 use sheaf_requests::job_request::JobRequest;
 use sheaf_runtime::auth::PeerRole;
 use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget};
+use sheaf_runtime::hold::HOLD_VARIABLE;
 use sheaf_runtime::secret::{ClusterSecret, SECRET_VARIABLE};
 
 use self::group::CoordinatorGroup;

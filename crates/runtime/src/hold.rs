@@ -20,7 +20,7 @@ static HOLD_FILE: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::var_os(
 
 /// Blocks while a test holds stages of `phase` that have completed this many steps. Returns the number of steps that
 /// may then run before the next hold point.
-pub(crate) fn wait_while_held(phase: &str, completed_steps: u64) -> Result<u64, ExecutionError> {
+pub fn wait_while_held(phase: &str, completed_steps: u64) -> Result<u64, ExecutionError> {
     let Some(file) = HOLD_FILE.as_ref() else { return Ok(u64::MAX) };
     let to_error = |error: std::io::Error| ExecutionError::internal(format!("{HOLD_VARIABLE}: {error}"));
     let mut reported = None;
