@@ -117,9 +117,12 @@ fn one_model_for_any_shape_of_the_cluster_and_through_a_kill_and_a_join() {
     ]);
     write_tables(&cluster.folder().join("data"), &sheaf);
     cluster.write("job.yaml", JOB);
+    cluster.hold_query_at(0);
     let job = cluster.submit("job.yaml", &["--quiet"]);
+    cluster.wait_held(&job);
     cluster.wait_phase(&job, "prepare");
     cluster.kill_worker(1);
+    cluster.release_hold();
     cluster.start_worker(3);
     assert_eq!(cluster.wait_model(&job), model);
     cluster.finish();

@@ -56,7 +56,7 @@ fn hold_in_training(cluster: &mut TestCluster, job: &FollowedJob) {
     cluster.hold_training_at(5);
     cluster.wait_held(job);
     cluster.stop_worker(1);
-    cluster.release_training();
+    cluster.release_hold();
     assert_eq!(cluster.show_job(job)["phase"], "train", "training finished before the worker was suspended");
 }
 

@@ -47,7 +47,7 @@ fn outlast_outage(retry_seconds: Option<u32>, duration: Duration) {
     let cancelled = cluster.submit("job.yaml", &[]);
     cluster.wait_held(&jobs[0]);
     server.begin_outage(None);
-    cluster.release_training();
+    cluster.release_hold();
     cluster
         .wait_until("the health check to fail", |cluster| check_store(cluster).stderr.contains("does not answer").then_some(()));
     for job in &jobs {
@@ -92,7 +92,7 @@ fn a_leader_without_the_store_resigns_and_an_operator_can_move_the_leadership_ba
     let job = cluster.submit("job.yaml", &[]);
     cluster.wait_held(&job);
     server.begin_outage(Some(leader));
-    cluster.release_training();
+    cluster.release_hold();
     cluster.wait_model(&job);
     assert_ne!(cluster.wait_leader(), leader);
     server.end_outage();

@@ -173,7 +173,7 @@ fn loops_save_checkpoints_and_admit_a_new_worker() {
     let joined = cluster.wait_joined(3);
     let note = format!("worker {joined} is ready");
     cluster.wait_until(&note, |cluster| cluster.log().contains(&note).then_some(()));
-    cluster.release_training();
+    cluster.release_hold();
     let status = cluster.wait_end(&job);
     assert_eq!(cluster.model_hash(&status), undisturbed);
     let (rounds, steps, _) = count_work(&status["result"], "train");

@@ -305,7 +305,7 @@ fn a_worker_killed_and_another_that_joins() {
     cluster.hold_training_at(30);
     cluster.kill_worker(1);
     assert!(!job.has_finished_phase("train"), "training was over before the kill");
-    cluster.release_training();
+    cluster.release_hold();
     assert_eq!(cluster.wait_model(&job), undisturbed("job.yaml"));
     cluster.finish();
 }
@@ -331,7 +331,7 @@ fn a_killed_coordinator_resumes_from_its_checkpoint() {
         assert!(!job.has_finished_phase("train"), "training was over before the kill");
         match next_step {
             Some(step) => cluster.hold_training_at(step),
-            None => cluster.release_training(),
+            None => cluster.release_hold(),
         }
         cluster.start_coordinator();
     }

@@ -20,6 +20,7 @@ use ballista_core::serde::protobuf::{
     RemoveSessionResult, TaskStatus, UpdateTaskStatusParams, UpdateTaskStatusResult,
 };
 use futures::Stream;
+use sheaf_runtime::hold;
 use tokio::sync::RwLock;
 use tonic::{Request, Response};
 
@@ -107,6 +108,17 @@ impl GuardedScheduler {
         }
         substitutes
     }
+
+    /// Waits while a fault test holds the query whose task was just assigned to a worker.
+    async fn wait_while_held(&self, query_id: &str, executor_id: &str) -> Result<(), tonic::Status> {
+        let queries = self.server.state.task_manager.get_running_job_cache();
+        let Some((_, query)) = queries.iter().find(|(id, _)| id.as_str() == query_id) else { return Ok(()) };
+        let completed_stages = query.execution_graph.read().await.completed_stages() as u64;
+        tracing::debug!(worker = QueryWorker::parse_worker_id(executor_id), completed_stages, "query task assigned");
+        let result = tokio::task::spawn_blocking(move || hold::wait_while_held("query", completed_stages)).await;
+        let result = result.map_err(|error| tonic::Status::internal(error.to_string()))?;
+        result.map(drop).map_err(|error| tonic::Status::internal(error.to_string()))
+    }
 }
 
 /// The workers that are excluded after a worker-local failure, by executor ID, with the time and the error.
@@ -172,8 +184,8 @@ impl SchedulerGrpc for GuardedScheduler {
     type ExecuteQueryPushStream = Pin<Box<dyn Stream<Item = Result<GetJobStatusResult, tonic::Status>> + Send>>;
 
     async fn poll_work(&self, mut request: Request<PollWorkParams>) -> GrpcResult<PollWorkResult> {
-        // Hold the lock for the whole call, so that a removed worker can neither report results nor receive tasks
-        // afterward.
+        // Keep the lock until the tasks are assigned, so that a removed worker can neither report results nor receive
+        // tasks afterward.
         let workers = self.workers.read().await;
         let executor_id = request.get_ref().metadata.as_ref().map(|m| m.id.clone()).unwrap_or_default();
         let Some(registered) = workers.get(&executor_id) else {
@@ -192,6 +204,12 @@ impl SchedulerGrpc for GuardedScheduler {
         let mut response = self.server.poll_work(request).await?;
         if response.get_ref().tasks.is_empty() && self.server.state.task_manager.get_running_job_cache().is_empty() {
             response.metadata_mut().insert(IDLE_HEADER, 1.into());
+        }
+        drop(workers);
+        if hold::is_enabled()
+            && let Some(query_id) = response.get_ref().tasks.first().map(|task| task.job_id.clone())
+        {
+            self.wait_while_held(&query_id, &executor_id).await?;
         }
         Ok(response)
     }

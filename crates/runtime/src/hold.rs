@@ -3,6 +3,8 @@
 //! `SHEAF_HOLD_FILE` names a file that a test writes and removes while the coordinator runs. While it contains
 //! `PHASE STEP`, such as `train 5`, a stage of that phase starts no further step once it has completed that many. The
 //! stage then copies the point to the file with the extension `reached`. Everything else keeps running.
+//!
+//! The point `query N` holds a query that has completed N stages. Its tasks are still assigned to workers, but not sent.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -17,6 +19,11 @@ pub const HOLD_VARIABLE: &str = "SHEAF_HOLD_FILE";
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 static HOLD_FILE: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::var_os(HOLD_VARIABLE).map(PathBuf::from));
+
+/// Returns whether this process has a hold file, which only tests and benchmarks set.
+pub fn is_enabled() -> bool {
+    HOLD_FILE.is_some()
+}
 
 /// Blocks while a test holds stages of `phase` that have completed this many steps. Returns the number of steps that
 /// may then run before the next hold point.

@@ -1,4 +1,4 @@
-//! Holding a job at a step of its training, so that a fault does not have to race it. See [`sheaf_runtime::hold`].
+//! Holding a job in a query or in training, so that a fault does not have to race it. See [`sheaf_runtime::hold`].
 
 use std::path::PathBuf;
 
@@ -7,12 +7,32 @@ use super::{FollowedJob, TestCluster};
 impl TestCluster {
     /// Keeps training from going beyond `step`. This replaces an earlier hold, and outlasts restarts of the coordinator.
     pub fn hold_training_at(&self, step: u64) {
+        self.hold_at(&format!("train {step}"));
+    }
+
+    /// Like [`Self::hold_training_at`], but sends no tasks of a query that has completed this many stages.
+    pub fn hold_query_at(&self, completed_stages: u64) {
+        self.hold_at(&format!("query {completed_stages}"));
+    }
+
+    /// Submits `job.yaml` and waits until it has trained for `step` steps. It then trains on up to `last_step`, so that a
+    /// fault can hit a running step, and the job cannot end before it is released.
+    pub fn submit_and_train(&mut self, step: u64, last_step: u64) -> FollowedJob {
+        self.hold_training_at(step);
+        let job = self.submit("job.yaml", &[]);
+        self.wait_held(&job);
+        self.hold_training_at(last_step);
+        self.wait_step(&job, step + 1);
+        job
+    }
+
+    fn hold_at(&self, point: &str) {
         // A coordinator must never read a partly written file.
-        let staged = self.write("hold.new", &format!("train {step}"));
+        let staged = self.write("hold.new", point);
         std::fs::rename(staged, self.hold_file()).unwrap();
     }
 
-    /// Waits until training has stopped at the hold.
+    /// Waits until the job has stopped at the hold.
     pub fn wait_held(&mut self, job: &FollowedJob) {
         let point = std::fs::read_to_string(self.hold_file()).unwrap();
         let reached = self.hold_file().with_extension("reached");
@@ -25,8 +45,8 @@ impl TestCluster {
         std::fs::remove_file(reached).unwrap();
     }
 
-    /// Lets training run to its end.
-    pub fn release_training(&self) {
+    /// Lets the job run to its end.
+    pub fn release_hold(&self) {
         std::fs::remove_file(self.hold_file()).unwrap();
     }
 

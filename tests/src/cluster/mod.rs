@@ -463,7 +463,7 @@ impl TestCluster {
         self.kill_worker(1);
         self.wait_held(&job);
         self.kill_coordinator();
-        self.release_training();
+        self.release_hold();
         self.start_coordinator();
         self.wait_model(&job)
     }

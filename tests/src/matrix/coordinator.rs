@@ -117,7 +117,7 @@ impl CrashSequence {
         cluster.hold_training_at(step);
         cluster.wait_held(job);
         cluster.kill_coordinator();
-        cluster.release_training();
+        cluster.release_hold();
         let killed_at_step = job.step();
         assert!(!job.has_finished_phase("train"), "training finished before the coordinator was killed");
         self.measurements.push(format!("killed between steps {killed_at_step} and {} of training", killed_at_step + 1));
@@ -167,8 +167,7 @@ pub fn log_disk_full(config: &ScenarioConfig) -> ScenarioMeasurements {
         "raft",
     ]);
     workload.write(cluster.folder());
-    let job = cluster.submit("job.yaml", &[]);
-    cluster.wait_step(&job, 3);
+    let job = cluster.submit_and_train(2, workload.late_step());
     disk.fill();
     // The log file may have room for a few more entries, so keep submitting jobs until it must grow.
     let status = cluster.wait_until("the coordinator to notice that its disk is full", |cluster| {
@@ -192,6 +191,7 @@ pub fn log_disk_full(config: &ScenarioConfig) -> ScenarioMeasurements {
     let error_line =
         error_line.unwrap_or_else(|| panic!("no log line reports that the disk is full:\n{}", cluster.logs())).to_owned();
     disk.free();
+    cluster.release_hold();
     let began = Instant::now();
     cluster.start_coordinator();
     let job_status = cluster.wait_end(&job);

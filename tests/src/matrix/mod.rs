@@ -101,6 +101,11 @@ impl TrainingWorkload {
         Self { extra_columns: ", avg(amount / 100) OVER (PARTITION BY city) AS city_mean".to_owned(), ..Self::longer() }
     }
 
+    /// Returns a training step that leaves room for a fault before it, and for more steps after it.
+    pub fn late_step(&self) -> u64 {
+        u64::from(self.iterations) * 5 / 6
+    }
+
     /// Returns the text of the job file.
     pub fn job_file(&self) -> String {
         let Self { shard_rows, iterations, extra_columns: also, .. } = self;

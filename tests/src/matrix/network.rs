@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::{ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline, shards_per_worker};
-use crate::chaos::{FaultProxy, NetworkConditions, ProcessThrottle};
+use crate::chaos::{FaultProxy, NetworkConditions};
 use crate::cluster::{ClusterOptions, DEFAULT_TIMEOUT, FollowedJob, TestCluster, WorkerLaunchOptions};
 use crate::evidence;
 
@@ -12,9 +12,8 @@ use crate::evidence;
 const EXPECTED_WARNINGS: &[&str] =
     &[" lost", "silent", "computed alone", "gave", "disconnected", "not connected to the coordinator", " failed"];
 
-/// The run and pause times for throttling the directly connected worker during a partition. Throttling makes the job
-/// outlast the partition without using a full core.
-const THROTTLE_CYCLE: (Duration, Duration) = (Duration::from_millis(30), Duration::from_millis(70));
+/// The number of steps after a partition at which the job is held, so that it outlasts the partition.
+const STEPS_PER_PARTITION: u64 = 15;
 
 /// Starts a cluster with one directly connected worker, and adds `proxies` workers that each connect through their own
 /// proxy.
@@ -84,10 +83,7 @@ pub fn disconnect_and_one_way_partition(config: &ScenarioConfig) -> ScenarioMeas
     let workload = config.pick(TrainingWorkload::longer(), TrainingWorkload { iterations: 400, ..TrainingWorkload::default() });
     let baseline = workload.baseline(config);
     let (mut cluster, proxies) = start_cluster(config, &workload, ClusterOptions::workers(1).with_slow_workers(), 2);
-    let job = cluster.submit("job.yaml", &[]);
-    cluster.wait_step(&job, 3);
-    let throttle =
-        config.long.is_none().then(|| ProcessThrottle::new(cluster.worker(1).pid(), THROTTLE_CYCLE.0, THROTTLE_CYCLE.1));
+    let job = cluster.submit_and_train(2, STEPS_PER_PARTITION);
     let mut measurements = ScenarioMeasurements::new();
     let cut = [NetworkFault { description: "cut", worker: 2, proxy: &proxies[0], network: None }];
     measurements.extend(inject_and_heal(&mut cluster, &job, &cut));
@@ -104,7 +100,7 @@ pub fn disconnect_and_one_way_partition(config: &ScenarioConfig) -> ScenarioMeas
         &job,
         &[partition(2, "upstream blocked", up), partition(3, "downstream blocked", down)],
     ));
-    drop(throttle);
+    cluster.release_hold();
     let status = cluster.wait_end_with_timeout(&job, 5 * DEFAULT_TIMEOUT);
     assert_matches_baseline(&cluster, &status, &baseline);
     cluster.finish();
@@ -132,6 +128,7 @@ fn inject_and_heal(cluster: &mut TestCluster, job: &FollowedJob, faults: &[Netwo
             Some(network) => fault.proxy.set_conditions(network),
         }
     }
+    cluster.hold_training_at(start_step + STEPS_PER_PARTITION);
     cluster.wait_until("training to continue", |_| (job.step() >= start_step + 3).then_some(()));
     let gap = began.elapsed();
     for numbers in &ids_before {
@@ -141,7 +138,7 @@ fn inject_and_heal(cluster: &mut TestCluster, job: &FollowedJob, faults: &[Netwo
         });
     }
     faults.iter().for_each(|fault| fault.proxy.set_conditions(NetworkConditions::default()));
-    assert!(job.end_message().is_none(), "the job ended before the network healed: increase the number of iterations");
+    assert!(job.end_message().is_none(), "the job ended before the network healed");
     let mut measurements = ScenarioMeasurements::new();
     for (fault, (pid, ids_before)) in faults.iter().zip(pids.iter().zip(&ids_before)) {
         cluster.wait_until("the worker to rejoin", |cluster| {

@@ -10,7 +10,8 @@ use serde_json::Value;
 use super::{ScenarioConfig, ScenarioMeasurements, model_hash};
 use crate::chaos::{ChaosRng, MemoryCgroup};
 use crate::cluster::usage::{anonymous_memory, cpu_time};
-use crate::cluster::{ClusterOptions, DEFAULT_TIMEOUT, FollowedJob, POLL_INTERVAL, TestCluster, WorkerLaunchOptions};
+use crate::cluster::{ClusterOptions, DEFAULT_TIMEOUT, POLL_INTERVAL, TestCluster, WorkerLaunchOptions};
+use crate::evidence;
 use crate::process::SheafRunner;
 use crate::shop::{LargeJoinDataset, ShopDataset};
 
@@ -93,14 +94,11 @@ fn list_shuffle_files(folder: &Path) -> Vec<(std::path::PathBuf, u64)> {
 /// The point in a query at which a worker is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum KillPoint {
-    /// The worker is running the query but has not written shuffle data yet.
+    /// The worker has a task of the query but has not written shuffle data yet.
     BeforeShuffleWrite,
     /// The worker has written shuffle data that other workers need.
     AfterShuffleWrite,
 }
-
-/// The number of jobs in which to try to hit a kill point. On a busy machine, the test may miss it.
-const MAX_ATTEMPTS: usize = 5;
 
 /// Kills a worker before it has written shuffle data and, in another job, after it has.
 pub fn killed_around_shuffle(config: &ScenarioConfig) -> ScenarioMeasurements {
@@ -116,64 +114,58 @@ pub fn killed_around_shuffle(config: &ScenarioConfig) -> ScenarioMeasurements {
 /// Kills a worker at the given point and asserts that the job still produces the baseline model. Returns a line for the
 /// report.
 fn kill_worker_at(cluster: &mut TestCluster, point: KillPoint, shop: ShopDataset, expected: &str) -> String {
-    for _ in 0..MAX_ATTEMPTS {
-        let job = cluster.submit("job.yaml", &[]);
-        let found = wait_for_kill_point(cluster, &job, point);
-        if let Some((worker, _)) = found {
-            cluster.kill_worker(worker);
-        }
-        let in_time = found.filter(|_| !job.has_finished_phase("prepare"));
-        if let Some((worker, _)) = found {
-            cluster.start_worker(worker);
-        }
-        let status = cluster.wait_end(&job);
-        assert_matches_baseline(cluster, &status, shop, expected);
-        if let Some((worker, _)) = found {
-            cluster.wait_joined(worker);
-        }
-        if let Some((worker, files)) = in_time {
-            let timing =
-                if point == KillPoint::BeforeShuffleWrite { "before its shuffle write" } else { "after its shuffle write" };
-            return format!("worker {worker} killed {timing} ({files} shuffle files): the model matches the baseline");
-        }
-    }
-    panic!("in all {MAX_ATTEMPTS} jobs, the prepare phase finished before a worker was killed ({point:?})\n{}", cluster.logs())
+    cluster.hold_query_at(u64::from(point == KillPoint::AfterShuffleWrite));
+    let job = cluster.submit("job.yaml", &[]);
+    cluster.wait_held(&job);
+    let (worker, timing) = match point {
+        KillPoint::BeforeShuffleWrite => (find_assigned_worker(cluster), "before"),
+        KillPoint::AfterShuffleWrite => (wait_for_shuffle_writer(cluster), "after"),
+    };
+    let files = list_shuffle_files(&spill_directory(cluster, worker)).len();
+    assert_eq!(files > 0, point == KillPoint::AfterShuffleWrite, "worker {worker} has {files} shuffle files");
+    cluster.kill_worker(worker);
+    assert!(!job.has_finished_phase("prepare"), "the prepare phase finished before a worker was killed");
+    cluster.release_hold();
+    cluster.start_worker(worker);
+    let status = cluster.wait_end(&job);
+    assert_matches_baseline(cluster, &status, shop, expected);
+    cluster.wait_joined(worker);
+    format!("worker {worker} killed {timing} its shuffle write ({files} shuffle files): the model matches the baseline")
 }
 
-/// Waits until a worker reaches the kill point, and returns its number and its count of shuffle files. Returns `None`
-/// if the prepare phase finishes first.
-fn wait_for_kill_point(cluster: &mut TestCluster, job: &FollowedJob, point: KillPoint) -> Option<(usize, usize)> {
-    cluster.wait_phase(job, "prepare");
-    let idle_cpu_time: Vec<Duration> = (1..=3).map(|worker| cpu_time(cluster.worker(worker).pid())).collect();
-    cluster.wait_until("a worker to kill", |cluster| {
-        let found = (1..=3).find_map(|worker| {
-            let files = list_shuffle_files(&spill_directory(cluster, worker)).len();
-            let busy = cpu_time(cluster.worker(worker).pid()) > idle_cpu_time[worker - 1] + Duration::from_millis(20);
-            match point {
-                KillPoint::BeforeShuffleWrite => (busy && files == 0).then_some((worker, 0)),
-                KillPoint::AfterShuffleWrite => (files > 0).then_some((worker, files)),
-            }
-        });
-        (found.is_some() || job.has_finished_phase("prepare")).then_some(found)
+/// Returns the number of the worker to which the latest query task was assigned.
+fn find_assigned_worker(cluster: &mut TestCluster) -> usize {
+    let entries = evidence::parse_log(&cluster.log());
+    let assignment = entries.iter().rfind(|entry| entry.message() == "query task assigned");
+    let worker_id = assignment.and_then(|entry| entry.number("worker"));
+    let worker = (1..=cluster.worker_count()).find(|worker| Some(cluster.wait_joined(*worker)) == worker_id);
+    worker.unwrap_or_else(|| panic!("no query task was assigned\n{}", cluster.logs()))
+}
+
+/// Returns the number of a worker that has written shuffle files.
+fn wait_for_shuffle_writer(cluster: &mut TestCluster) -> usize {
+    cluster.wait_until("shuffle files", |cluster| {
+        (1..=cluster.worker_count()).find(|worker| !list_shuffle_files(&spill_directory(cluster, *worker)).is_empty())
     })
 }
 
-/// Kills the coordinator twice during the prepare phase: as soon as the phase starts, and after shuffle data has been
+/// Kills the coordinator twice during the prepare phase: before any task has run, and after shuffle data has been
 /// written.
 pub fn coordinator_killed_in_prepare(config: &ScenarioConfig) -> ScenarioMeasurements {
     let shop = shop_dataset(config);
     let expected = baseline_hash(config, shop);
     let mut cluster = start_cluster(config, 2, ClusterOptions::workers(0), shop);
+    cluster.hold_query_at(0);
     let job = cluster.submit("job.yaml", &[]);
-    cluster.wait_phase(&job, "prepare");
+    cluster.wait_held(&job);
     cluster.kill_coordinator();
+    cluster.hold_query_at(1);
     cluster.start_coordinator();
-    cluster.wait_until("shuffle files", |cluster| {
-        assert!(!job.has_finished_phase("prepare"), "the prepare phase finished before the second kill\n{}", cluster.logs());
-        (1..=2).any(|worker| !list_shuffle_files(&spill_directory(cluster, worker)).is_empty()).then_some(())
-    });
+    cluster.wait_held(&job);
+    wait_for_shuffle_writer(&mut cluster);
     cluster.kill_coordinator();
     assert!(!job.has_finished_phase("prepare"), "the prepare phase finished before the second kill");
+    cluster.release_hold();
     cluster.start_coordinator();
     let status = cluster.wait_end(&job);
     assert_matches_baseline(&cluster, &status, shop, &expected);

@@ -175,8 +175,7 @@ pub fn suspended_worker(config: &ScenarioConfig) -> ScenarioMeasurements {
     cluster.allow_warnings(EXPECTED_WARNINGS);
     cluster.allow_warnings(&["silent"]);
     workload.write(cluster.folder());
-    let job = cluster.submit("job.yaml", &[]);
-    cluster.wait_step(&job, 3);
+    let job = cluster.submit_and_train(3, workload.late_step());
     let worker_id = cluster.wait_joined(2);
     let (stopped, start_step) = (Instant::now(), job.step());
     cluster.stop_worker(2);
@@ -189,13 +188,12 @@ pub fn suspended_worker(config: &ScenarioConfig) -> ScenarioMeasurements {
     };
     let takeover = cluster.scheduling_events(&job).into_iter().find(is_takeover);
     let takeover = takeover.unwrap_or_else(|| panic!("no worker took over from the suspended worker:\n{}", cluster.logs()));
-    while stopped.elapsed() < config.pick(Duration::from_secs(2), Duration::from_secs(30)) && job.end_message().is_none() {
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    assert!(job.end_message().is_none(), "the job ended before the worker was resumed: increase the number of iterations");
+    std::thread::sleep(config.pick(Duration::from_secs(2), Duration::from_secs(30)).saturating_sub(stopped.elapsed()));
+    assert!(job.end_message().is_none(), "the job ended before the worker was resumed");
     let (suspended_for, resumed) = (stopped.elapsed(), job.step());
     let (pid, earlier_rejections) = (cluster.worker(2).pid(), rejection_reasons(&cluster.log(), worker_id).len());
     cluster.resume_worker(2);
+    cluster.release_hold();
     // If the worker learns of a newer step before it has finished, it abandons the old step and sends no late result.
     let no_late_result = || job.end_message().is_some().then(|| "the worker abandoned the outdated step".to_owned());
     let late = cluster.wait_until("the late result to be rejected", |cluster| {
@@ -234,14 +232,14 @@ pub fn graceful_drain(config: &ScenarioConfig) -> ScenarioMeasurements {
     let baseline = workload.baseline(config);
     let mut cluster = TestCluster::start(&config.program, ClusterOptions::workers(3).with_slow_workers());
     workload.write(cluster.folder());
-    let job = cluster.submit("job.yaml", &[]);
-    cluster.wait_step(&job, 4);
+    let job = cluster.submit_and_train(3, workload.late_step());
     let worker_id = cluster.wait_joined(2);
     let began = Instant::now();
     let status = cluster.terminate_worker(2);
     let (took, step) = (began.elapsed(), job.step());
     assert_eq!(status.code(), Some(0), "the worker exited with {status}:\n{}", cluster.logs());
     assert!(job.end_message().is_none(), "the fault had no effect: the job ended before the worker exited");
+    cluster.release_hold();
     let job_status = cluster.wait_end(&job);
     assert_matches_baseline(&cluster, &job_status, &baseline);
     let events = cluster.scheduling_events(&job);
@@ -270,12 +268,14 @@ pub fn straggler(config: &ScenarioConfig) -> ScenarioMeasurements {
     workload.write(cluster.folder());
     let fault_free_seconds = config.long.map(|_| measure_fault_free_seconds(&mut cluster, &baseline));
     let began = Instant::now();
+    cluster.hold_training_at(2);
     let job = cluster.submit("job.yaml", &[]);
     if config.long.is_none() {
-        cluster.wait_step(&job, 2);
+        cluster.wait_held(&job);
     }
     let worker_id = cluster.wait_joined(4);
     let throttle = ProcessThrottle::new(cluster.worker(4).pid(), Duration::from_millis(10), Duration::from_millis(90));
+    cluster.release_hold();
     let status = cluster.wait_end_with_timeout(&job, 5 * DEFAULT_TIMEOUT);
     let took = began.elapsed().as_secs_f64();
     drop(throttle);
@@ -311,7 +311,7 @@ pub fn worker_joins_during_training(config: &ScenarioConfig) -> ScenarioMeasurem
     cluster.wait_held(&job);
     cluster.start_worker(3);
     let worker_id = cluster.wait_joined(3);
-    cluster.release_training();
+    cluster.release_hold();
     let status = cluster.wait_end(&job);
     assert_matches_baseline(&cluster, &status, &baseline);
     let (is_ready, takes) = (format!("worker {worker_id} is ready"), format!("worker {worker_id} takes"));
