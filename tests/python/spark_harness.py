@@ -193,9 +193,10 @@ class SparkComparison(Case):
         cls.cluster = cls.enterClassContext(start_cluster(cls.folder, cls.workers, 1, "512MiB"))
 
     def run_in_sheaf(self, statement):
+        tables = [name for name in TABLES if re.search(rf"\b{name}\b", statement, re.IGNORECASE)]
         try:
             return self.cluster.query(
-                statement, "--dialect=spark", *(f"--table={name}={name}.parquet" for name in TABLES)
+                statement, "--dialect=spark", *(f"--table={name}={name}.parquet" for name in tables)
             )
         except AssertionError as error:
             raise QueryError(str(error)) from error

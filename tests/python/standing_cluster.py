@@ -48,10 +48,12 @@ def write_gate(code_directory, after_calls=0):
 
 
 def wait_for(condition, description, seconds=600):
-    deadline = time.monotonic() + seconds
+    start = time.monotonic()
     while not (found := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting for {description}"
-        time.sleep(0.1)
+        waited = time.monotonic() - start
+        assert waited < seconds, f"timed out waiting for {description}"
+        # Most conditions start a process, which competes for the CPU with the job that they wait for.
+        time.sleep(min(0.1 + waited / 4, 0.5))
     return found
 
 

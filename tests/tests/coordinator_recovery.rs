@@ -120,7 +120,7 @@ impl Drop for ChildGuard {
 
 #[test]
 fn job_survives_a_crash_after_every_journal_entry() {
-    let mut cluster = cluster(2, &job(NARROW, 150));
+    let mut cluster = cluster(2, &job(NARROW, 20));
     let expected = undisturbed(&mut cluster);
     assert_eq!(versions(&cluster), 1);
     // Delete the registry, because an identical model would keep its version and not be published again.

@@ -242,7 +242,7 @@ fn check_digit_predictions(sheaf: &SheafRunner) {
 #[test]
 fn an_embedded_cluster_ignores_the_certificate_for_a_remote_cluster() {
     let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
-    let mut command = sheaf.command(&["demo", "diabetes-risk", "--rows", "6000", "--workers", "1", "-o", "json", "--quiet"]);
+    let mut command = sheaf.command(&["demo", "card-fraud", "--rows", "6000", "--workers", "1", "-o", "json", "--quiet"]);
     command.envs([("SHEAF_TLS_CA", "ca.pem"), ("SHEAF_TLS_CERT", "client.pem"), ("SHEAF_TLS_KEY", "client.key")]);
     assert_eq!(sheaf_tests::process::run_to_completion(command).succeeded().json()["model"]["version"], 1);
 }

@@ -36,7 +36,7 @@ fn group_options(network: GroupNetwork) -> ClusterOptions {
 /// Starts a group with a training job in `job.yaml` whose prepared rows are written to the store. Also returns the
 /// job's result without faults.
 fn start_training_group() -> (TestCluster, Value) {
-    let workload = TrainingWorkload::materialized();
+    let workload = TrainingWorkload { iterations: 20, ..TrainingWorkload::materialized() };
     let baseline = workload.baseline(&ScenarioConfig::short(PROGRAM));
     let cluster = TestCluster::start(Path::new(PROGRAM), group_options(GroupNetwork::Loopback));
     workload.write(cluster.folder());

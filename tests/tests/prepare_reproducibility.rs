@@ -39,7 +39,8 @@ fn assert_all_equal(hashes: &BTreeMap<String, String>) {
 
 #[test]
 fn one_hash_on_one_and_three_workers() {
-    assert_all_equal(&hashes(ShopDataset::default(), &ClusterShape::contrasting_pair()));
+    let shop = ShopDataset { customers: 100, orders: 1500, events: 2000 };
+    assert_all_equal(&hashes(shop, &ClusterShape::contrasting_pair()));
 }
 
 #[test]

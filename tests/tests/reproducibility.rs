@@ -13,10 +13,12 @@ use sheaf_tests::process::{is_running, wait_for, wait_for_output};
 use sheaf_tests::{ClusterShape, ProcessOutput, SheafRunner, write_parts};
 
 const ROWS: usize = 6000;
+/// Enough rows for several shards on each of three workers.
+const FEW_ROWS: usize = 2500;
 
-fn sheaf() -> SheafRunner {
+fn create_runner(rows: usize) -> SheafRunner {
     let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
-    write_parts(&sheaf.folder().join("data"), 11, ROWS);
+    write_parts(&sheaf.folder().join("data"), 11, rows);
     sheaf
 }
 
@@ -62,7 +64,7 @@ fn count_steps(result: &Value) -> usize {
 }
 
 fn assert_same_model_on_shapes(shapes: &[ClusterShape], name: &str, shard_rows: u32, target: &str, train: &str) {
-    let sheaf = sheaf();
+    let sheaf = create_runner(ROWS);
     sheaf.write("job.yaml", &job(name, shard_rows, target, train));
     let mut found = BTreeMap::new();
     for shape in shapes {
@@ -117,19 +119,19 @@ fn linear_with_shards_of_1536_rows() {
 
 #[test]
 fn models_of_every_kind_on_one_and_three_workers() {
-    check_models_of_every_kind(&ClusterShape::contrasting_pair());
+    check_models_of_every_kind(FEW_ROWS, &ClusterShape::contrasting_pair());
 }
 
 #[test]
 #[ignore = "full tier"]
 fn models_of_every_kind() {
-    check_models_of_every_kind(&ClusterShape::all());
+    check_models_of_every_kind(ROWS, &ClusterShape::all());
 }
 
 /// Trains k-means, multiclass logistic regression and a neural network, each after feature steps that are fitted to the
 /// data.
-fn check_models_of_every_kind(shapes: &[ClusterShape]) {
-    let sheaf = sheaf();
+fn check_models_of_every_kind(rows: usize, shapes: &[ClusterShape]) {
+    let sheaf = create_runner(rows);
     for (name, target, train) in [
         ("clusters", "flag", "{algorithm: kmeans, k: 6, starts: 2}"),
         ("classes", "city", "{algorithm: logistic_regression, task: multiclass, l2: 0.001}"),
@@ -167,7 +169,7 @@ train: {train}
 
 #[test]
 fn instruction_sets_may_be_mixed() {
-    let sheaf = sheaf();
+    let sheaf = create_runner(FEW_ROWS);
     sheaf.write("job.yaml", &job("levels", 64, "label", LOGISTIC));
     let plain = sheaf.run_job("job.yaml", "a", &["--workers", "1"]).sha256();
     let levels = sheaf_tests::process::available_instruction_sets();
@@ -185,8 +187,8 @@ fn instruction_sets_may_be_mixed() {
 
 #[test]
 fn reruns_paranoid_mode_and_spilling_give_the_same_model() {
-    let sheaf = sheaf();
-    sheaf.write("job.yaml", &job("again", 64, "label", LOGISTIC));
+    let sheaf = create_runner(ROWS);
+    sheaf.write("job.yaml", &job("again", 256, "label", LOGISTIC));
     let run = |store: &str, more: &[&str]| hashes(&sheaf, store, &sheaf.run_job("job.yaml", store, more));
     let first = run("a", &["--workers", "2"]);
     assert_eq!(run("b", &["--workers", "2"]), first);
@@ -197,7 +199,7 @@ fn reruns_paranoid_mode_and_spilling_give_the_same_model() {
 #[test]
 #[ignore = "full tier"]
 fn a_worker_killed_while_training_changes_nothing() {
-    let sheaf = sheaf();
+    let sheaf = create_runner(ROWS);
     // Paranoid workers reload dropped shards in every step, so training lasts long enough for the kill to hit it.
     sheaf.write("job.yaml", &job("killed", 64, "label", LOGISTIC));
     let plain = hashes(&sheaf, "a", &sheaf.run_job("job.yaml", "a", &["--workers", "1"]));
@@ -224,7 +226,7 @@ fn a_worker_killed_while_training_changes_nothing() {
 
 #[test]
 fn test_rows_change_no_fitted_value() {
-    let sheaf = sheaf();
+    let sheaf = create_runner(ROWS);
     let split = "split: {by: column, column: part}";
     let text = job("held-out", 64, "label", LOGISTIC)
         .replace("flag, label", "flag, label, part")

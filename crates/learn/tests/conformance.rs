@@ -31,29 +31,27 @@ use sheaf_numeric::simd::SimdLevel;
 use cases::{ConformanceCase, each_case, each_spec, is_linear, schema, shards, shards_of, statistics, task_of};
 use cluster::{FaultInjection, record, resume_from, run_cluster};
 
-fn assert_same_result(case: &ConformanceCase, size: usize, faults: &FaultInjection, what: &str) {
+/// Asserts that a cluster gives the result of a plain loop, with each of the named sets of faults.
+fn assert_same_result(case: &ConformanceCase, size: usize, runs: &[(&str, FaultInjection)]) {
     let shards = case.shards(size);
     let want = run(case.build().as_ref(), &shards).unwrap().to_string();
-    assert_eq!(run_cluster(case, &shards, faults), want, "{case} {what}, shards of {size}");
+    for (what, faults) in runs {
+        assert_eq!(run_cluster(case, &shards, faults), want, "{case} {what}, shards of {size}");
+    }
 }
 
 #[test]
 fn any_grouping_and_order_gives_the_same_bytes() {
     each_case(|spec| {
         for (size, groupings) in [(64, [vec![17], vec![5, 6, 31], vec![1, 2, 3, 40]]), (1_536, [vec![1], vec![2], vec![1, 2]])] {
-            assert_same_result(spec, size, &FaultInjection::default(), "a second run");
-            for (i, cuts) in groupings.into_iter().enumerate() {
-                let shuffle = 7 + i as u64;
-                assert_same_result(spec, size, &FaultInjection { cuts: cuts.clone(), shuffle, ..Default::default() }, "grouped");
+            let mut runs = vec![("a second run", FaultInjection::default())];
+            for (shuffle, cuts) in (7..).zip(groupings) {
+                runs.push(("grouped", FaultInjection { cuts: cuts.clone(), shuffle, ..Default::default() }));
                 if spec.build().merge_strategy() == MergeStrategy::Sum {
-                    assert_same_result(
-                        spec,
-                        size,
-                        &FaultInjection { cuts, shuffle, merge: true, ..Default::default() },
-                        "merged",
-                    );
+                    runs.push(("merged", FaultInjection { cuts, shuffle, merge: true, ..Default::default() }));
                 }
             }
+            assert_same_result(spec, size, &runs);
         }
     });
 }
@@ -87,36 +85,27 @@ fn statistics_in_a_shared_scan_match_separate_runs() {
 
 #[test]
 fn every_instruction_set_and_a_mixture_give_the_same_bytes() {
+    let mut runs = vec![("mixed", FaultInjection { cuts: vec![1, 2], levels: SimdLevel::available(), ..Default::default() })];
+    for level in SimdLevel::available() {
+        runs.push((level.name(), FaultInjection { levels: vec![level], ..Default::default() }));
+    }
     each_case(|spec| {
         for size in [64, 1_536] {
-            for level in SimdLevel::available() {
-                assert_same_result(spec, size, &FaultInjection { levels: vec![level], ..Default::default() }, level.name());
-            }
-            assert_same_result(
-                spec,
-                size,
-                &FaultInjection { cuts: vec![1, 2], levels: SimdLevel::available(), ..Default::default() },
-                "mixed",
-            );
+            assert_same_result(spec, size, &runs);
         }
     });
 }
 
 #[test]
 fn recomputing_losing_caches_and_restarting_change_nothing() {
-    each_case(|spec| {
-        assert_same_result(
-            spec,
-            64,
-            &FaultInjection { recompute: true, drop_caches: true, restart: true, ..Default::default() },
-            "disturbed",
-        );
-    });
+    let runs = [("disturbed", FaultInjection { recompute: true, drop_caches: true, restart: true, ..Default::default() })];
+    each_case(|spec| assert_same_result(spec, 64, &runs));
 }
 
 #[test]
 fn spilling_the_state_of_shards_changes_nothing() {
-    each_case(|spec| assert_same_result(spec, 64, &FaultInjection { spill: true, ..Default::default() }, "spilled"));
+    let runs = [("spilled", FaultInjection { spill: true, ..Default::default() })];
+    each_case(|spec| assert_same_result(spec, 64, &runs));
 }
 
 #[test]

@@ -31,12 +31,15 @@ fn reference_reduce(leaves: &[Option<String>], width: usize) -> Option<String> {
 
 /// Returns the minimum number of aligned blocks (truncated at the last shard) that cover a range, by exhaustive search.
 fn min_block_count(range: std::ops::Range<u32>, shards: u32) -> usize {
-    if range.is_empty() {
-        return 0;
+    // The fewest blocks that cover the rest of the range, from each shard on.
+    let mut counts = vec![0; range.start.max(range.end) as usize + 1];
+    for start in range.clone().rev() {
+        let levels = (0..=root(shards).level).filter(|level| start.is_multiple_of(1 << level));
+        let ends = levels.map(|level| ReductionBlock { level, index: start >> level }.range(shards).end);
+        let rest = ends.filter(|end| *end <= range.end).map(|end| counts[end as usize]).min();
+        counts[start as usize] = 1 + rest.expect("level 0 fits");
     }
-    let blocks = (0..=root(shards).level).filter(|level| range.start.is_multiple_of(1 << level));
-    let ends = blocks.map(|level| ReductionBlock { level, index: range.start >> level }.range(shards).end);
-    ends.filter(|end| *end <= range.end).map(|end| 1 + min_block_count(end..range.end, shards)).min().expect("level 0 fits")
+    counts[range.start as usize]
 }
 
 /// Returns sorted cut points from 0 to `shards`.

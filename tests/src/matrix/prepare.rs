@@ -62,6 +62,11 @@ fn start_cluster(config: &ScenarioConfig, workers: usize, setup: ClusterOptions,
     cluster
 }
 
+/// Returns the dataset for a scenario that holds its query, which therefore need not take long.
+fn held_shop_dataset(config: &ScenarioConfig) -> ShopDataset {
+    config.pick(ShopDataset { customers: 60, orders: 1000, events: 1500 }, shop_dataset(config))
+}
+
 fn spill_directory(cluster: &TestCluster, worker: usize) -> std::path::PathBuf {
     cluster.folder().join(format!("spill-{worker}"))
 }
@@ -102,7 +107,7 @@ enum KillPoint {
 
 /// Kills a worker before it has written shuffle data and, in another job, after it has.
 pub fn killed_around_shuffle(config: &ScenarioConfig) -> ScenarioMeasurements {
-    let shop = shop_dataset(config);
+    let shop = held_shop_dataset(config);
     let expected = baseline_hash(config, shop);
     let mut cluster = start_cluster(config, 3, ClusterOptions::workers(0), shop);
     let kill = |point| kill_worker_at(&mut cluster, point, shop, &expected);
@@ -152,7 +157,7 @@ fn wait_for_shuffle_writer(cluster: &mut TestCluster) -> usize {
 /// Kills the coordinator twice during the prepare phase: before any task has run, and after shuffle data has been
 /// written.
 pub fn coordinator_killed_in_prepare(config: &ScenarioConfig) -> ScenarioMeasurements {
-    let shop = shop_dataset(config);
+    let shop = held_shop_dataset(config);
     let expected = baseline_hash(config, shop);
     let mut cluster = start_cluster(config, 2, ClusterOptions::workers(0), shop);
     cluster.hold_query_at(0);

@@ -92,24 +92,30 @@ const CALLS: &str = "count(x) OVER w, sum(x) OVER w, avg(x) OVER w, min(x) OVER 
 const DISTINCT: &str = "count(DISTINCT x) OVER w, count(DISTINCT n) OVER w, count(DISTINCT s) OVER w";
 
 #[tokio::test]
+async fn frames_that_span_several_chunks_match_datafusion() {
+    let windows = [
+        "PARTITION BY k ORDER BY t RANGE BETWEEN INTERVAL '7 days' PRECEDING AND CURRENT ROW",
+        "PARTITION BY k ORDER BY t RANGE BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW",
+    ];
+    assert_frames_match(&random_rows(9_000), CALLS, &windows).await;
+}
+
+#[tokio::test]
 async fn frames_match_datafusion() {
-    // The large input spans more than one chunk. The small one keeps the remaining cases fast.
-    let (many, some) = (random_rows(9_000), random_rows(2_000));
-    for (batch, window) in [
-        (&many, "PARTITION BY k ORDER BY t RANGE BETWEEN INTERVAL '7 days' PRECEDING AND CURRENT ROW"),
-        (&many, "PARTITION BY k ORDER BY t RANGE BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"),
-        (
-            &some,
-            "PARTITION BY k ORDER BY t NULLS FIRST RANGE BETWEEN INTERVAL '20 days' PRECEDING AND INTERVAL '2 days' PRECEDING",
-        ),
-        (&some, "PARTITION BY k ORDER BY t RANGE BETWEEN UNBOUNDED PRECEDING AND INTERVAL '90 minutes' PRECEDING"),
-        (&some, "PARTITION BY k ORDER BY t RANGE BETWEEN INTERVAL '1 day' PRECEDING AND INTERVAL '1 day' PRECEDING"),
-        (&some, "ORDER BY n RANGE BETWEEN 5 PRECEDING AND 2 PRECEDING"),
-        (&some, "ORDER BY t RANGE BETWEEN CURRENT ROW AND CURRENT ROW"),
-        (&some, "PARTITION BY s, k ORDER BY t, n, x ROWS BETWEEN 6 PRECEDING AND 1 PRECEDING"),
-        (&some, "PARTITION BY k ORDER BY t, n, x, s ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"),
-    ] {
-        let calls = if batch.num_rows() == some.num_rows() { format!("{CALLS}, {DISTINCT}") } else { CALLS.to_owned() };
+    let windows = [
+        "PARTITION BY k ORDER BY t NULLS FIRST RANGE BETWEEN INTERVAL '20 days' PRECEDING AND INTERVAL '2 days' PRECEDING",
+        "PARTITION BY k ORDER BY t RANGE BETWEEN UNBOUNDED PRECEDING AND INTERVAL '90 minutes' PRECEDING",
+        "PARTITION BY k ORDER BY t RANGE BETWEEN INTERVAL '1 day' PRECEDING AND INTERVAL '1 day' PRECEDING",
+        "ORDER BY n RANGE BETWEEN 5 PRECEDING AND 2 PRECEDING",
+        "ORDER BY t RANGE BETWEEN CURRENT ROW AND CURRENT ROW",
+        "PARTITION BY s, k ORDER BY t, n, x ROWS BETWEEN 6 PRECEDING AND 1 PRECEDING",
+        "PARTITION BY k ORDER BY t, n, x, s ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW",
+    ];
+    assert_frames_match(&random_rows(2_000), &format!("{CALLS}, {DISTINCT}"), &windows).await;
+}
+
+async fn assert_frames_match(batch: &RecordBatch, calls: &str, windows: &[&str]) {
+    for window in windows {
         let calls = calls.replace("OVER w", &format!("OVER ({window})"));
         let (expected, actual, is_substituted) = compare_calls(batch, &calls).await;
         assert!(is_substituted, "{window}");
