@@ -7,8 +7,11 @@
 
 mod full_tier;
 
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 
 use sheaf_tests::python::{connect_python, notebook_python};
 
@@ -17,28 +20,59 @@ fn list_directories() -> [PathBuf; 2] {
     ["tests/python", "python/tests"].map(|name| Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join(name))
 }
 
+fn find_directory(module: &str) -> PathBuf {
+    list_directories().into_iter().find(|directory| directory.join(format!("{module}.py")).exists()).unwrap()
+}
+
+/// Returns a command that runs a Python module with the environment of the tests.
+fn create_command(python: &Path, module: &str) -> Command {
+    let directories = list_directories();
+    let search_path = [directories[1].parent().unwrap(), &directories[0], &directories[1]];
+    let mut command = Command::new(python);
+    command.args(["-m", module]).env("PYTHONPATH", std::env::join_paths(search_path).unwrap());
+    // Bytecode is cached outside the source tree. Without a cache, every test would compile pandas and scikit-learn again.
+    let bytecode = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pycache");
+    command.env("PYTHONPYCACHEPREFIX", bytecode).env_remove("PYTHONDONTWRITEBYTECODE");
+    command.env("SHEAF_PROGRAM", env!("CARGO_BIN_EXE_sheaf-under-test"));
+    // The tables are tiny, and idle BLAS and OpenMP threads spin on the cores that the other tests need.
+    command.env("OPENBLAS_NUM_THREADS", "1").env("OMP_NUM_THREADS", "1");
+    command
+}
+
+/// Connects to `fork_server.py`, which saves each module the seconds that it takes to import pandas and scikit-learn.
+fn connect_to_fork_server() -> UnixStream {
+    // The server ends with this process, which holds its standard input.
+    static SERVER: OnceLock<Child> = OnceLock::new();
+    let socket = std::env::temp_dir().join(format!("sheaf-tests-{}.socket", std::process::id()));
+    SERVER.get_or_init(|| {
+        let mut command = create_command(notebook_python(), "fork_server");
+        let mut server = command.arg(&socket).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let has_started = BufReader::new(server.stdout.take().unwrap()).lines().next().is_some();
+        assert!(has_started, "the fork server failed with {}", server.wait().unwrap());
+        server
+    });
+    UnixStream::connect(socket).unwrap()
+}
+
 fn passes(module: &str) {
-    passes_with(notebook_python(), module);
+    run_in_fork(&[module]);
+}
+
+/// Runs `run_module.py` with these arguments, of which the first is the module.
+fn run_in_fork(arguments: &[&str]) {
+    let directory = find_directory(arguments[0]);
+    let request = [&[directory.to_str().unwrap()][..], arguments].concat();
+    let mut connection = connect_to_fork_server();
+    writeln!(connection, "{}", serde_json::json!(request)).unwrap();
+    let mut output = Vec::new();
+    connection.read_to_end(&mut output).unwrap();
+    let output = String::from_utf8_lossy(&output);
+    println!("{output}");
+    assert!(output.contains("\nOK") && output.contains("\nexit code 0"), "{arguments:?} failed");
 }
 
 fn passes_with(python: &Path, module: &str) {
-    run_module(python, module, &[]);
-}
-
-fn run_module(python: &Path, module: &str, options: &[&str]) {
-    let directories = list_directories();
-    let directory = directories.iter().find(|directory| directory.join(format!("{module}.py")).exists()).unwrap();
-    let search_path = [directories[1].parent().unwrap(), &directories[0], &directories[1]];
-    let mut tests = Command::new(python);
-    tests.args(["-m", "run_module", module]).args(options).current_dir(directory);
-    // Bytecode is cached outside the source tree. Without a cache, every test would compile pandas and scikit-learn again.
-    let bytecode = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pycache");
-    tests.env("PYTHONPATH", std::env::join_paths(search_path).unwrap());
-    tests.env("PYTHONPYCACHEPREFIX", bytecode).env_remove("PYTHONDONTWRITEBYTECODE");
-    tests.env("SHEAF_PROGRAM", env!("CARGO_BIN_EXE_sheaf-under-test"));
-    // The tables are tiny, and idle BLAS and OpenMP threads spin on the cores that the other tests need.
-    tests.env("OPENBLAS_NUM_THREADS", "1").env("OMP_NUM_THREADS", "1");
-    let output = tests.output().unwrap();
+    let output = create_command(python, "run_module").arg(module).current_dir(find_directory(module)).output().unwrap();
     print!("{}", String::from_utf8_lossy(&output.stdout));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
@@ -423,7 +457,7 @@ fn the_full_tier_cases_of_the_other_modules() {
     {
         let module = path.file_stem().unwrap().to_str().unwrap();
         if module.starts_with("test_") && std::fs::read_to_string(&path).unwrap().contains("_in_full_tier(") {
-            run_module(notebook_python(), module, &["--full-tier"]);
+            run_in_fork(&[module, "--full-tier"]);
         }
     }
 }
