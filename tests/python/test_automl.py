@@ -43,14 +43,14 @@ class Stacking(AutoMLCase):
                 result = self.train(task, ROWS, **stacking_job(task, weighted=True))
                 self.assert_is_super_learner(task, result, task, weighted=True)
 
-    def test_validation_rows_give_the_weights_and_test_rows_are_not_used(self):
+    def test_validation_rows_give_the_weights_and_test_rows_are_not_used_in_full_tier(self):
         task = "regression"
         result = self.train("holdout", ROWS, **stacking_job(task, split={"by": "column", "column": "part"}))
         train, valid, both = (ROWS.query(f"part {test}") for test in ("== 'train'", "== 'validation'", "!= 'test'"))
         weights = solve_super_learner(task, predict_members(task, train, valid, np.ones(len(train))), valid, None)
         self.assert_ensemble("holdout", result, task, weights, predict_members(task, both, ROWS, np.ones(len(both))))
 
-    def test_calibration_is_fitted_on_the_out_of_fold_predictions_of_the_ensemble(self):
+    def test_calibration_is_fitted_on_the_out_of_fold_predictions_of_the_ensemble_in_full_tier(self):
         job, ones = stacking_job("binary", evaluate={"metrics": [BRANCHES], "calibrate": "platt"}), np.ones(len(ROWS))
         out_of_fold = predict_out_of_fold("binary", self.train("platt", ROWS, **job), ones)
         weights = solve_super_learner("binary", out_of_fold, ROWS, ones)
@@ -82,13 +82,13 @@ class Stacking(AutoMLCase):
             [("logistic_regression", member["weight"]) for member in self.result["tune"]["ensemble"]["members"]],
         )
 
-    def test_the_winner_file_gives_the_same_hash(self):
+    def test_the_winner_file_gives_the_same_hash_in_full_tier(self):
         self.assert_winner_has_the_same_hash("stack", self.result)
 
     def test_three_workers_give_the_same_hash(self):
         self.assert_three_workers_give_the_same_hash("stack", self.result)
 
-    def test_the_model_can_be_reproduced(self):
+    def test_the_model_can_be_reproduced_in_full_tier(self):
         self.assertTrue(self.ask("models reproduce stack@1")["same"])
 
     def test_serve_equals_predict(self):

@@ -25,7 +25,7 @@ class AutoscalingTest(ElasticCase):
             refusal = cluster.run("namespaces create a --allow . --monthly-budget 5", code=2)
             self.assertIn("--worker-price", refusal.stderr)
 
-    def test_a_waiting_job_shows_why_no_worker_starts(self):
+    def test_a_waiting_job_shows_why_no_worker_starts_in_full_tier(self):
         command = {"launch": ["sh", "-c", "echo sold out >&2; exit 75"], "list": ["true"], "terminate": ["true"]}
         with ElasticCluster(self.directory, provider="command", id="test", command=command, workers=WORKERS) as cluster:
             job = cluster.submit("small.yaml")

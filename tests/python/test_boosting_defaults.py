@@ -63,7 +63,7 @@ class CategoryStatistics(Fits):
         # Means that include the row would explain two thirds of the variance.
         self.assertGreater(losses[-1], 0.85 * losses[0])
 
-    def test_warm_starts_can_be_explained_and_exported(self):
+    def test_warm_starts_can_be_explained_and_exported_in_full_tier(self):
         rows = ROWS.assign(part=ROWS["part"].replace("test", "validation"))
         self.fit("warm", rows, ENCODED | {"trees": 2})
         self.fit("warm", rows, BOOSTING | {"trees": 1, "cat_smooth": 1, "warm_start": "warm@1"})
@@ -82,7 +82,7 @@ class CategoryStatistics(Fits):
         self.fit("weighted", rows.assign(w=1024.0), train, columns={"target": "y", "weight": "w"})
         assert_allclose(self.run_onnx("classes"), self.predict("weighted", NEW).filter(like="probability_"), atol=1e-5)
 
-    def test_auto_finds_a_combination_of_categories(self):
+    def test_auto_finds_a_combination_of_categories_in_full_tier(self):
         # Every shop and every item has the mean 0, so only their pairs predict the target.
         shop, shift = np.arange(1760) // 16, np.arange(1760) // 8 % 2
         rows = pd.DataFrame({'The "shop"': [f"s{number}" for number in shop], "Item.id": (shop + shift) % 110})

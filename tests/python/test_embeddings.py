@@ -114,7 +114,7 @@ class PythonStep(StepCase):
         x = self.rows.x
         np.testing.assert_array_equal(found[["x", "v_1", "v_2", "large"]], np.stack([x, x * x, abs(x), x > 1], axis=1))
 
-    def test_a_wrong_length_is_an_error_and_planning_runs_no_code(self):
+    def test_a_wrong_length_is_an_error_and_planning_runs_no_code_in_full_tier(self):
         self.write_job("long", "rows.parquet", self.create_step("vector(3)"), python={"code": "src/"})
         self.sheaf("plan long.yaml")
         self.assertFalse(self.log.exists())
@@ -147,7 +147,7 @@ class TextEmbeddings(StepCase):
     def create_step(self, **arguments):
         return {"embed_text": {"columns": "text", "model": "encoder/", **arguments}}
 
-    def test_settings_come_from_the_model_unless_the_step_has_them(self):
+    def test_settings_come_from_the_model_unless_the_step_has_them_in_full_tier(self):
         empty_and_null = [[0] * 3, [np.nan] * 3]
         found = self.compute_features("configured", "texts.parquet", self.create_step())
         maxima = [WEIGHTS[ids].max(axis=0) for ids in ([3, 1], [4, 2], [0])]
@@ -182,33 +182,36 @@ class TextEmbeddings(StepCase):
 
 
 class ImageEmbeddings(StepCase):
-    def test_images_are_rotated_cropped_and_normalized_and_a_corrupt_one_is_named(self):
+    def setUp(self):
+        super().setUp()
         write_model(self.folder / "models" / "tiny.onnx", IMAGE_GRAPH, np.ones((5, 12), np.float32))
-        pixels = np.random.default_rng(0).integers(0, 256, (70, 2, 4, 3), np.uint8)
-        files = [encode_png(np.rot90(pixels[0]), orientation=6), *map(encode_png, pixels[1:]), b"not an image"]
-        (self.folder / "photos").mkdir()
-        for number, content in enumerate(files):
+        self.pixels = pixels = np.random.default_rng(0).integers(0, 256, (70, 2, 4, 3), np.uint8)
+        self.files = [encode_png(np.rot90(pixels[0]), orientation=6), *map(encode_png, pixels[1:]), b"not an image"]
+        (self.folder / "photos").mkdir(exist_ok=True)
+        for number, content in enumerate(self.files):
             (self.folder / "photos" / f"{number:02}.png").write_bytes(content)
-        table = {"path": "photos/", "format": "files"}
-        arguments = {"columns": "bytes", "model": "models/tiny.onnx", "crop_fraction": 1}
+        self.table = {"path": "photos/", "format": "files"}
+        self.arguments = {"columns": "bytes", "model": "models/tiny.onnx", "crop_fraction": 1}
 
-        step = {"embed_image": {**arguments, "unreadable": "missing"}}
-        found = self.compute_features("lenient", table, step, key="path").filter(like="bytes_").to_numpy()
-        expected = (pixels[:, :, 1:3] / 255 - [0.485, 0.456, 0.406]) / [0.229, 0.224, 0.225]
+    def test_images_are_rotated_cropped_and_normalized(self):
+        step = {"embed_image": {**self.arguments, "unreadable": "missing"}}
+        found = self.compute_features("lenient", self.table, step, key="path").filter(like="bytes_").to_numpy()
+        expected = (self.pixels[:, :, 1:3] / 255 - [0.485, 0.456, 0.406]) / [0.229, 0.224, 0.225]
         np.testing.assert_allclose(found[:70], expected.transpose(0, 3, 1, 2).reshape(70, 12), atol=1e-5)
         self.assertTrue(np.isnan(found[70]).all())
 
+    def test_a_corrupt_image_is_named_and_images_are_served_in_full_tier(self):
         self.write(
             "strict",
-            tables={"rows": table},
+            tables={"rows": self.table},
             prepare="SELECT path, bytes, path LIKE '%1.png' AS y FROM rows",
             columns={"target": "y", "key": "path"},
-            features=[{"embed_image": arguments}],
+            features=[{"embed_image": self.arguments}],
             train=LOGISTIC,
             publish={"alias": "production"},
         )
         self.assert_fails("run strict.yaml --workers 1", "70.png")
         (self.folder / "photos" / "70.png").unlink()
         self.sheaf("run strict.yaml --workers 1")
-        records = [{"path": "new.png", "bytes": base64.b64encode(content).decode()} for content in files[:2]]
+        records = [{"path": "new.png", "bytes": base64.b64encode(content).decode()} for content in self.files[:2]]
         self.assert_served_like_predicted("strict", "photos/", "path", records)

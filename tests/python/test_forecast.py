@@ -62,7 +62,7 @@ class Forecasts(ForecastCase):
         self.assertIn("Error by step", page)
         self.assertNotIn("<west>", page)
 
-    def test_new_short_constant_and_gappy_series_are_forecast(self):
+    def test_new_short_constant_and_gappy_series_are_forecast_in_full_tier(self):
         values = [[5.0], [0.0] * 20, [-3.0] * 70, [4.0, None, None, 5.0] * 9]
         frames = [pd.DataFrame({"shop": shop, "day": DAYS[-len(y) :], "units": y}) for shop, y in enumerate(values)]
         history = pd.concat(frames).assign(region="new")
@@ -72,7 +72,7 @@ class Forecasts(ForecastCase):
         self.assertTrue((forecasts[[0, 1, 3]] >= 0).all(), forecasts)
         np.testing.assert_allclose(forecasts[2], -3, rtol=0.01)
 
-    def test_known_columns_and_month_ends(self):
+    def test_known_columns_and_month_ends_in_full_tier(self):
         months = pd.date_range("2000-01-31", periods=243, freq="ME").date
         random = np.random.default_rng(0)
         rows = pd.DataFrame({"day": months, "promotion": [*random.integers(0, 2, 240), 0, 1, 0]})

@@ -20,14 +20,14 @@ class Summaries(GlmCase):
             with self.subTest(name):
                 self.assert_matches_r(name)
 
-    def test_linear_and_logistic_regression_match_r(self):
+    def test_linear_and_logistic_regression_match_r_in_full_tier(self):
         self.assert_matches_r("gaussian-identity", {"algorithm": "linear_regression"}, features=DROP_FIRST)
         self.assert_matches_r("binomial-logit", {"algorithm": "logistic_regression"}, features=DROP_FIRST)
 
     def test_estimated_theta_is_independent_of_the_workers(self):
         self.assert_independent_of_workers("estimated-theta-log")
 
-    def test_model_and_report_show_the_summary_on_the_original_scale(self):
+    def test_model_and_report_show_the_summary_on_the_original_scale_in_full_tier(self):
         result = self.assert_matches_r("poisson-log", features=[{"standardize": ["a", "b"]}, {"one_hot": "g"}])
         jsonschema.validate(result, json.loads((ROOT / "docs/reference/job-result.schema.json").read_text()))
         terms, aic = R_FITS["poisson-log"]["terms"], f"{R_FITS['poisson-log']['statistics']['aic']:.2f}"
@@ -72,7 +72,7 @@ class Summaries(GlmCase):
 
 
 class Models(GlmCase):
-    def test_probit_scores_match_r(self):
+    def test_probit_scores_match_r_in_full_tier(self):
         self.assert_scores_match_r("binomial-probit")
 
     def test_elastic_net_matches_glum(self):

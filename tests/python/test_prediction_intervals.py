@@ -89,7 +89,7 @@ class Calibration(package_case.Case):
         north, south = (measure(region)["interval_width"] for _, region in rows.groupby("region"))
         self.assertGreater(south, 1.5 * north)
 
-    def test_folds_do_not_leak_through_target_encoding(self):
+    def test_folds_do_not_leak_through_target_encoding_in_full_tier(self):
         features = [{"one_hot": "region"}, {"target_encode": "shop"}, {"standardize": "spread"}]
         found = run(split={"test": 0, "folds": 3}, inputs=["x", "spread", "region", "shop"], features=features)
         self.assert_calibrated(found)
@@ -106,7 +106,7 @@ class Calibration(package_case.Case):
         with self.assertRaisesRegex(Exception, f"{len(rows)} held-out rows are too few for the level 0.999"):
             run(ROWS[:150], evaluate={"prediction_intervals": 0.999})
 
-    def test_only_a_non_negative_target_is_cut_at_zero(self):
+    def test_only_a_non_negative_target_is_cut_at_zero_in_full_tier(self):
         rows = ROWS[:150].assign(y=np.random.default_rng(3).exponential(size=150) ** 2 + 0.5)
         self.assertEqual(run(rows).model.predict(rows)[BOUNDS[0]].median(), 0)
         self.assertLess(run(rows.assign(y=rows["y"] - 0.6)).model.predict(rows)[BOUNDS[0]].median(), 0)
@@ -127,7 +127,7 @@ class Calibration(package_case.Case):
         found = run(ROWS[:150], evaluate={"prediction_intervals": False, "metrics": {"interval_width": "avg(7)"}})
         self.assertEqual(found.metrics.test.interval_width, 7)
 
-    def test_estimator(self):
+    def test_estimator_in_full_tier(self):
         inputs = ["x", "sigma"]
         model = LinearRegression().fit(ROWS[inputs], ROWS["y"], prediction_intervals=0.8)
         self.assertAlmostEqual(NEW["y"].between(*model.predict_interval(NEW[inputs]).T).mean(), 0.8, delta=0.06)
@@ -218,7 +218,7 @@ class Commands(program.Case):
         )
         self.assertAlmostEqual(found["coverage"][0], 0.8, delta=0.06)
 
-    def test_monitor_detects_lost_coverage(self):
+    def test_monitor_detects_lost_coverage_in_full_tier(self):
         rows = self.scored.assign(y=self.scored["y"] + 5)
         rows[list(ROWS)].to_parquet(self.folder / "later.parquet")
         observation = self.ask("monitor m --table rows=later.parquet", [8])["monitor"]

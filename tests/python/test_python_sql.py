@@ -71,7 +71,7 @@ class Functions(RowsCase):
         with self.served(f"{name}@1 --allow-python") as url:
             self.assertEqual(request_predictions(url, rows[["id", "z"]].to_dict("records")), list(scored))
 
-    def test_planning_calls_nothing_and_training_calls_once(self):
+    def test_planning_calls_nothing_and_training_calls_once_in_full_tier(self):
         log = self.folder / "calls"
         functions = {"logged": {"call": "udfs:logged", "returns": "int64", "arguments": {"log": str(log)}}}
         name = self.write_job(functions=functions, prepare="SELECT id FROM t WHERE id > logged(1)")
@@ -105,7 +105,7 @@ class Tables(RowsCase):
         pd.testing.assert_frame_equal(one, three, check_exact=True)
         self.assert_equals_groupby(one, self.rows, "at")
 
-    def test_groups_without_order_are_sorted_by_their_columns(self):
+    def test_groups_without_order_are_sorted_by_their_columns_in_full_tier(self):
         self.assert_equals_groupby(self.prepare(tables={"t": "small", "g": group_table()}), self.small, "id")
 
     def test_batches_do_not_depend_on_the_cluster_in_full_tier(self):
@@ -128,7 +128,7 @@ class Tables(RowsCase):
         self.sheaf(f"predict {name}@1 --table t=small --to scored")
         np.testing.assert_allclose(self.read("scored").sort_values("id").prediction, expected, atol=1e-2)
 
-    def test_errors_name_the_group(self):
+    def test_errors_name_the_group_in_full_tier(self):
         def fail(*command, **keys):
             view = {"sql": "SELECT * FROM raw WHERE k = 3 AND tag = 'a'"}
             return self.failure(*command, tables={"raw": "t", "t": view, "g": group_table(**keys)})
@@ -171,7 +171,7 @@ class Files(PythonSqlCase):
             [found] = request_predictions(url, [{"path": "new", "bytes": base64.b64encode(b"\xff\0").decode()}])
         self.assertAlmostEqual(found, zlib.crc32(b"\xff\0") % 100 + 0.5, places=2)
 
-    def test_binary_parquet_columns_without_statistics(self):
+    def test_binary_parquet_columns_without_statistics_in_full_tier(self):
         values = [b"\xff" * 5000, None, b""]
         pq.write_table(pa.table({"image": values}), self.folder / "images.parquet", write_statistics=False)
         tables = {"t": {"path": "images.parquet", "schema": {"image": "binary"}}}

@@ -72,7 +72,7 @@ class Training(RecommenderCase):
                 self.assertEqual(np.linalg.matrix_rank(items), train["rank"])
                 assert_allclose(users.sort_index(), solve_users(rows, items, **train), rtol=1e-6, atol=1e-7)
 
-    def test_item_factors_are_solved_from_the_users_of_the_previous_epoch(self):
+    def test_item_factors_are_solved_from_the_users_of_the_previous_epoch_in_full_tier(self):
         transposed = TRAIN.assign(person=TRAIN.movie, movie=TRAIN.person, weight=1.0)
         (users, _), (_, items) = (read_factors(run_job(train=RANKING | {"epochs": n}).model) for n in (1, 2))
         assert_allclose(items.sort_index(), solve_users(transposed, users, implicit=True), rtol=1e-6, atol=1e-7)
@@ -82,7 +82,7 @@ class Training(RecommenderCase):
         users, items = read_factors(run_job(ROWS.assign(stars=ROWS.stars + 20)).model)
         assert_allclose(np.linalg.norm(users.loc[TRAIN.person]), np.linalg.norm(items.loc[TRAIN.movie]), rtol=0.2)
 
-    def test_keys_keep_their_values(self):
+    def test_keys_keep_their_values_in_full_tier(self):
         start = datetime.datetime(1969, 12, 31, tzinfo=datetime.UTC)
         for pair in [
             (pa.array([2**53, 2**53 + 1, -(2**63)]), pa.array([2**64 - 1, 2**64 - 2, 0], pa.uint64())),
@@ -219,7 +219,7 @@ class Queries(RecommenderCase):
             for query in ("?recommend=movies", "?top=3", "?recommend=items&similar=users", "?recommend=users"):
                 post(query, USERS, 400)
 
-    def test_an_exported_model_works_in_another_store(self):
+    def test_an_exported_model_works_in_another_store_in_full_tier(self):
         self.model.export("movies.sheaf")
         self.sheaf("models import movies.sheaf --store other")
         self.sheaf("store clean --min-age 1ms --store other")
@@ -314,7 +314,7 @@ class Evaluation(RecommenderCase):
         (compared,) = self.ask(f"models compare {run.id} --input test.parquet")["models"]
         assert_allclose(compared["metrics"]["rmse"], compute_rmse(expected))
 
-    def test_trials_are_evaluated_on_the_validation_rows(self):
+    def test_trials_are_evaluated_on_the_validation_rows_in_full_tier(self):
         rows, tune = ROWS.replace({"part": {"test": "validation"}}), {"space": {"train.rank": [1, 6]}, "refit": False}
         run = run_job(rows, train=RANKING, tune=tune)
         rankings = list_rankings(score_unseen(*read_factors(run.model)), TEST)
@@ -322,7 +322,7 @@ class Evaluation(RecommenderCase):
         assert_allclose(best, compute_user_metrics(rankings, 10)["ndcg@10"].mean())
         self.assertGreater(best, other)
 
-    def test_only_a_better_model_is_promoted(self):
+    def test_only_a_better_model_is_promoted_in_full_tier(self):
         # Popularity alone decides which movies are rated, so a high rank overfits.
         for rank, version in ((24, 1), (1, 2), (20, 2)):
             run_job(train=RANKING | {"rank": rank, "l2": 0.001}, publish={"promote": "production"})
@@ -334,7 +334,7 @@ class Storage(RecommenderCase):
         files = [path for path in (self.folder / ".sheaf").rglob("*") if path.is_file()]
         return sum(b"\0" in path.read_bytes()[:16] for path in files)
 
-    def test_the_store_keeps_only_the_blobs_of_models(self):
+    def test_the_store_keeps_only_the_blobs_of_models_in_full_tier(self):
         tune = {"folds": 2, "space": {"train.l2": [0.1, 100]}}
         sections = {
             "split": {"by": "random", "test": 0.2},

@@ -125,14 +125,14 @@ class Remote(unittest.TestCase):
         self.assert_fails("predict risk --input new.parquet --to delta-out --format delta", 2, "cannot write the Delta")
         self.assert_fails(f"predict risk --input new.parquet --to {self.laptop}", 2, "cannot overwrite")
 
-    def test_files_of_several_pieces_arrive_whole(self):
+    def test_files_of_several_pieces_arrive_whole_in_full_tier(self):
         rng = np.random.default_rng(3)
         rows = self.new.assign(note=[rng.bytes(8000).hex() for _ in range(600)])
         rows.to_parquet(self.laptop / "notes.parquet")
         self.ask("predict risk --input notes.parquet --keep note --to noted")
         self.assertEqual(list(pd.read_parquet(self.laptop / "noted").sort_values("id").note), list(rows.note))
 
-    def test_uploaded_tables_have_the_rows_of_the_originals(self):
+    def test_uploaded_tables_have_the_rows_of_the_originals_in_full_tier(self):
         rows = self.new.assign(city=np.resize(["São Paulo", "a/b", "x y"], 600))
         rows.to_parquet(self.laptop / "hive", partition_cols=["city"])
         (self.laptop / "hive/private.key").write_text("not a part of the table")
@@ -183,7 +183,7 @@ class Remote(unittest.TestCase):
         self.assertEqual(job.plan(on=self.cluster).details.rows, 600)
         self.assertEqual(self.ask(f"plan outside.yaml --allow-root {self.root}")["rows"], 50)
 
-    def test_cleaning_keeps_the_uploads_of_models_and_recent_ones(self):
+    def test_cleaning_keeps_the_uploads_of_models_and_recent_ones_in_full_tier(self):
         uploads = []
         for seed, line in enumerate(["submit kept.yaml --wait", "plan kept.yaml", "plan kept.yaml"]):
             make_rows(200, 10 + seed).to_parquet(self.laptop / "kept.parquet")
@@ -198,7 +198,7 @@ class Remote(unittest.TestCase):
         self.assertEqual([upload.exists() for upload in uploads], [True, False, True])
         self.assertTrue(self.ask("models reproduce kept")["same"])
 
-    def test_commands_print_the_same_as_with_direct_access(self):
+    def test_commands_print_the_same_as_with_direct_access_in_full_tier(self):
         table, roots = self.lake / "rows.parquet", f"--allow-root {self.lake}"
         self.rows.head(0).to_parquet(self.laptop / "empty.parquet")
         for line in [
@@ -282,7 +282,7 @@ class Remote(unittest.TestCase):
         wait_for(lambda: not list_children())
         self.assertIsNone(self.worker.poll())
 
-    def test_drift_is_reported_and_stored(self):
+    def test_drift_is_reported_and_stored_in_full_tier(self):
         drifted = self.new.assign(a=self.new.a + 3)
         drifted.to_parquet(self.laptop / "drifted.parquet")
         model = sheaf.model("risk@production", on=self.cluster)

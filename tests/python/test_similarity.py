@@ -115,7 +115,7 @@ class Recall(SimilarityCase):
         pairs = [(np.arange(12), np.arange(12) + shift, (12 - shift) / (12 + shift)) for shift in (0, 1, 4, 8, 12)]
         self.assert_recall("minhash_buckets({}, {}, {}, id)", pairs)
 
-    def test_random_projection_collides_with_the_theoretical_probability(self):
+    def test_random_projection_collides_with_the_theoretical_probability_in_full_tier(self):
         def make_pair(dimensions, separation):
             # One coordinate of a random unit vector has a symmetric beta distribution on [-1, 1].
             coordinate = stats.beta((dimensions - 1) / 2, (dimensions - 1) / 2, loc=-1, scale=2)

@@ -64,7 +64,7 @@ class Searches(Case):
             ]
             assert_allclose(trial["metrics"]["log_loss"]["values"], theirs, atol=1e-6, rtol=0)
 
-    def test_folds_of_elastic_nets(self):
+    def test_folds_of_elastic_nets_in_full_tier(self):
         tune = {"folds": 3, "space": {"train.l1": [0.001, 0.3, 2], "train.l2": [0, 0.5]}}
         found = run(
             "amount",
@@ -94,7 +94,7 @@ class Searches(Case):
         chosen = metrics.precision_score(scored["bad"], scored["p"] >= found.result.decision.threshold)
         assert_allclose([chosen, found.result.decision.precision], precision[recall >= 0.9].max())
 
-    def test_published_trials_are_refitted_on_training_and_validation_rows(self):
+    def test_published_trials_are_refitted_on_training_and_validation_rows_in_full_tier(self):
         search = job(tune={"metric": "log_loss", "space": {"train.l2": [3, 0.001]}})
         found, test = search.run(quiet=True), part("test")
         alone, both = search.run({"tune.refit": False}, quiet=True), ROWS[ROWS["part"] != "test"]
@@ -120,7 +120,7 @@ class Searches(Case):
                     kind | more,
                 )
 
-    def test_a_target_cannot_leak_through_the_features_of_another_fold(self):
+    def test_a_target_cannot_leak_through_the_features_of_another_fold_in_full_tier(self):
         # No feature predicts the target, but a shop has only three rows, so its target mean would leak their labels.
         rows = pd.DataFrame({"id": ROWS["id"], "shop": (ROWS["id"] // 3).astype(str), "bad": ROWS["bad"]})
         found = sheaf.Job(
@@ -159,7 +159,7 @@ class Searches(Case):
         with self.assertRaisesRegex(sheaf.SheafError, "none of the 2 trials.*add an impute step"):
             run(rows=rows, tune={"space": {"train.l2": [1, 2]}})
 
-    def test_a_search_with_a_time_budget_is_not_reproducible(self):
+    def test_a_search_with_a_time_budget_is_not_reproducible_in_full_tier(self):
         found = run(tune={"trials": 2000, "budget": "1s", "space": {"train.l2": {"log": [1e-6, 1]}}}).result
         self.assertEqual((found.tune.reproducible, found.tune.out_of_time), (False, True))
         self.assertIn("has a time budget", " ".join(found.warnings))

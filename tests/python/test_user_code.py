@@ -113,7 +113,7 @@ class FeatureStep(Case):
         np.testing.assert_allclose(scored, LinearRegression().fit(features, ROWS.y).predict(features), atol=1e-4)
         self.assertEqual(self.request_predictions("square"), list(scored)[:5])
 
-    def test_the_weights_of_a_step_and_of_a_function_are_served_with_the_model(self):
+    def test_the_weights_of_a_step_and_of_a_function_are_served_with_the_model_in_full_tier(self):
         (self.folder / "two.bin").write_text("2")
         (self.folder / "three.bin").write_text("3")
         power = {"call": "steps:Power", "batch_size": 50}
@@ -135,11 +135,11 @@ class FeatureStep(Case):
         self.write_job("divide")
         self.assert_run_fails(r'File "steps.py", line \d+, in divide.*return x / 0.*ZeroDivisionError')
 
-    def test_one_crash_does_not_change_the_model(self):
+    def test_one_crash_does_not_change_the_model_in_full_tier(self):
         self.write_job("crash_once", marker=str(self.folder / "crashed"))
         self.assertEqual(len({self.ask("run job.yaml --workers 1")["model"]["sha256"] for _ in range(2)}), 1)
 
-    def test_repeated_crashes_fail_the_job(self):
+    def test_repeated_crashes_fail_the_job_in_full_tier(self):
         self.write_job("crash")
         self.assert_run_fails("crashed its Python process 4 times.*steps.py.*in crash.*SIGABRT")
 

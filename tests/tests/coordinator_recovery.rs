@@ -167,6 +167,7 @@ fn read_outputs(cluster: &TestCluster) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn job_outputs_survive_crashes_around_each_write() {
     let sections = "predict: {where: amount < 100, keep: city, to: more/scored/}
 write: {prepared: more/prepared/, features: more/features/}\n";
@@ -212,6 +213,7 @@ fn training_resumes_from_a_checkpoint_with_cached_shards() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_damaged_checkpoint_is_noticed_and_none_is_left_behind() {
     let mut cluster = cluster(2, &job(WIDE, 60));
     let expected = undisturbed(&mut cluster);

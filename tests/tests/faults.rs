@@ -35,6 +35,7 @@ fn run_concurrently(rows: &[(&str, FaultScenario)]) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn row_1_workers_killed_at_random() {
     run_short(workers::random_kills);
 }
@@ -153,6 +154,7 @@ fn row_17_a_straggler() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn row_18_a_submit_repeated() {
     run_short(requests::repeated_submit);
 }

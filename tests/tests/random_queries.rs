@@ -50,6 +50,7 @@ fn three_hundred_operator_patterns_match_duckdb_on_every_cluster_shape() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn twenty_query_patterns_match_duckdb_on_one_and_three_workers() {
     compare_with_duckdb(FIRST_PATTERN, 20, &ClusterShape::contrasting_pair());
 }

@@ -60,6 +60,7 @@ fn assert_matches_reference(case: &Value) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn fits_agree_with_scikit_learn() {
     let text = std::fs::read_to_string(root().join("tests/reference/linear.json")).unwrap();
     let reference: Value = serde_json::from_str(&text).unwrap();

@@ -51,6 +51,7 @@ fn a_seed_replays_identically() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn injected_bugs_are_detected() {
     for mutation in SimMutation::ALL {
         let mut other_invariants = BTreeSet::new();

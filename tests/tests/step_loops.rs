@@ -142,6 +142,7 @@ fn faults_in_the_middle_of_a_loop_do_not_change_the_model() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn loops_save_checkpoints_and_admit_a_new_worker() {
     let embedded = SheafRunner::new(PROGRAM);
     write_job(embedded.folder(), 1_500, "shard_rows: 128");

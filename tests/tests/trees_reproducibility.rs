@@ -343,6 +343,7 @@ fn a_killed_coordinator_resumes_from_its_checkpoint() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn multiclass_trees_survive_a_kill_a_join_and_a_restart() {
     let mut cluster = cluster(&["--checkpoint-every", "200ms"]);
     assert_eq!(cluster.train_through_faults("many.yaml", [8, 20]), undisturbed("many.yaml"));

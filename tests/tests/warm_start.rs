@@ -78,6 +78,7 @@ fn warm_start_matches_uninterrupted_training() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn warm_start_trains_on_new_rows_and_scores_them() {
     let sheaf = sheaf();
     run(&sheaf, &job("old", "data/", LABEL_COLUMNS, &format!("{FEATURES}\n{}", train(10, ""))), &["--workers", "1"]).succeeded();

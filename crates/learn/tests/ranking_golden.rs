@@ -172,18 +172,24 @@ fn ndcg(data: &Data, params: &Value, weighted: bool) -> f64 {
     sum / queries
 }
 
+fn assert_ndcg_matches(name: &str, params: &Value, weighted: bool) {
+    let found = ndcg(&Data::queries(), params, weighted);
+    let want = reference()["rankers"][name].as_f64().unwrap();
+    println!("{name}: {found} where LightGBM has {want}");
+    assert!(found > want * 0.995, "{name}: {found}, LightGBM has {want}");
+}
+
 #[test]
 fn queries_are_ranked_as_well_as_by_lightgbm() {
-    let (data, reference) = (Data::queries(), reference()["rankers"].clone());
-    let check = |name: &str, params: Value, weighted: bool| {
-        let (found, want) = (ndcg(&data, &params, weighted), reference[name].as_f64().unwrap());
-        println!("{name}: {found} where LightGBM has {want}");
-        assert!(found > want * 0.995, "{name}: {found}, LightGBM has {want}");
-    };
-    check("lambdarank_ndcg@10", json!({"task": "ranking", "trees": 60}), false);
+    assert_ndcg_matches("lambdarank_ndcg@10", &json!({"task": "ranking", "trees": 60}), false);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn queries_are_ranked_as_well_as_by_lightgbm_with_other_settings_and_weights() {
     let plain = json!({"objective": "lambdarank", "trees": 60, "truncation_level": 10, "lambdarank_norm": false, "sigmoid": 2});
-    check("lambdarank_plain_ndcg@10", plain, false);
-    check("lambdarank_weighted_ndcg@10", json!({"objective": "lambdarank", "trees": 60}), true);
+    assert_ndcg_matches("lambdarank_plain_ndcg@10", &plain, false);
+    assert_ndcg_matches("lambdarank_weighted_ndcg@10", &json!({"objective": "lambdarank", "trees": 60}), true);
 }
 
 /// With labels above 2 counted as relevant, boosting the `map` objective reduces its loss substantially.
