@@ -99,8 +99,6 @@ class ObjectStoreRequests(Case):
             store = {"prefix": "s3://lake", "endpoint": url, "access_key": "k", "secret_key": "s", "allow_http": True}
             environment = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "SHEAF_STORES": json.dumps([store])}
             command = [PROGRAM, "run", "job.yaml", "--workers", str(workers), "--threads", "1", "-o", "json"]
-            # On a busy machine, a speculative copy of a slow worker's shard would request its files again.
-            command += ["--speculation", "off"]
             done = subprocess.run(
                 command, env=environment, cwd=self.folder, capture_output=True, text=True, timeout=120
             )

@@ -60,6 +60,14 @@ struct PoolState {
 }
 
 impl PoolState {
+    /// Returns the time until which to wait, if some expected workers have not both connected and joined the cluster. A
+    /// worker's position is unknown until it has joined.
+    fn find_startup_deadline(&self) -> Option<Instant> {
+        let (expected, deadline) = self.expected_workers?;
+        let joined = self.workers.values().filter(|worker| self.member_ids.contains_key(&worker.name)).count();
+        (joined < expected).then_some(deadline)
+    }
+
     /// Returns the worker at a position from 0 to 1, if the workers divide that range as the scheduler divides shards: in
     /// the order of their IDs, and in proportion to their sizes.
     fn find_worker_at(&self, position: f64) -> Option<u64> {
@@ -130,6 +138,7 @@ impl SchemaPool {
     /// Records that a worker has joined the cluster.
     pub(crate) fn add_member(&self, name: String, id: WorkerId) {
         self.lock().member_ids.insert(name, id);
+        self.connected.notify_waiters();
     }
 
     /// Records that a worker has left the cluster.
@@ -287,12 +296,6 @@ impl SchemaPool {
         Some(TaskAttempt { pool: self, worker: *worker_id, task: id, result })
     }
 
-    /// Returns the time until which to wait, if some expected workers have not connected.
-    fn find_startup_deadline(&self) -> Option<Instant> {
-        let state = self.lock();
-        state.expected_workers.filter(|(count, _)| state.workers.len() < *count).map(|(_, deadline)| deadline)
-    }
-
     fn lock(&self) -> MutexGuard<'_, PoolState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -309,7 +312,7 @@ impl SchemaWorkers for SchemaPool {
     async fn count_slots(&self) -> usize {
         loop {
             let connected = self.connected.notified();
-            let Some(deadline) = self.find_startup_deadline() else { break };
+            let Some(deadline) = self.lock().find_startup_deadline() else { break };
             if tokio::time::timeout_at(deadline, connected).await.is_err() {
                 break;
             }
@@ -346,5 +349,33 @@ impl SchemaWorkers for SchemaPool {
         // No worker could run the task, so the caller reads the file on the coordinator.
         self.metrics.tasks.with_label("local").inc();
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Tasks used to be placed in the order in which the workers had connected, so other workers read the files again.
+    #[test]
+    fn placement_waits_until_the_expected_workers_have_joined() {
+        let mut state = PoolState { expected_workers: Some((2, Instant::now())), ..PoolState::default() };
+        for (id, name) in [(1, "a"), (2, "b")] {
+            let worker = PoolWorker {
+                name: name.to_owned(),
+                slots: 1,
+                capabilities: WorkerCapabilities::default(),
+                commands: mpsc::unbounded_channel().0,
+                pending: HashMap::new(),
+                has_failed: false,
+            };
+            state.workers.insert(id, worker);
+        }
+        for (id, name) in [(1, "b"), (2, "a")] {
+            assert!(state.find_startup_deadline().is_some(), "{name} has not joined");
+            state.member_ids.insert(name.to_owned(), WorkerId(id));
+        }
+        assert_eq!(state.find_startup_deadline(), None);
+        assert_eq!([0.25, 0.75].map(|position| state.find_worker_at(position)), [Some(2), Some(1)]);
     }
 }
