@@ -261,8 +261,6 @@ impl WorkerLauncher {
         let mut command = Command::new(program);
         command.arg("worker").arg("--join").arg(self.coordinator.to_string());
         command.arg("--threads").arg(threads.to_string()).arg("--memory").arg(options.memory_bytes.to_string());
-        // Schema tasks are placed by worker name, and the default is the host name, which all of these workers share.
-        command.arg("--name").arg(format!("local-{}", worker_index + 1));
         command.arg("--spill").arg(&self.spill_dir);
         command.arg("--parent").arg(std::process::id().to_string());
         command.args(options.python.to_flags());

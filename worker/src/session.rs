@@ -346,7 +346,8 @@ impl WorkerSession<'_> {
         let executor =
             self.queries.clone().run_executor(*INSTANCE_ID, welcome.worker, self.client.clone(), self.leader.channel.clone());
         self.query_executor = Some(AbortOnDropHandle::new(tokio::spawn(executor)));
-        let inference = schema_tasks::serve(self.options.name.clone(), self.data_client.clone(), self.resources.clone());
+        let inference =
+            schema_tasks::serve(welcome.worker, self.options.name.clone(), self.data_client.clone(), self.resources.clone());
         self.schema_inference = Some(AbortOnDropHandle::new(self.resources.network_runtime.spawn(inference)));
         let credentials = self.options.join.credentials.clone();
         self.dispatcher = Some(CommandDispatcher::new(

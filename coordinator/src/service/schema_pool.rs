@@ -55,24 +55,20 @@ struct PoolState {
     last_id: u64,
     /// The number of workers that are starting, and the time until which they are awaited.
     expected_workers: Option<(usize, Instant)>,
-    /// The scheduler's ID of each member of the cluster, by name.
-    member_ids: HashMap<String, WorkerId>,
 }
 
 impl PoolState {
-    /// Returns the time until which to wait, if some expected workers have not both connected and joined the cluster. A
-    /// worker's position is unknown until it has joined.
+    /// Returns the time until which to wait, if some expected workers have not connected.
     fn find_startup_deadline(&self) -> Option<Instant> {
         let (expected, deadline) = self.expected_workers?;
-        let joined = self.workers.values().filter(|worker| self.member_ids.contains_key(&worker.name)).count();
-        (joined < expected).then_some(deadline)
+        (self.workers.len() < expected).then_some(deadline)
     }
 
     /// Returns the worker at a position from 0 to 1, if the workers divide that range as the scheduler divides shards: in
     /// the order of their IDs, and in proportion to their sizes.
     fn find_worker_at(&self, position: f64) -> Option<u64> {
         let mut workers: Vec<(&u64, &PoolWorker)> = self.workers.iter().collect();
-        workers.sort_by_key(|(_, worker)| self.member_ids.get(&worker.name));
+        workers.sort_by_key(|(_, worker)| worker.scheduler_id);
         let slot = (position * workers.iter().map(|(_, worker)| worker.slots).sum::<usize>() as f64) as usize;
         let mut slots_so_far = 0;
         workers.into_iter().find_map(|(id, worker)| {
@@ -83,6 +79,7 @@ impl PoolState {
 }
 
 struct PoolWorker {
+    scheduler_id: WorkerId,
     name: String,
     /// The number of tasks that the worker can run concurrently.
     slots: usize,
@@ -135,17 +132,6 @@ impl SchemaPool {
         self.lock().expected_workers = Some((count, Instant::now() + STARTUP_TIMEOUT));
     }
 
-    /// Records that a worker has joined the cluster.
-    pub(crate) fn add_member(&self, name: String, id: WorkerId) {
-        self.lock().member_ids.insert(name, id);
-        self.connected.notify_waiters();
-    }
-
-    /// Records that a worker has left the cluster.
-    pub(crate) fn remove_member(&self, id: WorkerId) {
-        self.lock().member_ids.retain(|_, member| *member != id);
-    }
-
     /// Adds the worker of a new stream until the stream ends. Its tasks are sent to `commands`.
     pub(crate) async fn accept(
         self: Arc<Self>,
@@ -166,6 +152,7 @@ impl SchemaPool {
         }
         let (slots, capabilities) = (offer.slots.max(1) as usize, offer.python.unwrap_or_default().into());
         let id = self.add_worker(PoolWorker {
+            scheduler_id: WorkerId(offer.worker),
             name: offer.name,
             slots,
             capabilities,
@@ -356,13 +343,15 @@ impl SchemaWorkers for SchemaPool {
 mod tests {
     use super::*;
 
-    /// Tasks used to be placed in the order in which the workers had connected, so other workers read the files again.
+    /// Any other order makes a second worker read the files again. The workers of one host have the same default name.
     #[test]
-    fn placement_waits_until_the_expected_workers_have_joined() {
+    fn placement_follows_the_ids_of_the_scheduler() {
         let mut state = PoolState { expected_workers: Some((2, Instant::now())), ..PoolState::default() };
-        for (id, name) in [(1, "a"), (2, "b")] {
+        for (id, scheduler_id) in [(1, WorkerId(8)), (2, WorkerId(7))] {
+            assert!(state.find_startup_deadline().is_some(), "worker {id} has not connected");
             let worker = PoolWorker {
-                name: name.to_owned(),
+                scheduler_id,
+                name: "host".to_owned(),
                 slots: 1,
                 capabilities: WorkerCapabilities::default(),
                 commands: mpsc::unbounded_channel().0,
@@ -370,10 +359,6 @@ mod tests {
                 has_failed: false,
             };
             state.workers.insert(id, worker);
-        }
-        for (id, name) in [(1, "b"), (2, "a")] {
-            assert!(state.find_startup_deadline().is_some(), "{name} has not joined");
-            state.member_ids.insert(name.to_owned(), WorkerId(id));
         }
         assert_eq!(state.find_startup_deadline(), None);
         assert_eq!([0.25, 0.75].map(|position| state.find_worker_at(position)), [Some(2), Some(1)]);

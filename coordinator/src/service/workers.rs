@@ -147,15 +147,11 @@ impl WorkerService for WorkerServiceImpl {
         let (commands, outgoing) = mpsc::unbounded_channel();
         let (reply, assigned_id) = oneshot::channel();
         let events = self.context.events.clone();
-        let name = hello.name.clone();
         events.send(LoopInput::WorkerJoined { hello, address, commands, reply });
         let worker = assigned_id.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
         let assembler = self.assembler.clone();
-        let schema_pool = Arc::clone(&self.schema_pool);
-        schema_pool.add_member(name, worker);
         tokio::spawn(async move {
             forward_reports(worker, reports, events).await;
-            schema_pool.remove_member(worker);
             assembler.discard_worker(worker.0);
         });
         // End the stream at shutdown, or it would keep the coordinator from stopping.

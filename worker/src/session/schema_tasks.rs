@@ -36,9 +36,9 @@ const MAX_OUTPUT_BYTES: usize = MAX_MESSAGE_BYTES - 4096;
 
 /// Runs tasks until the future is dropped or the coordinator rejects the stream, for example because it is of another
 /// release.
-pub(super) async fn serve(name: String, mut client: CoordinatorClient, resources: WorkerResources) {
+pub(super) async fn serve(worker: u64, name: String, mut client: CoordinatorClient, resources: WorkerResources) {
     loop {
-        match serve_stream(&name, &mut client, &resources).await {
+        match serve_stream(worker, &name, &mut client, &resources).await {
             Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented | Code::PermissionDenied) => {
                 info!(reason = status.message(), "the coordinator does not send schema inference tasks to this worker");
                 return;
@@ -51,13 +51,18 @@ pub(super) async fn serve(name: String, mut client: CoordinatorClient, resources
 }
 
 /// Opens one task stream, and runs its tasks until the stream ends.
-async fn serve_stream(name: &str, client: &mut CoordinatorClient, resources: &WorkerResources) -> Result<(), Status> {
+async fn serve_stream(
+    worker: u64,
+    name: &str,
+    client: &mut CoordinatorClient,
+    resources: &WorkerResources,
+) -> Result<(), Status> {
     let slots = QueryWorker { threads: resources.threads as u32, memory: resources.cache.budget().limit() }.task_slots().max(1);
     let (reports, outgoing) = mpsc::unbounded_channel();
     // If the stream is closed, the loop below ends too.
     let send = move |report: Report| drop(reports.send(v1::InferSchemasRequest { report: Some(report) }));
     let (protocol, python) = (TASK_PROTOCOL.to_owned(), resources.python.support.clone());
-    send(Report::Offer(v1::SchemaTaskOffer { name: name.to_owned(), protocol, slots: slots as u32, python }));
+    send(Report::Offer(v1::SchemaTaskOffer { name: name.to_owned(), protocol, slots: slots as u32, python, worker }));
     let mut commands = client.infer_schemas(UnboundedReceiverStream::new(outgoing)).await?.into_inner();
     let (slots, mut running_tasks) = (Arc::new(Semaphore::new(slots)), HashMap::<u64, AbortOnDropHandle<()>>::new());
     while let Some(response) = commands.message().await? {
