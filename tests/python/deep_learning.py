@@ -52,8 +52,6 @@ def run_script(name, *arguments):
         "KERAS_BACKEND": "tensorflow",
         **dict.fromkeys(["OMP_NUM_THREADS", "TF_NUM_INTRAOP_THREADS", "TF_NUM_INTEROP_THREADS"], "1"),
     }
-    # With a prefix, Python would ignore the installed bytecode and compile PyTorch again for every script.
-    environment.pop("PYTHONPYCACHEPREFIX", None)
     with tempfile.TemporaryDirectory() as directory:
         command = [find_interpreter(), "-B", SOURCES / name, *map(str, arguments)]
         done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)

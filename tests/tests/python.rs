@@ -30,9 +30,8 @@ fn create_command(python: &Path, module: &str) -> Command {
     let search_path = [directories[1].parent().unwrap(), &directories[0], &directories[1]];
     let mut command = Command::new(python);
     command.args(["-m", module]).env("PYTHONPATH", std::env::join_paths(search_path).unwrap());
-    // Bytecode is cached outside the source tree. Without a cache, every test would compile pandas and scikit-learn again.
-    let bytecode = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pycache");
-    command.env("PYTHONPYCACHEPREFIX", bytecode).env_remove("PYTHONDONTWRITEBYTECODE");
+    // Use the default bytecode cache, which workers' subprocesses and `python -I` share, so that pandas is compiled once.
+    command.env_remove("PYTHONPYCACHEPREFIX").env_remove("PYTHONDONTWRITEBYTECODE");
     command.env("SHEAF_PROGRAM", env!("CARGO_BIN_EXE_sheaf-under-test"));
     // The tables are tiny, and idle BLAS and OpenMP threads spin on the cores that the other tests need.
     command.env("OPENBLAS_NUM_THREADS", "1").env("OMP_NUM_THREADS", "1");
