@@ -24,7 +24,7 @@ class Summaries(GlmCase):
         self.assert_matches_r("gaussian-identity", {"algorithm": "linear_regression"}, features=DROP_FIRST)
         self.assert_matches_r("binomial-logit", {"algorithm": "logistic_regression"}, features=DROP_FIRST)
 
-    def test_estimated_theta_is_independent_of_the_workers(self):
+    def test_estimated_theta_is_independent_of_the_workers_in_full_tier(self):
         self.assert_independent_of_workers("estimated-theta-log")
 
     def test_model_and_report_show_the_summary_on_the_original_scale_in_full_tier(self):

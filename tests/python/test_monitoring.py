@@ -44,46 +44,47 @@ class Figures(Case):
         return pd.read_parquet(self.folder / f"out-{model}").sort_values("id")
 
     def test_distances_match_scipy(self):
+        # The profile stores every value of a column that has at most 1,000.
+        self.check_distances(rows=1000, close=1e-12)
+
+    def test_distances_from_a_sketch_match_scipy_in_full_tier(self):
+        self.check_distances(rows=12000, close=1e-3)
+
+    def check_distances(self, rows, close):
         now = people(5000, 2, shift=0.8)
         now.to_parquet(self.folder / "now.parquet", row_group_size=700)
-        # The profile stores every value of a column that has at most 1,000.
-        for rows, close in [(1000, 1e-12), (12000, 1e-3)]:
-            then, name = people(rows, 1), f"m{rows}"
-            self.train(name, then, monitor=True, **JOB)
-            seen = self.ask(f"monitor {name} --table rows=now.parquet", [8])["monitor"]
-            for column in ["income", "age", "region"]:
-                a, b, ours = then[column].dropna(), now[column].dropna(), seen["figures"][column]
-                p, q = shares(a, b)
-                self.assertAlmostEqual(ours["jensen_shannon"], jensenshannon(p, q), 12)
-                p, q = (np.where(share > 0, share, 1e-4) for share in (p, q))
-                self.assertAlmostEqual(ours["psi"], np.sum((q - p) * np.log(q / p)), 12)
-                self.assertAlmostEqual(ours["null_share"], now[column].isna().mean(), 12)
-            pairs = {column: (then[column].dropna(), now[column].dropna()) for column in ["income", "age", "children"]}
-            pairs["probability"] = [
-                self.scored(name, file)["probability"] for file in [f"{name}.parquet", "now.parquet"]
-            ]
-            for column, (a, b) in pairs.items():
-                ours = seen["figures"][column]
-                self.assertAlmostEqual(ours["ks"], stats.ks_2samp(a, b).statistic, delta=close)
-                self.assertAlmostEqual(ours["wasserstein"], stats.wasserstein_distance(a, b) / np.std(a), delta=1e-5)
-                np.testing.assert_allclose(
-                    [ours["mean"], ours["min"], ours["max"]], [b.mean(), b.min(), b.max()], 1e-12
-                )
-            self.assertEqual(seen["figures"]["region"]["unseen"], (~now["region"].isin(then["region"])).mean())
-            self.assertLessEqual({"income.psi", "region.psi", "age.null_shift"}, set(seen["raised"]))
-            self.assertFalse({"children.psi", "shop.psi"} & set(seen["raised"]))
+        then, name = people(rows, 1), f"m{rows}"
+        self.train(name, then, monitor=True, **JOB)
+        seen = self.ask(f"monitor {name} --table rows=now.parquet", [8])["monitor"]
+        for column in ["income", "age", "region"]:
+            a, b, ours = then[column].dropna(), now[column].dropna(), seen["figures"][column]
+            p, q = shares(a, b)
+            self.assertAlmostEqual(ours["jensen_shannon"], jensenshannon(p, q), 12)
+            p, q = (np.where(share > 0, share, 1e-4) for share in (p, q))
+            self.assertAlmostEqual(ours["psi"], np.sum((q - p) * np.log(q / p)), 12)
+            self.assertAlmostEqual(ours["null_share"], now[column].isna().mean(), 12)
+        pairs = {column: (then[column].dropna(), now[column].dropna()) for column in ["income", "age", "children"]}
+        pairs["probability"] = [self.scored(name, file)["probability"] for file in [f"{name}.parquet", "now.parquet"]]
+        for column, (a, b) in pairs.items():
+            ours = seen["figures"][column]
+            self.assertAlmostEqual(ours["ks"], stats.ks_2samp(a, b).statistic, delta=close)
+            self.assertAlmostEqual(ours["wasserstein"], stats.wasserstein_distance(a, b) / np.std(a), delta=1e-5)
+            np.testing.assert_allclose([ours["mean"], ours["min"], ours["max"]], [b.mean(), b.min(), b.max()], 1e-12)
+        self.assertEqual(seen["figures"]["region"]["unseen"], (~now["region"].isin(then["region"])).mean())
+        self.assertLessEqual({"income.psi", "region.psi", "age.null_shift"}, set(seen["raised"]))
+        self.assertFalse({"children.psi", "shop.psi"} & set(seen["raised"]))
         for how in [
-            "monitor m12000 --workers 3 --threads 2",
-            "predict m12000 --to one --workers 1",
-            "predict m12000 --to here",
+            f"monitor {name} --workers 3 --threads 2",
+            f"predict {name} --to one --workers 1",
+            f"predict {name} --to here",
         ]:
             again = self.ask(f"{how} --table rows=now.parquet", [8])["monitor"]
             self.assertEqual((again["raised"], again["standing"]), ([], seen["standing"]))
-            self.assertEqual(again["figures"], {name: seen["figures"][name] for name in again["figures"]}, how)
+            self.assertEqual(again["figures"], {key: seen["figures"][key] for key in again["figures"]}, how)
         self.assertEqual(len(pd.read_parquet(self.folder / "here")), len(now))
-        self.sheaf("monitor m12000 --history --report page.html")
+        self.sheaf(f"monitor {name} --history --report page.html")
         self.assertIn("income: psi</figcaption><svg", (self.folder / "page.html").read_text())
-        self.assertEqual(self.ask("monitor m12000 --table rows=m12000.parquet")["monitor"]["cleared"], seen["raised"])
+        self.assertEqual(self.ask(f"monitor {name} --table rows={name}.parquet")["monitor"]["cleared"], seen["raised"])
 
     def test_late_labels_are_joined_by_key(self):
         fairness = [

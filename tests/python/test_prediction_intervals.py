@@ -196,7 +196,7 @@ class Commands(program.Case):
     def test_an_onnx_export_warns_that_it_has_no_bounds(self):
         self.assertIn(b"no prediction intervals", self.sheaf("models export m@1 --format onnx --out m.onnx").stderr)
 
-    def test_three_workers_reproduce_the_model(self):
+    def test_three_workers_reproduce_the_model_in_full_tier(self):
         self.sheaf("models reproduce m@1 --workers 3")
 
     def test_server_and_sql_return_the_bounds_of_batch_scoring(self):

@@ -46,6 +46,12 @@ class Functions(RowsCase):
         self.assert_equals_groupby(found, self.small, "at")
 
     def test_views_filters_constants_and_guards(self):
+        self.check_views_filters_constants_and_guards(SHAPES[0])
+
+    def test_views_filters_constants_and_guards_on_three_workers_in_full_tier(self):
+        pd.testing.assert_frame_equal(*map(self.check_views_filters_constants_and_guards, SHAPES), check_exact=True)
+
+    def check_views_filters_constants_and_guards(self, shape):
         job = {
             "functions": declare(square="float64", root="float64"),
             "tables": {"t": "t", "v": {"sql": "SELECT id, x, square(x) AS s FROM t WHERE square(z) < 2"}},
@@ -53,11 +59,11 @@ class Functions(RowsCase):
                 CASE WHEN x > 0 THEN root(x) > 1 ELSE false END AS big FROM v""",
             "checks": [{"sql": "SELECT id FROM t WHERE square(z) < 0"}],
         }
-        one, three = (self.prepare(shape, **job) for shape in SHAPES)
-        pd.testing.assert_frame_equal(one, three, check_exact=True)
+        found = self.prepare(shape, **job)
         rows = self.rows[self.rows.z**2 < 2].sort_values("id", ignore_index=True)
         expected = rows[["id"]].assign(s=rows.x**2, nine=9.0, r=np.sqrt(rows.x.where(rows.x > 0)), big=rows.x > 1)
-        pd.testing.assert_frame_equal(one.sort_values("id", ignore_index=True), expected)
+        pd.testing.assert_frame_equal(found.sort_values("id", ignore_index=True), expected)
+        return found
 
     def test_files_streams_and_requests_are_scored_as_in_training_in_full_tier(self):
         query = "SELECT id, square(z) AS s, y FROM t"

@@ -34,25 +34,30 @@ def logistic(rows, l2, target="bad"):
 
 class Searches(Case):
     def test_folds_of_logistic_regressions(self):
+        self.check_folds_of_logistic_regressions("bad", "binary")
+
+    def test_folds_of_multiclass_logistic_regressions_in_full_tier(self):
+        self.check_folds_of_logistic_regressions("grade", "multiclass")
+
+    def check_folds_of_logistic_regressions(self, target, task):
         tune = {"folds": 3, "metric": "log_loss", "space": {"train.l2": {"log": [1e-7, 10], "steps": 9}}}
-        for target, task in (("bad", "binary"), ("grade", "multiclass")):
-            train = {"algorithm": "logistic_regression", "task": task}
-            found = run(target, split=BY_BRANCH, train=train, tune=tune, evaluate={"metrics": [BRANCHES]})
-            for trial in found.result.tune.trials:
-                l2, ours = trial["settings"]["train.l2"], trial["metrics"]["log_loss"]
-                theirs = [
-                    metrics.log_loss(own[target], logistic(others, l2, target).predict_proba(own[X]))
-                    for others, own in folds(trial)
-                ]
-                assert_allclose(
-                    [*ours["values"], ours["mean"], ours["std"]],
-                    [*theirs, np.mean(theirs), np.std(theirs)],
-                    atol=1e-6,
-                    rtol=0,
-                )
-            board = found.leaderboard.to_pandas()
-            self.assertTrue(len(board) == 9 and board["log_loss"].is_monotonic_increasing)
-            self.assertEqual(found.model.record["parameters"]["l2"], board["train.l2"][0])
+        train = {"algorithm": "logistic_regression", "task": task}
+        found = run(target, split=BY_BRANCH, train=train, tune=tune, evaluate={"metrics": [BRANCHES]})
+        for trial in found.result.tune.trials:
+            l2, ours = trial["settings"]["train.l2"], trial["metrics"]["log_loss"]
+            theirs = [
+                metrics.log_loss(own[target], logistic(others, l2, target).predict_proba(own[X]))
+                for others, own in folds(trial)
+            ]
+            assert_allclose(
+                [*ours["values"], ours["mean"], ours["std"]],
+                [*theirs, np.mean(theirs), np.std(theirs)],
+                atol=1e-6,
+                rtol=0,
+            )
+        board = found.leaderboard.to_pandas()
+        self.assertTrue(len(board) == 9 and board["log_loss"].is_monotonic_increasing)
+        self.assertEqual(found.model.record["parameters"]["l2"], board["train.l2"][0])
 
     def test_folds_large_enough_to_warm_start_from_a_subset_in_full_tier(self):
         rows, tune = loans(45_000), {"folds": 3, "metric": "log_loss", "space": {"train.l2": [1e-7, 1e-4, 0.01, 1]}}

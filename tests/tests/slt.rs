@@ -258,6 +258,16 @@ fn run_all_on_a_cluster(variant: ClusterVariant) {
 #[test]
 fn cluster_results_and_errors_match_the_scripts() {
     run_all_on_a_cluster(ClusterVariant {
+        name: "a cluster, three partitions, reversed files",
+        partitions: 3,
+        layout: SltFileLayout::Backwards,
+    });
+}
+
+#[test]
+#[ignore = "full tier"]
+fn cluster_results_and_errors_match_the_scripts_with_many_files() {
+    run_all_on_a_cluster(ClusterVariant {
         name: "a cluster, five partitions, many files",
         partitions: 5,
         layout: SltFileLayout::ManyFiles,

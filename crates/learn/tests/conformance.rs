@@ -85,15 +85,21 @@ fn statistics_in_a_shared_scan_match_separate_runs() {
 
 #[test]
 fn every_instruction_set_and_a_mixture_give_the_same_bytes() {
+    assert_same_on_every_instruction_set(1_536);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn every_instruction_set_gives_the_same_bytes_on_small_shards() {
+    assert_same_on_every_instruction_set(64);
+}
+
+fn assert_same_on_every_instruction_set(shard_rows: usize) {
     let mut runs = vec![("mixed", FaultInjection { cuts: vec![1, 2], levels: SimdLevel::available(), ..Default::default() })];
     for level in SimdLevel::available() {
         runs.push((level.name(), FaultInjection { levels: vec![level], ..Default::default() }));
     }
-    each_case(|spec| {
-        for size in [64, 1_536] {
-            assert_same_result(spec, size, &runs);
-        }
-    });
+    each_case(|spec| assert_same_result(spec, shard_rows, &runs));
 }
 
 #[test]
@@ -109,12 +115,24 @@ fn spilling_the_state_of_shards_changes_nothing() {
 }
 
 #[test]
+fn resuming_from_checkpoints_gives_the_same_bytes() {
+    assert_same_after_resuming(3);
+}
+
+#[test]
+#[ignore = "full tier"]
 fn resuming_from_any_checkpoint_gives_the_same_bytes() {
+    assert_same_after_resuming(1);
+}
+
+/// Resumes each case from its last checkpoint and from every `stride`-th one.
+fn assert_same_after_resuming(stride: usize) {
     each_case(|case| {
         let shards = case.shards(64);
         let mut recorded = record(case, &shards);
         let mut locals = std::mem::take(&mut recorded.locals);
-        for (step, state) in recorded.states.iter().enumerate() {
+        let is_selected = |step: usize| step.is_multiple_of(stride) || step + 1 == recorded.states.len();
+        for (step, state) in recorded.states.iter().enumerate().filter(|(step, _)| is_selected(*step)) {
             let (result, newer) = resume_from(case, &shards, state, &recorded, locals);
             assert_eq!(result, recorded.result, "{case} from step {step}");
             locals = newer;
