@@ -13,7 +13,7 @@ mod data;
 mod files;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -217,11 +217,6 @@ fn run(backend: &Arc<dyn SqlBackend>, name: &str, file: &Path) -> Option<String>
     Some(format!("{name}: {}: {}", file.display(), e.display(false)))
 }
 
-/// Runs all scripts on a backend, and returns the failures.
-fn run_all(backend: &Arc<dyn SqlBackend>, name: &str) -> Vec<String> {
-    files().iter().filter_map(|file| run(backend, name, file)).collect()
-}
-
 #[test]
 fn results_match_the_scripts() {
     let files = files();
@@ -242,7 +237,7 @@ fn run_all_in_process(variants: &[Variant]) {
     let mut failures = Vec::new();
     for &variant in variants {
         let backend: Arc<dyn SqlBackend> = Arc::new(LocalBackend::new(variant));
-        failures.extend(run_all(&backend, variant.name));
+        failures.extend(files().iter().filter_map(|file| run(&backend, variant.name, file)));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
@@ -250,7 +245,15 @@ fn run_all_in_process(variants: &[Variant]) {
 fn run_all_on_a_cluster(variant: ClusterVariant) {
     let cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), ClusterOptions::workers(2));
     let backend: Arc<dyn SqlBackend> = Arc::new(ClusterBackend::new(&cluster, variant));
-    let failures = run_all(&backend, variant.name);
+    let pending = Mutex::new(files());
+    let take_script = || pending.lock().unwrap().pop();
+    let run_pending =
+        || std::iter::from_fn(take_script).filter_map(|file| run(&backend, variant.name, &file)).collect::<Vec<_>>();
+    // This is the longest test and it starts late, so with one client it would end last, beside idle cores.
+    let failures = std::thread::scope(|threads| {
+        let other = threads.spawn(run_pending);
+        [run_pending(), other.join().unwrap()].concat()
+    });
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     cluster.finish();
 }
