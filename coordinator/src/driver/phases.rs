@@ -241,8 +241,11 @@ pub async fn run_algorithm(
 pub fn plan_algorithm_stage(dataset: &Dataset, request: FitRequest) -> (StagePlan, StageSpecification, String) {
     // Derive a key from the data's fingerprint, so that stages over the same data get the same shard placement.
     let affinity_key = u64::from_str_radix(&dataset.fingerprint()[..16], 16).ok();
-    let plan =
-        StagePlan { can_divide_units: true, ..StagePlan::shards(dataset.shard_count(), dataset.boundaries(), affinity_key) };
+    let plan = StagePlan {
+        row_offsets: dataset.shard_row_offsets(),
+        can_divide_units: true,
+        ..StagePlan::shards(dataset.shard_count(), dataset.boundaries(), affinity_key)
+    };
     let spec = StageSpecification::Algorithm {
         dataset: dataset.clone(),
         encoding: Box::new(request.encoding),

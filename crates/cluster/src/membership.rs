@@ -119,6 +119,11 @@ impl WorkerMembership {
         Some(u64::from(worker.threads) * u64::from(worker.throughput.relative_throughput()))
     }
 
+    /// Returns a worker's number of compute threads, or 1 if it has left.
+    pub fn threads(&self, id: WorkerId) -> u32 {
+        self.workers.get(&id).map_or(1, |worker| worker.threads)
+    }
+
     /// Like [`Self::weight`], but also returns `None` for a reserved worker.
     pub fn unreserved_weight(&self, id: WorkerId) -> Option<u64> {
         self.weight(id).filter(|_| !self.reserved.contains_key(&id))

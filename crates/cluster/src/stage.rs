@@ -18,6 +18,8 @@ pub struct StagePlan {
     /// 0 and `shards` are always boundaries, whether or not they are listed. An empty list makes the whole stage one
     /// lease.
     pub boundaries: Vec<u32>,
+    /// The first row of each shard, followed by the number of rows. If it is empty, the shards count as equally large.
+    pub row_offsets: Vec<u64>,
     /// The cache affinity key, which identifies the encoded data. Workers get the shards that they held in an earlier
     /// stage with the same key, so that they can reuse their caches.
     pub affinity_key: Option<u64>,
@@ -61,6 +63,7 @@ impl StagePlan {
         Self {
             shards,
             boundaries,
+            row_offsets: Vec::new(),
             affinity_key,
             can_divide_units: false,
             max_workers: None,

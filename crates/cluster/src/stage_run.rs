@@ -67,6 +67,8 @@ pub(crate) struct StageRun {
     name: String,
     /// The first shard of each load unit, followed by the total number of shards.
     cuts: Vec<u32>,
+    /// See [`StagePlan::row_offsets`].
+    row_offsets: Vec<u64>,
     affinity_key: Option<u64>,
     max_workers: Option<u32>,
     pub is_deterministic: bool,
@@ -116,6 +118,7 @@ impl StageRun {
             name: plan.name(&stage),
             stage,
             cuts,
+            row_offsets: plan.row_offsets.clone(),
             affinity_key: plan.affinity_key,
             max_workers: plan.max_workers,
             is_deterministic: plan.is_deterministic,
@@ -148,6 +151,12 @@ impl StageRun {
 
     pub fn shards(&self) -> u32 {
         self.cuts.last().copied().unwrap_or(0)
+    }
+
+    /// Returns the number of rows in some shards. A shard of unknown size counts as one row.
+    fn count_rows(&self, ranges: &[Range<u32>]) -> u64 {
+        let offset = |shard: u32| self.row_offsets.get(shard as usize).copied().unwrap_or(shard.into());
+        ranges.iter().map(|range| offset(range.end).saturating_sub(offset(range.start))).sum()
     }
 
     /// Returns whether a step has begun and is not complete.

@@ -145,7 +145,7 @@ pub(crate) fn first_probe_delay(step_time: Option<Millis>, max_delay: Millis) ->
 /// One worker's totals over the steps of a window.
 #[derive(Debug, Clone, Copy, Default)]
 struct WorkerSample {
-    shards: u64,
+    rows: u64,
     millis: u64,
     steps: u32,
 }
@@ -161,10 +161,10 @@ pub(crate) struct ThroughputWindow {
 }
 
 impl ThroughputWindow {
-    /// Records that a worker computed `shards` shards of a step in time `elapsed`.
-    pub fn add(&mut self, worker: WorkerId, shards: u32, elapsed: Millis) {
+    /// Records that a worker computed `rows` rows of a step in time `elapsed`.
+    pub fn add(&mut self, worker: WorkerId, rows: u64, elapsed: Millis) {
         let sample = self.samples.entry(worker).or_default();
-        sample.shards += u64::from(shards);
+        sample.rows += rows;
         sample.millis += elapsed.0;
         sample.steps += 1;
     }
@@ -182,12 +182,12 @@ impl ThroughputWindow {
     /// `weight` returns a worker's placement weight and its relative throughput.
     pub fn evaluate(&mut self, weight: impl Fn(WorkerId) -> Option<(u64, u32)>) -> Vec<(WorkerId, ThroughputVerdict)> {
         let window = std::mem::take(self);
-        let complete_samples = window.samples.into_iter().filter(|(_, sample)| sample.steps == window.steps && sample.shards > 0);
-        // Speed per unit of weight in fixed point: `shards * 2^40 / (millis * weight)`.
+        let complete_samples = window.samples.into_iter().filter(|(_, sample)| sample.steps == window.steps && sample.rows > 0);
+        // Speed per unit of weight in fixed point: `rows * 2^40 / (millis * weight)`.
         let measurement = |(worker, sample): (WorkerId, WorkerSample)| {
             let (weight, relative_throughput) = weight(worker)?;
             let millis = sample.millis.max(1);
-            let speed = (u128::from(sample.shards) << 40) / (u128::from(millis) * u128::from(weight.max(1)));
+            let speed = (u128::from(sample.rows) << 40) / (u128::from(millis) * u128::from(weight.max(1)));
             Some((worker, millis, speed.max(1), relative_throughput))
         };
         let measurements: Vec<_> = complete_samples.filter_map(measurement).collect();
@@ -212,7 +212,7 @@ impl ThroughputWindow {
 
 /// Classifies a worker from its duration and its speed, both relative to the median.
 ///
-/// A worker is late only if both are poor, since one that merely has more shards takes longer without being slow. The
+/// A worker is late only if both are poor, since one that merely has more rows takes longer without being slow. The
 /// thresholds are relaxed by the number of concurrent stages, because the worker may have served the others first.
 fn classify_worker(time_ratio: u32, speed_ratio: u32, relative_throughput: u32, concurrent_stages: u32) -> ThroughputVerdict {
     let best_ratio = time_ratio.max(speed_ratio).saturating_mul(concurrent_stages);
@@ -236,14 +236,14 @@ mod tests {
 
     const NOW: Millis = Millis(5_000);
 
-    /// Returns the verdict for the last of four single-threaded workers. Each of the others computes 10 shards in one
+    /// Returns the verdict for the last of four single-threaded workers. Each of the others computes 10 rows in one
     /// second.
-    fn verdict_for(relative_throughput: u32, shards: u32, millis: u64) -> ThroughputVerdict {
+    fn verdict_for(relative_throughput: u32, rows: u64, millis: u64) -> ThroughputVerdict {
         let mut window = ThroughputWindow::default();
         for worker in 1..=3 {
             window.add(WorkerId(worker), 10, Millis(1_000));
         }
-        window.add(WorkerId(4), shards, Millis(millis));
+        window.add(WorkerId(4), rows, Millis(millis));
         assert!(window.record_step(Millis(1_000), 1, Millis(500)));
         let weight = |worker| {
             if worker == WorkerId(4) {

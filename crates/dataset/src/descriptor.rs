@@ -145,6 +145,19 @@ impl Dataset {
         rows_before(shards.start)..rows_before(shards.end)
     }
 
+    /// Returns the global index of the first row of each shard, followed by the number of rows.
+    pub fn shard_row_offsets(&self) -> Vec<u64> {
+        if !self.is_grouped() {
+            let rows = self.rows();
+            return (0..rows).step_by(self.shard_rows as usize).chain([rows]).collect();
+        }
+        let ends = self.units.iter().scan(0, |end, unit| {
+            *end += unit.rows;
+            Some(*end)
+        });
+        std::iter::once(0).chain(ends).collect()
+    }
+
     /// Returns the number of rows in `shard`, whose first row has the global index `first_row`.
     pub fn shard_row_count(&self, shard: u32, first_row: u64) -> u64 {
         match self.is_grouped() {
@@ -483,6 +496,7 @@ pub(crate) mod tests {
         assert_eq!((data.shard_row_range(1..3), data.shard_row_range(0..1), data.shard_row_range(2..9)), (15..27, 0..15, 18..27));
         assert_eq!((data.shard_row_count(1, 15), data.max_shard_rows()), (3, 15));
         let plain = dataset(&[15, 3, 9], 10);
+        assert_eq!((data.shard_row_offsets(), plain.shard_row_offsets()), (vec![0, 15, 18, 27], vec![0, 10, 20, 27]));
         assert_eq!((plain.shard_row_range(1..3), plain.shard_row_range(7..9), plain.shard_row_count(2, 20)), (10..27, 27..27, 7));
         assert_ne!(Dataset { query_id_column: Some("q".into()), ..plain.clone() }.fingerprint(), plain.fingerprint());
     }

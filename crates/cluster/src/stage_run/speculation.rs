@@ -16,35 +16,52 @@ use crate::lease::{StepRun, WorkerStepStats};
 use crate::membership::WorkerMembership;
 use crate::placement::WorkerWeights;
 use crate::scheduling_note::{DisplayShards, SchedulingNoteKind};
-use crate::stage::push_merged;
+use crate::stage::{count_shards, push_merged};
 use crate::throughput::{FULL_THROUGHPUT, ThroughputVerdict, fixed_point_ratio};
 
 /// Factor by which the straggler threshold is relaxed when few workers have finished, or when a worker has to read
 /// uncached units and the others do not.
 const GRACE_FACTOR: u64 = 2;
+/// The largest factor by which a worker with more rows than the others may take longer. The time of a tiny share is
+/// mostly overhead, and says little about that of a large one.
+const MAX_LOAD_RATIO: u64 = 16;
 
 impl StageRun {
     /// Leases the outstanding shards of stragglers to idle workers as well, if `SchedulingOptions::speculate` is set.
     ///
-    /// A worker is a straggler if its last assignment is older than [`Self::straggler_threshold`]. The threshold is
-    /// doubled for a worker that has to read uncached units, unless all workers do.
+    /// A worker is a straggler if its last assignment is older than `straggler_threshold_percent` of its expected time,
+    /// but at least `min_straggler_time`, multiplied by the number of concurrent stages. Its expected time is
+    /// [`Self::baseline_time`], or proportionally more if its load is above the median. The threshold is doubled for a
+    /// worker that has to read uncached units, unless all workers do.
     pub fn speculate_on_stragglers(&mut self, cx: &mut SchedulingContext) {
         let Some(step) = self.step.as_ref().filter(|step| !step.is_complete()) else { return };
         let stats: Vec<WorkerStepStats> = step.worker_stats().collect();
-        let Some(threshold) = self.straggler_threshold(&stats, cx) else { return };
+        let Some(baseline) = self.baseline_time(&stats) else { return };
+        let threshold = |expected_millis: u64| {
+            let limit = expected_millis * u64::from(cx.options.straggler_threshold_percent) / 100;
+            limit.max(cx.options.min_straggler_time.0) * u64::from(cx.concurrent_stages)
+        };
+        // No worker can be late yet, so the loads are not needed.
+        if cx.now.since(step.started_at).0 <= threshold(baseline.0) {
+            return;
+        }
+        let median_load = self.median_load(&stats, cx.workers);
+        let expected_millis = |worker: WorkerId| {
+            baseline.0 * self.load(worker, cx.workers).clamp(median_load, MAX_LOAD_RATIO * median_load) / median_load
+        };
         let is_isolating =
             |worker: &WorkerId| cx.workers.reserved().get(worker).is_some_and(|reservation| reservation.shard.is_some());
         let grace =
             |worker: &WorkerId| if self.cold_workers.contains(worker) && !self.all_cold(&stats) { GRACE_FACTOR } else { 1 };
         let is_straggler = |stat: &&WorkerStepStats| {
             stat.outstanding > 0
-                && cx.now.since(stat.last_assigned).0 > threshold.0 * grace(&stat.worker)
+                && cx.now.since(stat.last_assigned).0 > threshold(expected_millis(stat.worker)) * grace(&stat.worker)
                 && !is_isolating(&stat.worker)
         };
         let stragglers: Vec<WorkerStepStats> =
             stats.iter().filter(|_| cx.options.speculate).filter(is_straggler).copied().collect();
         // Deferred shards are those that no worker could take when they were due to be assigned.
-        let are_deferred_overdue = step.has_deferred() && cx.now.since(step.started_at) > threshold;
+        let are_deferred_overdue = step.has_deferred();
         if stragglers.is_empty() && !are_deferred_overdue {
             return;
         }
@@ -60,12 +77,9 @@ impl StageRun {
         self.grant_speculative_leases(&stragglers, &helpers, cx);
     }
 
-    /// Returns the time after which a worker is a straggler, or `None` if there is no baseline yet.
-    ///
-    /// The baseline is the median time of the workers that have finished or, if fewer than half have, twice the median
-    /// of the last step. The threshold is `straggler_threshold_percent` of the baseline but at least
-    /// `min_straggler_time`, multiplied by the number of concurrent stages. Workers that had no work do not count.
-    fn straggler_threshold(&self, stats: &[WorkerStepStats], cx: &SchedulingContext) -> Option<Millis> {
+    /// Returns the median time of the workers that have finished or, if fewer than half have, twice the median of the
+    /// last step. Workers that had no work do not count. Returns `None` if there is no baseline yet.
+    fn baseline_time(&self, stats: &[WorkerStepStats]) -> Option<Millis> {
         let working = || stats.iter().filter(|stat| !stat.had_no_work);
         let mut times: Vec<u64> = working().filter_map(completion_time).map(|time| time.0).collect();
         times.sort_unstable();
@@ -75,8 +89,21 @@ impl StageRun {
             finished_count if finished_count * 2 >= working().count() => Some(times[(finished_count - 1) / 2]),
             _ => self.typical_step_time.map(|baseline| baseline.0 * GRACE_FACTOR),
         };
-        let limit = baseline? * u64::from(cx.options.straggler_threshold_percent) / 100;
-        Some(Millis(limit.max(cx.options.min_straggler_time.0) * u64::from(cx.concurrent_stages)))
+        baseline.map(Millis)
+    }
+
+    /// Returns the number of rows that the layout gives a worker, divided by the threads that its shards can occupy.
+    fn load(&self, worker: WorkerId, workers: &WorkerMembership) -> u64 {
+        let Some(ranges) = self.layout.get(&worker) else { return 0 };
+        self.count_rows(ranges).div_ceil(count_shards(ranges).min(workers.threads(worker)).max(1).into())
+    }
+
+    /// Returns the median load of the workers that have work in this step, and at least 1.
+    fn median_load(&self, stats: &[WorkerStepStats], workers: &WorkerMembership) -> u64 {
+        let working = stats.iter().filter(|stat| !stat.had_no_work);
+        let mut loads: Vec<u64> = working.map(|stat| self.load(stat.worker, workers)).filter(|load| *load > 0).collect();
+        loads.sort_unstable();
+        loads.get(loads.len().saturating_sub(1) / 2).copied().unwrap_or(1)
     }
 
     /// Returns whether every worker has to read uncached units, in which case their times are comparable.
@@ -175,8 +202,9 @@ impl StageRun {
                 ));
             } else if completed_single_assignment(stat)
                 && let Some(time) = completion_time(stat)
+                && let Some(ranges) = self.layout.get(&stat.worker).filter(|ranges| count_shards(ranges) == stat.granted)
             {
-                self.throughput_window.add(stat.worker, stat.granted, time);
+                self.throughput_window.add(stat.worker, self.count_rows(ranges), time);
             }
         }
         if self.throughput_window.record_step(cx.now.since(step.started_at), cx.concurrent_stages, cx.options.throughput_window) {
@@ -314,6 +342,36 @@ mod tests {
         fixture.check(1_000, &[]);
         fixture.check(1_001, &["1: [6..7]", "3: [7..8]"]);
         fixture.check(9_000, &[]);
+    }
+
+    /// Returns a stage with two workers. The first has 131,072 rows, and the second finished its rows after 200 ms.
+    fn with_a_smaller_last_share(rows: u64) -> Fixture {
+        let mut fixture = Fixture::new(2);
+        fixture.run.row_offsets = vec![0, 65_536, 131_072, 131_072 + rows / 2, 131_072 + rows];
+        fixture.deliver(2, 200);
+        fixture
+    }
+
+    #[test]
+    fn a_worker_with_more_rows_gets_proportionally_more_time() {
+        let mut fixture = with_a_smaller_last_share(32_768);
+        fixture.check(1_600, &[]);
+        fixture.check(1_601, &["2: [0..2]"]);
+    }
+
+    #[test]
+    fn a_tiny_share_does_not_prevent_speculation() {
+        let mut fixture = with_a_smaller_last_share(2);
+        fixture.check(6_400, &[]);
+        fixture.check(6_401, &["2: [0..2]"]);
+    }
+
+    #[test]
+    fn a_worker_with_more_rows_is_not_judged_slow() {
+        let mut fixture = with_a_smaller_last_share(32_768);
+        fixture.deliver(1, 800);
+        let steady = [1, 2].map(|worker| (WorkerId(worker), ThroughputVerdict::Steady));
+        fixture.run_at(60_000, |run, cx| assert_eq!(run.record_step_timings(cx), steady));
     }
 
     #[test]

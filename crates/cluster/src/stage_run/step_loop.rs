@@ -124,7 +124,7 @@ impl StageRun {
         // All members have run the same steps, so the loop is compared like one long step.
         let mut window = ThroughputWindow::default();
         for (worker, ranges) in &self.layout {
-            window.add(*worker, count_shards(ranges), run.busy.get(worker).copied().unwrap_or_default());
+            window.add(*worker, self.count_rows(ranges), run.busy.get(worker).copied().unwrap_or_default());
         }
         let longest = run.busy.values().copied().max().unwrap_or_default();
         let is_measured = window.record_step(longest, cx.concurrent_stages, cx.options.throughput_window) && cx.options.speculate;
