@@ -116,15 +116,14 @@ impl SimdKernel for AssignKernel<'_> {
             let mut clusters = [0; TILE_ROWS];
             if is_assigned {
                 clusters[..rows.len()].copy_from_slice(&self.cache.bounds.clusters[rows.clone()]);
+            } else if keeps_bounds {
+                clusters = self.cache.bounds.search_rows(self.search, tile, rows.clone());
             } else {
-                let nearest = self.search.find_nearest(tile);
-                clusters = nearest.clusters;
-                if keeps_bounds {
-                    self.cache.bounds.store(rows.clone(), &nearest);
-                }
+                clusters = self.search.find_nearest(tile, None);
             }
-            let weights = weights.map_or(&[1.0; TILE_ROWS][..rows.len()], |weights| &weights[rows.clone()]);
-            sums.add_rows::<V>(tile, &clusters[..rows.len()], weights);
+            let row_weights = weights.map(|weights| &weights[rows.clone()]);
+            let weights = row_weights.unwrap_or(&[1.0; TILE_ROWS][..rows.len()]);
+            sums.add_rows::<V>(tile, &clusters[..rows.len()], row_weights);
             clusters.iter().zip(weights).for_each(|(cluster, weight)| assignment.weights[*cluster as usize] += weight);
             if self.cache.total_squares.is_none() {
                 squared_norms(tile).iter().zip(weights).for_each(|(norm, weight)| total_squares += weight * norm);
@@ -166,8 +165,7 @@ impl AssignKernel<'_> {
                 }
                 gathered.iter_mut().zip(&*tile).for_each(|(out, values)| out[position] = values[source]);
             }
-            let nearest = self.search.find_nearest(gathered);
-            self.cache.bounds.store(batch.iter().map(|row| *row as usize), &nearest);
+            self.cache.bounds.search_rows(self.search, gathered, batch.iter().map(|row| *row as usize));
         }
         true
     }
@@ -235,9 +233,10 @@ impl SimdKernel for SumKernel<'_> {
         let mut total_squares = 0.0;
         for (first_row, clusters) in (0..).step_by(TILE_ROWS).zip(self.clusters.chunks(TILE_ROWS)) {
             reader.read::<V>(first_row, tile);
-            let weights = &weights.map_or(&[1.0; TILE_ROWS][..], |weights| &weights[first_row..])[..clusters.len()];
-            sums.add_rows::<V>(tile, clusters, weights);
+            let row_weights = weights.map(|weights| &weights[first_row..][..clusters.len()]);
+            let weights = row_weights.unwrap_or(&[1.0; TILE_ROWS][..clusters.len()]);
             squared_norms(tile).iter().zip(weights).for_each(|(norm, weight)| total_squares += weight * norm);
+            sums.add_rows::<V>(tile, clusters, row_weights);
         }
         (sums.points().flatten().copied().collect(), total_squares)
     }

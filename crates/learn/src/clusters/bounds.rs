@@ -6,7 +6,8 @@
 //! searched.
 
 use super::distances::squared_distance;
-use super::nearest::{CenterSearch, NearestCenters};
+use super::nearest::{CenterSearch, SquaredDistanceBounds};
+use super::tile::{TILE_ROWS, Tile};
 
 /// The relative amount by which a bound is loosened, to cover the rounding to `f32`.
 const SLACK: f64 = 1e-6;
@@ -62,17 +63,19 @@ impl DistanceBounds {
         unresolved
     }
 
-    /// Stores the result of a search for these rows.
+    /// Searches a tile that holds these rows, stores their centers and bounds, and returns the centers.
     #[inline(always)]
-    pub fn store(&mut self, rows: impl Iterator<Item = usize>, nearest: &NearestCenters) {
-        let mut upper = nearest.upper_bounds;
-        let mut lower = nearest.lower_bounds;
+    pub fn search_rows(&mut self, search: &mut CenterSearch, tile: &Tile, rows: impl Iterator<Item = usize>) -> [u32; TILE_ROWS] {
+        let mut bounds = SquaredDistanceBounds::default();
+        let clusters = search.find_nearest(tile, Some(&mut bounds));
+        let SquaredDistanceBounds { mut upper, mut lower } = bounds;
         upper.iter_mut().chain(&mut lower).for_each(|bound| *bound = bound.sqrt());
         for (position, row) in rows.enumerate() {
-            self.clusters[row] = nearest.clusters[position];
+            self.clusters[row] = clusters[position];
             self.upper[row] = round_up(upper[position]);
             self.lower[row] = round_down(lower[position]);
         }
+        clusters
     }
 }
 

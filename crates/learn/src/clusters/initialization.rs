@@ -8,8 +8,6 @@ use sheaf_numeric::math;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::philox::RandomStream;
 
-use super::distances::squared_distance;
-
 /// The approximate budget of arithmetic operations for one assignment pass of all attempts. Larger problems get fewer
 /// attempts.
 const OPERATION_BUDGET: usize = 1 << 29;
@@ -23,22 +21,21 @@ const REFINEMENT_ITERATIONS: usize = 10;
 /// Spirakis, "Weighted random sampling with a reservoir", 2006). The sample does not depend on how the rows are
 /// partitioned.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct WeightedReservoir {
+pub(super) struct WeightedReservoir<P = Vec<f64>> {
     #[serde(rename = "most")]
     capacity: u32,
     /// Key and point, ascending by key.
-    points: Vec<(f64, Vec<f64>)>,
+    points: Vec<(f64, P)>,
 }
 
-impl WeightedReservoir {
+impl WeightedReservoir<usize> {
     pub(super) fn new(capacity: usize) -> Self {
         Self { capacity: capacity as u32, points: Vec::new() }
     }
 
-    /// Adds a row to the sample if its key is among the smallest. `uniform` is a random number in [0, 1), and `point`
-    /// is called only if the row is sampled.
+    /// Adds a row to the sample if its key is among the smallest. `uniform` is a random number in [0, 1).
     #[inline(always)]
-    pub(super) fn add_row(&mut self, weight: f64, uniform: f64, point: impl FnOnce() -> Vec<f64>) {
+    pub(super) fn add_row(&mut self, weight: f64, uniform: f64, row: usize) {
         let is_full = self.points.len() == self.capacity as usize;
         // Because −ln(1 − u) ≥ u, most rows can be rejected without computing a logarithm.
         if is_full && self.points.last().is_some_and(|(last, _)| *last * weight < uniform * (1.0 - 1e-9)) {
@@ -50,10 +47,18 @@ impl WeightedReservoir {
             return;
         }
         let position = self.points.partition_point(|(other, _)| *other <= key);
-        self.points.insert(position, (key, point()));
+        self.points.insert(position, (key, row));
         self.points.truncate(self.capacity as usize);
     }
 
+    /// Replaces each sampled row with its point.
+    pub(super) fn read_points(self, read_point: impl Fn(usize) -> Vec<f64>) -> WeightedReservoir {
+        let points = self.points.into_iter().map(|(key, row)| (key, read_point(row))).collect();
+        WeightedReservoir { capacity: self.capacity, points }
+    }
+}
+
+impl WeightedReservoir {
     /// Returns the sampled points, concatenated.
     pub(super) fn into_points(self) -> Vec<f64> {
         self.points.into_iter().flat_map(|(_, point)| point).collect()
@@ -71,7 +76,10 @@ impl MergeablePartial for WeightedReservoir {
 
 /// Weighted points to be clustered.
 struct WeightedPoints<'a> {
+    /// The concatenated points.
     coordinates: &'a [f64],
+    /// The same values, with those of each feature concatenated.
+    columns: &'a [f64],
     weights: &'a [f64],
     width: usize,
 }
@@ -98,6 +106,7 @@ pub(crate) fn choose_initial_centers(
     let used_features: Vec<usize> = (0..width).filter(is_used).collect();
     let compact: Vec<f64> =
         points.chunks_exact(width).flat_map(|point| used_features.iter().map(|feature_index| point[*feature_index])).collect();
+    let columns: Vec<f64> = used_features.iter().flat_map(|index| points[*index..].iter().step_by(width).copied()).collect();
     let expand = |centers: Vec<f64>| {
         let mut out = vec![0.0; k * width];
         for (out, center) in out.chunks_exact_mut(width).zip(centers.chunks_exact(used_features.len())) {
@@ -105,7 +114,7 @@ pub(crate) fn choose_initial_centers(
         }
         out
     };
-    let points = WeightedPoints { coordinates: &compact, weights, width: used_features.len() };
+    let points = WeightedPoints { coordinates: &compact, columns: &columns, weights, width: used_features.len() };
     let attempts = (OPERATION_BUDGET / (weights.len() * k * width).max(1)).clamp(starts, MAX_ATTEMPTS.max(starts));
     let mut results: Vec<(f64, Vec<f64>)> = (0..attempts as u64).map(|attempt| points.cluster(k, seed, attempt)).collect();
     results.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -121,8 +130,13 @@ pub(super) fn move_to_means(points: &mut [f64], sums: &[f64], weights: &[f64], w
 }
 
 impl WeightedPoints<'_> {
-    fn iter(&self) -> impl Iterator<Item = (&[f64], f64)> {
-        self.coordinates.chunks_exact(self.width).zip(self.weights.iter().copied())
+    /// Returns the squared distance from each point to `center`. The points' sums are independent, so they vectorize.
+    fn squared_distances(&self, center: &[f64]) -> Vec<f64> {
+        let mut squares = vec![0.0; self.weights.len()];
+        for (values, coordinate) in self.columns.chunks_exact(self.weights.len()).zip(center) {
+            squares.iter_mut().zip(values).for_each(|(square, x)| *square += (x - coordinate) * (x - coordinate));
+        }
+        squares
     }
 
     /// Runs k-means++ and a few Lloyd iterations. Returns the weighted sum of squared distances, and the centers.
@@ -146,14 +160,16 @@ impl WeightedPoints<'_> {
     /// total weight of its points.
     fn assign(&self, centers: &[f64]) -> (f64, Vec<f64>, Vec<f64>) {
         let (mut total, mut sums, mut weights) = (0.0, vec![0.0; centers.len()], vec![0.0; centers.len() / self.width]);
-        for (point, weight) in self.iter() {
-            let (mut nearest, mut min_distance) = (0, f64::INFINITY);
-            for (center, other) in centers.chunks_exact(self.width).enumerate() {
-                let distance = squared_distance(point, other);
-                if distance < min_distance {
-                    (nearest, min_distance) = (center, distance);
+        let mut nearest_centers = vec![(0, f64::INFINITY); self.weights.len()];
+        for (index, center) in centers.chunks_exact(self.width).enumerate() {
+            for (nearest, distance) in nearest_centers.iter_mut().zip(self.squared_distances(center)) {
+                if distance < nearest.1 {
+                    *nearest = (index, distance);
                 }
             }
+        }
+        let points = self.coordinates.chunks_exact(self.width).zip(self.weights);
+        for ((point, weight), (nearest, min_distance)) in points.zip(nearest_centers) {
             total += weight * min_distance;
             weights[nearest] += weight;
             sums[nearest * self.width..(nearest + 1) * self.width].iter_mut().zip(point).for_each(|(s, x)| *s += weight * x);
@@ -187,12 +203,10 @@ impl WeightedPoints<'_> {
                     (0..nearest_squares.len()).max_by(|a, b| sampling_weight(*a).total_cmp(&sampling_weight(*b))).unwrap_or(0)
                 });
                 let point = &self.coordinates[index * self.width..(index + 1) * self.width];
-                let updated_square = |(other, nearest_squares): (&[f64], &f64)| {
-                    let square = squared_distance(point, other);
-                    if center == 0 || square < *nearest_squares { square } else { *nearest_squares }
-                };
+                let updated_square =
+                    |(square, nearest): (f64, &f64)| if center == 0 || square < *nearest { square } else { *nearest };
                 let squares: Vec<f64> =
-                    self.coordinates.chunks_exact(self.width).zip(&nearest_squares).map(updated_square).collect();
+                    self.squared_distances(point).into_iter().zip(&nearest_squares).map(updated_square).collect();
                 let potential: f64 = squares.iter().zip(self.weights).map(|(s, w)| s * w).sum();
                 if best_trial.as_ref().is_none_or(|(best, ..)| potential < *best) {
                     best_trial = Some((potential, index, squares));
@@ -216,8 +230,8 @@ mod tests {
         let sample_rows = |rows: std::ops::Range<usize>| {
             let mut reservoir = WeightedReservoir::new(5);
             let stream = RandomStream::new(1, "test", 0, 0);
-            rows.for_each(|row| reservoir.add_row((row % 3) as f64, stream.uniform(row as u128), || vec![row as f64]));
-            reservoir
+            rows.for_each(|row| reservoir.add_row((row % 3) as f64, stream.uniform(row as u128), row));
+            reservoir.read_points(|row| vec![row as f64])
         };
         let unsplit = sample_rows(0..100).into_points();
         for cut in [1, 40, 99] {

@@ -240,8 +240,14 @@ impl KMeans {
         let stream = RandomStream::new(self.seed, "k-means", u64::from(round), u64::from(shard.index));
         let sample_size = if round == 0 { 1 } else { OVERSAMPLING * self.k };
         let width = space.width();
+        let weight = |row: usize| weights.map_or(1.0, |weights| weights[row]);
+        let mut reservoir = WeightedReservoir::new(sample_size);
+        for (row, bits) in generate_bits(stream, design.rows as u32).into_iter().enumerate() {
+            let squared_distance = if round == 0 { 1.0 } else { shard_state.squared_distances[row] };
+            reservoir.add_row(weight(row) * squared_distance, uniform(bits), row);
+        }
         let mut sample = CandidateSample {
-            reservoir: WeightedReservoir::new(sample_size),
+            reservoir: reservoir.read_points(|row| space.read_point(self.simd_level, &design, row)),
             rows: design.rows as u64,
             weight: 0.0,
             sums: vec![0.0; width],
@@ -249,13 +255,6 @@ impl KMeans {
             invalid_values: vec![0; width],
             invalid_weights: 0,
         };
-        let weight = |row: usize| weights.map_or(1.0, |weights| weights[row]);
-        for (row, bits) in generate_bits(stream, design.rows as u32).into_iter().enumerate() {
-            let squared_distance = if round == 0 { 1.0 } else { shard_state.squared_distances[row] };
-            sample
-                .reservoir
-                .add_row(weight(row) * squared_distance, uniform(bits), || space.read_point(self.simd_level, &design, row));
-        }
         if round > 0 {
             return Ok(KMeansPartial::Candidates(Box::new(sample)));
         }

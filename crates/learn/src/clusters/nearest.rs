@@ -21,14 +21,13 @@ pub(super) struct CenterSearch {
     screen: CenterScreen,
 }
 
-/// The result of a search, for each row of a tile.
-pub(super) struct NearestCenters {
-    /// The nearest center. It is 0 if no distance is finite.
-    pub clusters: [u32; TILE_ROWS],
-    /// An upper bound on the true squared distance to that center, or NaN.
-    pub upper_bounds: [f64; TILE_ROWS],
-    /// A lower bound on the true squared distance to every other center, or NaN.
-    pub lower_bounds: [f64; TILE_ROWS],
+/// Bounds on the true squared distances, for each row of a tile.
+#[derive(Default)]
+pub(super) struct SquaredDistanceBounds {
+    /// An upper bound for the nearest center, or NaN.
+    pub upper: [f64; TILE_ROWS],
+    /// A lower bound for every other center, or NaN.
+    pub lower: [f64; TILE_ROWS],
 }
 
 impl CenterSearch {
@@ -40,10 +39,10 @@ impl CenterSearch {
         Self { simd_level, screen: CenterScreen::new(&centers, &half_norms), centers, half_norms, max_squared_norm }
     }
 
-    /// Returns the nearest center of each row.
+    /// Returns the nearest center of each row, or 0 if no distance is finite. Also fills `bounds`, if they are given.
     #[inline(always)]
-    pub fn find_nearest(&mut self, tile: &Tile) -> NearestCenters {
-        self.simd_level.run(SearchKernel { tile: &tile[..self.centers.width], search: self })
+    pub fn find_nearest(&mut self, tile: &Tile, bounds: Option<&mut SquaredDistanceBounds>) -> [u32; TILE_ROWS] {
+        self.simd_level.run(SearchKernel { tile: &tile[..self.centers.width], search: self, bounds })
     }
 
     /// Returns an upper bound on the rounding error of the `f64` squared distances of a row with this ‖x‖².
@@ -67,7 +66,12 @@ impl CenterSearch {
 
     /// Decides the rows that screening has left in doubt, by their `f64` distances to the remaining centers.
     #[inline(always)]
-    fn resolve_doubts(&self, tile: &Tile, screened: &ScreenedTile, nearest: &mut NearestCenters) {
+    fn resolve_doubts(
+        &self,
+        tile: &Tile,
+        screened: &ScreenedTile,
+        mut bounds: Option<&mut SquaredDistanceBounds>,
+    ) -> [u32; TILE_ROWS] {
         let norms = squared_norms(tile);
         let mut lowest = LowestTwo::new(f64::INFINITY);
         let centers = self.centers.points().zip(&self.half_norms).zip(self.screen.scores());
@@ -87,13 +91,17 @@ impl CenterSearch {
             }
             lowest.add(index, &to_squared_distances(&norms, products));
         }
+        let mut clusters = screened.clusters;
         for row in (0..TILE_ROWS).filter(|row| !screened.is_certain(*row)) {
-            let error = self.rounding_error(norms[row]);
-            nearest.clusters[row] = lowest.centers[row];
-            nearest.upper_bounds[row] = lowest.best[row] + error;
-            // The centers that were skipped have scores above the cutoff.
-            nearest.lower_bounds[row] = (lowest.second[row] - error).min(screened.lower_bound(row, screened.cutoffs[row]));
+            clusters[row] = lowest.centers[row];
+            if let Some(bounds) = &mut bounds {
+                let error = self.rounding_error(norms[row]);
+                bounds.upper[row] = lowest.best[row] + error;
+                // The centers that were skipped have scores above the cutoff.
+                bounds.lower[row] = (lowest.second[row] - error).min(screened.lower_bound(row, screened.cutoffs[row]));
+            }
         }
+        clusters
     }
 }
 
@@ -101,26 +109,26 @@ impl CenterSearch {
 struct SearchKernel<'a> {
     search: &'a mut CenterSearch,
     tile: &'a Tile,
+    bounds: Option<&'a mut SquaredDistanceBounds>,
 }
 
 impl SimdKernel for SearchKernel<'_> {
-    type Output = NearestCenters;
+    type Output = [u32; TILE_ROWS];
 
     #[inline(always)]
-    fn run<V: SimdVector>(self) -> NearestCenters {
+    fn run<V: SimdVector>(mut self) -> [u32; TILE_ROWS] {
         let screened = self.search.screen.screen::<V::F32>(self.tile);
-        let mut nearest =
-            NearestCenters { clusters: screened.clusters, upper_bounds: [0.0; TILE_ROWS], lower_bounds: [0.0; TILE_ROWS] };
+        if let Some(bounds) = &mut self.bounds {
+            for row in 0..TILE_ROWS {
+                bounds.upper[row] = screened.upper_bound(row);
+                bounds.lower[row] = screened.lower_bound(row, screened.second_scores[row]);
+            }
+        }
         let mut is_certain = true;
         for row in 0..TILE_ROWS {
-            nearest.upper_bounds[row] = screened.upper_bound(row);
-            nearest.lower_bounds[row] = screened.lower_bound(row, screened.second_scores[row]);
             is_certain &= screened.is_certain(row);
         }
-        if !is_certain {
-            self.search.resolve_doubts(self.tile, &screened, &mut nearest);
-        }
-        nearest
+        if is_certain { screened.clusters } else { self.search.resolve_doubts(self.tile, &screened, self.bounds) }
     }
 }
 
@@ -170,10 +178,14 @@ impl<F: FnMut(usize, &[u32], &[f64])> SimdKernel for NearestDistanceKernel<'_, F
         let tile = &mut *create_tile(width);
         let centers = &mut *create_tile(width);
         let reader = BlockReader::new(self.space, self.design, self.origin);
+        let mut clusters = [0; TILE_ROWS];
         for first_row in (0..self.design.rows).step_by(TILE_ROWS) {
             reader.read::<V>(first_row, tile);
-            let clusters = self.search.find_nearest(tile).clusters;
-            self.search.centers.gather::<V>(&clusters, centers);
+            // The first round has a single candidate, which is the nearest in every tile.
+            if first_row == 0 || self.search.centers.count > 1 {
+                clusters = self.search.find_nearest(tile, None);
+                self.search.centers.gather::<V>(&clusters, centers);
+            }
             let mut products = [0.0; TILE_ROWS];
             for row in 0..TILE_ROWS {
                 products[row] = self.search.half_norms[clusters[row] as usize];

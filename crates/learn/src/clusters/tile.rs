@@ -128,24 +128,29 @@ impl ClusterTable {
     /// Adds the weighted point of each row to the point of its cluster, in the order of the rows. The tile may have
     /// more rows than `clusters` and `weights`.
     #[inline(always)]
-    pub(super) fn add_rows<V: SimdVector>(&mut self, tile: &Tile, clusters: &[u32], weights: &[f64]) {
-        let mut starts = [self.count * self.stride; TILE_ROWS];
-        starts.iter_mut().zip(clusters).for_each(|(start, cluster)| *start = *cluster as usize * self.stride);
+    pub(super) fn add_rows<V: SimdVector>(&mut self, tile: &Tile, clusters: &[u32], weights: Option<&[f64]>) {
         let mut tile_weights = [0.0; TILE_ROWS];
-        tile_weights.iter_mut().zip(weights).for_each(|(out, weight)| *out = *weight);
-        let blocks = &mut *self.blocks;
+        tile_weights.iter_mut().zip(weights.unwrap_or_default()).for_each(|(out, weight)| *out = *weight);
         assert!(clusters.iter().copied().fold(0, u32::max) as usize <= self.count && tile.len() <= self.stride * LANES);
-        for (row_part, starts) in starts.chunks_exact(V::WIDTH).enumerate() {
-            let weights = load_rows::<V>(&tile_weights, row_part);
+        let blocks = self.blocks.as_mut_ptr();
+        let mut points = [blocks.wrapping_add(self.count * self.stride); TILE_ROWS];
+        for (point, cluster) in points.iter_mut().zip(clusters) {
+            *point = blocks.wrapping_add(*cluster as usize * self.stride);
+        }
+        for (row_part, points) in points.chunks_exact(V::WIDTH).enumerate() {
             for (feature_part, features) in tile.chunks_exact(V::WIDTH).enumerate() {
-                let mut square = [weights; MAX_WIDTH];
+                let mut square = [V::splat(0.0); MAX_WIDTH];
                 for feature in 0..V::WIDTH {
-                    square[feature] = weights.times(load_rows(&features[feature], row_part));
+                    square[feature] = load_rows(&features[feature], row_part);
+                }
+                if weights.is_some() {
+                    let weights = load_rows::<V>(&tile_weights, row_part);
+                    square[..V::WIDTH].iter_mut().for_each(|values| *values = weights.times(*values));
                 }
                 V::transpose(&mut square);
                 for row in 0..V::WIDTH {
                     // SAFETY: as asserted, the table has a point for the cluster, with all features of the tile.
-                    let sums = unsafe { blocks.get_unchecked_mut(starts[row] + feature_part / V::PARTS) };
+                    let sums = unsafe { &mut *points[row].add(feature_part / V::PARTS) };
                     V::load(sums, feature_part % V::PARTS).plus(square[row]).store(sums, feature_part % V::PARTS);
                 }
             }

@@ -5,7 +5,7 @@ use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, Enco
 use sheaf_numeric::philox::RandomStream;
 
 use super::*;
-use crate::clusters::nearest::update_nearest;
+use crate::clusters::nearest::{SquaredDistanceBounds, update_nearest};
 use crate::clusters::screening::CenterScreen;
 
 /// The last tile is incomplete.
@@ -325,13 +325,15 @@ fn search_bounds_enclose_the_true_distances() {
         let centers = &data.points[..12];
         let points: Vec<_> = data.points[..TILE_ROWS].iter().map(|point| subtract(point, &data.origin)).collect();
         for level in SimdLevel::available() {
-            let nearest = CenterSearch::new(level, &centers.concat(), &data.origin).find_nearest(&to_tile(&points));
+            let mut search = CenterSearch::new(level, &centers.concat(), &data.origin);
+            let mut bounds = SquaredDistanceBounds::default();
+            let clusters = search.find_nearest(&to_tile(&points), Some(&mut bounds));
             for (index, center) in centers.iter().enumerate() {
                 for (row, point) in points.iter().enumerate() {
                     let square: f64 = subtract(point, &subtract(center, &data.origin)).iter().map(|x| x * x).sum();
-                    let is_outside = match nearest.clusters[row] as usize == index {
-                        true => square > nearest.upper_bounds[row],
-                        false => square < nearest.lower_bounds[row],
+                    let is_outside = match clusters[row] as usize == index {
+                        true => square > bounds.upper[row],
+                        false => square < bounds.lower[row],
                     };
                     assert!(!is_outside, "{name}, row {row}, center {index}, {}", level.name());
                 }
