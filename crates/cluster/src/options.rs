@@ -30,7 +30,7 @@ pub struct SchedulingOptions {
     /// lost.
     pub speculate: bool,
     /// A worker is a straggler once its shards have been outstanding for this percentage of the time that the other
-    /// workers needed for the step.
+    /// workers needed for the step. That time is scaled up for a worker with more rows per thread.
     #[serde(rename = "speculate_percent")]
     pub straggler_threshold_percent: u32,
     /// Minimum time before a worker can be considered a straggler.
