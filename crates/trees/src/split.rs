@@ -16,7 +16,7 @@ use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 use super::binned_tree::SplitRule;
 use super::bins::{BinMappers, FeatureBins};
 use super::gain_prefilter::GainPrefilter;
-use super::gradient_pair::{FeatureHistogram, GradientPair};
+use super::gradient_pair::{FeatureHistogram, GradientPair, pack_sums};
 use super::node_sums::NodeSums;
 use super::params::SplitRegularization;
 use super::split_gain::{FeatureSplit, NodeTotals, SplitEvaluator};
@@ -215,26 +215,19 @@ fn search_numeric(
     let has_missing = missing != [0; 2];
     // Putting all value bins on the left is only a split if missing values go right.
     let threshold_count = if has_missing { bin_count } else { bin_count - 1 };
-    let thresholds =
-        if random_bits.is_some() { 0..threshold_count } else { thresholds.start..thresholds.end.min(threshold_count) };
-    if thresholds.is_empty() {
-        return None;
-    }
-    let mut prefix = PrefixSums { gradient: [0.0; CELLS_PER_FEATURE], hessian: [0.0; CELLS_PER_FEATURE] };
-    simd_level.run(PrefixSumKernel { histogram, range: thresholds.clone(), out: &mut prefix });
     // With a random threshold, the direction of missing values is random too.
     let mut random_direction = None;
     // Select the thresholds to evaluate: one random threshold between the occupied bins, or all of them.
     let range = match random_bits {
         Some(bits) => {
-            let (hessian, non_missing_hessian) = (&prefix.hessian[..threshold_count], (evaluator.total[1] - missing[1]) as f64);
-            let first = hessian.iter().position(|&h| h > 0.0)?;
-            let end = hessian.iter().position(|&h| h == non_missing_hessian).unwrap_or(bin_count - 1);
+            let has_weight = |bin: &usize| histogram.bin_sums(*bin)[1] > 0;
+            let first = (0..threshold_count).find(has_weight)?;
+            let end = (0..bin_count).rfind(has_weight)?;
             let bin = random_threshold_bin(centers, [first, end], bits);
             random_direction = Some(random_missing_left(first < end, bits));
             bin..bin + 1
         }
-        None => thresholds,
+        None => thresholds.start..thresholds.end.min(threshold_count),
     };
     let mut best: Option<FeatureSplit> = None;
     for missing_goes_left in [false, true] {
@@ -245,8 +238,8 @@ fn search_numeric(
             break;
         }
         let extra_left = if missing_goes_left { missing } else { [0; 2] };
-        let scan = ThresholdScan { evaluator, prefix: &prefix, range: range.clone(), extra_left };
-        let Some((bin, gain)) = scan.best(simd_level, histogram, monotone) else { continue };
+        let scan = ThresholdScan { evaluator, histogram, range: range.clone(), extra_left };
+        let Some((bin, gain)) = scan.best(simd_level, monotone) else { continue };
         if best.is_none_or(|b| gain > b.gain) {
             let left = left_sums(histogram, bin + 1, extra_left);
             // If the node has no missing values, the default direction is the heavier child.
@@ -319,53 +312,6 @@ fn left_sums(histogram: FeatureHistogram<'_>, bin: usize, extra: GradientPair) -
     [prefix[0] + extra[0], prefix[1] + extra[1]]
 }
 
-/// The inclusive prefix sums of a feature's bins, as `f64`. Integers below 2⁵³ are exact, and so are their sums and
-/// differences.
-struct PrefixSums {
-    gradient: [f64; CELLS_PER_FEATURE],
-    hessian: [f64; CELLS_PER_FEATURE],
-}
-
-/// A SIMD kernel that computes the [`PrefixSums`] of one feature.
-struct PrefixSumKernel<'a> {
-    histogram: FeatureHistogram<'a>,
-    /// The bins whose prefix sums are needed.
-    range: Range<usize>,
-    out: &'a mut PrefixSums,
-}
-
-impl SimdKernel for PrefixSumKernel<'_> {
-    type Output = ();
-
-    #[inline(always)]
-    fn run<V: SimdVector>(self) {
-        let out = self.out;
-        match self.histogram {
-            FeatureHistogram::Packed(packed_cells) => {
-                let mut sums = [0u64; CELLS_PER_FEATURE];
-                let mut sum = packed_cells[..self.range.start].iter().copied().fold(0, u64::wrapping_add);
-                for (out, packed_cell) in sums[self.range.clone()].iter_mut().zip(&packed_cells[self.range]) {
-                    sum = sum.wrapping_add(*packed_cell);
-                    *out = sum;
-                }
-                // Unpack the sums: the gradient is in the high 32 bits, and the Hessian in the low 32 bits.
-                for (i, &sum) in sums.iter().enumerate() {
-                    out.gradient[i] = f64::from((sum >> 32) as i32);
-                    out.hessian[i] = f64::from(sum as u32);
-                }
-            }
-            FeatureHistogram::Wide(pairs) => {
-                let mut sum = [0i64; 2];
-                for (i, pair) in pairs.iter().enumerate().take(self.range.end) {
-                    sum = [sum[0] + pair[0], sum[1] + pair[1]];
-                    out.gradient[i] = sum[0] as f64;
-                    out.hessian[i] = sum[1] as f64;
-                }
-            }
-        }
-    }
-}
-
 /// Picks a random threshold bin between the first and last occupied bins, so that it separates them.
 ///
 /// It samples a value uniformly between their centers, and returns the last bin whose center does not exceed it (P.
@@ -388,17 +334,18 @@ pub fn random_missing_left(has_several_bins: bool, bits: u64) -> bool {
 /// those of [`SplitEvaluator::gain`] without constraints.
 struct ThresholdScan<'a> {
     evaluator: &'a SplitEvaluator,
-    prefix: &'a PrefixSums,
+    histogram: FeatureHistogram<'a>,
     range: Range<usize>,
     extra_left: GradientPair,
 }
 
 impl ThresholdScan<'_> {
     /// Returns the best threshold and its gain, preferring the first on a tie.
-    fn best(self, simd_level: SimdLevel, histogram: FeatureHistogram<'_>, monotone: i8) -> Option<(usize, f64)> {
-        let evaluator = self.evaluator;
-        // The vectorized scan does not support monotone constraints, leaf bounds or an L1 penalty.
-        if monotone == 0 && !evaluator.is_bounded() && evaluator.l1 == 0.0 {
+    fn best(self, simd_level: SimdLevel, monotone: i8) -> Option<(usize, f64)> {
+        let Self { evaluator, histogram, .. } = self;
+        // The vectorized scan does not support monotone constraints, leaf bounds or an L1 penalty, and does not pay off
+        // for a few thresholds.
+        if self.range.len() > LANES && monotone == 0 && !evaluator.is_bounded() && evaluator.l1 == 0.0 {
             return simd_level.run(self);
         }
         let mut best: Option<(usize, f64)> = None;
@@ -422,26 +369,46 @@ impl SimdKernel for ThresholdScan<'_> {
 
     #[inline(always)]
     fn run<V: SimdVector>(self) -> Self::Output {
-        let Self { evaluator, prefix, range, extra_left } = self;
-        let ([gradient_unit, hessian_unit], l2, min_hessian, parent_score) =
-            (evaluator.units, evaluator.l2, evaluator.min_hessian, evaluator.parent_score);
-        let ([total_gradient, total_hessian], [extra_gradient, extra_hessian]) =
-            (evaluator.total.map(|x| x as f64), extra_left.map(|x| x as f64));
-        // Compute the gain of every threshold. A threshold that leaves a child too small gets −∞.
-        let mut gains = [f64::NEG_INFINITY; CELLS_PER_FEATURE];
-        let gains = &mut gains[..range.len().next_multiple_of(LANES)];
-        // The compiler vectorizes a loop over chunks with gathers, so this one is flat.
-        let sums = prefix.gradient[range.start..].iter().zip(&prefix.hessian[range.start..]);
-        for (out, (gradient, hessian)) in gains.iter_mut().zip(sums) {
-            let (left_gradient, left_hessian) = (gradient + extra_gradient, hessian + extra_hessian);
-            let (right_gradient, right_hessian) = (total_gradient - left_gradient, total_hessian - left_hessian);
-            let (left, right) = (left_gradient * gradient_unit, right_gradient * gradient_unit);
+        let Self { evaluator, histogram, range, extra_left } = self;
+        let SplitEvaluator { units: [gradient_unit, hessian_unit], l2, min_hessian, parent_score, .. } = *evaluator;
+        // Integers below 2⁵³ are exact as `f64`, and so are their differences.
+        let [total_gradient, total_hessian] = evaluator.total.map(|x| x as f64);
+        // A threshold that leaves a child too small gets −∞.
+        let compute_gain = |left_gradient: f64, left_hessian: f64| {
+            let right_hessian = total_hessian - left_hessian;
+            let left = left_gradient * gradient_unit;
+            let right = (total_gradient - left_gradient) * gradient_unit;
             let gain = left * left / (left_hessian * hessian_unit + l2) + right * right / (right_hessian * hessian_unit + l2)
                 - parent_score;
-            *out = if (left_hessian >= min_hessian) & (right_hessian >= min_hessian) { gain } else { f64::NEG_INFINITY };
+            if (left_hessian >= min_hessian) & (right_hessian >= min_hessian) { gain } else { f64::NEG_INFINITY }
+        };
+        // The padding has no rows on the left, so it is never chosen.
+        let mut gains = [0.0; CELLS_PER_FEATURE];
+        let gains = &mut gains[..range.len().next_multiple_of(LANES)];
+        let mut left = left_sums(histogram, range.start, extra_left);
+        // The prefix sums are sequential, so they have a loop of their own. The gains then replace them.
+        match histogram {
+            FeatureHistogram::Packed(cells) => {
+                let mut sum = pack_sums(left);
+                for (out, cell) in gains.iter_mut().zip(&cells[range.clone()]) {
+                    sum = sum.wrapping_add(*cell);
+                    *out = f64::from_bits(sum);
+                }
+                for out in gains.iter_mut() {
+                    *out = compute_gain(f64::from((out.to_bits() >> 32) as i32), f64::from(out.to_bits() as u32));
+                }
+            }
+            FeatureHistogram::Wide(cells) => {
+                let mut hessians = [0.0; CELLS_PER_FEATURE];
+                for ((gradient, hessian), cell) in gains.iter_mut().zip(&mut hessians).zip(&cells[range.clone()]) {
+                    left = [left[0] + cell[0], left[1] + cell[1]];
+                    [*gradient, *hessian] = left.map(|x| x as f64);
+                }
+                for (out, hessian) in gains.iter_mut().zip(&hessians) {
+                    *out = compute_gain(*out, *hessian);
+                }
+            }
         }
-        // Exclude the thresholds outside `range`.
-        gains[range.len()..].fill(f64::NEG_INFINITY);
         // Find the maximum gain, and then the first threshold that has it.
         let mut max_gain = [f64::NEG_INFINITY; LANES];
         for gains in gains.as_chunks::<LANES>().0 {
