@@ -1,4 +1,4 @@
-//! Float parsing for string columns, with a word-at-a-time (SWAR) path for decimals of up to 16 characters.
+//! Float parsing for string columns, with a vectorized path for plain decimals of up to 16 characters.
 //!
 //! Such a number with a point has at most 15 digits, so its digits and its power of ten are exact as `f64`, and one division
 //! rounds correctly (Clinger's fast path). Arrow parses all other values.
@@ -10,12 +10,18 @@ use arrow::datatypes::Float64Type;
 use super::byte_masks::{digit_mask, equal_mask};
 
 const POWERS_OF_TEN: [f64; 16] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
+/// The number of values whose digits are extracted before they are converted together.
+const BLOCK_VALUES: usize = 64;
 
-/// Entry `n` selects the values of the last `n` ASCII digits in 16 little-endian bytes.
-static LAST_DIGITS: [u128; 17] = {
-    let (mut masks, mut count) = ([0; 17], 1);
+/// The values of 16 decimal digits, the most significant first.
+type Digits = [u8; 16];
+
+/// Entry `n` selects the values of the last `n` of 16 ASCII digits.
+static LAST_DIGITS: [Digits; 17] = {
+    let (mut masks, mut count) = ([[0; 16]; 17], 1);
     while count <= 16 {
-        masks[count] = u128::from_le_bytes([0x0f; 16]) << (128 - 8 * count);
+        masks[count] = masks[count - 1];
+        masks[count][16 - count] = 0x0f;
         count += 1;
     }
     masks
@@ -32,62 +38,78 @@ pub(super) fn parse_floats(strings: &StringArray) -> (Float64Array, Vec<usize>) 
         Some(existing) => nulls.append_buffer(existing),
         None => nulls.append_n_non_nulls(strings.len()),
     }
-    for (row, (value, ends)) in values.iter_mut().zip(offsets.windows(2)).enumerate() {
-        let short = parse_short_decimal(bytes, ends[0] as usize, ends[1] as usize);
-        if !matches!(short, Some((_, true))) {
-            other_rows.push(row);
-        }
-        if let Some((parsed, _)) = short {
-            *value = parsed;
-        } else if strings.is_valid(row) {
-            match Float64Type::parse(strings.value(row)) {
-                Some(parsed) => *value = parsed,
-                None => nulls.set_bit(row, false),
+    let mut digits = [[0; 16]; BLOCK_VALUES];
+    for (first_row, values) in (0..).step_by(BLOCK_VALUES).zip(values.chunks_mut(BLOCK_VALUES)) {
+        let fields = offsets[first_row..].iter().zip(&offsets[first_row + 1..]);
+        for (index, ((divisor, digits), (start, end))) in values.iter_mut().zip(&mut digits).zip(fields).enumerate() {
+            match extract_digits(bytes, *start as usize, *end as usize, digits) {
+                Some(power_of_ten) => *divisor = power_of_ten,
+                None => other_rows.push(first_row + index),
             }
+        }
+        divide_digits(&digits[..values.len()], values);
+    }
+    // The block has left arbitrary values in these rows.
+    for &row in &other_rows {
+        let parsed = strings.is_valid(row).then(|| Float64Type::parse(strings.value(row))).flatten();
+        values[row] = parsed.unwrap_or(0.0);
+        if parsed.is_none() {
+            nulls.set_bit(row, false);
         }
     }
     (Float64Array::new(values.into(), nulls.finish()), other_rows)
 }
 
-/// Parses `bytes[start..end]` if it is a short number such as `-12.5` or `12`, and `end` is at least 16. Also returns whether
-/// it is plain.
+/// Writes the digits of `bytes[start..end]` if it is a short, plain number such as `-12.5` or `12`, and `end` is above 16.
+/// Returns the signed power of ten by which they must be divided.
 #[inline(always)]
-fn parse_short_decimal(bytes: &[u8], start: usize, end: usize) -> Option<(f64, bool)> {
+fn extract_digits(bytes: &[u8], start: usize, end: usize, digits: &mut Digits) -> Option<f64> {
     let bytes = bytes.get(..end)?;
     let is_negative = *bytes.get(start)? == b'-';
     let length = end - start - usize::from(is_negative);
     if !(1..=16).contains(&length) {
         return None;
     }
-    let window = bytes.last_chunk::<16>()?;
-    let word = u128::from_le_bytes(*window);
-    let non_digits = (digit_mask(window) ^ 0xffff) & (0xffff_0000 >> length);
-    let (digits, scale) = if non_digits == 0 {
-        (word & LAST_DIGITS[length], 0)
-    } else {
-        let point = non_digits.trailing_zeros() as usize % 16;
-        if non_digits & (non_digits - 1) != 0 || window[point] != b'.' || length == 1 {
-            return None;
-        }
-        // Remove the point by moving the integer part one byte towards the end.
-        let fraction = LAST_DIGITS[15 - point];
-        ((word & fraction) | ((word << 8) & (LAST_DIGITS[length - 1] ^ fraction)), 15 - point)
-    };
-    let mantissa = combine_digits(digits as u64) * 100_000_000 + combine_digits((digits >> 64) as u64);
-    let magnitude = mantissa as i64 as f64 / POWERS_OF_TEN[scale];
-    // These are masks of bytes, because a branch on the first digit would be unpredictable.
+    let shifted: Digits = *bytes.last_chunk::<17>()?.first_chunk()?;
+    let window: Digits = *bytes.last_chunk()?;
+    // These are masks of bytes, because a branch on the first digit or on the point would be unpredictable.
     let first = 0x1_0000_u64 >> length;
-    let padded = ((equal_mask(window, b'0') & first) << 1) & (non_digits ^ 0xffff);
-    let outer_point = non_digits & (first | 0x8000);
-    Some((f64::from_bits(magnitude.to_bits() | u64::from(is_negative) << 63), padded | outer_point == 0))
+    let digit_bytes = digit_mask(&window);
+    let point = !digit_bytes & (0x1_0000 - first);
+    let leading_zero = (equal_mask(&window, b'0') & first) << 1 & digit_bytes;
+    let invalid_point = point & (point.wrapping_sub(1) | !equal_mask(&window, b'.') | first | 0x8000);
+    if leading_zero | invalid_point != 0 {
+        return None;
+    }
+    // Remove the point by moving the integer part one byte towards the end.
+    let scale = 15 - (point | 0x8000).trailing_zeros() as usize;
+    let unmoved = LAST_DIGITS[if point == 0 { length } else { scale }];
+    let moved = LAST_DIGITS[length - 1];
+    for index in 0..16 {
+        digits[index] = window[index] & unmoved[index] | shifted[index] & moved[index] & !unmoved[index];
+    }
+    Some(f64::from_bits(POWERS_OF_TEN[scale].to_bits() | u64::from(is_negative) << 63))
 }
 
-/// Returns the number whose eight decimal digits are the bytes of `digits`, with the first digit in the lowest byte.
-#[inline(always)]
-fn combine_digits(digits: u64) -> u64 {
-    let pairs = (digits.wrapping_mul(10 << 8 | 1) >> 8) & 0x00ff_00ff_00ff_00ff;
-    let quads = (pairs.wrapping_mul(100 << 16 | 1) >> 16) & 0x0000_ffff_0000_ffff;
-    quads.wrapping_mul(10_000 << 32 | 1) >> 32
+/// Replaces each divisor with its quotient. Each loop doubles the digits per number, and is vectorized by the compiler.
+fn divide_digits(digits: &[Digits], divisors: &mut [f64]) {
+    let mut pairs = [0u8; 8 * BLOCK_VALUES];
+    for (pair, digits) in pairs.iter_mut().zip(digits.as_flattened().as_chunks().0) {
+        *pair = (u16::from_le_bytes(*digits).wrapping_mul(10 << 8 | 1) >> 8) as u8;
+    }
+    let mut quads = [0u16; 4 * BLOCK_VALUES];
+    for (quad, pairs) in quads.iter_mut().zip(pairs.as_chunks().0) {
+        let pairs = u16::from_le_bytes(*pairs);
+        *quad = (pairs & 0xff) * 100 + (pairs >> 8);
+    }
+    let mut halves = [0i32; 2 * BLOCK_VALUES];
+    for (half, &[high, low]) in halves.iter_mut().zip(quads.as_chunks().0) {
+        *half = i32::from(high as i16) * 10_000 + i32::from(low as i16);
+    }
+    for (divisor, &[high, low]) in divisors.iter_mut().zip(halves.as_chunks().0) {
+        // The product is exact. The sum is rounded only for an integer of 16 digits, whose divisor is ±1.
+        *divisor = (f64::from(high) * 1e8 + f64::from(low)) / *divisor;
+    }
 }
 
 #[cfg(test)]
