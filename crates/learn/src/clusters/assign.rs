@@ -11,6 +11,7 @@ use super::assignment::{AssignmentDetail, ClusterAssignment};
 use super::bounds::DistanceBounds;
 use super::distances::{BlockReader, FeatureSpace};
 use super::nearest::CenterSearch;
+use super::prefetch::BlockPrefetcher;
 use super::sparse::assign_sparse_rows;
 use super::tile::{ClusterTable, TILE_ROWS, Tile, create_tile, squared_norms};
 
@@ -104,6 +105,7 @@ impl SimdKernel for AssignKernel<'_> {
         let tile = &mut *create_tile(design.width);
         let spare_tile = &mut *create_tile(design.width);
         let reader = BlockReader::new(space, design, self.origin);
+        self.search.prefetcher = BlockPrefetcher::new(design, TILE_ROWS);
         let keeps_bounds = center_count >= MIN_BOUNDED_CENTERS;
         let is_assigned = keeps_bounds && self.assign_by_bounds::<V>(&reader, tile, spare_tile);
         let mut sums = ClusterTable::new(center_count, design.width);
@@ -112,6 +114,7 @@ impl SimdKernel for AssignKernel<'_> {
         let mut total_squares = 0.0;
         for first_row in (0..design.rows).step_by(TILE_ROWS) {
             let rows = first_row..design.rows.min(first_row + TILE_ROWS);
+            self.search.prefetcher.start_block(first_row);
             reader.read::<V>(first_row, tile);
             let mut clusters = [0; TILE_ROWS];
             if is_assigned {
@@ -161,6 +164,7 @@ impl AssignKernel<'_> {
                 let source = *row as usize % TILE_ROWS;
                 let first_row = *row as usize - source;
                 if filled_row.replace(first_row) != Some(first_row) {
+                    self.search.prefetcher.start_block(first_row);
                     reader.read::<V>(first_row, tile);
                 }
                 gathered.iter_mut().zip(&*tile).for_each(|(out, values)| out[position] = values[source]);
@@ -230,12 +234,17 @@ impl SimdKernel for SumKernel<'_> {
         let tile = &mut *create_tile(design.width);
         let mut sums = ClusterTable::new(self.count, design.width);
         let reader = BlockReader::new(space, design, &origin);
+        let mut prefetcher = BlockPrefetcher::new(design, TILE_ROWS);
+        let portion = prefetcher.count_groups().div_ceil(2);
         let mut total_squares = 0.0;
         for (first_row, clusters) in (0..).step_by(TILE_ROWS).zip(self.clusters.chunks(TILE_ROWS)) {
+            prefetcher.start_block(first_row);
             reader.read::<V>(first_row, tile);
+            prefetcher.issue(portion);
             let row_weights = weights.map(|weights| &weights[first_row..][..clusters.len()]);
             let weights = row_weights.unwrap_or(&[1.0; TILE_ROWS][..clusters.len()]);
             squared_norms(tile).iter().zip(weights).for_each(|(norm, weight)| total_squares += weight * norm);
+            prefetcher.issue(portion);
             sums.add_rows::<V>(tile, clusters, row_weights);
         }
         (sums.points().flatten().copied().collect(), total_squares)

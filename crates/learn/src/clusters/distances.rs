@@ -11,11 +11,9 @@ use sheaf_learn_core::kernels::{ColumnFloat, DesignMatrix};
 use sheaf_learn_core::scaling::{feature_shifts_and_scales, numeric_feature_mask};
 use sheaf_learn_core::shard::EncodedSchema;
 use sheaf_learn_core::sparse_entry::SparseEntry;
-use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector, prefetch_l2};
+use sheaf_numeric::simd::{LANES, SimdKernel, SimdLevel, SimdVector};
 
-/// The prefetch distance in rows. There are more columns than the hardware prefetcher can track.
-const PREFETCH_ROWS: usize = 4 * LANES;
-pub(super) const CACHE_LINE_BYTES: usize = 64;
+use super::prefetch::BlockPrefetcher;
 
 /// A block of rows in column-major layout: for each feature index, one value per row.
 pub(crate) type DenseRowBlock = [[f64; LANES]];
@@ -228,9 +226,6 @@ fn fill_numeric<V: SimdVector, T: ColumnFloat, const ROWS: usize>(
     out: &mut [f64; ROWS],
 ) {
     const { assert!(ROWS.is_multiple_of(LANES)) };
-    for row in (0..ROWS).step_by(CACHE_LINE_BYTES / size_of::<T>()) {
-        prefetch_l2(values.as_ptr().wrapping_add(PREFETCH_ROWS + row));
-    }
     let Some(values) = values.first_chunk::<ROWS>() else {
         return out.iter_mut().zip(values).for_each(|(out, value)| *out = (value.as_f64() - shift) * scale - origin);
     };
@@ -316,8 +311,10 @@ impl<F: FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]])> SimdKernel for Dis
         let width = self.design.width;
         let mut block = vec![[0.0; LANES]; width];
         let mut squared_distances = vec![[[0.0; LANES]; PackedCenters::GROUP_SIZE]; self.centers.half_norms.len()];
+        let mut prefetcher = BlockPrefetcher::new(self.design, LANES);
         for first_row in (0..self.design.rows).step_by(LANES) {
             let rows = LANES.min(self.design.rows - first_row);
+            prefetcher.start_block(first_row);
             self.space.fill_block::<V, _>(self.design, self.origin, first_row, rows, &mut block);
             self.centers.compute_products::<V>(&block, &mut squared_distances);
             let squared_distances = squared_distances.as_flattened_mut();

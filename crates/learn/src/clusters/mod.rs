@@ -9,6 +9,7 @@ pub(crate) mod initialization;
 pub mod kmeans;
 pub mod model;
 mod nearest;
+mod prefetch;
 mod screening;
 mod sparse;
 mod tile;

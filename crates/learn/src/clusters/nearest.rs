@@ -7,6 +7,7 @@ use sheaf_learn_core::kernels::DesignMatrix;
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
 use super::distances::{BlockReader, FeatureSpace, clamp_non_negative, nearest_centers};
+use super::prefetch::BlockPrefetcher;
 use super::screening::{CenterScreen, ScreenedTile};
 use super::tile::{ClusterTable, LowestTwo, TILE_ROWS, Tile, create_tile, squared_norms};
 
@@ -19,6 +20,8 @@ pub(super) struct CenterSearch {
     half_norms: Vec<f64>,
     max_squared_norm: f64,
     screen: CenterScreen,
+    /// The prefetches that a search issues between its computations.
+    pub prefetcher: BlockPrefetcher,
 }
 
 /// Bounds on the true squared distances, for each row of a tile.
@@ -36,7 +39,8 @@ impl CenterSearch {
         let centers = ClusterTable::from_centers(centers, origin);
         let half_norms: Vec<f64> = centers.points().map(|center| center.iter().fold(0.0, |sum, c| sum + 0.5 * c * c)).collect();
         let max_squared_norm = 2.0 * half_norms.iter().copied().fold(0.0, f64::max);
-        Self { simd_level, screen: CenterScreen::new(&centers, &half_norms), centers, half_norms, max_squared_norm }
+        let screen = CenterScreen::new(&centers, &half_norms);
+        Self { simd_level, centers, half_norms, max_squared_norm, screen, prefetcher: BlockPrefetcher::default() }
     }
 
     /// Returns the nearest center of each row, or 0 if no distance is finite. Also fills `bounds`, if they are given.
@@ -117,7 +121,7 @@ impl SimdKernel for SearchKernel<'_> {
 
     #[inline(always)]
     fn run<V: SimdVector>(mut self) -> [u32; TILE_ROWS] {
-        let screened = self.search.screen.screen::<V::F32>(self.tile);
+        let screened = self.search.screen.screen::<V::F32>(self.tile, &mut self.search.prefetcher);
         if let Some(bounds) = &mut self.bounds {
             for row in 0..TILE_ROWS {
                 bounds.upper[row] = screened.upper_bound(row);
@@ -141,35 +145,52 @@ pub(super) fn update_nearest(
     (indices, squared_distances): (&mut [u32], &mut [f64]),
 ) {
     let origin = space.mean_center(centers);
-    let mut update = |first_row: usize, clusters: &[u32], squares: &[f64]| {
-        let nearest = indices[first_row..].iter_mut().zip(&mut squared_distances[first_row..]);
-        for ((index, squared_distance), (cluster, square)) in nearest.zip(clusters.iter().zip(squares)) {
-            let is_nearer = square < squared_distance;
-            *index = std::hint::select_unpredictable(is_nearer, first_index + cluster, *index);
-            *squared_distance = std::hint::select_unpredictable(is_nearer, *square, *squared_distance);
-        }
-    };
+    let mut nearest = NearestCenters { first_index, indices, squared_distances };
     if design.is_all_sparse() {
         space.for_each_block(simd_level, design, (centers, &origin), |first_row, _, _, squares| {
             let (clusters, squares) = nearest_centers(squares);
-            update(first_row, &clusters, &squares);
+            nearest.update(first_row, &clusters, &squares);
         });
     } else if !centers.is_empty() {
         let search = CenterSearch::new(simd_level, centers, &origin);
-        simd_level.run(NearestDistanceKernel { space, design, origin: &origin, search, visit: update });
+        simd_level.run(NearestDistanceKernel { space, design, origin: &origin, search, nearest });
     }
 }
 
-/// The SIMD kernel that calls `visit` with the first row of each tile, its nearest centers and their squared distances.
-struct NearestDistanceKernel<'a, F> {
+/// The nearest center of each row so far, and its squared distance.
+struct NearestCenters<'a> {
+    /// The index of the first of the new centers.
+    first_index: u32,
+    indices: &'a mut [u32],
+    squared_distances: &'a mut [f64],
+}
+
+impl NearestCenters<'_> {
+    /// Takes the new centers of the rows from `first_row` on, where they are nearer.
+    #[inline(always)]
+    fn update(&mut self, first_row: usize, clusters: &[u32], squares: &[f64]) {
+        let first_index = self.first_index;
+        let distances = &mut self.squared_distances[first_row..];
+        // The compiler does not vectorize one loop with both stores.
+        for ((index, distance), (cluster, square)) in
+            self.indices[first_row..].iter_mut().zip(&*distances).zip(clusters.iter().zip(squares))
+        {
+            *index ^= (*index ^ first_index.wrapping_add(*cluster)) & u32::from(square < distance).wrapping_neg();
+        }
+        distances.iter_mut().zip(squares).for_each(|(distance, square)| *distance = distance.min(*square));
+    }
+}
+
+/// The SIMD kernel of [`update_nearest`].
+struct NearestDistanceKernel<'a> {
     space: &'a FeatureSpace,
     design: &'a DesignMatrix<'a>,
     origin: &'a [f64],
     search: CenterSearch,
-    visit: F,
+    nearest: NearestCenters<'a>,
 }
 
-impl<F: FnMut(usize, &[u32], &[f64])> SimdKernel for NearestDistanceKernel<'_, F> {
+impl SimdKernel for NearestDistanceKernel<'_> {
     type Output = ();
 
     #[inline(always)]
@@ -178,8 +199,10 @@ impl<F: FnMut(usize, &[u32], &[f64])> SimdKernel for NearestDistanceKernel<'_, F
         let tile = &mut *create_tile(width);
         let centers = &mut *create_tile(width);
         let reader = BlockReader::new(self.space, self.design, self.origin);
+        self.search.prefetcher = BlockPrefetcher::new(self.design, TILE_ROWS);
         let mut clusters = [0; TILE_ROWS];
         for first_row in (0..self.design.rows).step_by(TILE_ROWS) {
+            self.search.prefetcher.start_block(first_row);
             reader.read::<V>(first_row, tile);
             // The first round has a single candidate, which is the nearest in every tile.
             if first_row == 0 || self.search.centers.count > 1 {
@@ -195,7 +218,7 @@ impl<F: FnMut(usize, &[u32], &[f64])> SimdKernel for NearestDistanceKernel<'_, F
                     products[row] -= values[row] * coordinates[row];
                 }
             }
-            (self.visit)(first_row, &clusters, &to_squared_distances(&squared_norms(&tile[..width]), products));
+            self.nearest.update(first_row, &clusters, &to_squared_distances(&squared_norms(&tile[..width]), products));
         }
     }
 }

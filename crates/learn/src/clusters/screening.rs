@@ -23,8 +23,9 @@
 //! result, or 2⁻¹⁵⁰|y| ≤ 2⁻⁵⁰y² + 2⁻²⁵⁰ if the result is then multiplied by a coordinate y. The first part of that is
 //! negligible next to eM, and [`UNDERFLOW_ERROR`] covers the rest.
 
-use sheaf_numeric::simd::F32Vector;
+use sheaf_numeric::simd::{F32Vector, LANES};
 
+use super::prefetch::BlockPrefetcher;
 use super::tile::{AlignedArrays, ClusterTable, LowestTwo, TILE_ROWS, Tile};
 
 /// The number of centers whose scores are computed together. Their ten sums hide the latency of the multiply-adds, and
@@ -121,25 +122,30 @@ impl CenterScreen {
 
     /// Scores all centers for the rows of a tile.
     #[inline(always)]
-    pub fn screen<F: F32Vector>(&mut self, tile: &Tile) -> ScreenedTile {
+    pub fn screen<F: F32Vector>(&mut self, tile: &Tile, prefetcher: &mut BlockPrefetcher) -> ScreenedTile {
         let points = &mut *self.points;
-        let mut norms = [0.0; TILE_ROWS];
-        for (narrow, wide) in points.iter_mut().zip(tile) {
-            let wide = *wide;
-            for row in 0..TILE_ROWS {
-                narrow[row] = wide[row] as f32;
-                norms[row] += narrow[row] * narrow[row];
-            }
+        for (narrow, wide) in points.as_flattened_mut().iter_mut().zip(tile.as_flattened()) {
+            *narrow = *wide as f32;
         }
+        let norms = compute_norms::<F>(points);
+        let portion = prefetcher.count_groups().div_ceil(self.offsets.len() * TILE_ROWS / (2 * F::WIDTH));
         let groups = self.negated_centers.chunks_exact(points.len()).zip(&self.offsets);
         for ((negated_centers, offsets), scores) in groups.zip(self.scores.as_chunks_mut().0) {
-            compute_scores::<F>(points, negated_centers, offsets, scores);
+            compute_scores::<F>(points, negated_centers, offsets, scores, || prefetcher.issue(portion));
         }
-        let mut lowest = LowestTwo::new(f32::INFINITY);
-        for (center, scores) in (0..).zip(self.scores()) {
-            lowest.add(center, scores);
+        let mut clusters = [0; TILE_ROWS];
+        let mut best_scores = [0.0; TILE_ROWS];
+        let mut second_scores = [0.0; TILE_ROWS];
+        // The state of a whole tile would not fit into 16 registers.
+        for block in 0..TILE_ROWS / LANES {
+            let mut lowest = LowestTwo::<_, LANES>::new(f32::INFINITY);
+            for (center, scores) in (0..).zip(self.scores()) {
+                lowest.add(center, &scores.as_chunks().0[block]);
+            }
+            clusters.as_chunks_mut().0[block] = lowest.centers;
+            best_scores.as_chunks_mut().0[block] = lowest.best;
+            second_scores.as_chunks_mut().0[block] = lowest.second;
         }
-        let LowestTwo { centers: clusters, best: best_scores, second: second_scores } = lowest;
         let mut cutoffs = [f32::INFINITY; TILE_ROWS];
         for (cutoff, cluster) in cutoffs.iter_mut().zip(&clusters) {
             *cutoff = self.margins.get(*cluster as usize).copied().unwrap_or(f32::INFINITY);
@@ -153,17 +159,35 @@ impl CenterScreen {
     }
 }
 
-/// Computes the scores of one group of centers.
+/// Returns ‖x‖² of each row.
+#[inline(always)]
+fn compute_norms<F: F32Vector>(points: &[[f32; TILE_ROWS]]) -> [f32; TILE_ROWS] {
+    let mut norms = [0.0; TILE_ROWS];
+    for values in points {
+        for (norms, values) in norms.chunks_exact_mut(F::WIDTH).zip(values.chunks_exact(F::WIDTH)) {
+            // SAFETY: each chunk holds one vector.
+            unsafe {
+                let x = F::load(values.as_ptr());
+                x.estimate_multiply_add(x, F::load(norms.as_ptr())).store(norms.as_mut_ptr());
+            }
+        }
+    }
+    norms
+}
+
+/// Computes the scores of one group of centers. Calls `prefetch` once for every two vectors of rows.
 #[inline(always)]
 fn compute_scores<F: F32Vector>(
     points: &[[f32; TILE_ROWS]],
     negated_centers: &[[f32; GROUP_SIZE]],
     offsets: &[f32; GROUP_SIZE],
     scores: &mut [[f32; TILE_ROWS]; GROUP_SIZE],
+    mut prefetch: impl FnMut(),
 ) {
     const { assert!(TILE_ROWS.is_multiple_of(2 * F::WIDTH)) };
     // Process two vectors of rows at a time, so that each broadcast center coordinate is used twice.
     for first_row in (0..TILE_ROWS).step_by(2 * F::WIDTH) {
+        prefetch();
         let mut sums = [[F::splat(0.0); 2]; GROUP_SIZE];
         for center in 0..GROUP_SIZE {
             sums[center] = [F::splat(offsets[center]); 2];

@@ -7,7 +7,7 @@ use std::ops::{Deref, DerefMut};
 
 use sheaf_numeric::simd::{LANES, MAX_WIDTH, SimdVector};
 
-use super::distances::CACHE_LINE_BYTES;
+use super::prefetch::CACHE_LINE_BYTES;
 
 /// The number of rows in a tile: two registers of `f32` values with the widest instruction set.
 pub(super) const TILE_ROWS: usize = 2 * LANES;
@@ -65,23 +65,23 @@ pub(super) fn squared_norms(tile: &Tile) -> [f64; TILE_ROWS] {
     norms
 }
 
-/// The two lowest of the values that the centers have, for each row of a tile.
-pub(super) struct LowestTwo<T> {
+/// The two lowest of the values that the centers have, for each of `ROWS` rows.
+pub(super) struct LowestTwo<T, const ROWS: usize> {
     /// The first center with the lowest value.
-    pub centers: [u32; TILE_ROWS],
-    pub best: [T; TILE_ROWS],
-    pub second: [T; TILE_ROWS],
+    pub centers: [u32; ROWS],
+    pub best: [T; ROWS],
+    pub second: [T; ROWS],
 }
 
-impl<T: Copy + PartialOrd> LowestTwo<T> {
+impl<T: Copy + PartialOrd, const ROWS: usize> LowestTwo<T, ROWS> {
     #[inline(always)]
     pub(super) fn new(infinity: T) -> Self {
-        Self { centers: [0; TILE_ROWS], best: [infinity; TILE_ROWS], second: [infinity; TILE_ROWS] }
+        Self { centers: [0; ROWS], best: [infinity; ROWS], second: [infinity; ROWS] }
     }
 
     /// Adds the values of a center, and ignores NaN.
     #[inline(always)]
-    pub(super) fn add(&mut self, center: u32, values: &[T; TILE_ROWS]) {
+    pub(super) fn add(&mut self, center: u32, values: &[T; ROWS]) {
         for (row, &value) in values.iter().enumerate() {
             // Selecting among copies keeps the arrays in registers; otherwise the compiler emits masked stores.
             let (nearest, best, second) = (self.centers[row], self.best[row], self.second[row]);

@@ -350,7 +350,7 @@ impl SimdKernel for CountCertain<'_> {
 
     #[inline(always)]
     fn run<V: SimdVector>(self) -> usize {
-        let screened = self.0.screen::<V::F32>(self.1);
+        let screened = self.0.screen::<V::F32>(self.1, &mut BlockPrefetcher::default());
         (0..TILE_ROWS).filter(|row| screened.is_certain(*row)).count()
     }
 }
