@@ -4,6 +4,9 @@
 //! and a dynamic `mmap` threshold), a process holds up to 50% more memory than its data needs. Other C libraries are
 //! left unchanged.
 
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod column_buffers;
+
 /// Configures the allocator. Must be called at startup, before any thread is spawned.
 pub(crate) fn configure() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
