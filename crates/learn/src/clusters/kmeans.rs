@@ -7,6 +7,8 @@
 //! Most iterations need only the sums of the clusters. The distances of the rows are computed where they decide
 //! something: in the choice among the starts, in the final loss, and in the new center of an empty cluster.
 
+mod candidate_distances;
+
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric};
@@ -19,11 +21,11 @@ use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::philox::{RandomStream, uniform};
 use sheaf_numeric::simd::SimdLevel;
 
+use self::candidate_distances::CandidateDistances;
 use super::assign::{AssignmentCache, assign_rows, sum_by_cluster};
 use super::distances::{FeatureSpace, squared_distance};
 use super::initialization::{WeightedReservoir, choose_initial_centers, move_to_means};
 use super::model::ClusterModel;
-use super::nearest::update_nearest;
 use crate::clusters::assignment::{AssignmentDetail, ClusterAssignment, add_elementwise};
 
 /// The number of sampling rounds after the first.
@@ -188,13 +190,7 @@ impl MergeablePartial for KMeansPartial {
 /// Afterwards, it holds the distance bounds and the cluster sums of each start.
 #[derive(Debug, Default)]
 pub struct KMeansShardState {
-    /// The number of sampling rounds whose candidates have been compared with the rows.
-    applied_rounds: usize,
-    candidate_count: u32,
-    /// The index of the nearest candidate of each training row.
-    nearest_candidates: Vec<u32>,
-    /// The squared distance of each training row to its nearest candidate.
-    squared_distances: Vec<f64>,
+    distances: CandidateDistances,
     caches: Vec<AssignmentCache>,
     assignments: Vec<ClusterAssignment>,
 }
@@ -235,6 +231,7 @@ impl KMeans {
         shard: &EncodedShard,
         shard_state: &KMeansShardState,
     ) -> Result<KMeansPartial, LearnError> {
+        let (shard, nearest) = shard_state.distances.select_rows(shard);
         let (design, weights) = self.training_rows(shard)?;
         let space = FeatureSpace::from_schema(&self.schema);
         let stream = RandomStream::new(self.seed, "k-means", u64::from(round), u64::from(shard.index));
@@ -243,7 +240,7 @@ impl KMeans {
         let weight = |row: usize| weights.map_or(1.0, |weights| weights[row]);
         let mut reservoir = WeightedReservoir::new(sample_size);
         for (row, bits) in generate_bits(stream, design.rows as u32).into_iter().enumerate() {
-            let squared_distance = if round == 0 { 1.0 } else { shard_state.squared_distances[row] };
+            let squared_distance = if round == 0 { 1.0 } else { nearest.squared_distances[row] };
             reservoir.add_row(weight(row) * squared_distance, uniform(bits), row);
         }
         let mut sample = CandidateSample {
@@ -282,9 +279,10 @@ impl KMeans {
         shard: &EncodedShard,
         shard_state: &KMeansShardState,
     ) -> Result<KMeansPartial, LearnError> {
+        let (shard, nearest) = shard_state.distances.select_rows(shard);
         let (design, weight) = self.training_rows(shard)?;
-        let candidate_count = shard_state.candidate_count as usize;
-        let candidates = &shard_state.nearest_candidates;
+        let candidate_count = nearest.candidate_count as usize;
+        let candidates = &nearest.indices;
         let mut weights = vec![0.0; candidate_count];
         for (row, candidate) in candidates.iter().enumerate() {
             weights[*candidate as usize] += weight.map_or(1.0, |weight| weight[row]);
@@ -422,29 +420,14 @@ impl DistributedAlgorithm for KMeans {
             return self.assign_shard((origin, starts), *detail, shard, shard_state);
         }
         // The shard state is ahead of this step, as happens after resuming from a checkpoint, so rebuild it.
-        if !shard_state.caches.is_empty() || shard_state.applied_rounds > broadcasts.len() {
+        if !shard_state.caches.is_empty() {
             *shard_state = KMeansShardState::default();
         }
-        let Ok((design, _)) = self.training_rows(shard) else { return };
-        if design.rows == 0 {
-            return;
-        }
-        shard_state.nearest_candidates.resize(design.rows, 0);
-        shard_state.squared_distances.resize(design.rows, f64::INFINITY);
-        let space = FeatureSpace::from_schema(&self.schema);
-        // Update each row's nearest candidate with the rounds that this shard has not seen yet.
-        for points in &broadcasts[shard_state.applied_rounds..] {
-            let nearest = (&mut shard_state.nearest_candidates[..], &mut shard_state.squared_distances[..]);
-            update_nearest(self.simd_level, (&space, &design), (points, shard_state.candidate_count), nearest);
-            shard_state.candidate_count += (points.len() / design.width) as u32;
-            shard_state.applied_rounds += 1;
-        }
+        shard_state.distances.advance(self, shard, broadcasts);
     }
 
     fn shard_state_bytes(&self, shard_state: &KMeansShardState) -> usize {
-        size_of_val(shard_state.nearest_candidates.as_slice())
-            + size_of_val(shard_state.squared_distances.as_slice())
-            + shard_state.caches.iter().map(AssignmentCache::bytes).sum::<usize>()
+        shard_state.distances.bytes() + shard_state.caches.iter().map(AssignmentCache::bytes).sum::<usize>()
     }
 
     fn partial(

@@ -4,6 +4,7 @@ mod assign;
 mod assignment;
 mod bounds;
 pub(crate) mod cluster_rows;
+mod coreset;
 pub(crate) mod distances;
 pub(crate) mod initialization;
 pub mod kmeans;

@@ -1,4 +1,4 @@
-//! Tests of the steps in which k-means computes the distances of the rows.
+//! Tests of the initialization of k-means, and of the steps in which it computes the distances of the rows.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, FeatureKind};
@@ -20,11 +20,14 @@ fn create_learner(k: usize) -> KMeans {
     }
 }
 
+fn create_shard(values: Vec<f64>) -> EncodedShard {
+    let rows = values.len();
+    EncodedShard { rows, bounds: [0, rows, rows, rows], columns: vec![EncodedColumn::F64(values.into())], ..Default::default() }
+}
+
 /// Trains on one shard. Returns the result, the detail of each assignment step, and the reported losses.
 fn train(learner: &KMeans, values: Vec<f64>) -> (FitResult<TaggedModel<ClusterModel>>, Vec<AssignmentDetail>, Vec<f64>) {
-    let rows = values.len();
-    let columns = vec![EncodedColumn::F64(values.into())];
-    let shard = EncodedShard { rows, bounds: [0, rows, rows, rows], columns, ..Default::default() };
+    let shard = create_shard(values);
     let mut state = learner.start().unwrap();
     let mut shard_state = KMeansShardState::default();
     let mut details = Vec::new();
@@ -61,4 +64,46 @@ fn distances_are_computed_to_choose_a_start_and_for_the_final_loss() {
     let values: Vec<f64> = (0..2_000).map(f64::from).collect();
     assert_eq!(train(&create_learner(6), values.clone()).1, [Sums, Sums, Sums, Sums, Sums, Distances]);
     assert_eq!(train(&KMeans { starts: 3, ..create_learner(6) }, values).1, [Sums, Sums, Distances, Sums, Sums, Distances]);
+}
+
+/// Returns four large groups of values, and a group of three rows between them.
+fn create_unbalanced_groups(spread: f64) -> Vec<f64> {
+    (0..20_000).map(|row| f64::from(row % 4) * 100.0 + spread * f64::from(row % 1_001)).chain([150.0; 3]).collect()
+}
+
+#[test]
+fn a_large_shard_keeps_a_rare_cluster() {
+    for seed in 0..10 {
+        for spread in [0.0, 1e-4] {
+            let (result, ..) = train(&KMeans { seed, ..create_learner(5) }, create_unbalanced_groups(spread));
+            assert!((result.model.0.centers[4][0] - 150.0).abs() < 1e-9, "seed {seed}: {:?}", result.model.0.centers);
+        }
+    }
+}
+
+#[test]
+fn a_worker_that_takes_over_a_shard_selects_the_same_rows() {
+    let shard = create_shard((0..2_100).map(f64::from).collect());
+    let mut histories = Vec::new();
+    for seed in 0..60 {
+        let learner = KMeans { seed, ..create_learner(2) };
+        let mut state = learner.start().unwrap();
+        let mut kept = KMeansShardState::default();
+        let mut uses_coreset = Vec::new();
+        while state.phase != KMeansPhase::Iterate {
+            let input = learner.step_input(&state);
+            let [partial, rebuilt] = [&mut kept, &mut KMeansShardState::default()].map(|shard_state| {
+                learner.advance_shard_state(&input, &state.candidates, &shard, shard_state);
+                learner.partial(&input, &state.candidates, &shard, shard_state)
+            });
+            assert_eq!(format!("{partial:?}"), format!("{rebuilt:?}"));
+            uses_coreset.push(kept.distances.select_rows(&shard).0.rows < shard.rows);
+            learner.update(&mut state, partial).unwrap();
+        }
+        histories.push(uses_coreset);
+    }
+    // The seeds cover a coreset that is kept, and one that is discarded after either round.
+    for history in [[false, false, true, true, true], [false, false, true, true, false], [false, false, true, false, false]] {
+        assert!(histories.contains(&history.to_vec()), "{histories:?}");
+    }
 }
