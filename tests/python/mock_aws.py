@@ -123,7 +123,10 @@ class MockAws:
     def close(self):
         for host in self.hosts.values():
             host.destroy()
-        self.moto.post("/moto-api/reset")
+        # Requests of stopped processes may still be waiting for the locks, and must not see a partly reset backend.
+        with self.lock, self.store_lock:
+            self.intercept = lambda action, parameters, execute: error_response(503, "Unavailable")
+            self.moto.post("/moto-api/reset")
         self.server.shutdown()
         assert not self.violations, self.violations
 
