@@ -178,7 +178,8 @@ fn ticks(pid: u32) -> u64 {
 fn ctrl_c_stops_the_work() {
     let mut cluster = cluster();
     // Use many small pieces of work, because DataFusion can only cancel between batches.
-    let step = "SELECT sum(levenshtein(repeat(city, 30), repeat(part, 30))) AS n FROM t";
+    let repeats = if cfg!(debug_assertions) { 30 } else { 150 };
+    let step = format!("SELECT sum(levenshtein(repeat(city, {repeats}), repeat(part, {repeats}))) AS n FROM t");
     let endless = vec![step; 90].join(" UNION ALL ");
     let nodes = [cluster.coordinator().pid(), cluster.worker(1).pid(), cluster.worker(2).pid()];
     let used = || nodes.iter().map(|pid| ticks(*pid)).sum::<u64>();
