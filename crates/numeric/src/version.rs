@@ -28,5 +28,6 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
      that are almost constant; wrong results of some queries, workbooks, Parquet files and Python functions were fixed",
     "CSV, partitioned Parquet and joins with small tables keep the order of the rows in their files; wide linear models use \
      integer sums and vector-free L-BFGS; multiclass forests ignore rows of weight zero when they search splits; \
-     boosting without `trees` and `learning_rate` adapts its defaults to the table, and `auto` boosts with other settings",
+     boosting without `trees` and `learning_rate` adapts its defaults to the table, and `auto` boosts with other settings; \
+     k-means and Gaussian mixtures choose their initial centers from a sample of each large shard",
 ];
