@@ -44,6 +44,8 @@ pub(crate) struct WorkerState {
     pub draining: bool,
     /// Whether the worker has missed the heartbeat timeout. It is about to be removed and gets no new shards.
     pub timed_out: bool,
+    /// Whether the worker has sent a message since another one was last lost, and so did not die with it.
+    pub survived_last_loss: bool,
     pub throughput: ThroughputEstimate,
     pub capabilities: WorkerCapabilities,
 }
@@ -71,8 +73,16 @@ impl WorkerMembership {
         self.remove(id);
         let (threads, throughput) = (threads.max(1), ThroughputEstimate::new(now));
         let capabilities = WorkerCapabilities::default();
-        self.workers
-            .insert(id, WorkerState { threads, last_seen: now, draining: false, timed_out: false, throughput, capabilities });
+        let state = WorkerState {
+            threads,
+            last_seen: now,
+            draining: false,
+            timed_out: false,
+            survived_last_loss: true,
+            throughput,
+            capabilities,
+        };
+        self.workers.insert(id, state);
     }
 
     pub fn set_capabilities(&mut self, id: WorkerId, capabilities: WorkerCapabilities) {
@@ -97,7 +107,17 @@ impl WorkerMembership {
     pub fn record_activity(&mut self, id: WorkerId, now: Millis) -> bool {
         let Some(worker) = self.workers.get_mut(&id) else { return false };
         worker.last_seen = worker.last_seen.max(now);
+        worker.survived_last_loss = true;
         true
+    }
+
+    /// Records that a worker was lost. The others may have died with it, until they send their next message.
+    pub fn record_loss(&mut self) {
+        self.workers.values_mut().for_each(|worker| worker.survived_last_loss = false);
+    }
+
+    pub fn survived_last_loss(&self, id: WorkerId) -> bool {
+        self.workers.get(&id).is_some_and(|worker| worker.survived_last_loss)
     }
 
     /// Marks a worker as draining. Returns false if it is unknown.

@@ -1,21 +1,22 @@
 //! Poison shard detection: finds a shard that crashes every worker that computes it.
 //!
 //! When a worker is lost, each of its outstanding (assigned but undelivered) shards becomes a suspect. A shard is
-//! confirmed as poison, which fails its job, only when a worker is lost while running it in isolation.
+//! confirmed as poison, which fails its job, only when `max_attempts` workers are lost while running it in isolation.
 //!
 //! ```text
 //! leased normally ─ worker lost ─▶ suspect (1) ─ lost again ─▶ suspect (2), runs in isolation
 //!        ▲                            │ accepted: cleared         │ accepted: cleared
 //!        └────────────────────────────┴───────────────────────────┘
-//!                                       third loss, in isolation ─▶ the job fails
+//!                                       three more losses ─▶ the job fails
 //! ```
 //!
 //! In isolation, the shard is the worker's only outstanding shard in any stage of any job, and the worker gets no other
-//! shards. A shard is therefore never blamed for a crash that another shard caused.
+//! shards. A shard is therefore never blamed for a crash that another shard caused. The worker must also have sent a
+//! message since the last loss. Otherwise, the shard would pass from one dead worker to the next when several die at once.
 //!
-//! Random worker losses must not confirm a shard either. To be hit three times within one step, a shard has to outlast
-//! the interval between two losses twice, which a short shard never does. For long shards, the evidence is that random
-//! losses also hit workers that did *not* have the shard. Each such loss in the last ten minutes raises the
+//! Random worker losses must not confirm a shard either. Those before its isolation prove little, because the shard may
+//! only have been waiting behind others. For long shards, which are also hit in isolation, the evidence is that random
+//! losses hit workers that did *not* have the shard too. Each such loss in the last ten minutes raises the
 //! confirmation threshold by two. With `n` workers and random losses, one loss in `n` involves a given shard, so with
 //! two or more workers the threshold grows faster than the shard's count. In an otherwise stable cluster the threshold
 //! is exactly `max_attempts`, and it never exceeds ten times that.
@@ -58,6 +59,11 @@ impl ShardLossHistory {
         self.causes.len() as u32
     }
 
+    /// Returns the number of workers that were lost while they ran the shard in isolation.
+    pub fn isolated_count(&self) -> u32 {
+        (self.causes.len() - self.loss_ids.len()) as u32
+    }
+
     /// Records another loss. `loss` is its ID in [`RecentLosses`], if it is recorded there.
     pub fn add(&mut self, cause: Arc<str>, loss: Option<u64>) {
         self.causes.push(cause);
@@ -83,8 +89,13 @@ impl RecentLosses {
         }
     }
 
-    /// Returns the number of losses that confirms the shard as poison, provided that it ran in isolation.
-    pub fn confirmation_threshold(&self, history: &ShardLossHistory, max_attempts: u32) -> u32 {
+    /// Returns whether the losses confirm the shard as poison.
+    pub fn confirms_poison(&self, history: &ShardLossHistory, max_attempts: u32) -> bool {
+        history.isolated_count() >= max_attempts.max(1) && history.count() >= self.confirmation_threshold(history, max_attempts)
+    }
+
+    /// Returns the number of losses, in isolation or not, below which the shard may have been hit by chance.
+    fn confirmation_threshold(&self, history: &ShardLossHistory, max_attempts: u32) -> u32 {
         let related = self.recent.iter().filter(|(id, _)| history.loss_ids.contains(id)).count();
         let unrelated = (self.recent.len() - related) as u32;
         let base = max_attempts.max(1);
@@ -115,14 +126,16 @@ mod tests {
     }
 
     #[test]
-    fn three_losses_confirm_a_shard_in_a_stable_cluster() {
+    fn three_losses_in_isolation_confirm_a_shard_in_a_stable_cluster() {
         let (mut losses, mut history) = (RecentLosses::default(), ShardLossHistory::default());
         record_loss(&mut losses, &mut history, 0);
         assert!(!RecentLosses::requires_isolation(&history, 3));
         record_loss(&mut losses, &mut history, 1);
         assert!(RecentLosses::requires_isolation(&history, 3));
-        history.add("killed".into(), None);
-        assert_eq!((history.count(), losses.confirmation_threshold(&history, 3)), (3, 3));
+        for is_confirmed in [false, false, true] {
+            history.add("killed".into(), None);
+            assert_eq!(losses.confirms_poison(&history, 3), is_confirmed);
+        }
         losses.remove_explained(&history);
         assert_eq!(losses.confirmation_threshold(&ShardLossHistory::default(), 3), 3);
     }

@@ -153,16 +153,16 @@ fn a_joiner_contributes_within_two_steps_of_ready() {
 }
 
 #[test]
-fn a_poison_shard_fails_only_its_own_job_after_three_losses() {
+fn a_poison_shard_fails_only_its_own_job_after_five_losses() {
     for poison in [0, 7, 100, 159] {
         let mut world = default_cluster(4);
         world.submit("a", Workload { steps: 20, poison: Some(poison), ..Workload::default() });
         world.submit("bb", Workload { steps: 80, ..Workload::default() });
         world.submit("ccc", Workload { steps: 5, stages: 3, ..Workload::default() });
         world.run(600_000);
-        assert_eq!(world.losses, 3);
+        assert_eq!(world.losses, 5);
         let message = world.failed("a").expect("it is poisoned");
-        assert!(message.starts_with(&format!("shard {poison} of stage a/0 crashed 3 workers")), "{message}");
+        assert!(message.starts_with(&format!("shard {poison} of stage a/0 crashed 5 workers")), "{message}");
         assert_eq!((world.failed("bb"), world.failed("ccc")), (None, None));
     }
 }

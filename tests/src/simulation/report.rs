@@ -60,9 +60,6 @@ impl SimulationCounts {
             JobOutcome::Cancelled => "cancelled",
             JobOutcome::Failed { kind: FailKind::Deadline, .. } => "failed: deadline exceeded",
             JobOutcome::Failed { kind: FailKind::Data, .. } if poisoned => "failed: poison shard",
-            JobOutcome::Failed { kind: FailKind::Data, message, .. } if message.contains("crashed") => {
-                "failed: shard wrongly suspected"
-            }
             JobOutcome::Failed { kind: FailKind::Data, .. } => "failed: spill disk full",
             JobOutcome::Failed { .. } => "failed: other reason",
         };

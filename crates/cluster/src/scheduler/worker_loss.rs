@@ -43,6 +43,7 @@ impl SchedulerStateMachine {
         let revoked: Vec<(StageId, RevokedShards)> = revoked_by_stage.collect();
         // Log the loss, and fail the job if it confirms a poison shard.
         if let Some(reason) = reason {
+            self.workers.record_loss();
             for (stage, revoked) in &revoked {
                 if let Some(run) = self.stages.get(stage) {
                     run.log_worker_loss(worker, &revoked.outstanding, reason, context!(self, &mut *out));
@@ -104,7 +105,7 @@ impl SchedulerStateMachine {
                 let loss_history = step.record_worker_loss(shard, Arc::clone(&cause), loss_id);
                 if was_not_preloading
                     && outstanding_count == 1
-                    && loss_history.count() >= self.losses.confirmation_threshold(loss_history, self.options.max_attempts)
+                    && self.losses.confirms_poison(loss_history, self.options.max_attempts)
                 {
                     let (crash_count, causes) = (loss_history.count(), loss_history.causes.join("; "));
                     self.losses.remove_explained(loss_history);
@@ -150,10 +151,10 @@ impl SchedulerStateMachine {
             let is_idle = self.outstanding_shards(worker) == 0 && !self.is_preloading(worker);
             let is_draining = self.workers.draining().contains(&worker);
             let run = self.stages.get_mut(&reservation.stage).filter(|run| run.pending_isolation_count() > 0 && !is_draining);
-            // Give an idle worker the next suspect shard, keep a busy one reserved, and release one that is no longer
-            // needed.
+            // Give an idle worker the next suspect shard, keep one reserved that is busy or may be dead, and release one
+            // that is no longer needed.
             match run {
-                Some(run) if is_idle => {
+                Some(run) if is_idle && self.workers.survived_last_loss(worker) => {
                     let shard = run.run_in_isolation(worker, context!(self, &mut *out));
                     self.workers.reserve(worker, reservation.stage, shard);
                 }

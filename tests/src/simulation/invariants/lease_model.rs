@@ -57,8 +57,6 @@ pub(crate) struct LeaseModel {
     pub draining: BTreeSet<WorkerId>,
     running: BTreeSet<JobId>,
     pub stages: BTreeMap<StageId, StageLeases>,
-    /// For each shard, the number of workers that were lost while holding it since it was last accepted.
-    pub losses: BTreeMap<(StageId, u32), u32>,
 }
 
 impl LeaseModel {
@@ -168,16 +166,8 @@ impl LeaseModel {
         }
     }
 
-    /// Removes a worker, and counts a loss for each of its unfinished shards.
+    /// Removes a worker and its leases.
     fn remove_worker(&mut self, worker: WorkerId) {
-        for (stage, open) in self.stages.iter().filter(|_| self.alive.contains(&worker)) {
-            let Some(step) = &open.step else { continue };
-            for (shard, owners) in step.owners.iter().enumerate() {
-                if step.counts[shard] == 0 && owners.iter().any(|(owner, _)| *owner == worker) {
-                    *self.losses.entry((stage.clone(), shard as u32)).or_default() += 1;
-                }
-            }
-        }
         self.alive.remove(&worker);
         self.draining.remove(&worker);
         for stage in self.stages.values_mut() {
@@ -222,7 +212,6 @@ impl LeaseModel {
                 let Some(open) = self.stages.get_mut(stage) else { return };
                 let range = block.range(open.plan.shards);
                 for shard in range {
-                    self.losses.remove(&(stage.clone(), shard));
                     if let Some(step) = open.step.as_mut() {
                         step.counts[shard as usize] += 1;
                     }

@@ -3,7 +3,7 @@
 //! A job may only fail or be canceled for one of these reasons:
 //!
 //! * It has a poison shard, which the error names. Poison in one job never fails another.
-//! * A shard used up its attempts, through failures or lost workers. Heavy fault injection can cause this by chance.
+//! * A shard used up its attempts through failures, as on full disks. Unrelated worker losses are no reason.
 //! * Its deadline passed.
 //! * Its client canceled it.
 
@@ -51,7 +51,7 @@ fn check_shard_failure(job: &JobId, spec: &JobSpec, message: &str, reference: &R
     let is_exhausted = |((stage, shard), count): (&(sheaf_cluster::StageId, u32), &u32)| {
         stage.job == *job && *count >= max_attempts && message.contains(&format!("shard {shard} of stage {stage} "))
     };
-    match reference.failures.iter().any(is_exhausted) || reference.leases().losses.iter().any(is_exhausted) {
+    match reference.failures.iter().any(is_exhausted) {
         true => Ok(()),
         false => Err(format!("{job} failed because of a shard that did not fail {max_attempts} times: {message}")),
     }

@@ -73,21 +73,68 @@ fn isolate_a_shard() -> Script {
     script
 }
 
+/// Returns the failure messages and the workers of the new assignments that an event causes.
+fn find_failures_and_assignees(script: &mut Script, event: SchedulerEvent) -> (Vec<String>, Vec<u64>) {
+    let commands = script.0.handle(event, Millis(0));
+    let failures = commands.iter().map(format_command).filter(|text| text.starts_with("fail")).collect();
+    let assignees = commands.iter().filter_map(|command| match command {
+        SchedulerCommand::Compute { worker, .. } => Some(worker.0),
+        _ => None,
+    });
+    (failures, assignees.collect())
+}
+
+/// Returns a script in which worker 5 computes the only shard, which was on workers 1 to 4 when they were lost. Worker 6
+/// is alive too.
+fn lose_four_workers_with_a_shard() -> Script {
+    let mut script = Script::with(SchedulingOptions::default());
+    for event in [join(1), queue("a"), open(0, plan(1)), ready(0, 0)] {
+        script.0.handle(event, Millis(0));
+    }
+    for worker in 1..=4 {
+        script.check(lost(worker), &[]);
+        assert_eq!(find_failures_and_assignees(&mut script, join(worker + 1)), (vec![], vec![worker + 1]));
+    }
+    script.0.handle(join(6), Millis(0));
+    script
+}
+
+const POISON_MESSAGE: &str = "fail a Data: shard 0 of stage a/0 crashed 5 workers, the last of which was computing only this \
+     shard: worker 1: stream broke; worker 2: stream broke; worker 3: stream broke; worker 4: stream broke; worker 5:";
+
 #[test]
 fn a_stage_is_not_closed_on_a_worker_that_times_out_at_the_same_time() {
-    let message = "fail a Data: shard 3 of stage a/0 crashed 3 workers, the last of which was computing only this shard: worker 2: \
-         stream broke; worker 4: stream broke; worker 1: it was silent for";
     let timeout = SchedulingOptions::default().heartbeat_timeout;
-    let expected = ["disconnect 1", "disconnect 3", &format!("{message} {timeout} ms")];
-    isolate_a_shard().check_at(timeout.0 + 1, SchedulerEvent::Tick, &expected);
+    let expected = ["disconnect 5", "disconnect 6", &format!("{POISON_MESSAGE} it was silent for {timeout} ms")];
+    lose_four_workers_with_a_shard().check_at(timeout.0 + 1, SchedulerEvent::Tick, &expected);
 }
 
 #[test]
-fn a_poison_shard_is_identified_after_three_worker_losses() {
-    let mut script = isolate_a_shard();
-    let message = "fail a Data: shard 3 of stage a/0 crashed 3 workers, the last of which was computing only this shard: worker 2: \
-         stream broke; worker 4: stream broke; worker 1: stream broke";
-    script.check(lost(1), &["close 3 a/0", message]);
+fn a_poison_shard_is_identified_after_three_losses_in_isolation() {
+    lose_four_workers_with_a_shard().check(lost(5), &["close 6 a/0", &format!("{POISON_MESSAGE} stream broke")]);
+}
+
+#[test]
+fn one_loss_in_isolation_does_not_confirm_a_poison_shard() {
+    isolate_a_shard().check(lost(1), &[]);
+}
+
+#[test]
+fn workers_that_die_together_do_not_confirm_a_poison_shard() {
+    let mut script = Script::with(SchedulingOptions::default());
+    for event in (1..=100).map(join).chain([queue("a"), open(0, plan(1))]) {
+        script.0.handle(event, Millis(0));
+    }
+    // The connections close in the worst order: the next one is always that of the worker which has the shard.
+    let mut connected: Vec<u64> = (1..=100).collect();
+    let (_, mut assignees) = find_failures_and_assignees(&mut script, ready(0, 0));
+    while let Some(&worker) = assignees.first().or(connected.first()) {
+        connected.retain(|other| *other != worker);
+        let failures;
+        (failures, assignees) = find_failures_and_assignees(&mut script, lost(worker));
+        assert!(failures.is_empty(), "{failures:?}");
+    }
+    assert_eq!(find_failures_and_assignees(&mut script, join(101)), (vec![], vec![101]));
 }
 
 #[test]
