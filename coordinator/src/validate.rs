@@ -307,7 +307,11 @@ fn check_export(job: &Job, fitter: &PipelineFitter) -> Option<JobError> {
     if let Some(error) = task_of(job.train.as_ref()?).find_unsupported(TaskOption::Export) {
         return Some(JobError::at("publish.export", error.message).hint(error.hint));
     }
-    if let Some(learner) = registry::learner(&job.train.as_ref()?.algorithm).ok().filter(|learner| !learner.exports_to_onnx) {
+    // One-vs-rest can be exported only if the classifier inside it can.
+    let train = job.train.as_ref()?;
+    let inner_algorithm = train.params.get("classifier").and_then(|classifier| classifier["algorithm"].as_str());
+    let algorithms = std::iter::once(train.algorithm.as_str()).chain(inner_algorithm);
+    if let Some(learner) = algorithms.filter_map(|name| registry::learner(name).ok()).find(|learner| !learner.exports_to_onnx) {
         let error = JobError::at("publish.export", format!("`{}` models cannot be exported to ONNX", learner.name));
         return Some(error.hint("remove `export`, and use `sheaf predict` or `sheaf serve`"));
     }

@@ -10,6 +10,7 @@ import urllib.request
 
 import clarabel
 import numpy as np
+import onnxruntime
 import pandas as pd
 import pyarrow as pa
 from numpy.testing import assert_allclose, assert_array_equal
@@ -331,6 +332,17 @@ class LinearModels(LearnerCase):
 class OneVsRest(LearnerCase):
     def test_weighted_logistic_regressions_match_scikit_learn(self):
         self.assert_matches_one_vs_rest(generate(6, 4), 0.02)
+
+    def test_a_job_exports_linear_classifiers_and_rejects_others_before_training(self):
+        rows, publish = generate(6, 3), {"model": "exported", "export": ["onnx"]}
+        classifier = {"algorithm": "logistic_regression", "l2": 0.02, "tolerance": 1e-9}
+        self.fit(rows, ONE_VS_REST | {"classifier": classifier}, publish=publish)
+        [file] = self.folder.rglob("*.onnx")
+        session = onnxruntime.InferenceSession(file)
+        inputs = {"features": select_features(rows).to_numpy()}
+        assert_allclose(session.run(["probabilities"], inputs)[0], predict_one_vs_rest(rows, 0.02, rows), 0, 1e-4)
+        for key in ["classifier", "estimator"]:
+            self.assert_rejected("`factorization_machine` models", rows, ONE_VS_REST | {key: FM}, publish=publish)
 
     def test_each_svm_is_optimal(self):
         self.assert_each_class_is_optimal(generate(7, 3), ONE_VS_REST | {"classifier": SVM}, SVM)

@@ -22,6 +22,7 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     params: PARAMS,
     tasks: &[PredictionTask::Multiclass],
     task: |_| Some(PredictionTask::Multiclass),
+    exports_to_onnx: true,
     build,
     check: |params| check_by_building(build, params),
     ..RegistryEntry::LEARNER
