@@ -7,6 +7,7 @@ mod alerts;
 mod conditions;
 pub(crate) mod key_value;
 mod schedule;
+mod trigger_progress;
 mod triggers;
 
 use std::convert::Infallible;

@@ -31,6 +31,7 @@ use tracing::{info, warn};
 
 use super::conditions::{ConditionEvaluator, TriggerCursor, corrupt_file_error, is_hidden};
 use super::key_value::{self, KeyValueChange, StoredValue};
+use super::trigger_progress::{TriggerProgress, name_progress_file};
 use super::{BackgroundTaskOptions, alerts};
 use crate::access::{self, AuditAction, Caller, NamespaceRole};
 use crate::clock::now;
@@ -130,12 +131,20 @@ pub struct TriggerManager {
     submit_locks: SubmitLocks,
     /// Serializes changes to triggers.
     update_lock: Mutex<EvaluationState>,
+    /// For each trigger ID, the last copy of its progress that this leader has saved.
+    saved_progress: Mutex<BTreeMap<String, String>>,
 }
 
 impl TriggerManager {
     /// Creates a manager for the triggers in the log.
     pub fn new(context: CoordinatorContext, options: BackgroundTaskOptions) -> Self {
-        Self { context, options, submit_locks: SubmitLocks::default(), update_lock: Mutex::default() }
+        Self {
+            context,
+            options,
+            submit_locks: SubmitLocks::default(),
+            update_lock: Mutex::default(),
+            saved_progress: Mutex::default(),
+        }
     }
 
     /// Returns the context of the leadership term.
@@ -190,6 +199,11 @@ impl TriggerManager {
         let id = previous.map_or_else(new_id, |previous| previous.id.clone());
         let key =
             previous_key.unwrap_or_else(|| if is_name_free { trigger.name.clone() } else { format!("{}/{id}", trigger.name) });
+        let recovered = match previous {
+            Some(previous) => self.save_or_recover_progress(previous).await?,
+            None => None,
+        };
+        let previous = recovered.as_ref().or(previous);
         // Keep the cursor if the condition is unchanged, so that no event is repeated or lost.
         let cursor = match previous.filter(|previous| previous.status.trigger.condition == trigger.condition) {
             Some(previous) => previous.cursor.clone(),
@@ -283,6 +297,7 @@ impl TriggerManager {
             key_value::compare_and_set(&self.context, vec![(key, Some(text))], changes).await
         };
         remove.await.map_err(internal_status)?;
+        self.saved_progress.lock().await.remove(&state.id);
         self.delete_removed_triggers().await;
         Ok(())
     }
@@ -392,12 +407,53 @@ impl TriggerManager {
         Ok(StoredValue { value: new, text })
     }
 
+    /// Copies a trigger's progress to the store. If the log is behind that copy, as after a restore, returns the state
+    /// that continues from it.
+    async fn save_or_recover_progress(&self, state: &TriggerState) -> Result<Option<TriggerState>, ExecutionError> {
+        let file = name_progress_file(&state.status.firings);
+        if self.saved_progress.lock().await.get(&state.id) == Some(&file) {
+            return Ok(None);
+        }
+        let progress = TriggerProgress {
+            condition: state.status.trigger.condition.clone(),
+            cursor: state.cursor.clone(),
+            firings: state.status.firings.clone(),
+        };
+        let store = self.context.registry.json_store();
+        let Some(mut later) = progress.save_or_recover(store, &trigger_directory(&state.id)).await? else {
+            self.saved_progress.lock().await.insert(state.id.clone(), file);
+            return Ok(None);
+        };
+
+        // A job that was lost with the log may have committed its output, so it is not submitted again.
+        if let Some(firing) =
+            later.firings.last_mut().filter(|last| matches!(last.state, FiringState::Due | FiringState::Started))
+        {
+            firing.state = FiringState::Skipped;
+            firing.message = "a restore interrupted the job; check its output before you submit it again".to_owned();
+        }
+        let mut recovered = TriggerState { cursor: later.cursor, ..state.clone() };
+        recovered.status.trigger.condition = later.condition;
+        recovered.status.firings = later.firings;
+        recovered.status.next_ms = recovered.cursor.next_ms;
+        recovered.status.error = None;
+        Ok(Some(recovered))
+    }
+
     /// Computes one state transition: submits a due firing, checks on a started one, or looks for a new event.
     async fn next_state(
         &self,
         state: &TriggerState,
         should_poll: bool,
     ) -> Result<(TriggerState, Option<WebhookAlert>), ExecutionError> {
+        if let Some(recovered) = self.save_or_recover_progress(state).await? {
+            if recovered.status.trigger.condition != state.status.trigger.condition {
+                return Err(ExecutionError::internal("the trigger was changed after the restored backup; add it again"));
+            }
+            let skipped = recovered.status.firings.last().filter(|firing| firing.state == FiringState::Skipped);
+            let alert = skipped.and_then(|firing| self.report_firing(state, firing, None));
+            return Ok((recovered, alert));
+        }
         let (mut next, trigger) = (state.clone(), &state.status.trigger);
         let (firings, mut promoted) = (&mut next.status.firings, None);
         match firings.last_mut() {
@@ -405,19 +461,21 @@ impl TriggerManager {
             Some(firing) if firing.state == FiringState::Started => promoted = self.update_from_job(firing).await?,
             last => {
                 let number = last.map_or(0, |last| last.number) + 1;
-                firings.extend(self.evaluator(&state.id, trigger).next_event(&mut next.cursor, should_poll).await?.map(
-                    |event| {
-                        let state = if event.is_skipped { FiringState::Skipped } else { FiringState::Due };
-                        TriggerFiring {
-                            number,
-                            now_ms: event.now_ms,
-                            cause: event.description,
-                            job: None,
-                            state,
-                            message: String::new(),
-                        }
-                    },
-                ));
+                let event = self.evaluator(&state.id, trigger).next_event(&mut next.cursor, should_poll).await?;
+                // A job that was unfinished in a restored backup ends a second time. The cause has its ID.
+                let follows_jobs = matches!(trigger.condition, TriggerCondition::JobSucceeded { .. });
+                let event = event.filter(|event| !follows_jobs || firings.iter().all(|firing| firing.cause != event.description));
+                firings.extend(event.map(|event| {
+                    let state = if event.is_skipped { FiringState::Skipped } else { FiringState::Due };
+                    TriggerFiring {
+                        number,
+                        now_ms: event.now_ms,
+                        cause: event.description,
+                        job: None,
+                        state,
+                        message: String::new(),
+                    }
+                }));
                 firings.drain(..firings.len().saturating_sub(MAX_FIRINGS));
             }
         }

@@ -67,6 +67,49 @@ fn each_scheduled_time_runs_exactly_once_across_coordinator_crashes() {
 }
 
 #[test]
+fn a_restore_repeats_no_firing() {
+    let mut cluster = cluster(&[]);
+    cluster.allow_warnings(CRASH_WARNINGS);
+    let (when, times) = past_days(3);
+    let add_file = |cluster: &TestCluster, name: &str| {
+        write_table(&cluster.folder().join(format!("more/{name}.parquet")), &TestRowGenerator::new(9).batch(9), &[9]);
+    };
+    // Without a worker, the first scheduled job is unfinished in the backup.
+    cluster.kill_worker(1);
+    let schedule = when.iter().map(String::as_str).collect();
+    for (name, condition) in
+        [("then", split_args("--after daily")), ("files", split_args("--on-files more --settle 200ms")), ("daily", schedule)]
+    {
+        cluster.write("job.yaml", &check_only_job(name, ""));
+        cluster.run(&[vec!["triggers", "add", name, "job.yaml"], condition].concat()).succeeded();
+    }
+    cluster.wait_until("the first job", |cluster| cluster.list_jobs().pop());
+    cluster.run(&split_args("cluster backup backup")).succeeded();
+    cluster.start_worker(1);
+    add_file(&cluster, "a");
+    let before = [("daily", 3), ("then", 3), ("files", 1)].map(|(name, count)| firings(&mut cluster, name, count));
+    assert_eq!(field_values(&before[1], "now_ms"), times);
+
+    // The second file's job is lost with the log.
+    cluster.kill_worker(1);
+    add_file(&cluster, "b");
+    cluster.wait_until("the second file's job", |cluster| (cluster.list_jobs().len() == 8).then_some(()));
+    cluster.kill_coordinator();
+    std::fs::remove_dir_all(cluster.folder().join("state")).unwrap();
+    cluster.run(&split_args("cluster restore backup --state state")).succeeded();
+    add_file(&cluster, "c");
+    cluster.start_coordinator();
+    cluster.start_worker(1);
+
+    let files = firings(&mut cluster, "files", 3);
+    assert_eq!(field_values(&files, "cause"), ["new file a.parquet", "new file b.parquet", "new file c.parquet"]);
+    assert_eq!(field_values(&files, "state"), ["succeeded", "skipped", "succeeded"]);
+    assert_eq!(["daily", "then"].map(|name| firings(&mut cluster, name, 3)), before[..2]);
+    assert_eq!(cluster.list_jobs().len(), 2, "only the job in the backup, and that of the third file");
+    cluster.finish();
+}
+
+#[test]
 fn files_added_during_an_outage_fire_a_trigger_and_alerts_are_retried() {
     let hook = MockWebhook::start();
     let mut cluster = cluster(&["--alerts", &hook.url, "--admin", "127.0.0.1:0", "--admin-file", "admin"]);
