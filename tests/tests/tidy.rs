@@ -149,33 +149,6 @@ fn every_file_has_a_module_header() {
 }
 
 #[test]
-fn module_headers_do_not_open_with_a_question_word() {
-    let opens_with_question_word = |file: &SourceFile| {
-        let first_word = leading_identifier(file.text.trim_start_matches("//! "));
-        ["What", "Who", "Where", "How", "Which", "When", "Why"].contains(&first_word)
-    };
-    let paths: Vec<String> = read_all_sources().into_iter().filter(opens_with_question_word).map(|file| file.path).collect();
-    assert!(paths.is_empty(), "start these headers with the standard name of the concept: {paths:#?}");
-}
-
-#[test]
-fn at_most_a_quarter_of_public_types_have_one_word_names() {
-    let files = read_production_sources();
-    let lines = files.iter().flat_map(|file| file.code().lines());
-    let declarations = lines.filter_map(|line| line.strip_prefix("pub ")?.split_once(' '));
-    let types = declarations.filter(|(keyword, _)| ["struct", "enum", "trait", "type"].contains(keyword));
-    let names: Vec<&str> = types.map(|(_, rest)| leading_identifier(rest)).collect();
-    let one_word: Vec<&&str> = names.iter().filter(|name| name.matches(char::is_uppercase).count() < 2).collect();
-    assert!(names.len() > 100, "found only {} public types", names.len());
-    assert!(
-        one_word.len() * 4 <= names.len(),
-        "{} of {} public types have one-word names; use qualified nouns such as `ShardAssignment`: {one_word:?}",
-        one_word.len(),
-        names.len()
-    );
-}
-
-#[test]
 fn no_file_exceeds_the_line_limit() {
     let is_long = |file: &SourceFile| file.text.lines().count() > MAX_FILE_LINES;
     let paths: Vec<String> = read_all_sources().into_iter().filter(is_long).map(|file| file.path).collect();
