@@ -18,6 +18,8 @@ import pyarrow as pa
 
 RUNNER = Path(__file__).resolve().parents[2] / "crates/python/runner"
 sys.path.insert(0, str(RUNNER))
+# Cargo watches the runner's directory, and would build the program again if it gained a `__pycache__`.
+sys.dont_write_bytecode = True
 
 from sheaf_runner.arrow_io import read_table, write_table  # noqa: E402
 from sheaf_runner.frames import read_frame, write_frame  # noqa: E402
