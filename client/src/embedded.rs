@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use sheaf_coordinator::{Coordinator, CoordinatorOptions, DEFAULT_CHECKPOINT_INTERVAL};
-use sheaf_errors::ExponentialBackoff;
+use sheaf_errors::{DiagnosticCode, ExponentialBackoff};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
@@ -239,7 +239,7 @@ impl CrashHistory {
 impl WorkerLauncher {
     /// Records that a worker exited. Returns true, and fails the run, if that makes it a crash loop.
     fn handle_worker_exit(&self, worker_index: u32, pid: Option<u32>, exit_status: String) -> bool {
-        warn!(slot = worker_index, pid, ending = exit_status, "worker process exited; restarting it");
+        warn!(code = %DiagnosticCode::WorkerLost, slot = worker_index, pid, ending = exit_status, "worker process exited; restarting it");
         let limit = MAX_CRASHES.max(2 * self.options.workers as usize);
         let mut crashes = self.crashes.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(exit_statuses) = crashes.record_crash(exit_status, (self.progress)(), limit) else { return false };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sheaf_consensus::RaftNode;
+use sheaf_errors::DiagnosticCode;
 use sheaf_runtime::admin::AdminEndpoints;
 use tokio::sync::{oneshot, watch};
 
@@ -66,7 +67,7 @@ impl AdminEndpoints for CoordinatorPages {
     async fn metrics(&self) -> Result<String, String> {
         // Stale metrics are more useful than none when the event loop is stuck.
         if let Err(reason) = self.refresh_gauges().await {
-            tracing::warn!(reason, "metrics may be out of date");
+            tracing::warn!(code = %DiagnosticCode::TelemetryIncomplete, reason, "metrics may be out of date");
         }
         self.metrics.set_raft_statistics(self.node.statistics());
         self.metrics.set_store_available(self.health.store.find_outage().is_none());

@@ -9,7 +9,7 @@ use sheaf_cluster::autoscale::{CPU_SECONDS_PER_ROW, PYTHON_CPU_SECONDS_PER_ROW, 
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_consensus::{ConsensusError, ConsensusLog, Leadership};
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_model_spec::user_code::ComputeDevice;
 use sheaf_proto::v1;
 use sheaf_query::DistributedQueryRunner;
@@ -240,11 +240,17 @@ impl CoordinatorContext {
     }
 
     /// Logs the failure of a task that is not essential, unless it is due to the end of the term.
-    pub async fn warn_unless_term_ended(&self, job: &JobId, message: &str, result: Result<(), ExecutionError>) {
+    pub async fn warn_unless_term_ended(
+        &self,
+        job: &JobId,
+        code: DiagnosticCode,
+        message: &str,
+        result: Result<(), ExecutionError>,
+    ) {
         if let Err(error) = result
             && !self.has_term_ended().await
         {
-            tracing::warn!(%job, %error, "{message}");
+            tracing::warn!(%code, %job, %error, "{message}");
         }
     }
 

@@ -21,6 +21,8 @@
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use sheaf_errors::DiagnosticCode;
+
 /// The environment variable that selects the crash point.
 pub const CRASH_VARIABLE: &str = "SHEAF_CRASH_AT";
 
@@ -50,7 +52,7 @@ pub fn crash_point_in_phase(phase: &str) {
 
 fn count_hit_and_abort(is_selected: bool, name: &str, abort_at_hit: &str) {
     if is_selected && (HIT_COUNT.fetch_add(1, Ordering::Relaxed) + 1).to_string() == abort_at_hit {
-        tracing::error!(point = name, "aborting as requested by {CRASH_VARIABLE}");
+        tracing::error!(code = %DiagnosticCode::InjectedCrash, point = name, "aborting as requested by {CRASH_VARIABLE}");
         std::process::abort();
     }
 }

@@ -25,7 +25,7 @@ use sheaf_cluster::exchange::{ExchangeEvent, ExchangeMessage};
 use sheaf_cluster::id::{FencingToken, JobId, Millis, StageId, Step, WorkerId};
 use sheaf_cluster::step_loop::StepLoopEvent;
 use sheaf_cluster::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine};
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_learn_core::algorithm::ProgressMetric;
 use sheaf_learn_core::program::reduce_scatter::ExchangePlan;
 use sheaf_proto::v1;
@@ -249,7 +249,7 @@ impl EventLoop {
         if let SchedulerEvent::WorkerLost { worker, reason } = &event
             && self.workers.contains_key(worker)
         {
-            warn!(worker = worker.0, reason, "worker lost");
+            warn!(code = %DiagnosticCode::WorkerLost, worker = worker.0, reason, "worker lost");
             self.record_worker_left(*worker, "stream", reason);
             self.workers.remove(worker);
         }
@@ -614,7 +614,7 @@ impl EventLoop {
 
     fn disconnect_worker(&mut self, worker: WorkerId, reason: String, is_failure: bool) {
         if is_failure {
-            warn!(worker = worker.0, reason, "worker disconnected");
+            warn!(code = %DiagnosticCode::WorkerLost, worker = worker.0, reason, "worker disconnected");
         }
         self.send_to_worker(worker, WireCommand::Leave(v1::Leave { reason, rejoin: is_failure }));
         self.workers.remove(&worker);

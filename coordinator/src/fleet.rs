@@ -18,7 +18,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use sheaf_cluster::id::JobId;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use tokio::sync::{mpsc, oneshot};
@@ -121,7 +121,7 @@ async fn commit(context: &CoordinatorContext, changes: Vec<KeyValueChange>) {
     for chunk in changes.chunks(MAX_CHANGES_PER_ENTRY) {
         while let Err(error) = key_value::commit(context, chunk.to_vec()).await {
             if !context.has_term_ended().await {
-                warn!(%error, "could not write usage or launches to the log; retrying");
+                warn!(code = %DiagnosticCode::RaftWriteFailed, %error, "could not write usage or launches to the log; retrying");
             }
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use sheaf_cluster::WaitReason;
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::{JobOutcome, JobRecord, JobState, PhaseRecord};
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_registry::job_history::{JobActivity, JobLabels, JobOverview, PhaseSpan, activity_file, read_activity, snapshot_file};
 use sheaf_registry::job_result::JobResult;
 use tokio::sync::oneshot;
@@ -144,7 +144,7 @@ async fn store_snapshot(context: &CoordinatorContext, job: &JobId, is_final: boo
         store.execution.stores.put_atomic(&location, bytes.into()).await.map_err(ExecutionError::from)
     };
     let result = Box::pin(write).await;
-    context.warn_unless_term_ended(job, "the job's timeline cannot be stored", result).await;
+    context.warn_unless_term_ended(job, DiagnosticCode::RecordNotSaved, "the job's timeline cannot be stored", result).await;
 }
 
 /// Stores the activity of a job whose end is committed, and stops recording it.

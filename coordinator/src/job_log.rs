@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::id::JobId;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use sheaf_storage::json_store::JsonStore;
@@ -97,7 +97,7 @@ pub async fn store_log(context: &CoordinatorContext, job: &JobId) -> bool {
     };
     let result = write.await;
     let is_stored = result.is_ok();
-    context.warn_unless_term_ended(job, STORE_FAILURE, result).await;
+    context.warn_unless_term_ended(job, DiagnosticCode::RecordNotSaved, STORE_FAILURE, result).await;
     is_stored
 }
 
@@ -113,7 +113,7 @@ pub async fn end_log(context: &CoordinatorContext, job: &JobId, end_event: v1::J
     lines.extend((!ended).then(|| last_line.clone()));
     let result = write_final_log(context.registry.json_store(), job, lines).await;
     feed.end_with_line(end_event, last_line);
-    context.warn_unless_term_ended(job, STORE_FAILURE, result).await;
+    context.warn_unless_term_ended(job, DiagnosticCode::RecordNotSaved, STORE_FAILURE, result).await;
 }
 
 /// Writes the final log of a job that ended under a leader that left a running log behind. `last_line` is used if that
@@ -162,11 +162,13 @@ async fn restore_feed(context: &CoordinatorContext, job: &JobId) {
     };
     match load.await {
         Ok(lines) => feed.restore(lines),
-        Err(load_error) => warn!(%job, error = %load_error, "the job's earlier log lines cannot be read"),
+        Err(load_error) => {
+            warn!(code = %DiagnosticCode::RecordUnreadable, %job, error = %load_error, "the job's earlier log lines cannot be read")
+        }
     }
     match job_activity::read_stored(context, job).await {
         Ok(activity) => context.feeds.timelines.restore(job, activity),
-        Err(error) => warn!(%job, %error, "the job's earlier timeline cannot be read"),
+        Err(error) => warn!(code = %DiagnosticCode::RecordUnreadable, %job, %error, "the job's earlier timeline cannot be read"),
     }
     let text = "a coordinator has started and is resuming the job".to_owned();
     feed.send(WatchEvent::Log(v1::LogLine { level: "info".to_owned(), text, ..Default::default() }));

@@ -23,6 +23,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use sheaf_consensus::executor::RaftExecutor;
 use sheaf_consensus::{ConsensusOptions, GroupOptions, RaftNode, TransportOptions};
+use sheaf_errors::DiagnosticCode;
 use sheaf_runtime::admin::{AdminServer, check_address};
 use sheaf_runtime::auth::{AuthMethod, PeerRole};
 use sheaf_runtime::connect::{ClusterCredentials, check_listen_address};
@@ -226,7 +227,7 @@ impl Coordinator {
                 () = tokio::time::sleep(GROUP_POLL_INTERVAL) => {}
                 outcome = &mut self.supervisor => {
                     if let Err(error) = self.node.shutdown().await {
-                        warn!(%error, "the log could not be closed after the coordinator failed to start");
+                        warn!(code = %DiagnosticCode::RaftWriteFailed, %error, "the log could not be closed after the coordinator failed to start");
                     }
                     return outcome?.and(Err(anyhow::anyhow!("the coordinator stopped before it became the leader")));
                 }

@@ -19,7 +19,7 @@ use std::sync::{Arc, mpsc};
 use bytes::Bytes;
 use sheaf_cluster::id::{StageId, Step};
 use sheaf_dataflow::stage_spec::StageSpecification;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_learn::registry;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, ProgressMetric};
 use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, OwnerTask};
@@ -152,13 +152,13 @@ impl AggregatorThread {
                 AggregatorCommand::Repeat(offer) => {
                     self.aborted_steps += 1;
                     if let Some(steps) = self.fallback.record_failure() {
-                        warn!(job = %self.stage.job, steps, "reduce-scatter failed twice; the coordinator merges the next steps");
+                        warn!(code = %DiagnosticCode::ExchangeFailed, job = %self.stage.job, steps, "reduce-scatter failed twice; the coordinator merges the next steps");
                     }
                     self.announce(offer, None)?;
                 }
                 AggregatorCommand::Checkpointed(state) => {
                     if let Some(Err(error)) = self.program.as_ref().map(|program| program.remove_expired_blobs(&state)) {
-                        warn!(job = %self.stage.job, %error, "could not remove expired blobs; the next checkpoint tries again");
+                        warn!(code = %DiagnosticCode::CleanupFailed, job = %self.stage.job, %error, "could not remove expired blobs; the next checkpoint tries again");
                     }
                 }
                 AggregatorCommand::EndLoop(result, offer) => {

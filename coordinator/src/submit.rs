@@ -8,7 +8,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::id::{JobId, Millis};
 use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
-use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
 use sheaf_proto::v1;
 use sheaf_score::sql_models::pin_job_models;
 use sheaf_storage::gc_roots::ROOTS_FILE;
@@ -216,7 +216,14 @@ async fn enqueue(
         } else {
             // An earlier attempt with the same key was still in flight, so the new ID is not used.
             let removal = context.registry.json_store().remove(&format!("jobs/{new_job}/{ROOTS_FILE}")).await;
-            context.warn_unless_term_ended(&new_job, "could not remove the directory of a duplicate submission", removal).await;
+            context
+                .warn_unless_term_ended(
+                    &new_job,
+                    DiagnosticCode::CleanupFailed,
+                    "could not remove the directory of a duplicate submission",
+                    removal,
+                )
+                .await;
         }
         drop(queue_slot);
         audit_result.map(|()| (job, is_new))

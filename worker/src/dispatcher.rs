@@ -15,7 +15,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use sheaf_cluster::id::{FencingToken, StageId};
 use sheaf_dataflow::stage_spec::StageSpecification;
-use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
 use sheaf_proto::convert::{DecodedStage, DecodedToken};
 use sheaf_proto::v1;
 use sheaf_proto::v1::join_cluster_request::Report;
@@ -458,7 +458,8 @@ impl CommandContext {
     async fn handle_shard_failure(&self, stage: &StageId, token: FencingToken, shard_fault: ShardFault) {
         let ShardFault { shard, fault } = shard_fault;
         self.resources.metrics.record_shard_failure(fault.retry);
-        warn!(shard, retry = fault.retry, error = %fault, "shard failed");
+        let code = if fault.retry { DiagnosticCode::ShardRetried } else { DiagnosticCode::ShardFailed };
+        warn!(%code, shard, retry = fault.retry, error = %fault, "shard failed");
         self.report_failure(stage, token, shard, &fault).await;
     }
 

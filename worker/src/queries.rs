@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1::follow_queries_response::Signal;
 use sheaf_proto::v1::{FollowQueriesRequest, FollowQueriesResponse, LeaveQueriesRequest, PythonSupport};
 use sheaf_query::{ExecutorOptions, QueryExecutor, QueryMemory, QueryWorker};
@@ -104,7 +105,7 @@ impl WorkerQueryService {
         let server_task = async move {
             let router = connect::server_builder().layer(AuthLayer::new(auth)).add_routes(routes);
             if let Err(error) = router.serve_with_incoming(accept(listener, tls)).await {
-                warn!(%error, "the shuffle server stopped");
+                warn!(code = %DiagnosticCode::ServerFailed, %error, "the shuffle server stopped");
             }
         };
         info!(%address, host, "serving shuffle data to other workers");

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use sheaf_errors::{ExitReason, ExponentialBackoff};
+use sheaf_errors::{DiagnosticCode, ExitReason, ExponentialBackoff};
 use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_numeric::simd::SimdLevel;
 use sheaf_runtime::admin::{AdminServer, check_address};
@@ -199,7 +199,7 @@ impl CoordinatorOutage {
         let (outage_s, pause_ms) = (self.since.elapsed().as_secs(), delay.as_millis() as u64);
         if self.last_warning.is_none_or(|logged_at| logged_at.elapsed() >= WARNING_INTERVAL) {
             self.last_warning = Some(Instant::now());
-            warn!(reason, outage_s, pause_ms, "not connected to the coordinator; retrying");
+            warn!(code = %DiagnosticCode::CoordinatorUnreachable, reason, outage_s, pause_ms, "not connected to the coordinator; retrying");
         } else {
             debug!(reason, outage_s, pause_ms, "not connected to the coordinator; retrying");
         }

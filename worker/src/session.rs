@@ -8,6 +8,7 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1::join_cluster_request::Report;
 use sheaf_proto::v1::join_cluster_response::Command;
 use sheaf_proto::v1::worker_service_client::WorkerServiceClient;
@@ -289,7 +290,7 @@ impl WorkerSession<'_> {
                 }
                 () = wait_for_deadline(deadline) => {
                     // The coordinator notices the end of the stream and leases the remaining shards to other workers.
-                    warn!("drain timeout expired; the coordinator will reassign unfinished shards");
+                    warn!(code = %DiagnosticCode::ShutdownTimedOut, "drain timeout expired; the coordinator will reassign unfinished shards");
                     return SessionOutcome::Drained;
                 }
             }

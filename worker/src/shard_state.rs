@@ -11,7 +11,7 @@ use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_learn_core::program::{DistributedProgram, ErasedShardState, ProgramStep};
 use sheaf_learn_core::spill::StateSection;
 use sheaf_runtime::memory::MemoryGrant;
@@ -228,6 +228,7 @@ impl StateContext<'_> {
                 self.metrics.record_state_write(written_bytes);
                 if SPILL_WARNING.is_due() {
                     warn!(
+                        code = %DiagnosticCode::StateSpilled,
                         directory = %directory.path().display(),
                         "the job's per-shard state does not fit in memory and is spilled to disk, which is slower; \
                          raise --memory or add workers"
@@ -245,6 +246,7 @@ impl StateContext<'_> {
     fn warn_about_disk(&self, error: &dyn Display) {
         if DISK_WARNING.is_due() {
             warn!(
+                code = %DiagnosticCode::SpillFailed,
                 directory = %self.cache.state_directory().path().display(),
                 %error,
                 "cannot use the spill directory for per-shard state, so it is recomputed, which is much slower; \

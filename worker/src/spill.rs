@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use arrow::buffer::{Buffer, MutableBuffer};
 use arrow::datatypes::{ArrowNativeType, ToByteSlice};
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_learn_core::shard::{EncodedColumn, F32Column, NarrowColumn, NarrowLayout, ShardRowLayout, SharedSlice};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -40,7 +40,7 @@ impl Drop for SpillFile {
     fn drop(&mut self) {
         // State files may already have been deleted to free disk space.
         if let Some(error) = std::fs::remove_file(&self.path).err().filter(|e| e.kind() != std::io::ErrorKind::NotFound) {
-            tracing::warn!(file = %self.path.display(), %error, "cannot delete a spill file");
+            tracing::warn!(code = %DiagnosticCode::CleanupFailed, file = %self.path.display(), %error, "cannot delete a spill file");
         }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use sheaf_errors::{ExecutionError, UserCodeError, truncate_message};
+use sheaf_errors::{DiagnosticCode, ExecutionError, UserCodeError, truncate_message};
 use sheaf_model_spec::user_code::{UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope};
 use sheaf_proto::v1;
 use sheaf_proto::v1::join_cluster_request::Report;
@@ -121,7 +121,9 @@ impl WorkerPython {
                 Ok(line) => {
                     let Ok(()) = reports.send(wrap_report(Report::JobOutput(line))).await else { return };
                 }
-                Err(RecvError::Lagged(count)) => warn!(count, "Python code prints too fast; lines were dropped"),
+                Err(RecvError::Lagged(count)) => {
+                    warn!(code = %DiagnosticCode::TelemetryIncomplete, count, "Python code prints too fast; lines were dropped")
+                }
                 Err(RecvError::Closed) => return,
             }
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::id::Millis;
 use sheaf_cluster::replicated_state::ClusterLogEntry;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use tracing::warn;
 
 use super::entries::{self, EntryChange, KeyValues};
@@ -180,7 +180,7 @@ pub async fn archive_periodically(context: &CoordinatorContext) -> Infallible {
         if let Err(error) = archive_old_records(context).await
             && !context.has_term_ended().await
         {
-            warn!(%error, "audit records could not be archived; they stay in the Raft log");
+            warn!(code = %DiagnosticCode::RecordNotSaved, %error, "audit records could not be archived; they stay in the Raft log");
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use sheaf_alerts::alert::WebhookAlert;
 use sheaf_alerts::webhook::DeliveryError;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_registry::observation::ObservationLog;
 use tokio::sync::Mutex;
 use tracing::{error, info};
@@ -81,7 +81,7 @@ async fn send_queued(context: &CoordinatorContext, options: &BackgroundTaskOptio
             Err(DeliveryError::Transient(reason)) if queued.len() < MAX_QUEUED_ALERTS => {
                 return Err(ExecutionError::internal(reason));
             }
-            Err(error) => error!(%error, text = alert.text, "an alert was dropped"),
+            Err(error) => error!(code = %DiagnosticCode::AlertNotDelivered, %error, text = alert.text, "an alert was dropped"),
         }
         key_value::commit(context, vec![(format!("{QUEUE_PREFIX}{key}"), None)]).await?;
     }

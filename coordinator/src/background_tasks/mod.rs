@@ -14,7 +14,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use sheaf_alerts::webhook::AlertWebhook;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use tracing::{info, warn};
 
 use crate::context::CoordinatorContext;
@@ -58,10 +58,10 @@ pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, 
         clean_stores(context, retention).await
     };
     tokio::select! {
-        never = run_periodically(context, TRIGGER_INTERVAL.min(poll_interval), "could not evaluate triggers", || triggers.advance_all()) => never,
-        never = run_periodically(context, poll_interval, "could not read monitoring observations", || observations.poll(context, options)), if context.is_durable => never,
-        never = run_periodically(context, poll_interval, "could not deliver alerts; they remain queued", || sender.send(context, options)) => never,
-        never = run_periodically(context, GC_INTERVAL, "garbage collection of the store failed", collect_garbage) => never,
+        never = run_periodically(context, TRIGGER_INTERVAL.min(poll_interval), DiagnosticCode::TriggerBlocked, "could not evaluate triggers", || triggers.advance_all()) => never,
+        never = run_periodically(context, poll_interval, DiagnosticCode::RecordUnreadable, "could not read monitoring observations", || observations.poll(context, options)), if context.is_durable => never,
+        never = run_periodically(context, poll_interval, DiagnosticCode::AlertNotDelivered, "could not deliver alerts; they remain queued", || sender.send(context, options)) => never,
+        never = run_periodically(context, GC_INTERVAL, DiagnosticCode::CleanupFailed, "garbage collection of the store failed", collect_garbage) => never,
     }
 }
 
@@ -86,6 +86,7 @@ async fn clean_stores(context: &CoordinatorContext, retention: &RetentionPolicy)
 async fn run_periodically<F: Future<Output = Result<(), ExecutionError>>>(
     context: &CoordinatorContext,
     pause: Duration,
+    code: DiagnosticCode,
     failure_message: &str,
     task: impl Fn() -> F,
 ) -> Infallible {
@@ -95,7 +96,7 @@ async fn run_periodically<F: Future<Output = Result<(), ExecutionError>>>(
         if let Some(error) = failure.as_ref().filter(|_| failure != last_error)
             && !context.has_term_ended().await
         {
-            warn!(%error, "{failure_message}");
+            warn!(%code, %error, "{failure_message}");
         }
         last_error = failure;
         tokio::time::sleep(pause).await;

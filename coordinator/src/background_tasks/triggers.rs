@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_alerts::alert::WebhookAlert;
 use sheaf_cluster::id::{JobId, Millis};
 use sheaf_cluster::replicated_state::{JobOutcome, JobState};
-use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
 use sheaf_job::Job;
 use sheaf_job::file::is_registry_name;
 use sheaf_numeric::canonical_json::hash_bytes;
@@ -316,7 +316,7 @@ impl TriggerManager {
         if let Err(error) = delete.await
             && !self.context.has_term_ended().await
         {
-            warn!(%error, "could not delete the files of a removed trigger");
+            warn!(code = %DiagnosticCode::CleanupFailed, %error, "could not delete the files of a removed trigger");
         }
     }
 
@@ -401,7 +401,7 @@ impl TriggerManager {
                 && let Err(error) = self.context.registry.json_store().remove(&file).await
                 && !self.context.has_term_ended().await
             {
-                warn!(file, %error, "could not delete an outdated file of a trigger; it will be removed with the trigger");
+                warn!(code = %DiagnosticCode::CleanupFailed, file, %error, "could not delete an outdated file of a trigger; it will be removed with the trigger");
             }
         }
         Ok(StoredValue { value: new, text })
@@ -616,7 +616,7 @@ fn record_error(state: &TriggerState, failure: &ExecutionError) -> (TriggerState
     if next.status.error.is_some() {
         return (next, None);
     }
-    warn!(trigger = name, error = %failure, "a trigger is blocked by an error and will retry");
+    warn!(code = %DiagnosticCode::TriggerBlocked, trigger = name, error = %failure, "a trigger is blocked by an error and will retry");
     let text =
         format!("trigger {name} is blocked: {}", next.status.error.insert(format!("{:.MAX_MESSAGE_CHARS$}", failure.message)));
     let advice = "fix the cause; the trigger then resumes automatically without skipping any events".to_owned();

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::id::{JobId, StageId};
 use sheaf_cluster::replicated_state::{CheckpointLocation, CheckpointRecord, ClusterLogEntry, MAX_INLINE_CHECKPOINT_BYTES};
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_learn_core::algorithm::ProgressMetric;
 use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_numeric::version::NUMERIC_VERSION;
@@ -129,7 +129,7 @@ impl CheckpointWriter {
                         return ExecutionError::internal(reason);
                     }
                     // The job can continue without this checkpoint. A later step tries again.
-                    warn!(job = %self.stage.job, stage = self.stage.number, reason, "could not write a checkpoint; a coordinator failure would lose more work than usual");
+                    warn!(code = %DiagnosticCode::RecordNotSaved, job = %self.stage.job, stage = self.stage.number, reason, "could not write a checkpoint; a coordinator failure would lose more work than usual");
                 }
             }
             self.schedule.iter().for_each(|schedule| schedule.mark_written());
@@ -172,7 +172,7 @@ impl CheckpointWriter {
         let result =
             retry::with_store_retries(|| self.context.execution.stores.delete(&location)).await.map_err(ExecutionError::from);
         let message = "could not delete a superseded checkpoint; it will be removed when the job ends";
-        self.context.warn_unless_term_ended(&self.stage.job, message, result).await;
+        self.context.warn_unless_term_ended(&self.stage.job, DiagnosticCode::CleanupFailed, message, result).await;
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::{ClusterLogEntry, FailKind, JobOutcome, JobRecord, JobState};
-use sheaf_errors::{ExecutionError, ExecutionErrorKind, truncate_message};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind, truncate_message};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use sheaf_storage::documents::join;
@@ -39,7 +39,7 @@ pub(super) async fn complete_job(context: &CoordinatorContext, job: &JobId, end:
         if !context.has_term_ended().await {
             // Release the job's slot and its watchers, but keep its files, because the log still lists it as
             // unfinished.
-            error!(%job, error = %failure, "could not record the job's end in the log");
+            error!(code = %DiagnosticCode::RaftWriteFailed, %job, error = %failure, "could not record the job's end in the log");
             context.feeds.timelines.remove(job);
             context.events.send(scheduler_event);
             context
@@ -65,11 +65,13 @@ async fn delete_temporary_files(context: &CoordinatorContext, job: &JobId) {
         let directory = join(&context.store_root, &format!("jobs/{job}/{subdirectory}"));
         let result = retry::with_store_retries(|| context.execution.stores.delete_directory(&directory)).await;
         let result = result.map(drop).map_err(ExecutionError::from);
-        context.warn_unless_term_ended(job, "could not delete the job's intermediate data", result).await;
+        context
+            .warn_unless_term_ended(job, DiagnosticCode::CleanupFailed, "could not delete the job's intermediate data", result)
+            .await;
     }
     let result = release_gc_roots(context, job).await;
     let message = "could not mark the job as ended in the store; it counts as running until the coordinator restarts";
-    context.warn_unless_term_ended(job, message, result).await;
+    context.warn_unless_term_ended(job, DiagnosticCode::RecordNotSaved, message, result).await;
 }
 
 /// Updates the garbage collection roots of a job whose end is logged, and removes its running marker.
@@ -97,7 +99,9 @@ pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended_jobs: BTreeS
         match store {
             Ok(store) => clean_up_store(&store, &ended_jobs).await,
             Err(_) if context.has_term_ended().await => return,
-            Err(error) => warn!(%error, "could not open the store of a namespace to clean up after ended jobs"),
+            Err(error) => {
+                warn!(code = %DiagnosticCode::CleanupFailed, %error, "could not open the store of a namespace to clean up after ended jobs")
+            }
         }
     }
 }
@@ -108,7 +112,7 @@ async fn clean_up_store(context: &CoordinatorContext, ended_jobs: &BTreeSet<JobI
     let objects = match context.execution.stores.list(&jobs).await {
         Ok(objects) => objects,
         Err(error) => {
-            return warn!(jobs, error = %ExecutionError::from(error), "could not list the store to clean up after ended jobs");
+            return warn!(code = %DiagnosticCode::CleanupFailed, jobs, error = %ExecutionError::from(error), "could not list the store to clean up after ended jobs");
         }
     };
     // Older releases did not write garbage collection roots, so jobs without them are cleaned up too.
@@ -133,7 +137,9 @@ async fn clean_up_store(context: &CoordinatorContext, ended_jobs: &BTreeSet<JobI
         if with_running_log.contains(job.0.as_str()) {
             job_activity::store_final(context, &job).await;
             let result = finalize_log(context, &job).await;
-            context.warn_unless_term_ended(&job, "could not store the job's final log", result).await;
+            context
+                .warn_unless_term_ended(&job, DiagnosticCode::RecordNotSaved, "could not store the job's final log", result)
+                .await;
         }
     }
 }

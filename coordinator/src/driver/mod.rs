@@ -54,7 +54,7 @@ use sheaf_cluster::replicated_state::{CheckpointRecord, ClusterLogEntry, CommitD
 use sheaf_cluster::stage::StagePlan;
 use sheaf_dataflow::blobs::BlobLocations;
 use sheaf_dataflow::stage_spec::{StageSpecWriter, StageSpecification};
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_job::Job;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
@@ -233,7 +233,7 @@ impl JobDriver {
             let finished = driver.journal.count_finished();
             let cause =
                 if record.term.0 == driver.context.epoch { "the store was unavailable" } else { "the coordinator was restarted" };
-            driver.log("info", None, format!("{cause}; resuming the job after {finished} finished phases"));
+            driver.log(None, format!("{cause}; resuming the job after {finished} finished phases"));
         }
         if let Some(device) = spec.python_device {
             let job: &Job = spec.existing.as_ref().map_or(spec.request.job(), |existing| &existing.job);
@@ -271,11 +271,17 @@ impl JobDriver {
     }
 
     /// Writes a line to the process log and to the job log.
-    fn log(&self, level: &str, step: Option<u64>, text: String) {
+    fn log(&self, step: Option<u64>, text: String) {
+        self.log_with_code(None, step, text);
+    }
+
+    /// Like [`Self::log`]. A line with a code is a warning.
+    fn log_with_code(&self, code: Option<DiagnosticCode>, step: Option<u64>, text: String) {
+        let level = if code.is_some() { "warn" } else { "info" };
         let phase = self.open_phase.as_ref().map_or_else(String::new, |open| open.name.clone());
-        match level {
-            "warn" => warn!(job = %self.job, phase, step, "{text}"),
-            _ => info!(job = %self.job, phase, step, "{text}"),
+        match code {
+            Some(code) => warn!(%code, job = %self.job, phase, step, "{text}"),
+            None => info!(job = %self.job, phase, step, "{text}"),
         }
         self.emit(WatchEvent::Log(v1::LogLine { level: level.to_owned(), phase, step, text, ..Default::default() }));
     }
@@ -364,13 +370,13 @@ impl JobDriver {
         let Some(record) = self.checkpoints.get(&stage.number).cloned() else { return Default::default() };
         match checkpoint::load(&self.context, &self.job, &record).await {
             Ok(resume) => {
-                self.log("info", Some(resume.step), format!("resuming from the checkpoint before step {}", resume.step));
+                self.log(Some(resume.step), format!("resuming from the checkpoint before step {}", resume.step));
                 (resume, Some(record))
             }
             Err(reason) => {
                 let step = record.step;
-                self.log(
-                    "warn",
+                self.log_with_code(
+                    Some(DiagnosticCode::RecordUnreadable),
                     None,
                     format!(
                         "the checkpoint before step {step} cannot be used, so training restarts from the beginning: {reason}"

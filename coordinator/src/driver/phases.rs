@@ -176,20 +176,20 @@ async fn run_prepare_query(
             .into_iter()
             .filter(|s| matches!(s.state, StageState::Done | StageState::Stopped));
         for line in ended_stages.map(|stage| stage.to_string()).filter(|line| logged.insert(line.clone())) {
-            driver.log("info", None, line);
+            driver.log(None, line);
         }
     };
     let mut logged_events = 0;
     let mut log_task_events = || {
         for event in registration.progress.list_events(logged_events) {
-            driver.log("info", None, event);
+            driver.log(None, event);
             logged_events += 1;
         }
     };
     let mut last_progress = QueryProgress::default();
     let prepared = queries.prepare(planned, &options, |progress: QueryProgress| {
         if progress == QueryProgress::default() && !logged_waiting {
-            driver.log("info", None, "waiting for a worker to run the query".to_owned());
+            driver.log(None, "waiting for a worker to run the query".to_owned());
             logged_waiting = true;
         }
         log_task_events();

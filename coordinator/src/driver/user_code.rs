@@ -65,7 +65,7 @@ async fn check_workers(driver: &JobDriver, requirement: &WorkerRequirement) -> R
         return Ok(());
     }
     if driver.context.is_durable {
-        driver.log("info", None, format!("the job {}", WaitReason::NoCapableWorker(requirement.clone())));
+        driver.log(None, format!("the job {}", WaitReason::NoCapableWorker(requirement.clone())));
         return Ok(());
     }
     let message = match offers.iter().any(|offer| offer.allows_python(&requirement.namespace)) {

@@ -86,7 +86,7 @@ pub async fn write(
     };
     let written = match committed {
         Some(path) => {
-            driver.log("info", None, format!("this run has committed its rows to {path}, so they are not written again"));
+            driver.log(None, format!("this run has committed its rows to {path}, so they are not written again"));
             WrittenOutput { path, rows: dataset.rows(), drift_counts: None }
         }
         None => write_and_commit(driver, dataset, row_count, &destination).await?,

@@ -3,7 +3,7 @@
 use sheaf_cluster::id::{JobId, StageId};
 use sheaf_cluster::replicated_state::FailKind;
 use sheaf_cluster::{SchedulingNote, SchedulingNoteKind};
-use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use tracing::{info, warn};
@@ -13,7 +13,8 @@ use crate::clock::now;
 
 /// A line of a job's log.
 struct SchedulingLogLine {
-    is_warning: bool,
+    /// The code of a warning, or `None` for a routine event.
+    code: Option<DiagnosticCode>,
     /// The kind of scheduling event. It is logged under the key `what`, which matches the label of the
     /// `sheaf_stage_notes` metric.
     what: &'static str,
@@ -23,6 +24,18 @@ struct SchedulingLogLine {
     worker: Option<u64>,
     /// The affected shard ranges, such as `4..9,12..13`.
     shards: String,
+}
+
+/// Returns the code of a scheduling event that may need attention.
+fn find_warning_code(kind: SchedulingNoteKind) -> Option<DiagnosticCode> {
+    use SchedulingNoteKind as Kind;
+    match kind {
+        Kind::Lost => Some(DiagnosticCode::WorkerLost),
+        Kind::Retried => Some(DiagnosticCode::ShardRetried),
+        Kind::Excluded => Some(DiagnosticCode::WorkerExcluded),
+        Kind::Suspected => Some(DiagnosticCode::ShardSuspected),
+        Kind::Draining | Kind::Joining | Kind::Moved | Kind::Speculated | Kind::ThroughputChanged => None,
+    }
 }
 
 impl EventLoop {
@@ -51,7 +64,7 @@ impl EventLoop {
         self.log(
             &stage.job,
             &SchedulingLogLine {
-                is_warning: event_kind.is_problem(),
+                code: find_warning_code(event_kind),
                 what: event_kind.name(),
                 text,
                 phase,
@@ -64,12 +77,12 @@ impl EventLoop {
 
     /// Writes a line to both the job log and the process log.
     fn log(&self, job: &JobId, line: &SchedulingLogLine) {
-        let SchedulingLogLine { is_warning, what, text, phase, step, worker, shards } = line;
-        match is_warning {
-            true => warn!(%job, phase, step, worker, shards, what, "{text}"),
-            false => info!(%job, phase, step, worker, shards, what, "{text}"),
+        let SchedulingLogLine { code, what, text, phase, step, worker, shards } = line;
+        match code {
+            Some(code) => warn!(%code, %job, phase, step, worker, shards, what, "{text}"),
+            None => info!(%job, phase, step, worker, shards, what, "{text}"),
         }
-        let level = if *is_warning { "warn" } else { "info" }.to_owned();
+        let level = if code.is_some() { "warn" } else { "info" }.to_owned();
         let (time_ms, phase, text) = (now().0, phase.clone(), text.clone());
         self.feeds.for_job(job).send(WatchEvent::Log(v1::LogLine { time_ms, level, phase, step: *step, worker: *worker, text }));
     }

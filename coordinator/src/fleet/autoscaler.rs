@@ -12,7 +12,7 @@ use sheaf_cluster::autoscale::{
 };
 use sheaf_cluster::id::{JobId, WorkerId};
 use sheaf_cluster::usage::MeteredMachine;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_proto::v1;
 use sheaf_providers::{LaunchedMachine, ProviderError};
 use tokio::task::JoinSet;
@@ -58,6 +58,7 @@ impl FleetAutoscaler {
         let Some(template) = template else {
             if records.values().any(|record| record.state != LaunchState::Ended) {
                 warn!(
+                    code = %DiagnosticCode::ProviderFailed,
                     "an earlier leader has launched workers that this one cannot stop; start every coordinator with --autoscale"
                 );
             }
@@ -142,12 +143,14 @@ impl FleetAutoscaler {
         match has_triggers(context).await {
             Ok(true) => info!("the cluster is idle, but keeps running for its triggers"),
             Ok(false) => {
-                warn!("stopping the coordinators after `shutdown_after_idle`; `sheaf cluster up` starts them again");
+                warn!(code = %DiagnosticCode::IdleShutdown, "stopping the coordinators after `shutdown_after_idle`; `sheaf cluster up` starts them again");
                 if let Err(error) = self.template.options.provider.stop_coordinators().await {
-                    warn!(%error, "could not stop the coordinators");
+                    warn!(code = %DiagnosticCode::ProviderFailed, %error, "could not stop the coordinators");
                 }
             }
-            Err(error) => warn!(%error, "could not read the triggers, so the idle cluster keeps running"),
+            Err(error) => {
+                warn!(code = %DiagnosticCode::TriggerBlocked, %error, "could not read the triggers, so the idle cluster keeps running")
+            }
         }
     }
 
@@ -193,7 +196,9 @@ impl FleetAutoscaler {
     fn record_answer(&mut self, answer: ProviderAnswer) {
         match answer {
             ProviderAnswer::Launched(id, result) => {
-                let outcome = match result.inspect_err(|error| warn!(launch = id, %error, "could not launch a worker")) {
+                let outcome = match result.inspect_err(
+                    |error| warn!(code = %DiagnosticCode::ProviderFailed, launch = id, %error, "could not launch a worker"),
+                ) {
                     Ok(LaunchedMachine { description, price_per_hour }) => {
                         LaunchOutcome::Created { machine: shorten(description), price_per_hour }
                     }
@@ -207,12 +212,14 @@ impl FleetAutoscaler {
                 if let Err(error) = &listing
                     && self.state.problem() != Some(error.as_str())
                 {
-                    warn!(error, "could not list the machines; none are launched meanwhile");
+                    warn!(code = %DiagnosticCode::ProviderFailed, error, "could not list the machines; none are launched meanwhile");
                 }
                 self.state.record_listing(listing, now());
             }
             ProviderAnswer::Terminated(id, result) => {
-                let result = result.inspect_err(|error| warn!(launch = id, %error, "could not terminate a machine"));
+                let result = result.inspect_err(
+                    |error| warn!(code = %DiagnosticCode::ProviderFailed, launch = id, %error, "could not terminate a machine"),
+                );
                 self.termination_error = result.err().map(shorten);
             }
         }

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use sheaf_consensus::{ConsensusLog, RaftNode};
+use sheaf_errors::DiagnosticCode;
 use sheaf_errors::format_error_chain;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::member_service_server::MemberServiceServer;
@@ -115,7 +116,7 @@ impl RoleServer {
             }
             match tokio::time::timeout(SHUTDOWN_GRACE, self.task).await {
                 Ok(Ok(Ok(()))) => {}
-                Ok(Ok(Err(error))) => error!(error, "the server ended"),
+                Ok(Ok(Err(error))) => error!(code = %DiagnosticCode::ServerFailed, error, "the server ended"),
                 Ok(Err(error)) => debug!(%error, "the server was stopped while it was closing"),
                 Err(_) => debug!("aborted calls that did not finish within the grace period"),
             }

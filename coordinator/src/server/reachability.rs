@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use sheaf_cluster::id::Millis;
 use sheaf_consensus::{MemberConnectivity, RaftNode};
+use sheaf_errors::DiagnosticCode;
 use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
@@ -54,7 +55,9 @@ impl ReachabilityMonitor {
             tokio::time::sleep(PROBE_INTERVAL).await;
             let outage = probe_store(&self.stores, &self.store).await;
             match (self.health.set_outage(outage.clone()), &outage) {
-                (true, Some(outage)) => warn!(outage, "the store is unavailable; jobs wait for it"),
+                (true, Some(outage)) => {
+                    warn!(code = %DiagnosticCode::StoreUnavailable, outage, "the store is unavailable; jobs wait for it")
+                }
                 (true, None) => info!("the store is available again"),
                 (false, _) => {}
             }
@@ -70,7 +73,7 @@ impl ReachabilityMonitor {
                 let unreachable = if own.store { "any worker" } else { "the store" };
                 match self.node.transfer_leadership(successor) {
                     Ok(()) => {
-                        warn!(successor, "the leader resigns, because it cannot reach {unreachable} and another member can")
+                        warn!(code = %DiagnosticCode::LeaderResigned, successor, "the leader resigns, because it cannot reach {unreachable} and another member can")
                     }
                     Err(error) => info!(successor, %error, "the leader could not resign"),
                 }

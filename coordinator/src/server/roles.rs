@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use sheaf_consensus::{ConsensusError, ConsensusLog, RaftNode};
+use sheaf_errors::DiagnosticCode;
 use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -67,7 +68,7 @@ impl RoleSupervisor {
         health.set_stopping(reason.as_deref().unwrap_or("the coordinator is stopping")).await;
         self.shut_down(/* is_graceful */ outcome.is_ok()).await;
         if let Some(reason) = &reason {
-            error!(reason, "the coordinator has failed");
+            error!(code = %DiagnosticCode::ServerFailed, reason, "the coordinator has failed");
         }
         failure.send_replace(reason);
         outcome
@@ -162,7 +163,7 @@ impl RoleSupervisor {
         if !self.endpoint.node.is_alone() {
             // The successor may need this member's vote.
             if let Err(error) = self.follow() {
-                error!(error = format!("{error:#}"), "this coordinator cannot vote for its successor");
+                error!(code = %DiagnosticCode::RaftWriteFailed, error = format!("{error:#}"), "this coordinator cannot vote for its successor");
             }
         }
         self.endpoint.node.retire().await;
@@ -176,7 +177,7 @@ impl RoleSupervisor {
 
 fn log_drain_failure(finished: Result<(), tokio::task::JoinError>) {
     if let Err(error) = finished {
-        error!(%error, "a server could not be closed");
+        error!(code = %DiagnosticCode::ServerFailed, %error, "a server could not be closed");
     }
 }
 

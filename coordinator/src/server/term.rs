@@ -11,6 +11,7 @@ use sheaf_cluster::id::{Millis, Term};
 use sheaf_cluster::replicated_state::{ClusterLogEntry, JobState};
 use sheaf_cluster::{SchedulerStateMachine, SchedulingOptions};
 use sheaf_consensus::{ConsensusError, ConsensusLog};
+use sheaf_errors::DiagnosticCode;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::access_service_server::AccessServiceServer;
 use sheaf_proto::v1::data_service_server::DataServiceServer;
@@ -158,12 +159,12 @@ impl LeaderTerm {
             }
         });
         if let Err(error) = last_task.await {
-            error!(%error, "the jobs' log lines could not be stored");
+            error!(code = %DiagnosticCode::RecordNotSaved, %error, "the jobs' log lines could not be stored");
         }
         async move {
             draining.await;
             if let Err(error) = tokio::task::spawn_blocking(move || drop(runtime)).await {
-                error!(%error, "the leader's threads could not be stopped");
+                error!(code = %DiagnosticCode::ServerFailed, %error, "the leader's threads could not be stopped");
             }
         }
     }
@@ -194,7 +195,7 @@ impl Drop for TermRuntime {
         // Tokio forbids waiting for a runtime in asynchronous code. Waiting matters, because the tasks remove their
         // temporary directories when they are dropped, and the process may be about to exit.
         if std::thread::spawn(move || runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT)).join().is_err() {
-            error!("the leader's runtime panicked while it was shutting down");
+            error!(code = %DiagnosticCode::ServerFailed, "the leader's runtime panicked while it was shutting down");
         }
     }
 }

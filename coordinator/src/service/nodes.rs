@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use sheaf_cluster::id::Millis;
 use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
+use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1::{self, node_service_server::NodeService};
 use sheaf_runtime::auth::{AuthenticatedPeer, ConnectionOrigin, PeerRole};
 use sheaf_runtime::pki::{CertificateAuthority, CertificateSpec, EnrollmentOptions, NodeSigningRequest, PkiError, TokenError};
@@ -60,7 +61,7 @@ impl NodeService for NodeServiceImpl {
         let authority = self.authority()?;
         let enrollment = request.into_inner();
         let token = authority.verify_token(&enrollment.token).map_err(|error| {
-            warn!(from = client_address, %error, "a node was not enrolled");
+            warn!(code = %DiagnosticCode::CredentialsUnavailable, from = client_address, %error, "a node was not enrolled");
             match error {
                 TokenError::Malformed => Status::invalid_argument(error.to_string()),
                 _ => Status::permission_denied(error.to_string()),
@@ -74,7 +75,7 @@ impl NodeService for NodeServiceImpl {
         let proposal = async { self.context.log.propose(entry).await.map_err(|e| Status::unavailable(e.to_string())) };
         match self.context.serve_as_leader(proposal).await? {
             LogEntryReply::Rejected(reason) => {
-                warn!(from = client_address, token = token.digest(), reason, "a node was not enrolled");
+                warn!(code = %DiagnosticCode::CredentialsUnavailable, from = client_address, token = token.digest(), reason, "a node was not enrolled");
                 Err(Status::permission_denied(reason))
             }
             LogEntryReply::Ok | LogEntryReply::Submitted { .. } => {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sheaf_cluster::WorkerCapabilities;
 use sheaf_cluster::id::WorkerId;
+use sheaf_errors::DiagnosticCode;
 use sheaf_formats::schema_tasks::TASK_PROTOCOL;
 use sheaf_formats::schema_workers::SchemaWorkers;
 use sheaf_proto::v1;
@@ -259,6 +260,7 @@ impl SchemaPool {
             && !std::mem::replace(&mut worker.has_failed, true)
         {
             warn!(
+                code = %DiagnosticCode::SchemaReadMoved,
                 worker = worker.name,
                 error = result.error.as_deref(),
                 "a worker could not read a file to infer its schema; the file will be read on another worker or on the coordinator"
@@ -292,7 +294,7 @@ impl SchemaPool {
 impl SchemaWorkers for SchemaPool {
     async fn start_worker(&self) {
         if let Err(reason) = self.wait_for_launch().await {
-            warn!(reason, "no worker has started, so the coordinator reads a large table to infer its schema");
+            warn!(code = %DiagnosticCode::SchemaReadMoved, reason, "no worker has started, so the coordinator reads a large table to infer its schema");
         }
     }
 

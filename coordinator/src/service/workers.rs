@@ -16,7 +16,7 @@ use bytes::Bytes;
 use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::exchange::{ExchangeEvent, ExchangeMessage};
 use sheaf_cluster::id::{Step, WorkerId};
-use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
 use sheaf_proto::convert::{DecodedBlock, DecodedStage, DecodedToken, MissingFieldError};
 use sheaf_proto::v1;
 use sheaf_proto::v1::join_cluster_request::Report;
@@ -25,6 +25,7 @@ use sheaf_query::{QueryScheduler, QuerySignal, QueryWorker};
 use sheaf_runtime::auth::{ConnectionOrigin, LogDecision, LogRateLimiter};
 use sheaf_runtime::broadcast::is_transient_key;
 use sheaf_runtime::compatibility::{BuildVersions, check_compatibility, qualify_kernel_hash};
+use sheaf_runtime::hold;
 use sheaf_runtime::leader::{TERM_CONFIRMED_KEY, not_leader_status};
 use sheaf_storage::documents::slice_clamped;
 use tokio::sync::{mpsc, oneshot};
@@ -133,7 +134,7 @@ impl WorkerService for WorkerServiceImpl {
         };
         if let Err(reason) = self.check_worker_build(versions.as_ref(), &hello.kernels) {
             if REJECTION_LOG_LIMITER.record_event() != LogDecision::Suppress {
-                warn!(name = hello.name, from = address, reason, "worker rejected");
+                warn!(code = %DiagnosticCode::WorkerRejected, name = hello.name, from = address, reason, "worker rejected");
             }
             let mut status = Status::failed_precondition(reason);
             BuildVersions::current().write_to(status.metadata_mut());
@@ -173,6 +174,10 @@ impl WorkerService for WorkerServiceImpl {
         // A transient key refers to a payload in the event loop's memory, not to a stored document.
         if is_transient_key(&hash) {
             return self.fetch_payload(hash, piece).await.map(Response::new);
+        }
+        if hold::is_enabled() {
+            let held = tokio::task::spawn_blocking(|| hold::wait_while_held("fetch", 0)).await;
+            held.map_err(|error| Status::internal(error.to_string()))?.map_err(|error| Status::internal(error.message))?;
         }
         let documents = crate::tenancy::find_worker_documents(&self.context, &hash).await;
         let document = match piece {

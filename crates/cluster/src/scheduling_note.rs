@@ -32,14 +32,6 @@ pub enum SchedulingNoteKind {
 }
 
 impl SchedulingNoteKind {
-    /// Returns whether the note reports a problem that may need attention.
-    pub fn is_problem(self) -> bool {
-        matches!(
-            self,
-            SchedulingNoteKind::Lost | SchedulingNoteKind::Retried | SchedulingNoteKind::Excluded | SchedulingNoteKind::Suspected
-        )
-    }
-
     /// Returns the machine-readable name of this kind, which appears in job logs and metric labels.
     ///
     /// The names are kept for compatibility, so some of them differ from the variant names.

@@ -14,6 +14,7 @@ use std::time::Instant;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use openraft::BasicNode;
+use sheaf_errors::DiagnosticCode;
 use tracing::{info, warn};
 
 use crate::member::{CatchUpTarget, MemberCore, NOBODY, is_sole_voter};
@@ -136,7 +137,7 @@ async fn ask_members(core: &MemberCore) -> (AdmissionDecision, Option<String>) {
         if (&reason, needs_operator) != (&logged.0, logged.1) {
             // Members that are catching up count as stale for a moment, which is not worth a warning.
             match is_rejected || needs_operator {
-                true => warn!(reason, "this coordinator cannot join its Raft group"),
+                true => warn!(code = %DiagnosticCode::RaftMembership, reason, "this coordinator cannot join its Raft group"),
                 false => info!(reason, "this coordinator is waiting for its Raft group"),
             }
             logged = (reason.clone(), needs_operator);

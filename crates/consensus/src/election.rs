@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
+use sheaf_errors::DiagnosticCode;
 use tracing::{debug, warn};
 
 use crate::member::{MemberCore, NOBODY, is_quorum, is_sole_voter, random_delay};
@@ -122,6 +123,6 @@ async fn collect_pre_votes(core: &MemberCore, membership: &RaftMembership) -> Op
 /// Records that the group has removed this member. The leader does not tell it, because it stops replicating first.
 fn record_removal(core: &MemberCore) {
     if !std::mem::replace(&mut core.lock().is_removed, true) {
-        warn!(node = core.id(), "this coordinator was removed from the Raft group; stop it, or run `sheaf cluster members add`");
+        warn!(code = %DiagnosticCode::RaftMembership, node = core.id(), "this coordinator was removed from the Raft group; stop it, or run `sheaf cluster members add`");
     }
 }

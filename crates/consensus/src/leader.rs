@@ -13,6 +13,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use openraft::raft::{AppendEntriesResponse, InstallSnapshotRequest};
+use sheaf_errors::DiagnosticCode;
 use tokio::time::MissedTickBehavior;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
@@ -48,7 +49,9 @@ pub(super) async fn lead(core: &Arc<MemberCore>, vote: RaftVote) -> Result<()> {
     let term = vote.leader_id.term;
     match end {
         TermEnd::Superseded(_) => info!(term, "the Raft leader steps down because another member has a newer term"),
-        TermEnd::QuorumLost => warn!(term, "the Raft leader steps down because it cannot reach a majority of the members"),
+        TermEnd::QuorumLost => {
+            warn!(code = %DiagnosticCode::RaftMemberUnreachable, term, "the Raft leader steps down because it cannot reach a majority of the members")
+        }
         TermEnd::Resigned(successor) => info!(term, successor, "the Raft leader resigns"),
     }
     // The higher vote may be of the same term. Abandoning that whole term would depose its winner as well.
@@ -104,7 +107,9 @@ async fn announce_when_ready(leadership: &Leadership) -> Result<()> {
     let applied = metrics.wait_for(|metrics| metrics.last_applied.is_some_and(is_of_this_term)).await.map(drop);
     applied.map_err(|_| leadership.end())?;
     match membership::reconcile(leadership).await {
-        Err(ConsensusError::Membership { reason }) => warn!(reason, "the Raft membership could not be updated"),
+        Err(ConsensusError::Membership { reason }) => {
+            warn!(code = %DiagnosticCode::RaftMembership, reason, "the Raft membership could not be updated")
+        }
         other => other?,
     }
     core.ready_term.send_replace(Some(Arc::clone(term)));
@@ -264,7 +269,7 @@ impl HeartbeatLoop<'_> {
                 // A restart or a reconnection is not worth a warning.
                 let is_lasting = peer.failing_since.get_or_insert(sent).elapsed() > core.timers.quorum_timeout;
                 if is_lasting && !std::mem::replace(&mut peer.is_failure_logged, true) {
-                    warn!(node = id, %error, "a Raft member is unreachable");
+                    warn!(code = %DiagnosticCode::RaftMemberUnreachable, node = id, %error, "a Raft member is unreachable");
                 }
                 return Ok(None);
             }
@@ -302,7 +307,7 @@ async fn send_heartbeat(leadership: &Leadership, id: u64, address: String, sent:
 async fn repair_follower(leadership: Leadership, id: u64, client: Arc<PeerClient>, lost: RaftLogId) {
     info!(node = id, index = lost.index, "a Raft member has lost log entries; sending it a snapshot");
     if let Err(error) = send_snapshot(&leadership, &client, lost).await {
-        warn!(node = id, %error, "a snapshot could not be sent to a Raft member");
+        warn!(code = %DiagnosticCode::RaftMemberUnreachable, node = id, %error, "a snapshot could not be sent to a Raft member");
         tokio::time::sleep(leadership.core.timers.election_timeout).await;
     }
 }

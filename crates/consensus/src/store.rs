@@ -22,6 +22,7 @@ use openraft::EntryPayload;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, Table, TableDefinition, TableError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sheaf_errors::DiagnosticCode;
 
 use crate::ConsensusError;
 use crate::types::{StoredSnapshot, Types};
@@ -221,7 +222,7 @@ impl RaftDatabase {
         if let Err(error) = check_sequence(sequence, anchor_sequence) {
             let record = store.read_member_record()?;
             let (Some(record), true) = (record, store.has_other_voters(node_id)?) else { return Err(error) };
-            tracing::warn!(dir = %dir.display(), %error, "the Raft log has lost writes; recovering them from the other members");
+            tracing::warn!(code = %DiagnosticCode::RaftLogDamaged, dir = %dir.display(), %error, "the Raft log has lost writes; recovering them from the other members");
             store.write_blocking(|changes| changes.put(MEMBER, &MemberRecord { may_be_stale: true, ..record }))?;
         }
         match store.get::<StoreIdentity>(IDENTITY)? {
@@ -497,7 +498,7 @@ impl CommitAnchor {
         let anchor_sequence = decode_record::<[u8; 8]>(RecordKey::Metadata(ANCHOR_FILE), &bytes).map(u64::from_be_bytes).ok();
         if anchor_sequence.is_none() {
             if !bytes.is_empty() {
-                tracing::warn!(dir = %dir.display(), "the anchor file is unreadable and will be rewritten");
+                tracing::warn!(code = %DiagnosticCode::RaftLogDamaged, dir = %dir.display(), "the anchor file is unreadable and will be rewritten");
             }
             file.sync_all().map_err(self::file_error("sync the anchor file"))?;
         }

@@ -4,6 +4,7 @@ use std::fmt::{self, Debug, Formatter};
 use std::sync::Arc;
 
 use openraft::error::{ClientWriteError, RaftError};
+use sheaf_errors::DiagnosticCode;
 
 use crate::leadership::Leadership;
 use crate::node::RaftNode;
@@ -61,7 +62,7 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
         // Release the directory before returning the error. A second failure is only logged, so that it does not hide
         // the first.
         if let Err(error) = node.shutdown().await {
-            tracing::warn!(%error, "the log could not be closed after it failed to open");
+            tracing::warn!(code = %DiagnosticCode::RaftWriteFailed, %error, "the log could not be closed after it failed to open");
         }
         Err(ConsensusError::Stopped { reason })
     }

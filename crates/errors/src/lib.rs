@@ -3,6 +3,7 @@
 //! The crate also has the backoff between retries, and the suggestions that error messages make for misspelled names.
 
 mod backoff;
+mod code;
 mod execution;
 mod exit;
 mod job;
@@ -12,6 +13,7 @@ pub mod suggest;
 mod user_code;
 
 pub use backoff::ExponentialBackoff;
+pub use code::DiagnosticCode;
 pub use execution::{ExecutionError, ExecutionErrorKind};
 pub use exit::ExitReason;
 pub use job::{ErrorKind, JobError};

@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use reqwest::{Certificate, Client, Method, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;
+use sheaf_errors::DiagnosticCode;
 use sheaf_errors::truncate_message;
 use tracing::warn;
 
@@ -155,7 +156,7 @@ impl WorkerProvider for KubernetesProvider {
                 Some("Succeeded") => self.terminate(&id).await?,
                 Some("Failed") => {
                     let reason = status.get("message").unwrap_or(&status["containerStatuses"][0]["state"]).to_string();
-                    warn!(launch = %id, %reason, "a worker's pod has failed");
+                    warn!(code = %DiagnosticCode::WorkerLost, launch = %id, %reason, "a worker's pod has failed");
                     self.terminate(&id).await?;
                 }
                 _ => ids.push(id),

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use sheaf_errors::UserCodeError;
+use sheaf_errors::{DiagnosticCode, UserCodeError};
 use sheaf_model_spec::user_code::{ComputeDevice, FileBundle, UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope};
 use sheaf_storage::stores::StoreRegistry;
 use tempfile::TempDir;
@@ -160,7 +160,7 @@ impl PythonHost {
                 Err(CallFailure::Crash(_)) if restarts < MAX_RESTARTS => restarts += 1,
                 outcome => return outcome.map_err(|failure| describe_failure(request.label, failure)),
             }
-            warn!(function = request.label, job = call.job, restarts, "a Python subprocess crashed; restarting it");
+            warn!(code = %DiagnosticCode::PythonCrashed, function = request.label, job = call.job, restarts, "a Python subprocess crashed; restarting it");
         }
     }
 

@@ -22,6 +22,7 @@ use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::prelude::SessionConfig;
 use datafusion_proto::protobuf::LogicalPlanNode;
+use sheaf_errors::DiagnosticCode;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
 use tokio::runtime::Handle;
@@ -201,7 +202,7 @@ impl QueryExecutor {
         self.inner.replicas.remove_query(query).await;
         let directory = PathBuf::from(&self.inner.work_dir).join(query);
         if let Err(error) = cleanup::remove_directory(&directory).await {
-            tracing::warn!(%error, directory = %directory.display(), "failed to remove the shuffle data of a finished query");
+            tracing::warn!(code = %DiagnosticCode::CleanupFailed, %error, directory = %directory.display(), "failed to remove the shuffle data of a finished query");
         }
         self.inner.cancellation_tokens.remove(query);
     }
@@ -263,6 +264,6 @@ async fn clear_directory(directory: &Path) {
         Ok::<_, std::io::Error>(())
     };
     if let Err(error) = removal.await {
-        tracing::warn!(%error, directory = %directory.display(), "failed to remove the shuffle data of earlier queries");
+        tracing::warn!(code = %DiagnosticCode::CleanupFailed, %error, directory = %directory.display(), "failed to remove the shuffle data of earlier queries");
     }
 }

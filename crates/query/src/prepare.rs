@@ -21,6 +21,7 @@ use sheaf_dataset::descriptor::DatasetSource;
 use sheaf_dataset::plan::{DatasetPlan, DistributedQuery};
 use sheaf_dataset::query::{QueryProgress, to_data_error};
 use sheaf_dataset::sink::{MaterializedDatasetBuilder, ORDERED_BUCKET_BITS, RowOrdering};
+use sheaf_errors::DiagnosticCode;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 
@@ -94,7 +95,7 @@ impl DistributedQueryRunner {
             loop {
                 let previous_markers = match markers.read_all().await {
                     Err(error @ DataError::Corrupt { .. }) if std::mem::take(&mut may_restart) => {
-                        tracing::warn!(%error, "a commit marker is corrupt; recomputing the prepared rows from the start");
+                        tracing::warn!(code = %DiagnosticCode::RecordUnreadable, %error, "a commit marker is corrupt; recomputing the prepared rows from the start");
                         markers.clear().await?;
                         continue;
                     }
@@ -126,7 +127,7 @@ impl DistributedQueryRunner {
                 if !std::mem::take(&mut may_restart) {
                     return Err(DataError::internal("prepared rows", message));
                 }
-                tracing::warn!(reason = message, "the prepared rows are incomplete; recomputing them from the start");
+                tracing::warn!(code = %DiagnosticCode::RecordUnreadable, reason = message, "the prepared rows are incomplete; recomputing them from the start");
                 markers.clear().await?;
             }
         })

@@ -26,6 +26,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
 use sheaf_cluster::WorkerCapabilities;
 use sheaf_dataset::query::QueryProgress;
+use sheaf_errors::DiagnosticCode;
 use sheaf_sql::blocking::run_blocking;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
@@ -428,7 +429,7 @@ impl Drop for RunningQuery {
             // Cancellation is asynchronous, and a task may start in the meantime, so repeat it until the query has ended.
             for _ in 0..if has_ended { 0 } else { MAX_CANCEL_ATTEMPTS } {
                 if let Err(error) = scheduler.server.cancel_job(id.clone()).await {
-                    tracing::warn!(%error, query = %id, "failed to cancel a query");
+                    tracing::warn!(code = %DiagnosticCode::QueryControlFailed, %error, query = %id, "failed to cancel a query");
                     break;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;

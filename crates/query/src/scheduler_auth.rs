@@ -20,6 +20,7 @@ use ballista_core::serde::protobuf::{
     RemoveSessionResult, TaskStatus, UpdateTaskStatusParams, UpdateTaskStatusResult,
 };
 use futures::Stream;
+use sheaf_errors::DiagnosticCode;
 use sheaf_runtime::hold;
 use tokio::sync::RwLock;
 use tonic::{Request, Response};
@@ -158,6 +159,7 @@ impl ExcludedExecutors {
             failure.count_to_failures = false;
             if has_other_worker {
                 tracing::warn!(
+                    code = %DiagnosticCode::WorkerExcluded,
                     worker = executor_id,
                     error = failure.error,
                     "worker excluded from queries; its tasks are reassigned to other workers"

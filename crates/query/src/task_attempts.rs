@@ -13,6 +13,7 @@ use ballista_core::serde::protobuf::{FailedTask, ResultLost, TaskStatus, failed_
 use ballista_core::serde::scheduler::{ExecutorMetadata, ExecutorOperatingSystemSpecification, ExecutorSpecification, TaskKey};
 use ballista_scheduler::state::execution_graph::{ExecutionGraphBox, TaskDescription, create_task_info};
 use ballista_scheduler::state::execution_stage::{ExecutionStage, RunningStage, TaskInfo};
+use sheaf_errors::DiagnosticCode;
 
 use crate::progress::QueryProgressTracker;
 
@@ -211,7 +212,7 @@ fn report_lost(graph: &mut ExecutionGraphBox, task: TaskId) {
         ..TaskStatus::default()
     };
     if let Err(error) = graph.update_task_status(&placeholder_metadata(""), vec![status], usize::MAX, usize::MAX) {
-        tracing::error!(%error, query = %graph.job_id(), "failed to reassign a query task");
+        tracing::error!(code = %DiagnosticCode::QueryControlFailed, %error, query = %graph.job_id(), "failed to reassign a query task");
     }
 }
 

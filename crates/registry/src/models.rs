@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExitReason};
 use sheaf_formats::read_options::{self, TableReadOptions};
 use sheaf_job::Job;
 use sheaf_learn_core::model_kind::FeatureImportance;
@@ -270,7 +270,7 @@ impl ModelRegistry {
                 Ok(Some(existing)) if existing.is_equivalent_to(record) => return Some(existing),
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::warn!(name, version, %error, "skipping an unreadable model version in the search for duplicates")
+                    tracing::warn!(code = %DiagnosticCode::RecordUnreadable, name, version, %error, "skipping an unreadable model version in the search for duplicates")
                 }
             }
         }

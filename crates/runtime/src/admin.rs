@@ -19,6 +19,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
+use sheaf_errors::DiagnosticCode;
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -89,7 +90,7 @@ impl AdminServer {
             .layer(middleware::from_fn(require_local_host));
         let server = async move {
             if let Err(error) = axum::serve(listener, router).await {
-                tracing::error!(%error, "the admin server stopped");
+                tracing::error!(code = %DiagnosticCode::ServerFailed, %error, "the admin server stopped");
             }
         };
         tracing::info!(%address, "admin port open");

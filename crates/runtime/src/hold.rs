@@ -5,6 +5,7 @@
 //! stage then copies the point to the file with the extension `reached`. Everything else keeps running.
 //!
 //! The point `query N` holds a query that has completed N stages. Its tasks are still assigned to workers, but not sent.
+//! The point `fetch 0` holds workers' requests for stage specifications.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;

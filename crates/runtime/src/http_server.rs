@@ -8,6 +8,7 @@ use axum::Router;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use hyper_util::service::TowerToHyperService;
+use sheaf_errors::DiagnosticCode;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -30,9 +31,9 @@ pub async fn serve(listener: TcpListener, tls: Option<ServerTls>, router: Router
     let (permits, graceful_shutdown) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), GracefulShutdown::new());
     let accepting = async {
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
-            let Ok((stream, from)) =
-                listener.accept().await.inspect_err(|error| warn!(%error, "a connection could not be accepted"))
-            else {
+            let Ok((stream, from)) = listener.accept().await.inspect_err(
+                |error| warn!(code = %DiagnosticCode::ConnectionFailed, %error, "a connection could not be accepted"),
+            ) else {
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
@@ -56,7 +57,7 @@ pub async fn serve(listener: TcpListener, tls: Option<ServerTls>, router: Router
     }
     drop(listener);
     if timeout(SHUTDOWN_GRACE_PERIOD, graceful_shutdown.shutdown()).await.is_err() {
-        warn!("shutdown grace period expired; aborting unfinished requests");
+        warn!(code = %DiagnosticCode::ShutdownTimedOut, "shutdown grace period expired; aborting unfinished requests");
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use sheaf_errors::DiagnosticCode;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -80,7 +81,7 @@ async fn run_accept_loop(listener: &TcpListener, tls: Option<Arc<ServerTls>>, co
         let (stream, address) = match listener.accept().await {
             Ok((stream, address)) => (stream, address.to_string()),
             Err(error) => {
-                warn!(%error, "a connection could not be accepted");
+                warn!(code = %DiagnosticCode::ConnectionFailed, %error, "a connection could not be accepted");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -98,9 +99,11 @@ async fn run_accept_loop(listener: &TcpListener, tls: Option<Arc<ServerTls>>, co
                 // The send only fails if the server has stopped, and then the connection can be dropped.
                 Ok(Ok(connection)) => drop(connections.send(Ok(connection)).await),
                 Ok(Err(error)) => match log_limiter.record_event() {
-                    LogDecision::Log => warn!(from = address, %error, "connection rejected during the handshake"),
+                    LogDecision::Log => {
+                        warn!(code = %DiagnosticCode::ConnectionFailed, from = address, %error, "connection rejected during the handshake")
+                    }
                     LogDecision::LogLast => {
-                        warn!(from = address, %error, "connection rejected during the handshake; further rejections are not logged for a few seconds")
+                        warn!(code = %DiagnosticCode::ConnectionFailed, from = address, %error, "connection rejected during the handshake; further rejections are not logged for a few seconds")
                     }
                     LogDecision::Suppress => {}
                 },

@@ -5,6 +5,7 @@ mod line_layer;
 use std::str::FromStr;
 use std::sync::OnceLock;
 
+use sheaf_errors::DiagnosticCode;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -63,7 +64,7 @@ pub fn init(default_filter: &str, format: LogFormat) {
     // This fails if a subscriber is already installed, as in tests that share a process. The first one stays.
     let _ = tracing_subscriber::registry().with(filter).with(LogLineLayer::new(format, std::io::stderr)).try_init();
     if let Some(error) = filter_error {
-        tracing::error!(%error, "SHEAF_LOG is not a valid filter, such as `info` or `warn,sheaf_worker=debug`; using `warn`");
+        tracing::error!(code = %DiagnosticCode::TelemetryIncomplete, %error, "SHEAF_LOG is not a valid filter, such as `info` or `warn,sheaf_worker=debug`; using `warn`");
     }
 }
 

@@ -9,7 +9,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, StatusCode, header};
 use bytes::Bytes;
 use futures::StreamExt as _;
-use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
 use sheaf_runtime::admin::has_local_host_header;
 use sheaf_runtime::secret::ClusterSecret;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -60,7 +60,7 @@ impl AdmissionControl {
             let result = read_token_file(file).map(|tokens| *current.write().unwrap_or_else(PoisonError::into_inner) = tokens);
             // Warn only on the first of consecutive failures.
             if let (false, Err(error)) = (std::mem::replace(&mut has_warned, result.is_err()), result) {
-                tracing::warn!(%error, "failed to reload the token file; keeping the previous tokens");
+                tracing::warn!(code = %DiagnosticCode::CredentialsUnavailable, %error, "failed to reload the token file; keeping the previous tokens");
             }
         }
     }

@@ -3,7 +3,7 @@
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
-use sheaf_errors::{ExecutionError, ExecutionErrorKind, truncate_message};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind, truncate_message};
 
 /// An error response: its status code and message.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl IntoResponse for HttpError {
             StatusCode::NOT_FOUND => ("RESOURCE_DOES_NOT_EXIST", None),
             StatusCode::TOO_MANY_REQUESTS => ("REQUEST_LIMIT_EXCEEDED", Some((header::RETRY_AFTER, "1"))),
             StatusCode::INTERNAL_SERVER_ERROR => {
-                tracing::error!(error = message, "a request failed");
+                tracing::error!(code = %DiagnosticCode::ServingFailed, error = message, "a request failed");
                 ("INTERNAL_ERROR", None)
             }
             _ => ("BAD_REQUEST", None),

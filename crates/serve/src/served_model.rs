@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use sheaf_alerts::alert::WebhookAlert;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_numeric::partial::MergeablePartial as _;
 use sheaf_registry::models::{ModelRegistry, model_name};
 use sheaf_score::drift_monitor;
@@ -82,7 +82,7 @@ impl ServedModel {
                 let failure = self.reload(state).await.map(|old| old.map(|old| replaced_sender.send(old))).err();
                 // Log each distinct error once, not at every interval.
                 if let Some(error) = failure.as_ref().filter(|_| failure != last_error) {
-                    warn!(model = self.reference, %error, "failed to reload the model; still serving {}", self.current().record.pinned_reference());
+                    warn!(code = %DiagnosticCode::ServingFailed, model = self.reference, %error, "failed to reload the model; still serving {}", self.current().record.pinned_reference());
                 }
                 last_error = failure;
             }
@@ -139,7 +139,7 @@ impl ServedModel {
             Err(error) => {
                 // Return the counts, so that the next observation includes them.
                 counts().merge(interval_counts);
-                return error!(model = self.reference, %error, "failed to store the drift observation");
+                return error!(code = %DiagnosticCode::RecordNotSaved, model = self.reference, %error, "failed to store the drift observation");
             }
         };
         state.metrics.monitoring.export(&self.reference, &observation);
@@ -148,7 +148,7 @@ impl ServedModel {
         if let Some(webhook) = &state.options.alerts
             && let Err(reason) = webhook.send_with_retries(&alert).await
         {
-            error!(reason, "failed to deliver an alert");
+            error!(code = %DiagnosticCode::AlertNotDelivered, reason, "failed to deliver an alert");
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use sheaf_errors::ExponentialBackoff;
+use sheaf_errors::{DiagnosticCode, ExponentialBackoff};
 use tracing::{debug, warn};
 
 use crate::error::DataError;
@@ -47,7 +47,7 @@ where
                 if is_shutdown {
                     debug!(%error, "store request cancelled by shutdown");
                 } else {
-                    warn!(%error, tries = backoff.attempts(), pause_ms = delay.as_millis() as u64, "store request failed; retrying");
+                    warn!(code = %DiagnosticCode::StoreUnavailable, %error, tries = backoff.attempts(), pause_ms = delay.as_millis() as u64, "store request failed; retrying");
                 }
                 tokio::time::sleep(delay).await;
             }

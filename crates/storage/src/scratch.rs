@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use sheaf_errors::DiagnosticCode;
 use tracing::{debug, info, warn};
 
 /// The name of the file that stays locked while the directory is in use.
@@ -112,7 +113,7 @@ fn remove_stale_dirs(parent: &Path, prefix: &str) {
             // Another process finished removing it just before this one took the lock.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                warn!(%error, directory = %directory.display(), "failed to remove the stale scratch directory of a killed process")
+                warn!(code = %DiagnosticCode::CleanupFailed, %error, directory = %directory.display(), "failed to remove the stale scratch directory of a killed process")
             }
         }
     }

@@ -6,7 +6,7 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_numeric::version::NUMERIC_VERSION;
 use sheaf_storage::checksum::{seal, unseal};
 use sheaf_storage::error::DataError;
@@ -41,7 +41,9 @@ impl SavedValues {
         if let Some(bytes) = self.0.read_bytes(&format!("{name}-of-{NUMERIC_VERSION}.json")).await? {
             match serde_json::from_slice(&bytes) {
                 Ok(value) => return Ok(value),
-                Err(error) => warn!(name, %error, "a saved value of the search is corrupt and will be recomputed"),
+                Err(error) => {
+                    warn!(code = %DiagnosticCode::RecordUnreadable, name, %error, "a saved value of the search is corrupt and will be recomputed")
+                }
             }
         }
         let value = compute.await?;
@@ -75,7 +77,7 @@ impl SavedValues {
             if kind == ValueKind::TimeDependent {
                 return Err(DataError::Corrupt { location }.into());
             }
-            warn!(location, "a saved value of the search is corrupt and will be recomputed");
+            warn!(code = %DiagnosticCode::RecordUnreadable, location, "a saved value of the search is corrupt and will be recomputed");
             *generation += 1;
         }
     }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use sheaf_cluster::id::{JobId, Millis};
 use sheaf_cluster::replicated_state::{JobOutcome, JobRecord, JobState};
+use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1;
 use tonic::Status;
 
@@ -64,7 +65,7 @@ impl JobSummarizer {
         record: &JobRecord,
     ) -> Result<v1::JobSummary, Status> {
         let request_info = self.load_request_info(context, record).await.unwrap_or_else(|status| {
-            tracing::warn!(job = job.0, error = status.message(), "could not read the request of a job");
+            tracing::warn!(code = %DiagnosticCode::RecordUnreadable, job = job.0, error = status.message(), "could not read the request of a job");
             Arc::new(RequestInfo { name: "(job request missing from the store)".into(), ..RequestInfo::default() })
         });
         self.build_summary(&request_info, context, job, record).await

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use delta_kernel::table_features::TableFeature;
 use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
-use sheaf_errors::JobError;
+use sheaf_errors::{DiagnosticCode, JobError};
 use sheaf_storage::error::DataError;
 use sheaf_storage::retry;
 use sheaf_storage::stores::StoreRegistry;
@@ -171,7 +171,7 @@ async fn write_checkpoint(stores: &StoreRegistry, table_dir: &str) {
         Ok(table.map_or(Ok(()), |snapshot| checkpoint::write(snapshot, engine))?)
     };
     if let Err(error) = with_table(stores, table_dir, write).await {
-        tracing::warn!(table_dir, %error, "failed to write a checkpoint of the Delta table");
+        tracing::warn!(code = %DiagnosticCode::RecordNotSaved, table_dir, %error, "failed to write a checkpoint of the Delta table");
     }
 }
 

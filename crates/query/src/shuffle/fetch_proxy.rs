@@ -29,6 +29,7 @@ use ballista_core::utils::GrpcClientConfig;
 use ballista_executor::flight_service::BallistaFlightService;
 use futures::Stream;
 use prost::Message;
+use sheaf_errors::DiagnosticCode;
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
@@ -208,7 +209,7 @@ impl FetchProxyPool {
         let server = tokio::spawn(async move {
             let result = Server::builder().add_service(service).serve_with_incoming(UnixListenerStream::new(listener)).await;
             if let Err(error) = result {
-                tracing::error!(%error, "a shuffle fetch proxy stopped");
+                tracing::error!(code = %DiagnosticCode::ServerFailed, %error, "a shuffle fetch proxy stopped");
             }
         });
         let server = AbortOnDropHandle::new(server);

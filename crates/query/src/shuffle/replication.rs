@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use sheaf_errors::DiagnosticCode;
 use tokio::sync::OnceCell;
 
 use crate::shuffle::cleanup;
@@ -82,7 +83,7 @@ impl ShuffleReplicas {
             inner.files.retain(|file, _| !file.starts_with(&directory));
         }
         if let Err(error) = cleanup::remove_directory(&directory).await {
-            tracing::warn!(%error, directory = %directory.display(), "failed to remove the downloaded shuffle data of a finished query");
+            tracing::warn!(code = %DiagnosticCode::CleanupFailed, %error, directory = %directory.display(), "failed to remove the downloaded shuffle data of a finished query");
         }
     }
 

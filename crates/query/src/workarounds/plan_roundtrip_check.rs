@@ -18,6 +18,7 @@ use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMer
 use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec, WindowUDFExpr};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, displayable};
+use sheaf_errors::DiagnosticCode;
 
 use sheaf_sql::physical::RequireSinglePartitionExec;
 use sheaf_sql::workarounds::window_ignore_nulls::FlaggedWindowFunc;
@@ -27,7 +28,7 @@ pub(crate) fn check_roundtrip(planned: &Arc<dyn ExecutionPlan>, decoded: &Arc<dy
     let (planned, decoded) = (skip_noop_operators(planned), skip_noop_operators(decoded));
     let operator = planned.name().to_owned();
     let mismatch = |property: &str, planned: &str, decoded: &str| {
-        tracing::error!(operator, property, planned, decoded, "a plan changed during serialization");
+        tracing::error!(code = %DiagnosticCode::PlanChanged, operator, property, planned, decoded, "a plan changed during serialization");
         DataFusionError::NotImplemented(format!(
             "{operator} in a distributed query: plan serialization does not preserve its {property}"
         ))

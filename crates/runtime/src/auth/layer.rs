@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use sheaf_errors::DiagnosticCode;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, http};
 use tonic::{Code, Status};
@@ -119,9 +120,9 @@ impl AuthLayer {
             let from = request.extensions().get::<ConnectionOrigin>().map_or("unknown", |origin| origin.address.as_str());
             let (method, reason) = (request.uri().path(), status.message());
             match self.log_limiter.record_event() {
-                LogDecision::Log => warn!(method, from, reason, "call rejected"),
+                LogDecision::Log => warn!(code = %DiagnosticCode::CallRejected, method, from, reason, "call rejected"),
                 LogDecision::LogLast => {
-                    warn!(method, from, reason, "call rejected; further rejections are not logged for a few seconds")
+                    warn!(code = %DiagnosticCode::CallRejected, method, from, reason, "call rejected; further rejections are not logged for a few seconds")
                 }
                 LogDecision::Suppress => {}
             }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use sheaf_errors::{ExitReason, ExponentialBackoff};
+use sheaf_errors::{DiagnosticCode, ExitReason, ExponentialBackoff};
 use sheaf_proto::v1::node_service_client::NodeServiceClient;
 use sheaf_proto::v1::{EnrollNodeRequest, EnrollNodeResponse, RenewCertificateRequest};
 use tokio_util::task::AbortOnDropHandle;
@@ -143,7 +143,7 @@ pub async fn join_with_retry(
         match load_or_enroll(&enrollment, token_file, name, state_dir).await {
             Err(error) if error.is_retryable() && timeout.is_none_or(|limit| start.elapsed() < limit) => {
                 if backoff.attempts() == 0 {
-                    warn!(%error, "not enrolled yet; trying again");
+                    warn!(code = %DiagnosticCode::CredentialsUnavailable, %error, "not enrolled yet; trying again");
                 }
                 tokio::time::sleep(backoff.next_delay()).await;
             }
@@ -283,7 +283,7 @@ async fn run_renewal_loop(files: TlsFiles, mut client: NodeServiceClient<Cluster
                             time_until_renewal(&leaf, now).max(Duration::from_secs(1))
                         }
                         Err(error) => {
-                            warn!(%error, remaining_s = material.leaf.not_after - now, "the certificate could not be renewed; trying again");
+                            warn!(code = %DiagnosticCode::CredentialsUnavailable, %error, remaining_s = material.leaf.not_after - now, "the certificate could not be renewed; trying again");
                             // Wait a tenth of the remaining lifetime, but at least a second and at most `RETRY_DELAY`.
                             RETRY_DELAY.min(Duration::from_secs((material.leaf.not_after - now).max(10) as u64 / 10))
                         }
@@ -293,7 +293,7 @@ async fn run_renewal_loop(files: TlsFiles, mut client: NodeServiceClient<Cluster
                 }
             }
             Err(error) => {
-                warn!(%error, "the certificate could not be read; trying again");
+                warn!(code = %DiagnosticCode::CredentialsUnavailable, %error, "the certificate could not be read; trying again");
                 RETRY_DELAY
             }
         };

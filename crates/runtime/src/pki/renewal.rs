@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustls::pki_types::UnixTime;
+use sheaf_errors::DiagnosticCode;
 use tracing::{info, warn};
 
 use super::authority::BACKDATE_SECONDS;
@@ -60,7 +61,7 @@ impl CertificateRenewer {
                 }
                 Err(error) => {
                     let remaining_s = leaf.not_after - now;
-                    warn!(%error, remaining_s, "the certificate could not be renewed; replace it with `sheaf pki issue`");
+                    warn!(code = %DiagnosticCode::CredentialsUnavailable, %error, remaining_s, "the certificate could not be renewed; replace it with `sheaf pki issue`");
                     if remaining_s < 0 { MAX_CHECK_SECONDS } else { (remaining_s / 10).min(RETRY_SECONDS) }
                 }
             },

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use rustls::ServerConfig;
+use sheaf_errors::DiagnosticCode;
 use tracing::{info, warn};
 
 use super::{TlsError, TlsFiles, https_config, server_config};
@@ -76,7 +77,9 @@ impl ServerTls {
                     info!(certificate = %self.files.paths()[0].display(), "certificate reloaded");
                     current.1 = Arc::new(config);
                 }
-                Err(error) => warn!(%error, "the new certificate is invalid; the previous one stays in use"),
+                Err(error) => {
+                    warn!(code = %DiagnosticCode::CredentialsUnavailable, %error, "the new certificate is invalid; the previous one stays in use")
+                }
             }
         }
         Arc::clone(&current.1)

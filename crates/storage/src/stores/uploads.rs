@@ -15,6 +15,7 @@ use object_store::buffered::BufWriter;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
+use sheaf_errors::DiagnosticCode;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{StoreRegistry, azure, bucket_root, is_remote};
@@ -94,7 +95,7 @@ impl StoreRegistry {
         if result.is_err()
             && let Err(error) = self.abort_upload(location, &id).await
         {
-            tracing::warn!(location, %error, "failed to abort a multipart upload; its parts remain in the object store");
+            tracing::warn!(code = %DiagnosticCode::CleanupFailed, location, %error, "failed to abort a multipart upload; its parts remain in the object store");
         }
         result
     }
