@@ -23,6 +23,8 @@ use s3s::{Body, HttpError, HttpRequest, HttpResponse, S3Request, S3Result};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
+
+use crate::chaos::{FaultHistory, InjectedFault};
 use tokio::sync::oneshot;
 
 /// The highest number of a user that has its own access key.
@@ -105,6 +107,7 @@ pub struct MockS3Server {
     folder: tempfile::TempDir,
     calls: Arc<AtomicU64>,
     state: Arc<Mutex<ServerState>>,
+    pub(crate) faults: FaultHistory,
     _runtime: Runtime,
 }
 
@@ -148,7 +151,7 @@ impl MockS3Server {
                 });
             }
         });
-        Self { address, folder, calls, state, _runtime: runtime }
+        Self { address, folder, calls, state, faults: FaultHistory::default(), _runtime: runtime }
     }
 
     /// Returns the URL of the server.
@@ -187,6 +190,7 @@ impl MockS3Server {
 
     /// Answers all requests with 503, or only those of one user, until [`Self::end_outage`].
     pub fn begin_outage(&self, user: Option<u64>) {
+        self.faults.record(InjectedFault::StoreOutage);
         lock(&self.state).outage = Some(user.map(access_key).unwrap_or_default());
     }
 

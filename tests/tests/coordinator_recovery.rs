@@ -9,19 +9,11 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::Signal;
 use serde_json::Value;
+use sheaf_errors::DiagnosticCode;
+use sheaf_tests::chaos::InjectedFault;
 use sheaf_tests::cluster::DEFAULT_TIMEOUT;
 use sheaf_tests::process::wait_for;
 use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
-
-/// Fragments of the warnings that are expected while the coordinator is down.
-const OUTAGE_WARNINGS: &[&str] = &[
-    "not connected to the coordinator",
-    "aborting as requested",
-    "lost",
-    "disconnected",
-    "cannot be used, so training restarts",
-    "shard failed",
-];
 
 fn program() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_sheaf-under-test"))
@@ -60,7 +52,6 @@ fn cluster(workers: usize, job_text: &str) -> TestCluster {
         program(),
         ClusterOptions::workers(workers).with_coordinator_arguments(&["--checkpoint-every", "1ms"]),
     );
-    cluster.allow_warnings(OUTAGE_WARNINGS);
     write_parts(&cluster.folder().join("data"), 11, 3000);
     cluster.write("job.yaml", job_text);
     cluster
@@ -132,6 +123,7 @@ fn job_survives_a_crash_after_every_journal_entry() {
     let second = cluster.run(&["coordinator", "--listen", "127.0.0.1:0", "--state", &state, "--store", "store"]);
     assert_ne!(second.code, 0);
     assert!(second.stderr.contains("in use by another process"), "{second:?}");
+    cluster.declare_fault(InjectedFault::NodeLoss);
     cluster.coordinator().signal(Signal::TERM);
     assert_eq!(cluster.coordinator().wait(DEFAULT_TIMEOUT).code(), Some(0));
 
@@ -198,6 +190,7 @@ write: {prepared: more/prepared/, features: more/features/}\n";
 fn training_resumes_from_a_checkpoint_with_cached_shards() {
     let mut cluster = cluster(1, &job(NARROW, 150));
     cluster.kill_coordinator();
+    cluster.allow_warnings(&[DiagnosticCode::RecordUnreadable]);
     cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", "after-pointer#2")]);
     let job = cluster.submit("job.yaml", &[]);
     cluster.coordinator().wait(DEFAULT_TIMEOUT);

@@ -132,13 +132,6 @@ fn folds_resume_after_worker_and_coordinator_crashes() {
     let program = Path::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let mut cluster =
         TestCluster::start(program, ClusterOptions::workers(2).with_coordinator_arguments(&["--checkpoint-every", "1ms"]));
-    cluster.allow_warnings(&[
-        "not connected to the coordinator",
-        "aborting as requested",
-        "lost",
-        "disconnected",
-        "shard failed",
-    ]);
     write_parts(&cluster.folder().join("data"), 11, ROWS);
     let text = job(
         "folds",

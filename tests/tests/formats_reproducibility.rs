@@ -106,15 +106,6 @@ fn one_model_for_any_shape_of_the_cluster_and_through_a_kill_and_a_join() {
     let model = train_on_shapes(&sheaf, &ClusterShape::all());
 
     let mut cluster = TestCluster::start(Path::new(program), ClusterOptions::workers(2).with_slow_workers());
-    cluster.allow_warnings(&[
-        " lost",
-        "computed again",
-        "disconnected",
-        "gave",
-        "shard failed",
-        "is tried again",
-        "not connected to the coordinator",
-    ]);
     write_tables(&cluster.folder().join("data"), &sheaf);
     cluster.write("job.yaml", JOB);
     cluster.hold_query_at(0);

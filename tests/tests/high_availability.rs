@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::Value;
+use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1::join_cluster_request::Report;
 use sheaf_proto::v1::worker_service_client::WorkerServiceClient;
 use sheaf_proto::v1::{Hello, JoinClusterRequest};
@@ -210,7 +211,7 @@ fn a_released_single_node_state_grows_into_a_group() {
     // The state has a job that was running at shutdown. The fixture lacks the jobs' requests, so that job fails.
     const RELEASED_JOB: &str = "01MA4YQGEGZENV0SV040J94BSJ";
     let mut cluster = prepare_small_group(group_options(GroupNetwork::Loopback));
-    cluster.allow_warnings(&["could not read the request of a job", "the job's timeline cannot be stored"]);
+    cluster.allow_warnings(&[DiagnosticCode::RecordUnreadable, DiagnosticCode::RecordNotSaved]);
     copy_directory(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/data/released/state")), &cluster.member_state(1));
     cluster.start_member_with(1, MemberLaunchOptions::with_peers([1]));
     cluster.start_member_with(2, MemberLaunchOptions::default());
@@ -298,7 +299,7 @@ fn a_running_job_survives_restoring_a_backup_and_a_copy_of_the_store() {
 #[test]
 fn an_incompatible_worker_is_told_what_to_upgrade() {
     let mut cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(0));
-    cluster.allow_warnings(&["worker rejected"]);
+    cluster.allow_warnings(&[DiagnosticCode::WorkerRejected]);
     let credentials = ClusterCredentials::Secret(cluster.derive_secret(PeerRole::Worker));
     let target = ConnectionTarget { address: cluster.address().to_string(), credentials };
     let current = BuildVersions::current();

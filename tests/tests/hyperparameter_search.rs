@@ -103,13 +103,6 @@ fn a_worker_dies_every_two_seconds_and_the_coordinator_twice() {
         Path::new(PROGRAM),
         ClusterOptions::workers(2).with_coordinator_arguments(&["--checkpoint-every", "1ms"]),
     );
-    cluster.allow_warnings(&[
-        "not connected to the coordinator",
-        "aborting as requested",
-        "lost",
-        "disconnected",
-        "shard failed",
-    ]);
     write_parts(&cluster.folder().join("data"), 11, 1200);
     cluster.write("job.yaml", JOB);
     let crash = [("SHEAF_CRASH_AT", "after-trial#4")];

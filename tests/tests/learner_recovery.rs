@@ -78,7 +78,6 @@ fn assert_recovers(file: &str, steps: [u64; 2]) {
     let setup = ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&["--checkpoint-every", "200ms"]);
     let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), setup);
     // ALS always uses reduce-scatter, which repeats a step if an owner is lost.
-    cluster.allow_warnings(&["computed again", "reduce-scatter failed twice"]);
     write_jobs(cluster.folder());
     assert_eq!(cluster.train_through_faults(file, steps), undisturbed);
     cluster.finish();

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use sheaf_errors::DiagnosticCode;
 use sheaf_runtime::pki::EnrollmentOptions;
 use sheaf_tests::chaos::{FaultProxy, NetworkConditions};
 use sheaf_tests::{ClusterOptions, TestCluster, write_parts};
@@ -63,7 +64,6 @@ fn large_result_arrives_over_a_slow_connection() {
 #[test]
 fn temporary_files_may_be_cleaned_away() {
     let mut cluster = start(ClusterOptions::workers(0));
-    cluster.allow_warnings(&["not connected to the coordinator", "lost", "disconnected"]);
     // This path is too long to hold a Unix domain socket.
     let deep = cluster.folder().join("a-folder-for-temporary-files-whose-name-is-long".repeat(3));
     std::fs::create_dir(&deep).unwrap();
@@ -94,7 +94,6 @@ fn temporary_files_may_be_cleaned_away() {
 #[test]
 fn shuffle_files_are_removed_after_a_coordinator_crash() {
     let mut cluster = start(ClusterOptions::workers(2));
-    cluster.allow_warnings(&["not connected to the coordinator", "lost", "disconnected", "query task failed"]);
     let large = format!("SELECT count(*) AS n FROM ({LARGE}) AS x JOIN ({LARGE}) AS y ON x.a = y.b");
     let mut client = cluster.command(&sql_args(&large, &["--target-partitions", "4"])).stderr(Stdio::null()).spawn().unwrap();
     cluster.wait_until("rows of the join on a worker's disk", |cluster| {
@@ -152,7 +151,7 @@ fn a_log_has_a_line_for_each_tree() {
 #[test]
 fn an_error_that_quotes_a_huge_cell_arrives() {
     let mut cluster = start(ClusterOptions::workers(1));
-    cluster.allow_warnings(&["ж"]);
+    cluster.allow_warnings(&[DiagnosticCode::ShardFailed]);
     cluster.write("data/long.csv", &format!("id,doc,label\n1,{},0\n2,7,1\n", "ж".repeat(300_000)));
     let outcome = cluster.run(&["sql", "SELECT CAST(doc AS DOUBLE) AS x FROM t", "--table", "t=data/long.csv"]);
     assert!(outcome.code == 1 && outcome.stderr.contains("жжж") && outcome.stderr.len() < 20_000, "{:.300}", outcome.stderr);
@@ -168,7 +167,7 @@ fn an_error_that_quotes_a_huge_cell_arrives() {
 #[test]
 fn job_with_a_missing_request_does_not_break_the_listing() {
     let mut cluster = start(ClusterOptions::workers(0));
-    cluster.allow_warnings(&["could not read the request of a job", "not found"]);
+    cluster.allow_warnings(&[DiagnosticCode::RecordUnreadable]);
     cluster.write("job.yaml", JOB);
     cluster.run(&["submit", "job.yaml"]).succeeded();
     cluster.kill_coordinator();

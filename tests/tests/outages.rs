@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use sheaf_errors::DiagnosticCode;
 use sheaf_tests::chaos::HUB_HOST;
 use sheaf_tests::process::wait_for_output;
 use sheaf_tests::{
@@ -28,7 +29,6 @@ fn start_on_s3(options: ClusterOptions, retry_seconds: Option<u32>) -> (TestClus
     let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), options);
     write_parts(&cluster.folder().join("data"), 5, 300);
     cluster.write("job.yaml", JOB);
-    cluster.allow_warnings(&["503", "the store is unavailable", "does not answer"]);
     (cluster, server)
 }
 
@@ -86,7 +86,7 @@ fn acknowledged_jobs_outlast_an_outage_of_three_minutes() {
 #[test]
 fn a_leader_without_the_store_resigns_and_an_operator_can_move_the_leadership_back() {
     let (mut cluster, server) = start_on_s3(ClusterOptions::workers(1).with_group(3, GroupNetwork::Loopback), Some(0));
-    cluster.allow_warnings(&["the leader resigns, because it cannot reach the store"]);
+    cluster.allow_warnings(&[DiagnosticCode::LeaderResigned]);
     let leader = cluster.wait_leader();
     cluster.hold_training_at(2);
     let job = cluster.submit("job.yaml", &[]);
@@ -112,7 +112,7 @@ fn a_leader_that_no_worker_reaches_resigns() {
     let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), options);
     write_parts(&cluster.folder().join("data"), 5, 300);
     cluster.write("job.yaml", &JOB.replace("write: {prepared: 's3://lake/out', mode: append}\n", ""));
-    cluster.allow_warnings(&["the leader resigns", "worker lost", "was lost"]);
+    cluster.allow_warnings(&[DiagnosticCode::LeaderResigned]);
     let leader = cluster.wait_leader();
     cluster.network().partition(leader, &[HUB_HOST]);
     cluster.wait_until("the leader to resign", |cluster| {
@@ -150,7 +150,6 @@ fn the_tasks_of_a_worker_without_the_store_are_also_run_by_another() {
 fn a_query_task_that_keeps_losing_its_worker_fails_and_is_named() {
     // The task waits for the store until its worker is killed.
     let (mut cluster, server) = start_on_s3(ClusterOptions::workers(0), Some(3600));
-    cluster.allow_warnings(&["worker lost", "was lost"]);
     cluster.write("job.yaml", "version: 1\nname: lost\ntables: {t: data/}\nprepare: SELECT city, count(*) AS n FROM t GROUP BY city\nchecks: [{not_null: n}]\n");
     server.begin_outage(Some(5));
     let job = cluster.submit("job.yaml", &[]);

@@ -38,10 +38,6 @@ fn cluster(more: &[&str]) -> TestCluster {
     cluster
 }
 
-/// Fragments of the warnings that are expected when a coordinator or a worker is killed.
-const CRASH_WARNINGS: &[&str] =
-    &["aborting as requested", "not connected to the coordinator", " lost", "disconnected", "gave", " failed", "computed alone"];
-
 /// Polls `condition` until it returns a value, sleeping between attempts.
 #[track_caller]
 fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {

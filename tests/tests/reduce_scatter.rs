@@ -41,7 +41,6 @@ fn reduce_scatter_trees_survive_a_kill_a_join_and_a_restart() {
         "always",
     ]);
     let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
-    cluster.allow_warnings(&["computed again", "reduce-scatter failed twice"]);
     write_job(cluster.folder());
     assert_eq!(cluster.train_through_faults("job.yaml", [8, 40]), undisturbed);
     // Whether a step is repeated depends on the timing of the kill. A row of the fault matrix forces that case.
@@ -63,7 +62,6 @@ train: {algorithm: logistic_regression, tolerance: 0, max_iterations: 13}
 ";
     let arguments = ["--checkpoint-every", "1ms", "--reduce-scatter", "always"];
     let mut cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(2).with_coordinator_arguments(&arguments));
-    cluster.allow_warnings(&["reduce-scatter failed twice", "did not converge"]);
     let embedded = SheafRunner::new(PROGRAM);
     for folder in [embedded.folder(), cluster.folder()] {
         write_parts(&folder.join("data"), 11, 1_000);
@@ -80,7 +78,6 @@ fn a_paused_worker_does_not_abort_a_step() {
     let arguments = ["--reduce-scatter", "always", "--worker-timeout", "60s"];
     let setup = ClusterOptions::workers(3).with_slow_workers().without_speculation().with_coordinator_arguments(&arguments);
     let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
-    cluster.allow_warnings(&[" lost", "disconnected", "computed again", "reduce-scatter failed twice", "shard failed"]);
     write_job(cluster.folder());
     let job = cluster.submit("job.yaml", &[]);
     cluster.wait_step(&job, 4);

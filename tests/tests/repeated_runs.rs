@@ -69,7 +69,6 @@ fn a_restore_takes_the_outcome_of_jobs_from_the_store() {
     cluster.wait_model(&new);
     cluster.kill_worker(1);
     cluster.kill_coordinator();
-    cluster.allow_warnings(&["worker lost"]);
     std::fs::remove_dir_all(cluster.folder().join("state")).unwrap();
 
     let listed = cluster.run(&["cluster", "restore", "backup", "--state", "unused"]).succeeded().stdout;

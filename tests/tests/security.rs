@@ -8,7 +8,7 @@ mod queries;
 use std::io::{Read as _, Write as _};
 use std::time::{Duration, Instant};
 
-use sheaf_errors::ExitReason;
+use sheaf_errors::{DiagnosticCode, ExitReason};
 use sheaf_proto::v1::node_service_client::NodeServiceClient;
 use sheaf_proto::v1::{EnrollNodeRequest, EnrollNodeResponse};
 use sheaf_runtime::auth::{MethodAccess, PeerRole, find_access};
@@ -114,7 +114,7 @@ fn a_worker_serves_partials_only_to_workers() {
         2,
         WorkerLaunchOptions { arguments: vec!["--listen".to_owned(), address.clone()], ..WorkerLaunchOptions::default() },
     );
-    cluster.allow_warnings(&["call rejected"]);
+    cluster.allow_warnings(&[DiagnosticCode::CallRejected]);
     cluster.wait_joined(2);
     let methods: Vec<&str> = every_method().into_iter().filter(|method| method.starts_with(PEER_SERVICE)).collect();
     assert_eq!(methods.len(), 3);

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 use sheaf_client::connect::ClusterConnection;
+use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1;
 use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget};
 use sheaf_runtime::secret::ClusterSecret;
@@ -251,7 +252,6 @@ fn a_watcher_survives_the_coordinators_restart() {
     let log = cluster.folder().join("said.txt");
     let child = start(&cluster, &["submit", "job.yaml", "--watch", "-o", "json"], &log);
     wait_for("a phase before the last", || read_text(&log).contains("fit features (3 steps): done").then_some(()));
-    cluster.allow_warnings(&["not connected to the coordinator", "control stream", "lost", "resumed", "transport error"]);
     cluster.kill_coordinator();
     wait_for("the watcher to notice", || read_text(&log).contains("reconnecting").then_some(()));
     cluster.start_coordinator();
@@ -271,6 +271,32 @@ fn a_watcher_survives_the_coordinators_restart() {
     let lines = cluster.run(&["jobs", "logs", &id]).succeeded().stdout;
     assert!(lines.contains("prepare: phase done") && lines.ends_with("job succeeded\n"), "{lines}");
     assert_eq!(cluster.run(&["jobs", "watch", &id, "-o", "json"]).succeeded().sha256(), plain);
+    cluster.finish();
+}
+
+#[test]
+fn a_job_survives_a_restart_while_a_worker_fetches_its_stage() {
+    let mut cluster = cluster(ClusterOptions::workers(1), 300);
+    cluster.hold_stage_fetches();
+    let job = cluster.submit("job.yaml", &[]);
+    cluster.wait_held(&job);
+    cluster.kill_coordinator();
+    cluster.release_hold();
+    cluster.start_coordinator();
+    let resumed = cluster.wait_model(&job);
+    let undisturbed = cluster.submit("job.yaml", &[]);
+    assert_eq!(resumed, cluster.wait_model(&undisturbed));
+    cluster.finish();
+}
+
+#[test]
+#[should_panic(expected = "call_rejected")]
+fn a_kill_does_not_excuse_an_unrelated_warning() {
+    let mut cluster = cluster(ClusterOptions::workers(1), 300);
+    cluster.kill_worker(1);
+    let mut command = cluster.command(&["jobs", "list", "--addr", &cluster.address().to_string()]);
+    command.env("SHEAF_SECRET", ClusterSecret::generate().unwrap().expose());
+    assert_ne!(run_to_completion(command).code, 0);
     cluster.finish();
 }
 
@@ -314,7 +340,7 @@ fn a_thousand_submits_with_one_key_are_one_job() {
 #[test]
 fn connection_and_authentication_failures_have_their_exit_codes() {
     let mut cluster = cluster(ClusterOptions::workers(1), 600);
-    cluster.allow_warnings(&["call rejected"]);
+    cluster.allow_warnings(&[DiagnosticCode::CallRejected]);
     let config = cluster.folder().join("config");
     let mut wrong = cluster.command(&["jobs", "list"]);
     wrong.env("SHEAF_SECRET", "somebody-else");

@@ -109,14 +109,6 @@ fn faults_in_the_middle_of_a_loop_do_not_change_the_model() {
     let undisturbed = embedded.run_job("job.yaml", "store", &[]).sha256();
     let setup = ClusterOptions::workers(3).with_coordinator_arguments(&["--worker-timeout", "60s"]);
     let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
-    cluster.allow_warnings(&[
-        "not connected to the coordinator",
-        " lost",
-        "disconnected",
-        "computed again",
-        "shard failed",
-        "gave",
-    ]);
     write_job(cluster.folder(), 1_500, "shard_rows: 128");
     let (killed, paused) = (cluster.wait_joined(1), cluster.wait_joined(2));
     let job = cluster.submit("job.yaml", &[]);
@@ -149,13 +141,6 @@ fn loops_save_checkpoints_and_admit_a_new_worker() {
     let undisturbed = embedded.run_job("job.yaml", "store", &[]).sha256();
     let setup = ClusterOptions::workers(2).without_speculation().with_coordinator_arguments(&["--checkpoint-every", "200ms"]);
     let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
-    cluster.allow_warnings(&[
-        "not connected to the coordinator",
-        "aborting as requested",
-        "lost",
-        "disconnected",
-        "shard failed",
-    ]);
     write_job(cluster.folder(), 1_500, "shard_rows: 128");
     cluster.kill_coordinator();
     cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", "after-pointer#2")]);

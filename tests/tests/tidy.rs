@@ -149,6 +149,16 @@ fn every_file_has_a_module_header() {
 }
 
 #[test]
+fn every_logged_warning_has_a_diagnostic_code() {
+    let lacks_code = |file: &SourceFile| {
+        let mut calls = ["warn!(", " error!(", "::error!("].into_iter().flat_map(|name| file.code().split(name).skip(1));
+        calls.any(|arguments| !arguments.trim_start().trim_start_matches('%').starts_with("code"))
+    };
+    let paths: Vec<String> = read_production_sources().into_iter().filter(lacks_code).map(|file| file.path).collect();
+    assert!(paths.is_empty(), "start each warning in these files with `code = %DiagnosticCode::...`: {paths:#?}");
+}
+
+#[test]
 fn no_file_exceeds_the_line_limit() {
     let is_long = |file: &SourceFile| file.text.lines().count() > MAX_FILE_LINES;
     let paths: Vec<String> = read_all_sources().into_iter().filter(is_long).map(|file| file.path).collect();

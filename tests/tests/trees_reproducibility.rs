@@ -289,14 +289,6 @@ fn cluster(more: &[&str]) -> TestCluster {
 #[ignore = "full tier"]
 fn a_worker_killed_and_another_that_joins() {
     let mut cluster = cluster(&[]);
-    cluster.allow_warnings(&[
-        " lost",
-        "computed again",
-        "disconnected",
-        "not connected to the coordinator",
-        "gave",
-        "shard failed",
-    ]);
     cluster.hold_training_at(8);
     let job = cluster.submit("job.yaml", &[]);
     cluster.wait_held(&job);
@@ -314,15 +306,6 @@ fn a_worker_killed_and_another_that_joins() {
 #[ignore = "full tier"]
 fn a_killed_coordinator_resumes_from_its_checkpoint() {
     let mut cluster = cluster(&["--checkpoint-every", "200ms"]);
-    cluster.allow_warnings(&[
-        "not connected to the coordinator",
-        " lost",
-        "computed again",
-        "disconnected",
-        "gave",
-        "shard failed",
-        "is tried again",
-    ]);
     cluster.hold_training_at(12);
     let job = cluster.submit("job.yaml", &[]);
     for next_step in [Some(30), None] {

@@ -161,15 +161,6 @@ fn dart_warm_start_with_median_leaves_survives_kills() {
     let setup = ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&["--checkpoint-every", "200ms"]);
     let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), setup);
     write_fault_jobs(cluster.folder());
-    cluster.allow_warnings(&[
-        "not connected to the coordinator",
-        " lost",
-        "computed again",
-        "disconnected",
-        "gave",
-        "shard failed",
-        "is tried again",
-    ]);
     let old = cluster.submit("old.yaml", &[]);
     cluster.wait_model(&old);
     assert_eq!(cluster.train_through_faults("job.yaml", [20, 50]), expected);

@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use sheaf_errors::DiagnosticCode;
 use sheaf_tests::chaos::SmallDisk;
 use sheaf_tests::cluster::WorkerLaunchOptions;
 use sheaf_tests::{ClusterOptions, TestCluster, write_parts};
@@ -29,13 +30,7 @@ publish: {model: shared}
 /// Starts a cluster with `good` workers that may read the data, followed by `blind` workers that may not.
 fn cluster(good: usize, blind: usize) -> TestCluster {
     let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), ClusterOptions::workers(good));
-    cluster.allow_warnings(&[
-        "is excluded from the job",
-        "excluded from queries",
-        "shard failed",
-        "query task",
-        "outside the allowed folders",
-    ]);
+    cluster.allow_warnings(&[DiagnosticCode::WorkerExcluded, DiagnosticCode::ShardFailed]);
     for number in good + 1..=good + blind {
         cluster.start_worker_with(number, WorkerLaunchOptions { deny_data_access: true, ..WorkerLaunchOptions::default() });
         cluster.wait_joined(number);
@@ -88,7 +83,6 @@ fn workers_without_read_access_do_not_fail_jobs_or_queries() {
 #[test]
 fn job_fails_with_the_reason_if_no_worker_has_access() {
     let mut cluster = cluster(1, 2);
-    cluster.allow_warnings(&["lost", "failed"]);
     assert!(cluster.terminate_worker(1).success());
     let job = cluster.submit("job.yaml", &[]);
     let shown = cluster.wait_end(&job);
@@ -103,7 +97,7 @@ fn job_fails_with_the_reason_if_no_worker_has_access() {
 #[test]
 fn worker_without_the_data_mount_is_excluded_and_reported() {
     let mut cluster = cluster(1, 0);
-    cluster.allow_warnings(&["not available on this machine"]);
+    cluster.allow_warnings(&[DiagnosticCode::SchemaReadMoved]);
     let job = cluster.submit("job.yaml", &[]);
     let expected = cluster.wait_model(&job);
     let empty = Arc::new(SmallDisk::new(&cluster.folder().join("data"), 1 << 20));

@@ -2,6 +2,7 @@
 //! networks.
 
 pub mod cgroup;
+pub mod consequences;
 pub mod disk;
 pub mod files;
 pub mod network;
@@ -9,6 +10,7 @@ pub mod proxy;
 pub mod throttle;
 
 pub use cgroup::MemoryCgroup;
+pub use consequences::{FaultHistory, InjectedFault};
 pub use disk::SmallDisk;
 pub use network::{HUB_HOST, IsolatedNetwork};
 pub use proxy::{FaultProxy, NetworkConditions};

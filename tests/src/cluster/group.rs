@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::{GroupNetwork, GroupOptions, LOG_FILTER, MemberLaunchOptions, NodeProcess, TestCluster};
-use crate::chaos::{HUB_HOST, IsolatedNetwork, SmallDisk};
+use crate::chaos::{HUB_HOST, InjectedFault, IsolatedNetwork, SmallDisk};
 use crate::process::CommandTemplate;
 
 /// The port of the members that have a host of their own.
@@ -19,21 +19,6 @@ pub const MEMBER_PORT: u16 = 7433;
 
 /// The time after which a member that has not answered is asked again.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The warnings that are expected in every group. On a busy machine, the leader may change even without a fault.
-const FAILOVER_WARNINGS: &[&str] = &[
-    "\"target\":\"sheaf_consensus",
-    // A killed or partitioned process leaves TLS handshakes unfinished.
-    "handshake",
-    "not connected to the coordinator",
-    " lost",
-    "computed again",
-    "disconnected",
-    "computed alone",
-    "gave",
-    "shard failed",
-    "is tried again",
-];
 
 /// The coordinators of a cluster that has several.
 #[derive(Debug)]
@@ -122,7 +107,8 @@ impl TestCluster {
 
     /// Allows the warnings of a failover, and issues the certificates if the group uses TLS.
     pub(super) fn prepare_group(&mut self) {
-        self.allow_warnings(FAILOVER_WARNINGS);
+        // On a busy machine, the leader may change even before a kill or a partition.
+        self.declare_fault(InjectedFault::Failover);
         if !self.group().uses_tls {
             return;
         }

@@ -15,6 +15,11 @@ impl TestCluster {
         self.hold_at(&format!("query {completed_stages}"));
     }
 
+    /// Keeps workers from fetching the specification of a stage.
+    pub fn hold_stage_fetches(&self) {
+        self.hold_at("fetch 0");
+    }
+
     /// Submits `job.yaml` and waits until it has trained for `step` steps. It then trains on up to `last_step`, so that a
     /// fault can hit a running step, and the job cannot end before it is released.
     pub fn submit_and_train(&mut self, step: u64, last_step: u64) -> FollowedJob {

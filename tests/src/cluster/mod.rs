@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 use sheaf_client::connect::ClusterConnection;
+use sheaf_errors::DiagnosticCode;
 use sheaf_job::file::{self, JobOverrides, JobSource};
 use sheaf_requests::job_request::JobRequest;
 use sheaf_runtime::auth::PeerRole;
@@ -32,7 +33,7 @@ use sheaf_runtime::hold::HOLD_VARIABLE;
 use sheaf_runtime::secret::{ClusterSecret, SECRET_VARIABLE};
 
 use self::group::CoordinatorGroup;
-use crate::chaos::HUB_HOST;
+use crate::chaos::{FaultHistory, HUB_HOST, InjectedFault};
 use crate::evidence::{self, LoggedSchedulingEvent};
 pub use crate::process::POLL_INTERVAL;
 use crate::process::{ProcessOutput, run_to_completion};
@@ -58,7 +59,8 @@ pub struct TestCluster {
     coordinator: Option<NodeProcess>,
     group: Option<CoordinatorGroup>,
     workers: BTreeMap<usize, WorkerSlot>,
-    expected_warnings: Vec<String>,
+    expected_warnings: Vec<DiagnosticCode>,
+    faults: FaultHistory,
     finished: bool,
 }
 
@@ -107,6 +109,7 @@ impl TestCluster {
             coordinator: None,
             workers: BTreeMap::new(),
             expected_warnings: Vec::new(),
+            faults: FaultHistory::default(),
             finished: false,
         };
         if cluster.group.is_some() {
@@ -146,9 +149,14 @@ impl TestCluster {
         self.secret.for_role(role)
     }
 
-    /// Allows warnings and errors that contain any of these substrings. [`Self::run_to_completion`] fails on all others.
-    pub fn allow_warnings(&mut self, substrings: &[&str]) {
-        self.expected_warnings.extend(substrings.iter().map(|part| (*part).to_owned()));
+    /// Allows the warnings that the test is about. Those of injected faults need not be listed.
+    pub fn allow_warnings(&mut self, codes: &[DiagnosticCode]) {
+        self.expected_warnings.extend(codes);
+    }
+
+    /// Records a fault that the test is about to cause without the harness, such as by exhausting a worker's memory.
+    pub fn declare_fault(&self, fault: InjectedFault) {
+        self.faults.record(fault);
     }
 
     // ---- coordinator
@@ -180,8 +188,11 @@ impl TestCluster {
         self.set_environment(&mut command, "coordinator");
         command.envs(self.setup.avoids_hash_joins.then_some(("SHEAF_TEST_NO_HASH_JOINS", "1")));
         command.envs(environment.iter().copied());
+        if environment.iter().any(|(name, _)| *name == "SHEAF_CRASH_AT") {
+            self.declare_fault(InjectedFault::CrashPoint);
+        }
         let log = self.log_path("coordinator");
-        self.coordinator = Some(NodeProcess::start("coordinator", command, &log));
+        self.coordinator = Some(NodeProcess::start("coordinator", command, &log).with_fault_history(&self.faults));
         self.address = self.wait_until("the coordinator's address", |cluster| {
             // Check the file first: the coordinator may have started and already reached an injected crash.
             let text = std::fs::read_to_string(&file).unwrap_or_default();
@@ -264,7 +275,7 @@ impl TestCluster {
             command.env("SHEAF_STORES", server.stores_config_for(user).to_string());
         }
         let log = self.log_path(&name);
-        let node = NodeProcess::start(&name, command, &log);
+        let node = NodeProcess::start(&name, command, &log).with_fault_history(&self.faults);
         let slot = self.workers.entry(number).or_insert_with(|| WorkerSlot {
             node: None,
             launch: WorkerLaunchOptions::default(),
@@ -444,15 +455,6 @@ impl TestCluster {
     /// and restarted.
     #[track_caller]
     pub fn train_through_faults(&mut self, file: &str, steps: [u64; 2]) -> String {
-        self.allow_warnings(&[
-            "not connected to the coordinator",
-            " lost",
-            "computed again",
-            "disconnected",
-            "gave",
-            "shard failed",
-            "is tried again",
-        ]);
         self.hold_training_at(steps[0]);
         let job = self.submit(file, &[]);
         self.wait_held(&job);
@@ -516,14 +518,20 @@ impl TestCluster {
         }
     }
 
-    /// Shuts down the cluster. Panics if a log contains a warning or error that [`Self::allow_warnings`] did not allow.
+    /// Shuts down the cluster. Panics if a log contains a warning or error that no earlier fault explains, unless
+    /// [`Self::allow_warnings`] has allowed it.
     pub fn finish(mut self) {
         let mut alarms: Vec<LogWarning> = Vec::new();
         for name in self.process_names() {
             let log = std::fs::read(self.log_path(&name)).unwrap_or_default();
             alarms.extend(node::find_warnings(&name, &String::from_utf8_lossy(&log)));
         }
-        alarms.retain(|warning| !self.expected_warnings.iter().any(|part| warning.line.contains(part.as_str())));
+        let is_expected = |(code, time_ms)| {
+            self.expected_warnings.contains(&code)
+                || self.faults.explains(code, time_ms)
+                || self.setup.s3_store.iter().any(|store| store.faults.explains(code, time_ms))
+        };
+        alarms.retain(|warning| !warning.code_and_time().is_some_and(is_expected));
         let lines: Vec<String> = alarms.iter().take(20).map(|warning| format!("{}: {}", warning.node, warning.line)).collect();
         assert!(alarms.is_empty(), "{} unexpected warnings or errors in the logs:\n{}", alarms.len(), lines.join("\n"));
         self.finished = true;

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use sheaf_errors::DiagnosticCode;
 
+use crate::chaos::{FaultHistory, InjectedFault};
 use crate::process::POLL_INTERVAL;
 
 /// A child process that is killed when this value is dropped, including during a panic.
@@ -20,6 +22,7 @@ pub struct NodeProcess {
     log: PathBuf,
     child: Child,
     exit: Option<(ExitStatus, Instant)>,
+    faults: FaultHistory,
 }
 
 /// A warning, error or panic in the log of a process.
@@ -31,13 +34,28 @@ pub struct LogWarning {
     pub line: String,
 }
 
+impl LogWarning {
+    /// Returns the warning's code and its Unix time in milliseconds. Panics and the warnings of libraries have no code.
+    pub fn code_and_time(&self) -> Option<(DiagnosticCode, i64)> {
+        let mut entry: Value = serde_json::from_str(&self.line).ok()?;
+        let time = chrono::DateTime::parse_from_rfc3339(entry["ts"].as_str()?).ok()?;
+        Some((serde_json::from_value(entry["code"].take()).ok()?, time.timestamp_millis()))
+    }
+}
+
 impl NodeProcess {
     /// Starts a process whose output is appended to `log`.
     pub fn start(name: &str, mut command: Command, log: &Path) -> Self {
         let file = File::options().create(true).append(true).open(log).unwrap();
         command.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file);
         let child = command.spawn().unwrap_or_else(|e| panic!("failed to start {name}: {e}: {command:?}"));
-        Self { name: name.to_owned(), log: log.to_owned(), child, exit: None }
+        Self { name: name.to_owned(), log: log.to_owned(), child, exit: None, faults: FaultHistory::default() }
+    }
+
+    /// Makes the process record in `faults` when it is killed or paused.
+    pub(super) fn with_fault_history(mut self, faults: &FaultHistory) -> Self {
+        self.faults = faults.clone();
+        self
     }
 
     /// Returns the process ID.
@@ -47,6 +65,9 @@ impl NodeProcess {
 
     /// Sends a signal, unless the process is known to have exited.
     pub fn signal(&self, signal: Signal) {
+        if [Signal::KILL, Signal::STOP].contains(&signal) {
+            self.faults.record(InjectedFault::NodeLoss);
+        }
         if self.exit.is_none() {
             kill_process(Pid::from_child(&self.child), signal)
                 .unwrap_or_else(|e| panic!("failed to send {signal:?} to {}: {e}", self.name));

@@ -6,22 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use sheaf_errors::DiagnosticCode;
 
 use super::{ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline, training_losses};
-use crate::chaos::SmallDisk;
+use crate::chaos::{InjectedFault, SmallDisk};
 use crate::cluster::{ClusterOptions, DEFAULT_TIMEOUT, FollowedJob, JobLogLine, TestCluster};
-
-/// The warnings that are expected when the coordinator goes down.
-const EXPECTED_WARNINGS: &[&str] = &[
-    "not connected to the coordinator",
-    "aborting as requested",
-    " lost",
-    "disconnected",
-    "computed alone",
-    "gave",
-    "shard failed",
-    "is tried again",
-];
 
 /// The crash points in the phases before training, in order. During training, the coordinator is killed with SIGKILL
 /// instead.
@@ -39,7 +28,6 @@ pub fn killed_in_every_phase(config: &ScenarioConfig) -> ScenarioMeasurements {
         .with_slow_workers()
         .with_coordinator_arguments(&["--checkpoint-every", config.pick("500ms", "5s")]);
     let mut cluster = TestCluster::start(&config.program, setup);
-    cluster.allow_warnings(EXPECTED_WARNINGS);
     workload.write(cluster.folder());
     let mut crashes = CrashSequence { longest_resume_time: Duration::ZERO, measurements: ScenarioMeasurements::new() };
     let job = crashes.crash_during_submit(&mut cluster, CRASH_POINTS_BEFORE_TRAINING[0]);
@@ -155,17 +143,8 @@ pub fn log_disk_full(config: &ScenarioConfig) -> ScenarioMeasurements {
     let mut setup = ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&["--checkpoint-every", "50ms"]);
     setup.state_disk = Some((Arc::clone(&disk), temp_dir.path().join("log")));
     let mut cluster = TestCluster::start(&config.program, setup);
-    cluster.allow_warnings(EXPECTED_WARNINGS);
-    cluster.allow_warnings(&[
-        "durable log",
-        "No space left",
-        "StorageFull",
-        "storage",
-        "state machine",
-        "openraft",
-        "Raft",
-        "raft",
-    ]);
+    cluster.declare_fault(InjectedFault::NodeLoss);
+    cluster.allow_warnings(&[DiagnosticCode::RaftWriteFailed, DiagnosticCode::ServerFailed]);
     workload.write(cluster.folder());
     let job = cluster.submit_and_train(2, workload.late_step());
     disk.fill();
@@ -212,7 +191,6 @@ pub fn crash_during_checkpoint(config: &ScenarioConfig) -> ScenarioMeasurements 
         .with_slow_workers()
         .with_coordinator_arguments(&["--checkpoint-every", config.pick("100ms", "5s")]);
     let mut cluster = TestCluster::start(&config.program, setup);
-    cluster.allow_warnings(EXPECTED_WARNINGS);
     workload.write(cluster.folder());
     let mut measurements = ScenarioMeasurements::new();
     let mut job = None;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parquet::file::metadata::ParquetMetaDataReader;
 use serde_json::Value;
+use sheaf_errors::DiagnosticCode;
 
 use super::{ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline};
 use crate::chaos::ChaosRng;
@@ -18,26 +19,13 @@ use crate::mock_s3::{MockS3Server, OffsetChooser, S3Behavior};
 /// The text that every report of corruption contains.
 const CORRUPTION_MESSAGE: &str = "is corrupt";
 
-/// The warnings that are expected after a crash and for corrupt data.
-const EXPECTED_WARNINGS: &[&str] = &[
-    CORRUPTION_MESSAGE,
-    "not connected to the coordinator",
-    "aborting as requested",
-    " lost",
-    "disconnected",
-    "computed alone",
-    "gave",
-    "shard failed",
-    "is tried again",
-];
-
 /// The number of bit flips after which one of them should have been detected.
 const MAX_UNDETECTED_FLIPS: usize = 40;
 
 /// Starts a coordinator that writes a checkpoint after every step, and one worker.
 fn start_cluster(config: &ScenarioConfig, workload: &TrainingWorkload, setup: ClusterOptions) -> TestCluster {
     let mut cluster = TestCluster::start(&config.program, setup.with_coordinator_arguments(&["--checkpoint-every", "1ms"]));
-    cluster.allow_warnings(EXPECTED_WARNINGS);
+    cluster.allow_warnings(&[DiagnosticCode::RecordUnreadable, DiagnosticCode::ShardFailed, DiagnosticCode::StoreUnavailable]);
     workload.write(cluster.folder());
     cluster
 }

@@ -4,11 +4,8 @@
 use std::net::TcpListener;
 
 use super::{ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline};
+use crate::chaos::InjectedFault;
 use crate::cluster::{ClusterOptions, TestCluster, WorkerLaunchOptions};
-
-/// The warnings that these scenarios cause. A shard is suspected if both killed workers happened to hold it.
-const EXPECTED_WARNINGS: &[&str] =
-    &[" lost", "computed again", "reduce-scatter failed twice", "disconnected", "shard failed", "computed alone"];
 
 /// Starts three workers that use reduce-scatter in every step.
 fn start_cluster(config: &ScenarioConfig, workload: &TrainingWorkload) -> TestCluster {
@@ -19,7 +16,6 @@ fn start_cluster(config: &ScenarioConfig, workload: &TrainingWorkload) -> TestCl
             .without_speculation()
             .with_coordinator_arguments(&["--reduce-scatter", "always"]),
     );
-    cluster.allow_warnings(EXPECTED_WARNINGS);
     workload.write(cluster.folder());
     cluster
 }
@@ -27,6 +23,7 @@ fn start_cluster(config: &ScenarioConfig, workload: &TrainingWorkload) -> TestCl
 /// Starts a fourth worker that advertises a different loopback address from the one it listens on. Returns a listener
 /// on the advertised address.
 fn start_misadvertised_worker(cluster: &mut TestCluster) -> TcpListener {
+    cluster.declare_fault(InjectedFault::NodeLoss);
     let (decoy, port) = loop {
         let decoy = TcpListener::bind("127.0.0.2:0").unwrap();
         let port = decoy.local_addr().unwrap().port();

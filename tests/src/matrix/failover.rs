@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
+use sheaf_errors::DiagnosticCode;
 
 use super::client_load::{ClientLoad, SMALL_JOB};
 use super::{ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline};
@@ -159,7 +160,6 @@ fn pause_leader(cluster: &mut TestCluster, store: &MockS3Server, pause: &LeaderP
 /// requests run.
 pub fn rolling_restart(config: &ScenarioConfig) -> ScenarioMeasurements {
     let (mut cluster, load) = start_loaded_cluster(config, group_options(GroupNetwork::Loopback), /* runs_queries */ true);
-    cluster.allow_warnings(&["query"]);
     let (rounds, began, mut longest_wait) = (config.pick(1, 5), Instant::now(), Duration::ZERO);
     for _ in 0..rounds {
         // Restart the leader first, so that its successor is restarted too.
@@ -202,7 +202,7 @@ pub fn member_disk_full(config: &ScenarioConfig) -> ScenarioMeasurements {
     let group = GroupOptions { members: 3, network: GroupNetwork::Loopback, disk_bytes: Some(64 << 20) };
     let setup = ClusterOptions { group: Some(group), ..group_options(group.network) };
     let (mut cluster, load) = start_loaded_cluster(config, setup, /* runs_queries */ false);
-    cluster.allow_warnings(&["No space left", "StorageFull", "Raft log"]);
+    cluster.allow_warnings(&[DiagnosticCode::RaftWriteFailed, DiagnosticCode::ServerFailed]);
     let mut measurements = ScenarioMeasurements::new();
     for role in ["leader", "follower"] {
         load.wait_training(&mut cluster);

@@ -4,13 +4,9 @@
 use std::time::{Duration, Instant};
 
 use super::{ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline, shards_per_worker};
-use crate::chaos::{FaultProxy, NetworkConditions};
+use crate::chaos::{FaultProxy, InjectedFault, NetworkConditions};
 use crate::cluster::{ClusterOptions, DEFAULT_TIMEOUT, FollowedJob, TestCluster, WorkerLaunchOptions};
 use crate::evidence;
-
-/// The warnings that are expected for a worker with an unreliable network.
-const EXPECTED_WARNINGS: &[&str] =
-    &[" lost", "silent", "computed alone", "gave", "disconnected", "not connected to the coordinator", " failed"];
 
 /// The number of steps after a partition at which the job is held, so that it outlasts the partition.
 const STEPS_PER_PARTITION: u64 = 15;
@@ -24,7 +20,7 @@ fn start_cluster(
     proxies: usize,
 ) -> (TestCluster, Vec<FaultProxy>) {
     let mut cluster = TestCluster::start(&config.program, setup);
-    cluster.allow_warnings(EXPECTED_WARNINGS);
+    cluster.declare_fault(InjectedFault::NodeLoss);
     workload.write(cluster.folder());
     let proxies: Vec<FaultProxy> = (0..proxies).map(|_| FaultProxy::new(cluster.address())).collect();
     for (number, proxy) in (2..).zip(&proxies) {

@@ -15,18 +15,6 @@ use crate::evidence;
 use crate::process::SheafRunner;
 use crate::shop::{LargeJoinDataset, ShopDataset};
 
-/// The warnings that are expected when a worker or the coordinator is lost.
-const EXPECTED_WARNINGS: &[&str] = &[
-    " lost",
-    "computed alone",
-    "gave",
-    "disconnected",
-    "not connected to the coordinator",
-    "shard failed",
-    "is tried again",
-    "query",
-];
-
 /// Returns a shop dataset that takes a while to prepare. It is larger in the long form.
 fn shop_dataset(config: &ScenarioConfig) -> ShopDataset {
     config.pick(
@@ -48,7 +36,6 @@ fn baseline_hash(config: &ScenarioConfig, shop: ShopDataset) -> String {
 /// Starts a cluster in which each worker has its own spill directory, and writes the shop's data and job file.
 fn start_cluster(config: &ScenarioConfig, workers: usize, setup: ClusterOptions, shop: ShopDataset) -> TestCluster {
     let mut cluster = TestCluster::start(&config.program, setup);
-    cluster.allow_warnings(EXPECTED_WARNINGS);
     shop.write(&cluster.folder().join("data"));
     cluster.write("job.yaml", &shop.job("shop"));
     for number in 1..=workers {
@@ -236,7 +223,6 @@ const ENDLESS_QUERY: &str = "SELECT count(*) AS groups FROM \
 pub fn query_cancellation(config: &ScenarioConfig) -> ScenarioMeasurements {
     let mut cluster =
         start_cluster(config, 2, ClusterOptions::workers(0), ShopDataset { customers: 100, orders: 10, events: 200_000 });
-    cluster.allow_warnings(&["cancel"]);
     let job = format!("version: 1\nname: endless\ntables: {{events: data/events/}}\nprepare: {ENDLESS_QUERY}\n");
     cluster.write("endless.yaml", &job);
     let pids: Vec<u32> = (1..=2).map(|worker| cluster.worker(worker).pid()).collect();
@@ -342,7 +328,6 @@ pub fn larger_than_memory(config: &ScenarioConfig) -> ScenarioMeasurements {
     // Declared before the cluster, so that the cgroups are dropped after their processes.
     let cgroups: Vec<MemoryCgroup> = (0..2).filter_map(|_| config.long.map(|_| MemoryCgroup::new(memory + overhead))).collect();
     let mut cluster = TestCluster::start(&config.program, ClusterOptions::workers(0));
-    cluster.allow_warnings(EXPECTED_WARNINGS);
     payloads.write(&cluster.folder().join("data"));
     cluster.write("job.yaml", &payloads.job());
     for number in 1..=2 {

@@ -8,9 +8,10 @@ use std::time::Duration;
 use arrow::array::{Array as _, ArrayRef, DictionaryArray, Int32Array, RecordBatch, StringArray};
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
+use sheaf_errors::DiagnosticCode;
 
 use super::{ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline, shards_per_worker};
-use crate::chaos::SmallDisk;
+use crate::chaos::{InjectedFault, SmallDisk};
 use crate::cluster::{ClusterOptions, TestCluster, WorkerLaunchOptions};
 use crate::data::TestRowGenerator;
 use crate::evidence::events_of_kind;
@@ -23,7 +24,12 @@ pub fn spill_disk_full(config: &ScenarioConfig) -> ScenarioMeasurements {
     let disk = Arc::new(SmallDisk::new(&temp_dir.path().join("spill"), 8 << 20));
     let mut cluster =
         TestCluster::start(&config.program, ClusterOptions { memory: "64KiB".to_owned(), ..ClusterOptions::workers(1) });
-    cluster.allow_warnings(&["No space left", "spill", " failed", "gave"]);
+    cluster.allow_warnings(&[
+        DiagnosticCode::SpillFailed,
+        DiagnosticCode::ShardFailed,
+        DiagnosticCode::ShardRetried,
+        DiagnosticCode::WorkerExcluded,
+    ]);
     workload.write(cluster.folder());
     let spill = Some(temp_dir.path().join("spill"));
     cluster.start_worker_with(2, WorkerLaunchOptions { disk: Some(Arc::clone(&disk)), spill, ..WorkerLaunchOptions::default() });
@@ -71,15 +77,7 @@ pub fn poison_shard(config: &ScenarioConfig) -> ScenarioMeasurements {
         .with_restart_after(Duration::from_millis(300))
         .with_coordinator_arguments(&["--running-jobs", "2"]);
     let mut cluster = TestCluster::start(&config.program, setup);
-    cluster.allow_warnings(&[
-        " lost",
-        "computed alone",
-        "disconnected",
-        "crashed its workers",
-        " failed",
-        "gave",
-        "is tried again",
-    ]);
+    cluster.declare_fault(InjectedFault::NodeLoss);
     for number in 1..=3 {
         cluster.start_worker_with(
             number,

@@ -7,13 +7,9 @@ use super::{
     ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline, model_hash, seconds_per_step,
     shards_per_worker,
 };
-use crate::chaos::{ChaosRng, ProcessThrottle};
+use crate::chaos::{ChaosRng, InjectedFault, ProcessThrottle};
 use crate::cluster::{ClusterOptions, DEFAULT_TIMEOUT, FollowedJob, POLL_INTERVAL, TestCluster};
 use crate::evidence::{self, find_loss_during_training};
-
-/// The warnings that are expected when a worker is lost.
-const EXPECTED_WARNINGS: &[&str] =
-    &[" lost", "computed alone", "gave", "disconnected", "not connected to the coordinator", "shard failed"];
 
 /// Row 1: repeatedly kills a random worker with SIGKILL, and restarts it after a delay.
 pub fn random_kills(config: &ScenarioConfig) -> ScenarioMeasurements {
@@ -27,7 +23,6 @@ pub fn random_kills(config: &ScenarioConfig) -> ScenarioMeasurements {
     let mut setup = ClusterOptions::workers(4).with_restart_after(restart_delay);
     setup.paranoid = config.long.is_none();
     let mut cluster = TestCluster::start(&config.program, setup);
-    cluster.allow_warnings(EXPECTED_WARNINGS);
     workload.write(cluster.folder());
     let mut measurements = ScenarioMeasurements::new();
     let fault_free_before = config.long.map(|_| measure_fault_free_seconds(&mut cluster, &baseline));
@@ -121,8 +116,6 @@ impl RandomKiller {
 pub fn all_workers_lost(config: &ScenarioConfig) -> ScenarioMeasurements {
     let workload = TrainingWorkload { iterations: 2000, ..TrainingWorkload::default() };
     let mut cluster = TestCluster::start(&config.program, ClusterOptions::workers(2).with_slow_workers());
-    cluster.allow_warnings(EXPECTED_WARNINGS);
-    cluster.allow_warnings(&["deadline passed"]);
     workload.write(cluster.folder());
     let (job, began, deadline) = start_training_with_deadline(&mut cluster, config.pick(8, 60));
     let pids = [cluster.kill_worker(1), cluster.kill_worker(2)];
@@ -172,8 +165,6 @@ pub fn suspended_worker(config: &ScenarioConfig) -> ScenarioMeasurements {
     let workload = config.pick(TrainingWorkload::longer(), TrainingWorkload { iterations: 800, ..TrainingWorkload::default() });
     let baseline = workload.baseline(config);
     let mut cluster = TestCluster::start(&config.program, ClusterOptions::workers(3).with_slow_workers());
-    cluster.allow_warnings(EXPECTED_WARNINGS);
-    cluster.allow_warnings(&["silent"]);
     workload.write(cluster.folder());
     let job = cluster.submit_and_train(3, workload.late_step());
     let worker_id = cluster.wait_joined(2);
@@ -264,7 +255,7 @@ pub fn straggler(config: &ScenarioConfig) -> ScenarioMeasurements {
     let mut setup = ClusterOptions::workers(4);
     setup.paranoid = config.long.is_none();
     let mut cluster = TestCluster::start(&config.program, setup);
-    cluster.allow_warnings(EXPECTED_WARNINGS);
+    cluster.declare_fault(InjectedFault::NodeLoss);
     workload.write(cluster.folder());
     let fault_free_seconds = config.long.map(|_| measure_fault_free_seconds(&mut cluster, &baseline));
     let began = Instant::now();

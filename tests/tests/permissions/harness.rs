@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
+use sheaf_errors::DiagnosticCode;
 use sheaf_tests::cluster::{DEFAULT_TIMEOUT, NodeProcess};
 use sheaf_tests::process::{run_to_completion, wait_for};
 use sheaf_tests::{ClusterOptions, GroupNetwork, ProcessOutput, TestCluster, write_parts};
@@ -43,7 +44,7 @@ impl TeamCluster {
     /// Starts the cluster, and creates both namespaces with their data and job files.
     pub fn start(options: ClusterOptions) -> Self {
         let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), options);
-        cluster.allow_warnings(&["call rejected"]);
+        cluster.allow_warnings(&[DiagnosticCode::CallRejected]);
         let teams = Self { cluster, tokens: BTreeMap::new() };
         for (team, seed) in [("red", 3), ("blue", 5)] {
             write_parts(&teams.folder().join(format!("data/{team}/rows")), seed, 300);

@@ -2,14 +2,13 @@
 
 use sheaf_tests::cluster::DEFAULT_TIMEOUT;
 
-use super::{CRASH_WARNINGS, cluster, job, split_args, wait_for};
+use super::{cluster, job, split_args, wait_for};
 
 const CLEAN: &str = "store clean --store store -o json --min-age";
 
 #[test]
 fn cleaning_preserves_interrupted_jobs_and_finished_results() {
     let mut cluster = cluster(&["--running-jobs", "1"]);
-    cluster.allow_warnings(CRASH_WARNINGS);
     cluster.write("job.yaml", &job("m", ""));
     let first = cluster.submit("job.yaml", &[]);
     let hash = cluster.wait_model(&first);

@@ -3,11 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use serde_json::Value;
+use sheaf_errors::DiagnosticCode;
 use sheaf_storage::timestamp::{format_rfc3339, now_ns};
 use sheaf_tests::cluster::DEFAULT_TIMEOUT;
 use sheaf_tests::{TestCluster, TestRowGenerator, write_table};
 
-use super::{CRASH_WARNINGS, MockWebhook, cluster, job, split_args};
+use super::{MockWebhook, cluster, job, split_args};
 
 fn check_only_job(name: &str, more: &str) -> String {
     format!("version: 1\nname: {name}\ntables: {{rows: data/}}\nchecks: [{{not_null: id}}]\n{more}\n")
@@ -39,7 +40,6 @@ fn past_days(days: i64) -> ([String; 4], Vec<i64>) {
 #[test]
 fn each_scheduled_time_runs_exactly_once_across_coordinator_crashes() {
     let mut cluster = cluster(&[]);
-    cluster.allow_warnings(CRASH_WARNINGS);
     cluster.write("daily.yaml", &check_only_job("daily", "write: {prepared: more/$now}"));
     cluster.write("then.yaml", &check_only_job("then", ""));
     cluster.run(&split_args("triggers add then then.yaml --after daily")).succeeded();
@@ -69,7 +69,6 @@ fn each_scheduled_time_runs_exactly_once_across_coordinator_crashes() {
 #[test]
 fn a_restore_repeats_no_firing() {
     let mut cluster = cluster(&[]);
-    cluster.allow_warnings(CRASH_WARNINGS);
     let (when, times) = past_days(3);
     let add_file = |cluster: &TestCluster, name: &str| {
         write_table(&cluster.folder().join(format!("more/{name}.parquet")), &TestRowGenerator::new(9).batch(9), &[9]);
@@ -113,7 +112,7 @@ fn a_restore_repeats_no_firing() {
 fn files_added_during_an_outage_fire_a_trigger_and_alerts_are_retried() {
     let hook = MockWebhook::start();
     let mut cluster = cluster(&["--alerts", &hook.url, "--admin", "127.0.0.1:0", "--admin-file", "admin"]);
-    cluster.allow_warnings(&[CRASH_WARNINGS, &["could not deliver alerts"]].concat());
+    cluster.allow_warnings(&[DiagnosticCode::AlertNotDelivered]);
     cluster
         .write("job.yaml", &job("m", "monitor: {drift: {metric: max, max: 0, columns: amount}}\npublish: {alias: production}"));
     cluster.write("look.yaml", "version: 1\nname: look\nmodel: m@production\ntables: {rows: more/}\nmonitor: true\n");
@@ -166,7 +165,7 @@ fn a_rejected_alert_is_dropped_and_the_next_one_is_delivered() {
     let hook = MockWebhook::start();
     hook.rejects_next.store(true, Ordering::SeqCst);
     let mut cluster = cluster(&["--alerts", &hook.url]);
-    cluster.allow_warnings(&["an alert was dropped"]);
+    cluster.allow_warnings(&[DiagnosticCode::AlertNotDelivered]);
     cluster.write("bad.yaml", &check_only_job("bad", "prepare: SELECT nothing FROM rows"));
     let (when, _) = past_days(1);
     for name in ["first", "second"] {

@@ -241,15 +241,6 @@ fn wait_for_all(cluster: &mut TestCluster, jobs: &[WatchedJob]) {
 fn every_objective_through_a_kill_a_join_and_a_new_coordinator() {
     let mut cluster =
         cluster(ClusterOptions::workers(0).with_slow_workers().with_coordinator_arguments(&["--checkpoint-every", "200ms"]));
-    cluster.allow_warnings(&[
-        " lost",
-        "computed again",
-        "disconnected",
-        "not connected to the coordinator",
-        "gave",
-        "shard failed",
-        "is tried again",
-    ]);
     // Submit before any worker starts, so that all jobs begin together. The short jobs follow once all others are
     // training.
     let mut jobs: Vec<WatchedJob> = long_running_learners().iter().map(|learner| WatchedJob::new(&cluster, learner)).collect();
