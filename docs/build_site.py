@@ -23,7 +23,7 @@ INDEX = DOCS / "README.md"
 CODE = re.compile(r"^ *```.*?^ *```|`[^`\n]+`", re.MULTILINE | re.DOTALL)
 RELATIVE_LINK = re.compile(r"\]\((?!\w+:)([^)#\s]+)")
 # The directories whose pages are listed in another index.
-SUBSECTIONS = [DOCS / "decisions"]
+SUBSECTIONS = [DOCS / "decisions", DOCS / "releases"]
 
 
 def find_linked_files() -> set[Path]:
@@ -76,8 +76,8 @@ def build(project: Path) -> Path:
         copy.parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(file, copy)
     # The changelog mentions every feature, and would crowd the guides out of the search results.
-    changelog = project / "docs/CHANGELOG.md"
-    changelog.write_bytes(b"---\nsearch:\n  exclude: true\n---\n" + changelog.read_bytes())
+    for changelog in [project / "docs/CHANGELOG.md", *project.glob("docs/docs/releases/*.md")]:
+        changelog.write_bytes(b"---\nsearch:\n  exclude: true\n---\n" + changelog.read_bytes())
     shutil.copytree(ROOT / "python/sheaf", project / "python/sheaf")
     configuration = (DOCS / "zensical.toml").read_text(encoding="utf-8")
     configuration = configuration.replace("[project]\n", f"[project]\n{format_navigation(sections)}\n")
