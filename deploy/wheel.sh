@@ -13,7 +13,8 @@ out="$(cd "${1:-dist}" && pwd)"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 glibc=2.28
-most=$((60 * 1000 * 1000))
+# PyPI's default limit for a file.
+max_megabytes=100
 
 fail() { echo "deploy/wheel.sh: $*" >&2; exit 1; }
 
@@ -24,14 +25,18 @@ if [ "$(uname)" = Linux ]; then
 fi
 (cd python && maturin build "${options[@]}")
 
-# Nothing is copied to the output directory until all checks have passed.
-wheel=$(echo "$work"/*.whl)
+# The wheel stays in rejected/, for inspection, unless all checks pass.
+built=$(echo "$work"/*.whl)
+wheel="$out/rejected/${built##*/}"
+mkdir -p "$out/rejected"
+install -m 644 "$built" "$wheel"
 size=$(wc -c <"$wheel")
-[ "$size" -le "$most" ] || fail "the wheel has $((size / 1000000)) MB, which exceeds the size limit of 60 MB"
+[ "$size" -le $((max_megabytes * 1000000)) ] || fail "$wheel has $((size / 1000000)) MB, but PyPI accepts $max_megabytes MB"
 python3 -m zipfile --extract "$wheel" "$work/files"
 program=$(echo "$work"/files/*.data/scripts/sheaf)
 [ "$(uname)" != Linux ] || deploy/check-glibc.sh "$program" "$glibc"
-install -m 644 "$wheel" "$out"
+mv "$wheel" "$out"
+[ -n "$(ls -A "$out/rejected")" ] || rmdir "$out/rejected"
 install -m 755 "$program" "$out"
 echo "$out/${wheel##*/}: $((size / 1000000)) MB"
 echo "$out/sheaf"
