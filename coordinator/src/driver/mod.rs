@@ -15,6 +15,7 @@ mod evaluation_requests;
 mod existing_model;
 mod explain;
 mod fit_quality;
+mod fitting;
 mod folds;
 mod forecast;
 mod forecast_summary;
@@ -30,6 +31,7 @@ mod predict;
 mod prediction_intervals;
 mod profile;
 mod promote;
+mod publish;
 mod run;
 mod split;
 mod stage_runner;
@@ -430,7 +432,7 @@ impl JobDriver {
         let (position, position_receiver) =
             watch::channel(StagePosition { step, earlier_reports: reports.len(), reports, snapshot: None });
         let (store, job_directory) = (self.context.store_root.clone(), self.temporary_directory());
-        let blobs = BlobLocations { store, job_directory, stage: number, keeps_model: phase == run::TRAIN_PHASE };
+        let blobs = BlobLocations { store, job_directory, stage: number, keeps_model: phase == fitting::TRAIN_PHASE };
         let spec = spec.with_blob_locations(blobs);
         let spec_hash = self.spec_writer.put(&self.context.documents, &spec).await?;
         let (reply, stage_result) = oneshot::channel();

@@ -1,0 +1,161 @@
+//! Publishing: stores a trained model with its record, and registers, exports and promotes it.
+
+use std::collections::BTreeMap;
+
+use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_dataset::Dataset;
+use sheaf_dataset::descriptor::table_read_options;
+use sheaf_dataset::plan::DatasetPlan;
+use sheaf_errors::ExecutionError;
+use sheaf_job::{ExportFormat, Job, PublishSpec};
+use sheaf_learn_core::model_kind::FeatureImportance;
+use sheaf_learn_core::shard::{EncodedSchema, FeatureKind};
+use sheaf_model_interop::onnx;
+use sheaf_registry::job_result::{FeatureRanking, JobResult, ModelIdentity, NullableField, RankingCriterion, ResultState};
+use sheaf_registry::models::{ExportedFile, ModelId, ModelRecord};
+
+use super::{DriverOutput, JobDriver, profile, promote, user_code};
+use crate::crash;
+use crate::driver::job_report::JobReportBuilder;
+
+/// Runs the `publish` phase: stores the model and its record with the job. If the job has a `publish` section and
+/// violates no threshold, also registers a version and updates its aliases.
+pub(super) async fn publish(
+    driver: &mut JobDriver,
+    job: &Job,
+    (dataset_plan, dataset): (&DatasetPlan, &Dataset),
+    artifact: &ModelArtifact,
+    mut report: JobReportBuilder,
+    violation: Option<String>,
+) -> Result<DriverOutput, ExecutionError> {
+    let state = if violation.is_some() { ResultState::Failed } else { ResultState::Succeeded };
+    if let Some(result) = driver.enter_phase::<JobResult>("publish", "").await? {
+        if let Some(reference) = result.model.get().and_then(ModelIdentity::published_reference) {
+            driver.effects.record_published(format!("the model {reference}"));
+        }
+        return Ok(DriverOutput { result, violation });
+    }
+    let artifact_hash = driver.context.documents.put(artifact).await?;
+    let (columns, predictions) = report.take_profile();
+    // Computing the profile can run a stage, during which the job could be stopped although its model is already published.
+    let training_profile = match driver.decided_document() {
+        Some(document) => document.clone(),
+        None => profile::store_training_profile(driver, job, artifact, dataset, columns, predictions).await?,
+    };
+    let schema = &artifact.pipeline.schema;
+    let (intercept, coefficients) = artifact.model.kind().raw_coefficients(schema).unzip();
+    let unpublished_identity =
+        ModelIdentity { name: NullableField::Null, version: NullableField::Null, reference: None, sha256: report.sha256.clone() };
+    report.model = Some(unpublished_identity.clone());
+    let importances = artifact.model.kind().importances(schema);
+    report.features = top_features(schema, importances.as_ref(), coefficients.as_ref());
+    let has_imported_code = user_code::inherits_imported_code(driver).await?;
+    // The record is stored with the job first, without a name or version. Publishing adds them.
+    let record = ModelRecord {
+        name: None,
+        version: None,
+        sha256: report.sha256.clone(),
+        artifact: artifact_hash,
+        job_id: driver.job.0.clone(),
+        created: sheaf_storage::timestamp::format_rfc3339(driver.now_ns),
+        job: job.clone(),
+        data_fingerprint: report.data_fingerprint.clone(),
+        numeric_version: artifact.numeric_version,
+        code_version: env!("CARGO_PKG_VERSION").to_owned(),
+        result: report.build_result(driver, job, state),
+        intercept: intercept.flatten(),
+        coefficients,
+        importances,
+        centers: artifact.model.kind().cluster_centers(schema),
+        warm_start: driver.warm_start_model.clone(),
+        imported: None,
+        blobs: artifact.list_blobs(job),
+        has_imported_code,
+        exports: BTreeMap::new(),
+        tables: table_read_options(&job.tables, &dataset_plan.with_all_tables().dataset),
+        training_profile: Some(training_profile.clone()),
+    };
+    let registry = driver.context.registry.clone();
+    registry.store_with_job(&record).await.map_err(ExecutionError::internal)?;
+    if let Some(monitor) = &job.monitor {
+        // Check that the `monitor` section works with this model, so that a published model can always be served.
+        sheaf_score::drift_monitor::DriftMonitor::open(&registry, &record, artifact, Some(monitor)).await?;
+    }
+    if let (Some(publish_spec), None) = (&job.publish, &violation) {
+        let name = publish_spec.model.clone().unwrap_or_else(|| job.name.clone());
+        driver.decide_commit(Some(training_profile)).await?;
+        let exports = export_model(driver, publish_spec, &name, artifact).await?;
+        let published = registry.publish(&name, ModelRecord { exports, ..record }).await.map_err(ExecutionError::internal)?;
+        driver.effects.record_published(format!("the model {name}@{}", published.version.unwrap_or_default()));
+        crash::crash_point("after-publish");
+        report.model = Some(ModelIdentity {
+            name: NullableField::Present(name.clone()),
+            version: published.version.into(),
+            ..unpublished_identity
+        });
+        report.promotion =
+            promote::update_aliases(driver, job, (&name, published.version.unwrap_or_default()), &report.analysis).await?;
+    }
+    driver.finish_phase(&report.build_result(driver, job, state)).await?;
+    Ok(DriverOutput { result: report.build_result(driver, job, state), violation })
+}
+
+/// The maximum number of features listed in the job result.
+const MAX_LISTED_FEATURES: usize = 25;
+
+/// Returns the most important features, ranked by split gain or by absolute coefficient.
+fn top_features(
+    schema: &EncodedSchema,
+    importances: Option<&BTreeMap<String, FeatureImportance>>,
+    coefficients: Option<&BTreeMap<String, f64>>,
+) -> Option<FeatureRanking> {
+    // Skip hashed features, because a hash bucket cannot be traced back to a value.
+    let hashed_prefixes = schema.features.iter().filter(|feature| matches!(feature.kind, FeatureKind::Sparse { .. }));
+    let hashed_prefixes: Vec<String> = hashed_prefixes.map(|feature| format!("{}[", feature.name)).collect();
+    let (criterion, mut scores): (_, Vec<(&String, f64)>) = match (importances, coefficients) {
+        (Some(scores), _) => (RankingCriterion::Gain, scores.iter().map(|(name, importance)| (name, importance.gain)).collect()),
+        (None, Some(scores)) => (RankingCriterion::Coefficient, scores.iter().map(|(name, value)| (name, *value)).collect()),
+        (None, None) => return None,
+    };
+    scores.retain(|(name, _)| !hashed_prefixes.iter().any(|prefix| name.starts_with(prefix)));
+    scores.sort_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then_with(|| a.0.cmp(b.0)));
+    scores.truncate(MAX_LISTED_FEATURES);
+    Some(FeatureRanking { by: criterion, largest: scores.into_iter().map(|(name, value)| (name.clone(), Some(value))).collect() })
+}
+
+/// Exports the model in the requested formats.
+async fn export_model(
+    driver: &JobDriver,
+    publish_spec: &PublishSpec,
+    name: &str,
+    artifact: &ModelArtifact,
+) -> Result<BTreeMap<String, ExportedFile>, ExecutionError> {
+    let mut exports = BTreeMap::new();
+    for format in &publish_spec.export {
+        let artifact_copy = artifact.clone();
+        let export_task = match format {
+            ExportFormat::Onnx => tokio::task::spawn_blocking(move || onnx::export(&artifact_copy)),
+        };
+        let bytes = export_task.await.map_err(|e| ExecutionError::internal(format!("export the model: {e}")))??;
+        let export =
+            driver.context.registry.store_export(name, format.name(), bytes.into()).await.map_err(ExecutionError::internal)?;
+        exports.insert(format.name().to_owned(), export);
+    }
+    Ok(exports)
+}
+
+/// Returns the id of the model that the job has just trained.
+pub(super) async fn trained_model_id(
+    driver: &JobDriver,
+    artifact: &ModelArtifact,
+    result: &JobResult,
+) -> Result<ModelId, ExecutionError> {
+    let model = result.model.get();
+    Ok(ModelId {
+        reference: model.and_then(ModelIdentity::published_reference).unwrap_or_else(|| driver.job.0.clone()),
+        name: model.and_then(|model| model.name.get()).cloned(),
+        version: model.and_then(|model| model.version.get()).copied(),
+        sha256: artifact.sha256()?,
+        artifact: driver.context.documents.put(artifact).await?,
+    })
+}
