@@ -18,6 +18,7 @@ use super::JobDriver;
 use super::evaluation_requests::EvaluationData;
 use super::folds::{FoldResults, load_holdout_models};
 use super::holdout::HoldoutEvaluator;
+use super::job_stages::SearchJob;
 use super::stage_runner::StageRunner;
 use crate::driver::threshold_search::{choose_threshold, pair_models_with_encodings, pool_scores};
 
@@ -32,9 +33,9 @@ struct FittedDecision {
 /// Fits the calibration and threshold that the job requests and adds them to the model.
 ///
 /// Returns their summary for the job result, if the job requests either.
-pub async fn run(
+pub(super) async fn run(
     driver: &mut JobDriver,
-    job: &Job,
+    SearchJob(job): &SearchJob,
     data: &EvaluationData<'_>,
     folds: Option<&FoldResults>,
     artifact: &mut ModelArtifact,

@@ -16,6 +16,7 @@ use sheaf_statistics::examples::ExamplesOutput;
 use sheaf_table_spec::forecast::{ExampleSelection, SeriesFrequency};
 
 use super::job_report::describe_failed_checks;
+use super::job_stages::ResolvedJob;
 use super::stage_runner::StageRunner;
 use super::{DatasetRole, JobDriver, checks, phases, split};
 use crate::validate::output_sections::plan_rows_to_score;
@@ -26,7 +27,7 @@ const MIN_EXAMPLES: u64 = 100_000;
 /// The prepared rows of a job, and the outcomes of its checks.
 pub(super) struct CheckedRows {
     /// If the job trains a forecast, the job with its frequency and split resolved.
-    pub forecast_job: Option<Box<Job>>,
+    pub forecast_job: Option<ResolvedJob>,
     pub plan: DatasetPlan,
     pub dataset: Dataset,
     pub checks: Vec<CheckOutcome>,
@@ -54,7 +55,7 @@ pub(super) async fn prepare_and_check(
     if dataset.rows() == 0 {
         return Err(too_short_error());
     }
-    Ok(CheckedRows { forecast_job, plan, dataset, checks: series.checks })
+    Ok(CheckedRows { forecast_job: forecast_job.map(ResolvedJob), plan, dataset, checks: series.checks })
 }
 
 async fn check_rows(driver: &mut JobDriver, job: &Job, plan: DatasetPlan) -> Result<CheckedRows, ExecutionError> {

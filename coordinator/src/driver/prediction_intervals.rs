@@ -25,6 +25,7 @@ use super::JobDriver;
 use super::evaluation_requests::{EvaluationData, build_fit_request};
 use super::folds::{FoldResults, load_holdout_models};
 use super::holdout::HoldoutEvaluator;
+use super::job_stages::SearchJob;
 use super::stage_runner::StageRunner;
 
 const PHASE: &str = "fit intervals";
@@ -38,9 +39,9 @@ struct FittedIntervals {
 }
 
 /// Adds prediction intervals to the model if the job requests them, and returns their summary for the job result.
-pub async fn run(
+pub(super) async fn run(
     driver: &mut JobDriver,
-    job: &Job,
+    SearchJob(job): &SearchJob,
     data: &EvaluationData<'_>,
     folds: Option<&FoldResults>,
     artifact: &mut ModelArtifact,

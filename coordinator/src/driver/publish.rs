@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataset::Dataset;
 use sheaf_dataset::descriptor::table_read_options;
-use sheaf_dataset::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
 use sheaf_job::{ExportFormat, Job, PublishSpec};
 use sheaf_learn_core::model_kind::FeatureImportance;
@@ -14,6 +12,8 @@ use sheaf_model_interop::onnx;
 use sheaf_registry::job_result::{FeatureRanking, JobResult, ModelIdentity, NullableField, RankingCriterion, ResultState};
 use sheaf_registry::models::{ExportedFile, ModelId, ModelRecord};
 
+use super::job_rows::JobRows;
+use super::job_stages::RecordedJob;
 use super::{DriverOutput, JobDriver, profile, promote, user_code};
 use crate::crash;
 use crate::driver::job_report::JobReportBuilder;
@@ -22,8 +22,8 @@ use crate::driver::job_report::JobReportBuilder;
 /// violates no threshold, also registers a version and updates its aliases.
 pub(super) async fn publish(
     driver: &mut JobDriver,
-    job: &Job,
-    (dataset_plan, dataset): (&DatasetPlan, &Dataset),
+    RecordedJob(job): &RecordedJob,
+    JobRows { plan: dataset_plan, dataset }: &JobRows,
     artifact: &ModelArtifact,
     mut report: JobReportBuilder,
     violation: Option<String>,
@@ -58,7 +58,7 @@ pub(super) async fn publish(
         artifact: artifact_hash,
         job_id: driver.job.0.clone(),
         created: sheaf_storage::timestamp::format_rfc3339(driver.now_ns),
-        job: job.clone(),
+        job: Job::clone(job),
         data_fingerprint: report.data_fingerprint.clone(),
         numeric_version: artifact.numeric_version,
         code_version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -1,0 +1,182 @@
+//! The training pipeline: the phases from fitting the features to publishing the model and predicting with it.
+
+use serde_json::json;
+use sheaf_dataflow::artifact::{ModelArtifact, PythonProvenance};
+use sheaf_dataflow::encoding::EncodingSpec;
+use sheaf_dataflow::pipeline::{FeaturePipeline, profile_warnings};
+use sheaf_errors::ExecutionError;
+use sheaf_job::{Job, TrainSpec};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_model_spec::user_code::list_raw_columns;
+use sheaf_registry::job_result::ResultState;
+
+use super::evaluation_requests::EvaluationData;
+use super::fitting::{final_params, fit_features, load_warm_start_model, train_ensemble, train_model};
+use super::folds;
+use super::forecast::resolve_scoring_job;
+use super::job_rows::{JobRows, describe_recipe};
+use super::job_stages::{ExpandedJob, SearchJob, SelectedJob};
+use super::publish::{publish, trained_model_id};
+use super::tune;
+use super::tune::stacking::StackedTrial;
+use super::{
+    DriverOutput, JobDriver, calibration, explain, leakage, model_analysis, predict, prediction_intervals, thresholds,
+    write_section,
+};
+use crate::driver::evaluation::evaluate;
+use crate::driver::job_report::JobReportBuilder;
+use crate::validate::output_sections::scoring_job;
+use crate::validate::{EARLY_STOPPING, stops_early, task_of};
+
+/// Runs the phases that follow the profile of the rows.
+pub(super) async fn run(
+    driver: &mut JobDriver,
+    submitted: &Job,
+    expanded: &ExpandedJob,
+    rows: &JobRows,
+    python: Option<PythonProvenance>,
+    mut report: JobReportBuilder,
+) -> Result<DriverOutput, ExecutionError> {
+    // Fit the features, and select the candidate to train.
+    let search = expanded.with_adaptive_defaults(rows.dataset.rows());
+    let warm_start_model = load_warm_start_model(driver).await?;
+    let pipeline =
+        fit_features(driver, "fit features", &search.0, (&rows.plan, &rows.dataset), warm_start_model.as_ref()).await?;
+    let task = search.0.train.as_ref().map_or(PredictionTask::Regression, task_of);
+    let data = &EvaluationData::new(&search.0, task, &rows.plan, &rows.dataset)?;
+    let selection = Box::pin(select_candidate(driver, &search, pipeline, data, &mut report)).await?;
+    Box::pin(check_and_write_features(driver, &selection, rows, &mut report)).await?;
+    let SelectedJob(job) = &selection.job;
+    let Some(train) = &job.train else {
+        return Ok(DriverOutput { result: report.build_result(driver, job, ResultState::Succeeded), violation: None });
+    };
+
+    // Train, calibrate and evaluate the final model. A search has already cross-validated its winner.
+    if job.tune.is_none() {
+        report.folds = folds::cross_validate(driver, job, train, data, &selection.pipeline).await?;
+    }
+    let mut artifact = if selection.members.is_empty() {
+        Box::pin(train_single_model(driver, expanded, &selection, train, rows, warm_start_model.as_ref(), &mut report)).await?
+    } else {
+        Box::pin(train_ensemble(driver, job, &selection.members, data)).await?
+    };
+    artifact.python = python.or_else(|| warm_start_model.as_ref()?.python.clone());
+    report.decision = Box::pin(calibration::run(driver, &search, data, report.folds.as_ref(), &mut artifact)).await?;
+    report.prediction_intervals =
+        Box::pin(prediction_intervals::run(driver, &search, data, report.folds.as_ref(), &mut artifact)).await?;
+    report.sha256 = artifact.sha256()?;
+    let violation = Box::pin(assess_model(driver, &selection.job, train, data, &artifact, &mut report)).await?;
+
+    // Publish the model, and run the `predict` section if it met its thresholds.
+    let recorded = selection.job.for_record(submitted);
+    let mut output = Box::pin(publish(driver, &recorded, rows, &artifact, report, violation)).await?;
+    if let (Some(section), None) = (&job.predict, &output.violation) {
+        let model = trained_model_id(driver, &artifact, &output.result).await?;
+        let scoring = Box::pin(resolve_scoring_job(driver, scoring_job(submitted, &rows.plan), job, section)).await?;
+        output.violation = predict::run_section(driver, &scoring, section, model, &mut output.result).await?;
+    }
+    Ok(output)
+}
+
+/// The candidate that becomes the final model, with its fitted features.
+struct CandidateSelection {
+    job: SelectedJob,
+    pipeline: FeaturePipeline,
+    /// The position of the candidate's learner in the job.
+    learner: usize,
+    /// The members of the ensemble, if one replaces the candidate.
+    members: Vec<StackedTrial>,
+}
+
+/// Runs the hyperparameter search, if there is one, and refits the features if those of its winner differ.
+async fn select_candidate(
+    driver: &mut JobDriver,
+    SearchJob(search): &SearchJob,
+    mut pipeline: FeaturePipeline,
+    data: &EvaluationData<'_>,
+    report: &mut JobReportBuilder,
+) -> Result<CandidateSelection, ExecutionError> {
+    // Check the favorable class now, so that a wrong name fails before training.
+    model_analysis::is_favorable_class_positive(search, &pipeline.schema.classes)?;
+    let Some(tuning) = Box::pin(tune::run(driver, search, data, pipeline.target.as_ref())).await? else {
+        return Ok(CandidateSelection { job: SelectedJob(search.clone()), pipeline, learner: 0, members: Vec::new() });
+    };
+
+    let mut job = search.with_candidate(&tuning.winner)?;
+    job.split = job.split.map(|split| if search.refits() { split.merge_validation_into_train() } else { split });
+    let raw_columns = |job: &Job| job.train.as_ref().map(|train| list_raw_columns(&train.params));
+    let has_other_features = job.features != search.features || raw_columns(&job) != raw_columns(search);
+    if search.refits() || has_other_features || search.learners().len() > 1 {
+        pipeline = fit_features(driver, "fit features again", &job, (data.plan, data.dataset), None).await?;
+    }
+
+    report.folds = (search.refits() || job.folds().is_some()).then_some(tuning.folds);
+    report.tune = Some(tuning.summary);
+    Ok(CandidateSelection { job: SelectedJob(Box::new(job)), pipeline, learner: tuning.winner.learner, members: tuning.members })
+}
+
+/// Reports the selected features with their warnings, and writes them if the job asks for it.
+async fn check_and_write_features(
+    driver: &mut JobDriver,
+    selection: &CandidateSelection,
+    rows: &JobRows,
+    report: &mut JobReportBuilder,
+) -> Result<(), ExecutionError> {
+    let CandidateSelection { job: SelectedJob(job), pipeline, members, .. } = selection;
+    report.recipe = Some(describe_recipe(job));
+    // Validate the features to explain now, so that a wrong name fails before training.
+    // Those of an ensemble are known only once all its members are fitted.
+    if members.is_empty() {
+        explain::resolve_dependence_features(job, pipeline, /* is_ensemble */ false)?;
+    }
+    for warning in profile_warnings(pipeline, &json!(report.profile.moments))? {
+        driver.warn(warning);
+    }
+    write_section::write_features(driver, job, pipeline, &rows.plan, &rows.dataset, report).await
+}
+
+/// Trains the selected candidate on all training rows, and adds its summary to the report.
+async fn train_single_model(
+    driver: &mut JobDriver,
+    ExpandedJob(expanded): &ExpandedJob,
+    selection: &CandidateSelection,
+    train: &TrainSpec,
+    rows: &JobRows,
+    warm_start_model: Option<&ModelArtifact>,
+    report: &mut JobReportBuilder,
+) -> Result<ModelArtifact, ExecutionError> {
+    let CandidateSelection { job: SelectedJob(job), pipeline, learner, .. } = selection;
+    let params = final_params(job, train, report.folds.as_ref());
+    let early_stopping = stops_early(train) && params.contains_key(EARLY_STOPPING);
+    let trained = train_model(driver, job, (train, params), pipeline, &rows.dataset, warm_start_model).await?;
+
+    let adaptive_defaults = expanded.choose_adaptive_defaults(*learner, rows.dataset.rows());
+    report.training = Some(trained.summary(train, early_stopping, adaptive_defaults));
+    report.regression_summary = trained.regression_summary;
+    let model = job.restore_target_unit(trained.fitted.model);
+    let mut artifact = ModelArtifact::new(pipeline.for_scoring(), model);
+    artifact.mean_contributions = trained.fitted.mean_contributions;
+    Ok(artifact)
+}
+
+/// Evaluates the model, and warns about leakage and a poor fit. Returns the violation of a metric threshold, if any.
+async fn assess_model(
+    driver: &mut JobDriver,
+    SelectedJob(job): &SelectedJob,
+    train: &TrainSpec,
+    data: &EvaluationData<'_>,
+    artifact: &ModelArtifact,
+    report: &mut JobReportBuilder,
+) -> Result<Option<String>, ExecutionError> {
+    // An anomaly detector is evaluated only if the job has a target column.
+    if artifact.pipeline.target.is_some() || artifact.model.task().is_evaluated_without_target() {
+        evaluate(driver, job, data, &EncodingSpec::features(job, &artifact.pipeline), artifact, report).await?;
+    }
+    if let Some(warning) = leakage::check_target_leakage(job, artifact, report.metrics.as_ref(), report.folds.as_ref()) {
+        driver.warn(warning);
+    }
+    for warning in super::fit_quality::check_fit(train, artifact.model.without_intervals(), report) {
+        driver.warn(warning);
+    }
+    Ok(thresholds::check_thresholds(job, report))
+}
