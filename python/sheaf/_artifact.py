@@ -6,6 +6,11 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
+from ._versions import check_format
+
+_EXPORT_FORMAT = 1
+_MODEL_FORMAT = 2
+
 
 @dataclass(frozen=True)
 class LinearTerms:
@@ -17,10 +22,18 @@ class LinearTerms:
     is_sparse: bool
 
 
+def read_export(exported: bytes) -> dict[str, Any]:
+    """Returns the model's record and documents."""
+    packed: dict[str, Any] = json.loads(exported)
+    check_format("the exported model", packed["sheaf_model"], _EXPORT_FORMAT)
+    return packed
+
+
 def read_artifact(exported: bytes) -> dict[str, Any]:
     """Returns the stored feature pipeline and model."""
-    packed = json.loads(exported)
+    packed = read_export(exported)
     artifact: dict[str, Any] = json.loads(packed["documents"][packed["record"]["artifact"]])
+    check_format("the model", artifact.get("format_version", 1), _MODEL_FORMAT)
     return artifact
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import atexit
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -15,6 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from ._program import SheafError, Unreachable, call, call_json, program
+from ._scratch import ScratchDirectory, remove_abandoned
+
+_SCRATCH_PREFIX = "sheaf-python-"
 
 
 class Cluster:
@@ -110,7 +112,7 @@ class Session(Cluster):
         self._options = [("--workers", workers), ("--memory", memory), ("--threads", threads), ("--gpus", gpus)]
         self._store = store()
         self._folders: set[Path] = set()
-        self._scratch: Path | None = None
+        self._scratch: ScratchDirectory | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._env = {}
         self._lock = threading.RLock()
@@ -132,9 +134,11 @@ class Session(Cluster):
         """Returns the temporary directory in which DataFrames are stored for jobs to read."""
         with self._lock:
             if self._scratch is None:
-                self._scratch = Path(tempfile.mkdtemp(prefix="sheaf-python-")).resolve()
+                parent = Path(tempfile.gettempdir())
+                remove_abandoned(parent, _SCRATCH_PREFIX)
+                self._scratch = ScratchDirectory(parent, _SCRATCH_PREFIX)
                 atexit.register(self.close)
-            return self._scratch
+            return self._scratch.path
 
     def make_folder(self) -> Path:
         """Creates an empty directory for the files of one table.
@@ -169,7 +173,7 @@ class Session(Cluster):
         with self._lock:
             self._stop()
             if self._scratch is not None:
-                shutil.rmtree(self._scratch, ignore_errors=True)
+                self._scratch.release()
                 self._scratch = None
 
     def _start(self) -> None:

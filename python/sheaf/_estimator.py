@@ -21,6 +21,7 @@ from ._model import EmbeddedModel, Model
 from ._parameters import Parameterized
 from ._program import InvalidJob
 from ._sklearn import ClusterMixin, NotFittedError
+from ._versions import VersionedPickle
 from ._yaml import literal
 
 _GLMS = ("generalized_linear_model", "linear_regression", "logistic_regression")
@@ -52,7 +53,7 @@ class _Samples:
     weights: Array | None = None
 
 
-class Estimator(Parameterized):
+class Estimator(VersionedPickle, Parameterized):
     """The base class of all estimators. Parameters that are `None` take Sheaf's default.
 
     Each `fit` runs a job on the default cluster, and returns the estimator.
@@ -122,7 +123,7 @@ class Estimator(Parameterized):
 
     def __getstate__(self) -> dict[str, Any]:
         """Embeds the model, so that the pickle does not depend on the local store."""
-        state = dict(vars(self))
+        state = super().__getstate__()
         if "model_" in state:
             state["model_"] = EmbeddedModel(self.model_._exported())
             state["run_"] = copy.copy(self.run_)

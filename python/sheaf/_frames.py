@@ -13,6 +13,13 @@ _MAX_SMALL_ROWS = 1000
 """Up to this many rows, the fixed cost of pyarrow's general, threaded conversions exceeds that of the values."""
 
 
+def name_table_file(table: str) -> str:
+    """Returns the name of the Parquet file for a table. A path would lead out of the folder that is meant for it."""
+    if "/" in table:
+        raise ValueError(f"the table name {table!r} contains a slash; use a name such as `orders`")
+    return f"{table}.parquet"
+
+
 def to_table(frame: Any, description: str = "the frame", *, index: bool | Callable[[str], bool] = True) -> pa.Table:
     """Converts any frame to an Arrow table.
 

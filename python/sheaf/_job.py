@@ -20,13 +20,14 @@ import pyarrow as pa
 
 from ._cluster import Cluster, inspect_data, select_cluster, session, store
 from ._errors import locate_in_python
-from ._frames import category_columns, is_frame, is_location, is_text, read_stream, to_table
+from ._frames import category_columns, is_frame, is_location, is_text, name_table_file, read_stream, to_table
 from ._model import Model
 from ._program import CheckFailedError, SheafError, call, call_json
 from ._progress_bar import ProgressBar
 from ._registry import select_registry
 from ._results import AttributeDict, save_page, slices, trials
 from ._user_code import is_python_table, list_code_folders, prepare_saved_folder, ship_code
+from ._versions import VersionedPickle
 from ._yaml import literal, write
 
 Tables = Mapping[str, Any]
@@ -55,7 +56,7 @@ class Plan:
         return self._text
 
 
-class Job:
+class Job(VersionedPickle):
     """A job, loaded from a job file or defined by passing the sections of a job file as keyword arguments.
 
     A named pandas index becomes a column if the job mentions its name. Integer columns of the pandas type `category`
@@ -141,7 +142,8 @@ class Job:
     def save(self, path: str | os.PathLike[str]) -> Path:
         """Saves the job as a job file, with each DataFrame as a Parquet file next to it, and returns its path.
 
-        The source of functions and classes is written to the folder `NAME-code` next to it.
+        The source of functions and classes is written to the folder `NAME-code` next to it. If such a name is taken by
+        something that the replaced job file does not refer to, it gets a number.
 
         Parameters
         ----------
@@ -156,17 +158,26 @@ class Job:
         target = Path(path).absolute()
         if self._file is not None:
             raise ValueError(f"cannot save a job that was loaded from a file; copy {self._file} instead")
+        sources = {name: self._table_entry(name) for name in self._tables if self._split(name)[0] is None}
+        in_use = [Path(path).resolve() for path in _local_paths(sources)]
         entries: dict[str, Any] = {}
         for name in self._tables:
             frame, table_options = self._split(name)
             if frame is None:
-                entries[name] = self._table_entry(name)
+                entries[name] = sources[name]
                 continue
-            file = target.parent / f"{target.stem}-{name}.parquet"
+            file = _choose_saved_path(target, name_table_file(name), in_use)
+            in_use.append(file.resolve())
             _write_parquet(self._convert(name, frame), file)
             entries[name] = {"path": file.name, **table_options} if table_options else file.name
         code = target.with_name(f"{target.stem}-code")
-        document = ship_code(self._document(entries), lambda: prepare_saved_folder(code))
+
+        def make_code_folder() -> Path:
+            nonlocal code
+            code = _choose_saved_path(target, "code", in_use)
+            return prepare_saved_folder(code)
+
+        document = ship_code(self._document(entries), make_code_folder)
         if (document.get("python") or {}).get("code") == str(code):
             document["python"]["code"] = code.name
         target.write_text(write(document), encoding="utf-8")
@@ -435,7 +446,7 @@ class Job:
         return (table if _is_frame(table) else None), {}
 
 
-class Run:
+class Run(VersionedPickle):
     """A submitted job, which is either running or finished. `Job.run` returns it.
 
     In a notebook, a finished run displays its HTML report.
@@ -554,7 +565,7 @@ def _is_notice(line: str) -> bool:
 
 def write_frame(frame: Any, name: str) -> Path:
     """Writes a DataFrame to a temporary Parquet file that the local cluster can read."""
-    file = session().make_folder() / f"{name}.parquet"
+    file = session().make_folder() / name_table_file(name)
     _write_parquet(to_table(frame, f"table {name}"), file)
     return file
 
@@ -562,6 +573,24 @@ def write_frame(frame: Any, name: str) -> Path:
 def discard_frame(file: Path) -> None:
     """Deletes a file that `write_frame` has written, and its directory."""
     shutil.rmtree(file.parent, ignore_errors=True)
+
+
+def _choose_saved_path(job_file: Path, ending: str, in_use: list[Path]) -> Path:
+    """Returns a path beside a job file that is free, or that an earlier save has written.
+
+    Only those appear in a saved job without a directory, because the user's own paths are made absolute.
+    """
+    earlier = job_file.read_text("utf-8", "replace") if job_file.is_file() else ""
+    path = usual = job_file.with_name(f"{job_file.stem}-{ending}")
+    number = 1
+    while path.resolve() in in_use or (
+        os.path.lexists(path) and not re.search(rf': "?{re.escape(path.name)}[",}}\n]', earlier)
+    ):
+        number += 1
+        path = job_file.with_name(f"{job_file.stem}-{number}-{ending}")
+    if path != usual:
+        warnings.warn(f"{usual} is in use or belongs to something else, so the job gets {path.name}", stacklevel=3)
+    return path
 
 
 def _write_parquet(table: pa.Table, file: Path) -> None:

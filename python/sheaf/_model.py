@@ -25,6 +25,7 @@ from ._frames import (
     is_location,
     is_pandas,
     match_keys,
+    name_table_file,
     read_stream,
     stream,
     to_table,
@@ -33,9 +34,10 @@ from ._program import CheckFailedError
 from ._recommender import RecommenderQueries
 from ._registry import RegistryHandle, select_registry
 from ._results import AttributeDict, save_page
+from ._versions import VersionedPickle
 
 
-class Model(RecommenderQueries):
+class Model(VersionedPickle, RecommenderQueries):
     """A model in the registry, as `sheaf.model` and `Run.model` return it.
 
     A model that is opened by an alias or by `latest` follows that reference: `predict`, `monitor`, `export` and `card`
@@ -615,7 +617,8 @@ def _table_location(table: Any, file: Path) -> str:
 
 
 def _table_options(tables: dict[str, Any], folder: Path) -> list[str]:
-    return [f"--table={name}={_table_location(table, folder / f'{name}.parquet')}" for name, table in tables.items()]
+    locations = {name: _table_location(table, folder / name_table_file(name)) for name, table in tables.items()}
+    return [f"--table={name}={location}" for name, location in locations.items()]
 
 
 def open_model(reference: str, registry: RegistryHandle) -> Model:
