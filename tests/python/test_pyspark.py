@@ -25,9 +25,6 @@ from pyspark_programs import list_cases
 from readme_examples import ROOT, find_block
 from standing_cluster import StandingCluster
 
-from sheaf.spark._directories import stage_directory
-from sheaf.spark._errors import PathExistsError
-
 
 class DataFrames(SessionCase):
     def test_a_sample_of_the_cases_gives_the_answers_of_spark(self):
@@ -101,31 +98,6 @@ class DataFrames(SessionCase):
                 self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAUTHENTICATED)
 
 
-class LocalCommits(unittest.TestCase):
-    def setUp(self):
-        self.target = Path(self.enterContext(tempfile.TemporaryDirectory()), "out")
-        self.commit("error", "b")
-
-    def commit(self, mode, *files):
-        with stage_directory(self.target, mode) as staged:
-            for file in files:
-                (staged / file).parent.mkdir(parents=True, exist_ok=True)
-                (staged / file).touch()
-
-    def list_files(self):
-        return [path.name for path in self.target.parent.rglob("*") if path.is_file()]
-
-    def test_only_overwrite_replaces_the_output_of_a_faster_writer(self):
-        self.assertRaises(PathExistsError, self.commit, "error", "c")
-        self.assertEqual(self.list_files(), ["b"])
-        self.commit("overwrite", "c")
-        self.assertEqual(self.list_files(), ["c"])
-
-    def test_a_failed_append_is_reverted(self):
-        self.assertRaises(OSError, self.commit, "append", "a/part-0", "b/part-1")
-        self.assertEqual(self.list_files(), ["b"])
-
-
 SCRIPT = """
 import atexit
 import sys
@@ -141,7 +113,8 @@ names = SQLContext(sc).createDataFrame(sc.parallelize("abc").zipWithIndex(), ["n
 suffix = sc.broadcast("!")
 names = names.withColumn("name", F.udf(lambda name: name + suffix.value)("name")).localCheckpoint()
 sample = spark.read.parquet("rows").join(names, "k").sample(fraction=0.5, seed=3)
-sample.groupBy("name").agg(F.sum(sample.x * F.randn(4)), F.first("x")).write.parquet(sys.argv[2])
+spark.range(1).write.parquet(sys.argv[2])
+sample.groupBy("name").agg(F.sum(sample.x * F.randn(4)), F.first("x")).write.parquet(sys.argv[2], "overwrite")
 print(spark.read.parquet(sys.argv[2]).rdd.map(tuple).collect())
 sys.exit(42)
 """

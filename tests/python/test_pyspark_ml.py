@@ -1,12 +1,15 @@
 """`pyspark.ml` on Sheaf: Spark's recorded results, saved and published pipelines, and errors."""
 
 import contextlib
+import dataclasses
 import gc
 import inspect
 import json
 import os
 import re
+import tarfile
 import urllib.request
+from pathlib import Path
 from unittest import mock
 
 import numpy as np
@@ -20,7 +23,8 @@ from pyspark.ml.feature import HashingTF, StandardScaler, StringIndexerModel, Ve
 from pyspark.ml.linalg import Vectors
 
 import sheaf.spark.ml
-from sheaf.spark.ml._operator import ESTIMATORS, EVALUATORS, TRANSFORMERS
+from sheaf.spark.ml._operator import ESTIMATORS, EVALUATORS, TRANSFORMERS, Model
+from sheaf.spark.ml._saved_kinds import SAVED_KINDS
 
 DEFAULT_TIER = ("logistic_elastic_net", "tree_with_a_separable_class", "invalid_values", "text", "statistics")
 
@@ -113,11 +117,46 @@ class Operators(SessionCase):
             gc.collect()
         request.assert_not_called()
 
+    def test_models_of_format_1_give_their_recorded_results(self):
+        """The archive has pipelines with every kind of model, as release 0.4.0 saved them, and its results."""
+        with tarfile.open(Path(__file__).parent / "pyspark_ml/saved_format_1.tar.xz") as archive:
+            archive.extractall(filter="data")
+        rows = self.spark.read.parquet("saved/rows.parquet")
+        rows = VectorAssembler(inputCols=["x", "z", "visits"], outputCol="features").transform(rows)
+        results = json.loads(Path("saved/results.json").read_text())
+        for name in results:
+            with self.subTest(name):
+                found = PipelineModel.load(f"saved/{name}").transform(rows).select(*results[name][0]).collect()
+                plain = json.loads(json.dumps(found, default=lambda vector: vector.toArray().tolist()))
+                self.assertEqual(cases.list_differences(plain, [list(row.values()) for row in results[name]], 1e-9), [])
+
+    def test_every_model_has_a_saved_kind(self):
+        classes = [Model]
+        for owner in classes:
+            classes += [child for child in owner.__subclasses__() if child.__module__.startswith("sheaf.")]
+        sizes = {owner: len(keys) for owner, keys in SAVED_KINDS.values()}
+        unsaved = {owner.__name__ for owner in classes if sizes.get(owner) != len(dataclasses.fields(owner))}
+        self.assertEqual(unsaved, {"Model", "TrainedModel", "QuantileSplits"})
+
+    def test_a_saved_model_survives_renaming_and_a_newer_one_is_rejected(self):
+        StringIndexerModel.from_labels(["a", "b"], "town", "i").save("first")
+        renamed = dataclasses.make_dataclass("Renamed", ["other"], bases=(Model,))
+        with mock.patch.dict(SAVED_KINDS, StringIndex=(renamed, ["labels"])):
+            StringIndexerModel.load("first").save("second")
+        self.assertEqual(StringIndexerModel.load("second").labels, ["a", "b"])
+
+        metadata = Path("first/metadata/part-00000")
+        metadata.write_text(json.dumps(json.loads(metadata.read_text()) | {"sheafFormat": 2}))
+        self.assertRaisesRegex(PySparkException, "first has format version 2", StringIndexerModel.load, "first")
+
     def test_overwrite_removes_only_saved_models(self):
         (self.folder / "notes").mkdir()
         (self.folder / "notes/important.txt").touch()
         with self.assertRaisesRegex(PySparkException, "not a saved model"):
             Pipeline(stages=[]).write().overwrite().save("notes")
+        self.spark.range(1).coalesce(1).write.json("notes/metadata")
+        with self.assertRaisesRegex(PySparkException, "not a saved model"):
+            KMeans().write().overwrite().save("notes")
         KMeans(k=3).save("learner")
         KMeans(k=4).write().overwrite().save("learner")
         self.assertEqual(KMeans.load("learner").getK(), 4)

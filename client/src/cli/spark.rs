@@ -9,6 +9,7 @@ Options before the script:
   --workers N, --memory SIZE, --threads N      the size of the local cluster
   --context NAME, --addr HOST:PORT             a running cluster instead, with --api-token-file, --tls-ca and --namespace
   --conf KEY=VALUE, --name NAME, --py-files F  as in Spark; --master and the sizes of drivers and executors are ignored
+  --properties-file FILE                       settings in place of spark-defaults.conf, or with --load-spark-defaults both
 
 The interpreter needs `pip install 'sheaf-ml[spark]'`. It is PYSPARK_DRIVER_PYTHON or PYSPARK_PYTHON, or else the python3
 beside this program or on PATH.

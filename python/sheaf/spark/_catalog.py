@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import fnmatch
 import re
-import shutil
+import warnings
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,7 @@ from ._errors import AnalysisError, UnsupportedError
 from ._frame import Frame
 from ._options import Options, locate
 from ._reading import read
+from ._tables import check_table_format, is_table, remove_table
 from ._text import split_name
 
 
@@ -24,33 +25,56 @@ def normalize(name: str) -> str:
     return ".".join(split_name(name)).lower().removeprefix("spark_catalog.").removeprefix("default.")
 
 
-def _find_warehouse(context: Context) -> Path:
-    location = locate(context.conf["spark.sql.warehouse.dir"])
+def _find_warehouse(context: Context, *, pin: bool = False) -> Path:
+    """Once a table has been used, a change of the working directory must not lead to another one of that name."""
+    setting = context.conf["spark.sql.warehouse.dir"]
+    location = context.warehouses.get(setting) or locate(setting)
     if "://" in location:
         raise UnsupportedError(f"the warehouse {location}", "use a local directory")
+    if pin:
+        context.warehouses[setting] = location
     return Path(location)
 
 
 def locate_table(context: Context, name: str) -> Path:
     """Returns the directory of a table."""
-    if not re.fullmatch(r"\w+", normalize(name)):
+    *namespace, table = split_name(name.lower())
+    if namespace not in ([], ["default"], ["spark_catalog", "default"]) or not re.fullmatch(r"\w+", table):
         raise UnsupportedError(f"the table name {name}", "use letters, digits and underscores, without a database")
-    return _find_warehouse(context) / normalize(name)
+    return _find_warehouse(context, pin=True) / table
+
+
+def _list_folders(context: Context) -> dict[str, Path]:
+    return {path.name: path for path in sorted(_find_warehouse(context).glob("[!.]*/"))}
 
 
 def list_tables(context: Context) -> dict[str, bool]:
     """Returns the names of the tables and views, and whether each is a view."""
-    tables = {path.name: False for path in sorted(_find_warehouse(context).glob("[!.]*/"))}
+    tables = {name: False for name, path in _list_folders(context).items() if is_table(path)}
     return tables | dict.fromkeys(sorted(context.views), True)
+
+
+def list_readable(context: Context) -> set[str]:
+    """Returns the names that a query can read. They include all folders in the warehouse, such as Spark's tables."""
+    is_local = "://" not in locate(context.conf["spark.sql.warehouse.dir"])
+    return {*(_list_folders(context) if is_local else ()), *context.views}
+
+
+def _is_view(context: Context, name: str) -> bool:
+    """A view hides a table, unless the name has a database."""
+    key = normalize(name)
+    return key in context.views and not (split_name(name)[1:] and "." not in key and key in _list_folders(context))
 
 
 def find_table(context: Context, name: str) -> Frame:
     """Returns a view or a table."""
-    if normalize(name) in context.views:
+    if _is_view(context, name):
         return context.views[normalize(name)]
-    if normalize(name) not in list_tables(context):
+    if normalize(name) not in _list_folders(context):
         raise AnalysisError(f"[TABLE_OR_VIEW_NOT_FOUND] The table or view `{name}` cannot be found.")
-    return read(context.engine, "parquet", [str(locate_table(context, name))], None, Options({}))
+    directory = locate_table(context, name)
+    check_table_format(directory)
+    return read(context.engine, "parquet", [str(directory)], None, Options({}))
 
 
 def create_view(context: Context, name: str, frame: Frame, *, is_global: bool, may_replace: bool) -> None:
@@ -63,11 +87,15 @@ def create_view(context: Context, name: str, frame: Frame, *, is_global: bool, m
 
 def drop(context: Context, name: str, *, is_view: bool, must_exist: bool = False) -> bool:
     """Drops a view, or a table with its files, and returns whether it existed."""
-    if context.views.pop(normalize(name), None):
+    if _is_view(context, name):
+        del context.views[normalize(name)]
         return True
-    if not is_view and normalize(name) in list_tables(context):
-        shutil.rmtree(locate_table(context, name))
-        return True
+    if not is_view and normalize(name) in _list_folders(context):
+        directory = locate_table(context, name)
+        if is_table(directory):
+            remove_table(directory)
+            return True
+        warnings.warn(f"DROP TABLE leaves {directory}, because Sheaf did not create it as a table", stacklevel=1)
     if must_exist:
         raise AnalysisError(f"[TABLE_OR_VIEW_NOT_FOUND] The table or view `{name}` cannot be found.")
     return False

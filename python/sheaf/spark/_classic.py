@@ -24,8 +24,23 @@ from pyspark.sql.connect.udf import UserDefinedFunction
 from ._rdd import RDD, reject
 
 
-def _get_session() -> Any:
-    return SparkSession.builder.getOrCreate()
+def _get_session(settings: dict[str, Any] | None = None) -> Any:
+    return SparkSession.builder.config(map=settings or {}).getOrCreate()
+
+
+def _construct_session(_: type, sparkContext: Any = None, jsparkSession: Any = None, options: Any = None) -> Any:
+    return _get_session(options)
+
+
+def _init_findspark(spark_home: str | None = None, *_: Any, **__: Any) -> None:
+    """Only selects the installation whose `spark-defaults.conf` applies."""
+    if spark_home:
+        os.environ["SPARK_HOME"] = str(spark_home)
+
+
+def add_import_path(path: str) -> None:
+    """Lets this process import a module or an archive."""
+    sys.path.insert(1, os.path.abspath(os.path.dirname(path) if path.endswith(".py") else path))
 
 
 class SparkContext:
@@ -38,8 +53,8 @@ class SparkContext:
     defaultParallelism = 1
 
     def __init__(self, master: str | None = None, appName: str | None = None, *, conf: Any = None) -> None:
-        for key, value in [*(conf.getAll() if conf else []), *([("spark.app.name", appName)] if appName else [])]:
-            _get_session().conf.set(key, value)
+        if settings := dict(conf.getAll() if conf else []) | ({"spark.app.name": appName} if appName else {}):
+            _get_session(settings)
 
     def __getattr__(self, name: str) -> NoReturn:
         reject(f"SparkContext.{name}")
@@ -72,7 +87,7 @@ class SparkContext:
 
     def addPyFile(self, path: str) -> None:
         _get_session().addArtifacts(path, pyfile=True)
-        sys.path.insert(1, os.path.abspath(os.path.dirname(path) if path.endswith(".py") else path))
+        add_import_path(path)
 
     def broadcast(self, value: Any) -> Any:
         """Returns a holder that is pickled with the UDFs that use it, so it must not have a class of Sheaf."""
@@ -112,7 +127,7 @@ class _FeatureFinder(importlib.abc.MetaPathFinder):
     def find_spec(self, fullname: str, path: Any = None, target: Any = None) -> Any:
         spec = importlib.machinery.PathFinder.find_spec(fullname, path) if fullname == "pyspark.ml.feature" else None
         if spec:
-            _wrap(spec.loader, "exec_module", _import_features)
+            wrap(spec.loader, "exec_module", _import_features)
         return spec
 
 
@@ -161,7 +176,7 @@ def _fill_by_name(fill: Callable[..., Any], frame: Any, value: Any, subset: Any 
     return result
 
 
-def _wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> None:
+def wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> None:
     """Replaces a method by a function that receives the original as its first argument."""
     method = getattr(owner, name)
     setattr(owner, name, functools.wraps(method)(lambda *args, **kwargs: wrapper(method, *args, **kwargs)))
@@ -169,10 +184,10 @@ def _wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> None:
 
 def install_classic_api() -> None:
     """Patches PySpark in this process."""
-    _wrap(ConnectSession, "createDataFrame", _create_from_rdd)
-    _wrap(DataFrameReader, "_df", _resolve_source)
-    _wrap(UserDefinedFunction, "_build_common_inline_user_defined_function", _pickle_at_first_use)
-    _wrap(DataFrame, "fillna", _fill_by_name)
+    wrap(ConnectSession, "createDataFrame", _create_from_rdd)
+    wrap(DataFrameReader, "_df", _resolve_source)
+    wrap(UserDefinedFunction, "_build_common_inline_user_defined_function", _pickle_at_first_use)
+    wrap(DataFrame, "fillna", _fill_by_name)
     for name in ("context", "rdd"):
         setattr(pyspark, name, types.ModuleType(f"pyspark.{name}"))
         sys.modules[f"pyspark.{name}"] = getattr(pyspark, name)
@@ -182,12 +197,12 @@ def install_classic_api() -> None:
         (sys.modules["pyspark.context"], {"SparkContext": SparkContext, "SparkConf": pyspark.SparkConf}),
         (sys.modules["pyspark.rdd"], {"RDD": RDD}),
         # The real package would look for an installation of Spark.
-        (sys.modules["findspark"], {"init": lambda *_, **__: None, "find": lambda: pyspark.__path__[0]}),
+        (sys.modules["findspark"], {"init": _init_findspark, "find": lambda: pyspark.__path__[0]}),
         (pyspark.sql, {"SQLContext": SQLContext}),
         (pyspark.sql.context, {"SQLContext": SQLContext}),
         # The check rejects a master beside a Connect server, which ignores it anyway.
         (SparkSession.Builder, {"_validate_startup_urls": lambda _: None}),
-        (SparkSession, {"__new__": lambda *_, **__: _get_session()}),
+        (SparkSession, {"__new__": _construct_session}),
         (ConnectSession, {"sparkContext": SparkContext()}),
         (DataFrame, {"rdd": property(RDD.from_frame)}),
         # Calls are pruned, probed and retried, so side effects would not happen exactly once.

@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
+import re
+import warnings
+from collections.abc import Mapping
+
 from pyspark.sql.connect import proto
 
 from ._errors import SparkError, UnsupportedError
+
+OVERWRITE_MODE = "spark.sql.sources.partitionOverwriteMode"
+"""Any value is accepted, and checked by the write. A program that went on after an error here would lose partitions."""
 
 _FIXED = {
     "spark.sql.session.timeZone": ("UTC", "Etc/UTC", "GMT", "Z", "+00:00"),
@@ -21,7 +28,6 @@ _FIXED = {
     "spark.sql.parser.escapedStringLiterals": ("false",),
     "spark.sql.parser.quotedRegexColumnNames": ("false",),
     "spark.sql.sources.partitionColumnTypeInference.enabled": ("true",),
-    "spark.sql.sources.partitionOverwriteMode": ("STATIC",),
     "spark.connect.session.planCompression.defaultAlgorithm": ("NONE",),
 }
 """The values that a setting may have, with the default first."""
@@ -55,24 +61,55 @@ DEFAULTS = {key: values[0] for key, values in _FIXED.items()} | {
     "spark.sql.session.localRelationSizeLimit": str(3 << 30),
     "spark.sql.shuffle.partitions": "200",
     "spark.sql.sources.default": "parquet",
+    OVERWRITE_MODE: "STATIC",
     "spark.sql.warehouse.dir": "spark-warehouse",
 }
 
+_SEMANTIC = re.compile(
+    r"spark\.(sql|hadoop|hive|databricks|delta|files|archives|submit\.pyFiles)(\.|$)"
+    r"|spark\.executorEnv\.(PYTHON|LD_)|fs\.|.*(?i:partitionOverwriteMode)"
+)
+"""The settings that can change a result or its place. The others are about Spark's processes, or the user's own."""
 
-def set_option(conf: dict[str, str], key: str, value: str) -> None:
-    """Changes a setting."""
+_HARMLESS = re.compile(
+    r"spark\.sql\.(adaptive|autoBroadcastJoinThreshold|broadcastTimeout|cbo|codegen|constraintPropagation|crossJoin"
+    r"|debug|execution\.arrow|files\.(maxPartitionBytes|(min|max)PartitionNum|openCostInBytes)|inMemoryColumnarStorage"
+    r"|join|legacy|optimizer|(parquet|orc)\.(compression|enableVectorizedReader|filterPushdown|mergeSchema)|repl"
+    r"|shuffle|statistics|ui)(\.|$)"
+)
+_DELTA_CLASSES = ("io.delta.sql.DeltaSparkSessionExtension", "org.apache.spark.sql.delta.catalog.DeltaCatalog")
+
+
+def check_option(key: str, value: str) -> None:
+    """Rejects a value that is known to change results."""
     allowed = ("false", "CORRECTED") if key.startswith("spark.sql.legacy.") else _FIXED.get(key)
     if allowed and value.lower() not in map(str.lower, allowed):
         raise UnsupportedError(f"the setting {key}={value}", "remove it")
-    conf[key] = value
+
+
+def set_options(conf: dict[str, str], settings: Mapping[str, str]) -> None:
+    """Changes settings. The session outlives an error, so one that is rejected does not keep the others from it."""
+    errors = []
+    for key, value in settings.items():
+        try:
+            check_option(key, value)
+        except UnsupportedError as error:
+            errors.append(error)
+            continue
+        conf[key] = value
+        if _SEMANTIC.match(key) and not (key in DEFAULTS or _HARMLESS.match(key) or value in _DELTA_CLASSES):
+            # The value may be a credential.
+            message = f"Sheaf ignores the setting {key}, so results or their location may differ from Spark's"
+            warnings.warn(f"{message}; remove it if the program does not need it", stacklevel=1)
+    if errors:
+        raise errors[0]
 
 
 def configure(conf: dict[str, str], operation: proto.ConfigRequest.Operation) -> dict[str, str | None]:
     """Applies a request, and returns the settings that it asks for."""
     match operation.WhichOneof("op_type"):
         case "set":
-            for pair in operation.set.pairs:
-                set_option(conf, pair.key, pair.value)
+            set_options(conf, {pair.key: pair.value for pair in operation.set.pairs})
         case "unset":
             for key in operation.unset.keys:
                 conf.pop(key, None)

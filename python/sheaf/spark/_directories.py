@@ -1,4 +1,8 @@
-"""Commits of local directories that this process has staged."""
+"""Commits of local directories that this process has written to its temporary directory.
+
+DuckDB and polars also read hidden directories. Files that have to wait beside an output therefore get a suffix, in a
+locked staging directory that the next commit there removes if its process has died.
+"""
 
 from __future__ import annotations
 
@@ -6,43 +10,123 @@ import contextlib
 import ctypes
 import errno
 import os
-import tempfile
+import shutil
 import uuid
+import warnings
 from collections.abc import Iterator
 from pathlib import Path
 
-from ._errors import PathExistsError
+from .._cluster import session, store
+from .._scratch import ScratchDirectory, remove_abandoned
+from ._errors import AnalysisError, PathExistsError
 
+_PREFIX = ".sheaf-staging-"
+_SUFFIX = ".staged"
 _AT_FDCWD = -100
 _EXCHANGE = 2
 """Both `RENAME_EXCHANGE` of Linux and `RENAME_SWAP` of macOS."""
 
 
-@contextlib.contextmanager
-def stage_directory(target: Path, mode: str) -> Iterator[Path]:
-    """Yields a path at which to create a directory, and then moves that to `target`.
+def commit_directory(source: Path, target: Path, mode: str) -> None:
+    """Moves a directory to `target`. The caller removes the parent of `source`, which may receive the replaced files.
 
-    If the target has files by then, the modes `overwrite` and `append` apply, and any other raises `PathExistsError`.
+    If the target has files, the modes `overwrite` and `append` apply, and any other raises `PathExistsError`.
     """
     target = target.resolve()
+    if mode == "overwrite":
+        _check_removable(target)
     target.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix=".sheaf-", dir=target.parent) as folder:
-        staged = Path(folder, "staged")
-        yield staged
+    files = _list_files(source)
+    with _open_staging(target) as staging:
+        staged, suffix = source, ""
+        if not _can_rename(source.parent, staging):
+            staged, suffix = staging / "new", _SUFFIX
+            shutil.copytree(source, staged, copy_function=lambda old, new: shutil.copy2(old, new + _SUFFIX))
         for path in [*staged.rglob("*"), staged]:
-            _sync(path)
+            sync(path)
+
+        if mode == "append" and any(target.glob("*")):
+            _append(staged, target, files, suffix)
+            return
+        if suffix:
+            _rename_all([(staged / f"{file}{suffix}", staged / file) for file in files])
         try:
             staged.rename(target)
         except OSError as error:
             if error.errno not in (errno.EEXIST, errno.ENOTEMPTY, errno.ENOTDIR):
                 raise
-            if mode not in ("overwrite", "append"):
+            if mode == "overwrite":
+                _replace(staged, target, staging)
+            elif mode == "append":
+                _append(staged, target, files, "")
+            else:
                 raise PathExistsError(target) from error
-            (_replace if mode == "overwrite" else _append)(staged, target)
-        _sync(target.parent)
+        sync(target.parent)
 
 
-def _sync(path: Path) -> None:
+def remove_directory(target: Path) -> None:
+    """Removes a directory in one step, so that a killed process leaves no part of it. Of a link, only the link goes."""
+    _check_removable(target.resolve())
+    with _open_staging(target) as staging:
+        target.rename(staging / "old")
+        sync(target.parent)
+
+
+def _check_removable(target: Path) -> None:
+    """Rejects a path that cannot be meant as an output, such as one that was built from an empty variable."""
+    needed = {"the working directory": ".", "the temporary directory": str(session().scratch()), "the store": store()}
+    for name, path in needed.items():
+        if "://" not in path and Path(path).resolve().is_relative_to(target):
+            raise AnalysisError(f"Cannot replace or remove {target}, because it holds {name}. Use a subdirectory.")
+
+
+@contextlib.contextmanager
+def _open_staging(target: Path) -> Iterator[Path]:
+    """Yields a staging directory, after removing those of dead runs that wrote the target, a sibling or a child."""
+    for directory in (target.parent, target):
+        remove_abandoned(directory, _PREFIX, _prepare_removal)
+        # Release 0.4.0 took no lock, so nothing shows whether its run is dead.
+        for path in directory.glob(".sheaf-????????/staged"):
+            warnings.warn(f"other tools may read the staged files in {path}; remove it if no run uses it", stacklevel=1)
+    staging = ScratchDirectory(target.parent, _PREFIX)
+    try:
+        yield staging.path
+    finally:
+        staging.release(_prepare_removal)
+
+
+def _prepare_removal(staging: Path) -> None:
+    """Restores an output whose replacement was interrupted, and hides the other files, which take longer to delete."""
+    for backup in list(staging.glob("backup/*")):
+        if not os.path.lexists(staging.parent / backup.name):
+            backup.rename(staging.parent / backup.name)
+            sync(staging.parent)
+    if (staging / "backup").exists():
+        (staging / "backup").rename(staging / "old")
+    for file in _list_files(staging):
+        if file.parts[1:] and file.suffix != _SUFFIX:
+            (staging / file).rename(staging / file.with_name(uuid.uuid4().hex + _SUFFIX))
+
+
+def _list_files(directory: Path) -> list[Path]:
+    """Returns relative paths, and does not follow links."""
+    return sorted(
+        Path(parent, name).relative_to(directory) for parent, _, names in os.walk(directory) for name in names
+    )
+
+
+def _can_rename(source: Path, destination: Path) -> bool:
+    """Returns whether two directories are on the same mount, which their device numbers do not tell."""
+    (destination / "probe").touch()
+    try:
+        (destination / "probe").rename(source / "probe")
+    except OSError:
+        return False
+    return True
+
+
+def sync(path: Path) -> None:
+    """Flushes a file or a directory to the disk."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)
@@ -64,17 +148,18 @@ def _rename_all(moves: list[tuple[Path, Path]]) -> None:
         for source, destination in moves:
             destination.parent.mkdir(parents=True, exist_ok=True)
             undo.callback(source.rename(destination).rename, source)
-            _sync(destination.parent)
+        for directory in {destination.parent for _, destination in moves}:
+            sync(directory)
         undo.pop_all()
 
 
-def _replace(staged: Path, target: Path) -> None:
+def _replace(staged: Path, target: Path, staging: Path) -> None:
     if not _exchange(staged, target):
-        _rename_all([(target, staged.with_name("replaced")), (staged, target)])
+        _rename_all([(target, staging / "backup" / target.name), (staged, target)])
 
 
-def _append(staged: Path, target: Path) -> None:
+def _append(staged: Path, target: Path, files: list[Path], suffix: str) -> None:
     # The number keeps the rows in the order of the writes, and the UUID separates concurrent ones.
     prefix = f"part-{sum(1 for _ in target.rglob('part-*')):05}-{uuid.uuid4().hex}"
-    files = sorted(file.relative_to(staged) for file in staged.rglob("part-*") if file.is_file())
-    _rename_all([(staged / file, target / file.with_name(file.name.replace("part", prefix, 1))) for file in files])
+    names = {file: file.name.replace("part", prefix, 1) for file in files if file.name.startswith("part-")}
+    _rename_all([(staged / f"{file}{suffix}", target / file.with_name(name)) for file, name in names.items()])

@@ -56,7 +56,7 @@ class Engine:
         """The steps that are Parquet files, an uploaded file or still a query, depending on the cluster."""
         self.origins: weakref.WeakKeyDictionary[Step, dict[str, str]] = weakref.WeakKeyDictionary()
         """The expressions over each step, and how the user wrote them."""
-        self._conf = conf
+        self.conf = conf
         self._types: dict[str, t.DataType] = {}
         self._slots = threading.Semaphore(_MAX_CONCURRENT_QUERIES)
         self._cache_lock = threading.RLock()
@@ -132,7 +132,7 @@ class Engine:
 
     def find_scratch(self) -> str | None:
         """Returns a location at which the workers can store frames."""
-        return str(self.folder) if self.cluster.is_local else self._conf.get("spark.sheaf.scratch")
+        return str(self.folder) if self.cluster.is_local else self.conf.get("spark.sheaf.scratch")
 
     def store(self, frame: Frame, statement: str = "") -> Frame:
         """Computes a frame once, with the hidden columns that `statement` needs, for later queries to read."""

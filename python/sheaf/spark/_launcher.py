@@ -10,13 +10,19 @@ import sys
 import time
 import traceback
 import warnings
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pyspark
 from pyspark.sql import SparkSession
+from pyspark.sql.connect.session import SparkSession as ConnectSession
 
 from .._cluster import Cluster, cluster
-from ._classic import install_classic_api
+from ._classic import add_import_path, install_classic_api, wrap
+from ._deployment import Deployment, add_setting_arguments
+from ._errors import UnsupportedError
+from ._options import locate
 from ._server import Server
 
 _PYSPARK_VERSION = "4.3."
@@ -31,6 +37,38 @@ _IGNORED_OPTIONS = (
     "--total-executor-cores",
     "--queue",
 )
+
+_deployment = Deployment()
+
+
+def _start_session(session: Any, settings: dict[str, str]) -> None:
+    session._startup_settings = settings
+    for file in _deployment.py_files:
+        session.addArtifacts(file, pyfile=True)
+
+
+def _apply_options(apply: Callable[..., None], builder: Any, session: Any) -> None:
+    """Puts the deployment's settings below a builder's. A script may have changed the environment since its launch."""
+    server = _start_server()
+    if builder._options.get("spark.remote", server.url) == server.url:
+        server.defaults = _deployment.read_settings()
+        if "_startup_settings" not in vars(session):
+            _start_session(session, {})
+        startup = session._startup_settings
+        known = vars(session).setdefault("_deployed_settings", {})
+        if changed := {key: value for key, value in server.defaults.items() - known.items() if key not in startup}:
+            session.conf._set_all(changed, silent=False)
+            known |= changed
+        startup |= {key: value for key, value in builder._options.items() if key != "spark.remote"}
+    apply(builder, session)
+
+
+def _create_sibling(create: Callable[..., Any], session: Any) -> Any:
+    """Gives `newSession()` the settings of the builder, as in classic Spark."""
+    sibling = create(session)
+    _start_session(sibling, dict(vars(session).get("_startup_settings", {})))
+    sibling.conf._set_all(sibling._startup_settings, silent=False)
+    return sibling
 
 
 def _export_address(server: Server) -> None:
@@ -50,6 +88,8 @@ def _start_server() -> Server:
     server = Server()
     _export_address(server)
     install_classic_api()
+    wrap(ConnectSession.Builder, "_apply_options", _apply_options)
+    wrap(ConnectSession, "newSession", _create_sibling)
     return server
 
 
@@ -71,7 +111,7 @@ def _parse_arguments() -> argparse.Namespace:
         parser.add_argument(option)
     for option in ("--workers", "--threads"):
         parser.add_argument(option, type=int)
-    parser.add_argument("--conf", "-c", action="append", default=[], metavar="KEY=VALUE")
+    add_setting_arguments(parser)
     parser.add_argument("--py-files", default="")
     parser.add_argument(*_IGNORED_OPTIONS, help=argparse.SUPPRESS)
     parser.add_argument("script", type=Path)
@@ -79,8 +119,8 @@ def _parse_arguments() -> argparse.Namespace:
     options = parser.parse_args()
     if options.script.suffix == ".jar" or not options.script.is_file():
         parser.error(f"{options.script} is not a Python file")
-    if not all("=" in setting for setting in options.conf):
-        parser.error("--conf takes KEY=VALUE")
+    if options.name:
+        options.conf.append(["spark.app.name", options.name])
     names = ("context", "api_token_file", "tls_ca", "namespace", "workers", "memory", "threads")
     try:
         options.cluster = cluster(address=options.addr, **{name: getattr(options, name) for name in names})
@@ -92,14 +132,17 @@ def _parse_arguments() -> argparse.Namespace:
 def main() -> None:
     """Runs a script as `__main__`, and exits with its exit code."""
     options = _parse_arguments()
-    spark = connect(options.cluster)
-    spark.conf.set("spark.app.name", options.name or options.script.name)
-    for setting in options.conf:
-        spark.conf.set(*setting.split("=", 1))
+    _deployment.options = options
+    _deployment.name = options.script.name
+    _deployment.py_files = [locate(file) for file in options.py_files.split(",") if file]
+    try:
+        connect(options.cluster)
+    except UnsupportedError as error:
+        sys.exit(f"error: {error}")
     sys.argv = [str(options.script), *options.arguments]
     sys.path.insert(0, str(options.script.resolve().parent))
-    for file in filter(None, options.py_files.split(",")):
-        spark.sparkContext.addPyFile(file)
+    for file in _deployment.py_files:
+        add_import_path(file)
     try:
         runpy.run_path(sys.argv[0], run_name="__main__")
     except Exception as error:

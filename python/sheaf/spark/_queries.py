@@ -14,7 +14,7 @@ from dataclasses import replace
 
 from pyspark.sql.connect.proto import Expression
 
-from ._catalog import find_table, list_tables, normalize
+from ._catalog import find_table, list_readable, normalize
 from ._context import Context
 from ._errors import AnalysisError, ParseError, UnsupportedError
 from ._expressions import sort_key
@@ -47,7 +47,7 @@ def run_query(context: Context, tokens: list[Token], views: Mapping[str, Frame])
 
 def _bind_tables(context: Context, tokens: list[Token], views: Mapping[str, Frame]) -> dict[str, Frame]:
     """Returns the tables that a query may read, and replaces their qualified names."""
-    known = list_tables(context)
+    known = list_readable(context)
     tables = {}
     for level, at in walk(tokens):
         if word_at(level, at - 1) not in ("from", "join", "table", ",", ""):

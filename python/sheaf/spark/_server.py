@@ -75,6 +75,8 @@ class Server:
         # This finalizer waits for a request, so it would deadlock if the garbage collector ran it on a server thread.
         del CachedRemoteRelation.__del__
         self.cluster: Cluster | None = None
+        self.defaults: dict[str, str] = {}
+        """The settings of a new session, whose client may be a subprocess."""
         self._token = secrets.token_hex(32)
         self._sessions: dict[str, Session] = {}
         self._operations: dict[str, Future[Responses]] = {}
@@ -124,6 +126,7 @@ class Server:
         with self._lock:
             if request.session_id not in self._sessions:
                 self._sessions[request.session_id] = Session(select_cluster(self.cluster))
+                self._sessions[request.session_id].conf |= self.defaults
             return self._sessions[request.session_id]
 
     def _execute(self, request: proto.ExecutePlanRequest) -> Iterator[proto.ExecutePlanResponse]:

@@ -154,7 +154,8 @@ class Session(Context):
         elif not (path := node.path or options.get("path")):
             raise UnsupportedError(f"writing the format {form} without a path")
         mode = _MODES.get(node.mode, "error")
-        write(self.engine, frame, Target(locate(path), form, mode, node.partitioning_columns, options))
+        target = Target(locate(path), form, mode, node.partitioning_columns, options, is_table=node.HasField("table"))
+        write(self.engine, frame, target)
 
     def _read(self, node: proto.Read) -> Frame:
         if node.is_streaming:

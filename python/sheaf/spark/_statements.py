@@ -9,7 +9,7 @@ import pyarrow as pa
 from pyspark.sql.connect import proto
 
 from ._catalog import create_view, drop, find_table, list_tables, locate_table
-from ._config import set_option
+from ._config import set_options
 from ._context import Context
 from ._errors import AnalysisError, UnsupportedError
 from ._expressions import Translator
@@ -55,16 +55,15 @@ def run_statement(context: Context, text: str, views: Mapping[str, Frame]) -> Fr
         frame = run_query(context, tokenize(found[4]), views)
         create_view(context, found[3], frame, is_global=bool(found[2]), may_replace=bool(found[1]))
     elif found := match(rf"create table (if not exists )?{_NAME} (?:using parquet )?as\b(.*)"):
-        target = Target(
-            str(locate_table(context, found[2])), "parquet", "ignore" if found[1] else "error", (), Options({})
-        )
+        mode = "ignore" if found[1] else "error"
+        target = Target(str(locate_table(context, found[2])), "parquet", mode, (), Options({}), is_table=True)
         write(context.engine, run_query(context, tokenize(found[3]), views), target)
     elif found := match(rf"drop (?:(view)|table) (if exists )?{_NAME}"):
         drop(context, found[3], is_view=bool(found[1]), must_exist=not found[2])
     elif found := match(rf"(un)?cache (?:lazy )?table {_NAME}"):
         (context.uncache if found[1] else context.cache)(find_table(context, found[2]))
     elif found := match(r"set ([\w.]+) ?= ?(.*)"):
-        set_option(context.conf, found[1], found[2])
+        set_options(context.conf, {found[1]: found[2]})
         result = {"key": [found[1]], "value": [found[2]]}
     elif found := match(rf"desc(?:ribe)? (?:table )?{_NAME}"):
         schema = context.engine.schema(find_table(context, found[1]))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import shutil
 from collections.abc import Sequence
 from typing import Any
@@ -38,6 +39,7 @@ _STYLES: dict[int, str] = {
     PythonEvalType.SQL_MAP_ARROW_ITER_UDF: "arrow iterator",
 }
 _MODULE = "sheaf_pyspark_udf"
+_VARIABLES = "spark.executorEnv."
 _BATCH_ROWS = 10_000
 
 
@@ -54,13 +56,17 @@ class Udf:
         style = _STYLES[udf.python_udf.eval_type].split()
         self.is_aggregate = "aggregate" in style
         self._engine = engine
-        file = engine.code / f"{hashlib.sha256(udf.python_udf.command).hexdigest()}.pickle"
+        # The variables are part of the code, because a job's arguments are shown in reports.
+        settings = sorted(engine.conf.items())
+        variables = {key.removeprefix(_VARIABLES): value for key, value in settings if key.startswith(_VARIABLES)}
+        content = f"{json.dumps(variables)}\n".encode() + udf.python_udf.command
+        file = engine.code / f"{hashlib.sha256(content).hexdigest()}.pickle"
         self._arguments = {"file": file.name, "version": udf.python_udf.python_ver, "style": style}
         if not file.exists():
             # Another thread may be uploading the folder, so files appear in it atomically.
             staged = engine.folder / new_name("staged")
             shutil.copyfile(_worker.__file__, staged).replace(engine.code / f"{_MODULE}.py")
-            staged.write_bytes(udf.python_udf.command)
+            staged.write_bytes(content)
             staged.replace(file)
 
     def declare(self, keywords: Sequence[str] = ()) -> str:

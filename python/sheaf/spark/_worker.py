@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import inspect
+import json
+import os
 import pickle
 import sys
 from pathlib import Path
@@ -113,7 +115,9 @@ class _Pickled:
                 "use the same minor version"
             )
         sys.path += [str(archive) for archive in sorted(files.glob("*.zip")) if str(archive) not in sys.path]
-        self.function, self.returns = pickle.loads((files / file).read_bytes())
+        with (files / file).open("rb") as content:
+            os.environ.update(json.loads(content.readline()))
+            self.function, self.returns = pickle.load(content)
         self.style = style
         self.names = names
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gzip
 import os
-import shutil
 import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -15,12 +14,14 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from .._program import InvalidJob, NotFound
-from ._directories import stage_directory
+from ._config import OVERWRITE_MODE
+from ._directories import commit_directory
 from ._engine import Engine, scan
 from ._errors import AnalysisError, PathExistsError, UnsupportedError
 from ._frame import SINGLE_PARTITION, Column, Frame
 from ._options import Options
 from ._steps import new_name
+from ._tables import check_table_location, is_table, prepare_write
 from ._text import quote
 from ._text_formats import format_lines
 
@@ -37,6 +38,7 @@ class Target:
     options: Options
     text: dict[str, str] | None = None
     """`write.text` of a job file, once the rows are lines."""
+    is_table: bool = False
 
 
 def write(engine: Engine, frame: Frame, target: Target) -> None:
@@ -49,20 +51,50 @@ def write(engine: Engine, frame: Frame, target: Target) -> None:
         target.options.ignore("compression", "maxRecordsPerFile")
     else:
         frame, target = _convert_to_lines(engine, frame, target)
+    _reject_dynamic_overwrite(engine, target)
     target.options.reject_unused(target.form)
+    if target.is_table:
+        check_table_location(Path(target.location))
     is_remote = _is_remote(engine, target.location)
+    exists = is_table if target.is_table else os.path.exists
     try:
         if target.mode in ("error", "ignore") and (
-            _has_files(engine, target) if is_remote else os.path.exists(target.location)
+            _has_files(engine, target) if is_remote else exists(Path(target.location))
         ):
             raise PathExistsError(target.location)
-        if not is_remote and target.form != "delta":
-            _write_locally(engine, frame, target)
-        elif not _write_by_job(engine, frame, target) and target.mode != "append":
-            raise UnsupportedError(f"writing a frame without rows to {target.location}", "check isEmpty() first")
+        (_write_in_place if is_remote or target.form == "delta" else _write_locally)(engine, frame, target)
     except PathExistsError:
         if target.mode != "ignore":
             raise
+
+
+def _reject_dynamic_overwrite(engine: Engine, target: Target) -> None:
+    """Fails if Spark would keep some partitions. A Delta table can have them without `partitionBy`."""
+    mode = target.options.get("partitionOverwriteMode", engine.conf[OVERWRITE_MODE])
+    # Spark's `saveAsTable` replaces the whole table in either mode.
+    has_partitions = target.form == "delta" or (target.partition_by and not target.is_table)
+    if target.mode == "overwrite" and mode.lower() != "static" and has_partitions:
+        raise UnsupportedError(
+            f"overwriting {target.location} with partitionOverwriteMode={mode}",
+            "overwrite the directory of each partition, or delete all old partitions with "
+            "option('partitionOverwriteMode', 'static')",
+        )
+
+
+def _prepare_marker(target: Target) -> str | None:
+    if target.form != "parquet" or "://" in target.location:
+        return None
+    return prepare_write(Path(target.location), target.mode, as_table=target.is_table)
+
+
+def _write_in_place(engine: Engine, frame: Frame, target: Target) -> None:
+    """Lets the cluster commit the files. This process marks them if it shares their file system."""
+    is_read_only = os.path.exists(target.location) and not os.access(target.location, os.W_OK)
+    marker = None if is_read_only else _prepare_marker(target)
+    if not _write_by_job(engine, frame, target) and target.mode != "append":
+        raise UnsupportedError(f"writing a frame without rows to {target.location}", "check isEmpty() first")
+    if marker and os.access(target.location, os.W_OK) and not Path(target.location, marker).exists():
+        Path(target.location, marker).touch()
 
 
 def _convert_to_lines(engine: Engine, frame: Frame, target: Target) -> tuple[Frame, Target]:
@@ -92,8 +124,9 @@ def _write_locally(engine: Engine, frame: Frame, target: Target) -> None:
                 _download(engine, frame.limit(0) if uses_workers else frame, target, output)
         (output / "_sheaf.json").unlink(missing_ok=True)
         (output / "_SUCCESS").touch()
-        with stage_directory(Path(target.location), target.mode) as staged:
-            shutil.move(output, staged)
+        if marker := _prepare_marker(target):
+            (output / marker).touch()
+        commit_directory(output, Path(target.location), target.mode)
 
 
 def _is_remote(engine: Engine, location: str) -> bool:

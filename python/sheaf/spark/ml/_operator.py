@@ -171,15 +171,9 @@ class Operator:
         return self.session.engine.from_arrow(table.slice(0, len(data)), schema)
 
 
-MODELS: dict[str, type[Model]] = {}
-
-
 @dataclass
 class Model:
-    """The result of a fit. Saved models hold the name of the class and its fields, which must be JSON values."""
-
-    def __init_subclass__(cls) -> None:
-        MODELS[cls.__name__] = cls
+    """The result of a fit. To be saved, it needs an entry in `SAVED_KINDS`, and fields that are JSON values."""
 
     def transform(self, op: Operator, frame: Frame) -> Frame:
         """Adds the model's output columns."""

@@ -9,20 +9,23 @@ from __future__ import annotations
 import dataclasses
 import json
 import re
-import shutil
+import tempfile
 from pathlib import Path
 from typing import Any
 
 import pyspark
 from pyspark.ml.linalg import DenseVector, Vector
 
+from ..._artifact import read_export
 from ..._model import Model as StoredModel
 from ..._model import _import_file
 from ..._program import NotFound
 from ..._registry import select_registry
-from .._directories import stage_directory
+from ..._versions import check_format
+from .._directories import commit_directory, remove_directory
 from .._errors import AnalysisError, SparkError, UnsupportedError
-from ._operator import MODELS, Model, Operator
+from ._operator import Model, Operator
+from ._saved_kinds import SAVED_KINDS
 from ._training import Input, Trained
 
 _FORMAT = 1
@@ -42,8 +45,21 @@ def _to_local(location: str) -> Path:
     return Path(path).absolute()
 
 
+def _is_saved(path: Path) -> bool:
+    """Returns whether a directory has the metadata of an operator. A dataset can be named `metadata` too."""
+    files = [file for file in path.glob("metadata/part-*") if file.is_file()]
+    if len(files) != 1:
+        return False
+    with files[0].open("rb") as file:
+        try:
+            metadata = json.loads(file.readline())
+        except ValueError:
+            return False
+    return isinstance(metadata, dict) and {"class", "uid", "paramMap"} <= metadata.keys()
+
+
 def _check_replaceable(path: Path) -> None:
-    if path.exists() and (not path.is_dir() or (any(path.iterdir()) and not any(path.glob("metadata/part-*")))):
+    if path.exists() and (not path.is_dir() or (any(path.iterdir()) and not _is_saved(path))):
         raise SparkError(f"{path} is not a saved model, so it is not overwritten; remove it or choose another path")
 
 
@@ -52,7 +68,7 @@ def remove_saved(location: str) -> None:
     path = _to_local(location)
     _check_replaceable(path)
     if path.exists():
-        shutil.rmtree(path)
+        remove_directory(path)
 
 
 def _encode_parameter(value: Any) -> Any:
@@ -63,11 +79,12 @@ def _encode_parameter(value: Any) -> Any:
 
 def _write_model(folder: Path, op: Operator, model: Model) -> None:
     folder.mkdir()
-    fields = {field.name: getattr(model, field.name) for field in dataclasses.fields(model)}
+    kind, keys = next((kind, keys) for kind, (owner, keys) in SAVED_KINDS.items() if owner is type(model))
+    fields = {key: getattr(model, field.name) for key, field in zip(keys, dataclasses.fields(model), strict=True)}
     if trained := fields.get("trained"):
         (folder / "model.sheaf").write_bytes(trained.stored._exported())
         fields["trained"] = {"inputs": trained.inputs, "size": trained.size, "training": trained.training}
-    content = {"estimator": op.java_class, "kind": type(model).__name__, "fields": fields}
+    content = {"estimator": op.java_class, "kind": kind, "fields": fields}
     (folder / "model.json").write_text(json.dumps(content))
 
 
@@ -79,17 +96,19 @@ def save(location: str, op: Operator, model: Model | None, overwrite: bool) -> N
     java_class = name_model_class(op) if model else op.java_class
     metadata = {"class": java_class, "uid": op.uid, "paramMap": op.params, "defaultParamMap": {}}
     versions = {"sparkVersion": pyspark.__version__, "sheafFormat": _FORMAT}
-    _check_replaceable(path)
-    with stage_directory(path, "overwrite" if overwrite else "error") as staged:
+    with tempfile.TemporaryDirectory(dir=op.session.engine.folder) as folder:
+        staged = Path(folder, "model")
         (staged / "metadata").mkdir(parents=True)
         (staged / "metadata/part-00000").write_text(json.dumps(metadata | versions, default=_encode_parameter) + "\n")
         if model:
             _write_model(staged / "data", op, model)
+        _check_replaceable(path)
+        commit_directory(staged, path, "overwrite" if overwrite else "error")
 
 
 def _find_or_import(op: Operator, exported: bytes) -> StoredModel:
     """Returns the model from the job that trained it. Where that job is unknown, the model is imported."""
-    record = json.loads(exported)["record"]
+    record = read_export(exported)["record"]
     cluster = op.session.engine.cluster
     stored = StoredModel(record["job_id"], on=cluster)
     try:
@@ -108,18 +127,24 @@ def load(location: str, wanted: Operator, is_model: bool) -> tuple[Operator, Mod
     if not files:
         raise AnalysisError(f"[PATH_NOT_FOUND] Path does not exist: {path / 'metadata'}.")
     metadata = json.loads(files[0].read_text("utf-8"))
+    if "sheafFormat" not in metadata and metadata["class"] == wanted.java_class:
+        raise UnsupportedError(f"loading {location}, which Spark has saved", "fit the model again")
+    check_format(f"the PySpark model {location}", metadata.get("sheafFormat", _FORMAT), _FORMAT)
     wanted.check(metadata["class"] == wanted.java_class, f"{location} holds a {metadata['class']}")
-    if metadata.get("sheafFormat") != _FORMAT:
-        raise UnsupportedError(f"loading {location}, which Spark or a later release has saved", "fit the model again")
     params = {name: DenseVector(x["values"]) if isinstance(x, dict) else x for name, x in metadata["paramMap"].items()}
     op = dataclasses.replace(wanted, uid=metadata["uid"], params=params)
     if not is_model:
         return op, None
     content = json.loads((path / "data/model.json").read_text())
+    if content["kind"] not in SAVED_KINDS:
+        raise UnsupportedError(f"the kind of model `{content['kind']}` in {location}", "upgrade Sheaf")
+    owner, keys = SAVED_KINDS[content["kind"]]
     fields = content["fields"]
     if saved := fields.get("trained"):
         stored = _find_or_import(op, (path / "data/model.sheaf").read_bytes())
         fields["trained"] = Trained(
             stored, [Input(*column) for column in saved["inputs"]], saved["size"], saved["training"]
         )
-    return dataclasses.replace(op, java_class=content["estimator"]), MODELS[content["kind"]](**fields)
+    pairs = zip(keys, dataclasses.fields(owner), strict=True)
+    model = owner(**{field.name: fields[key] for key, field in pairs if key in fields})
+    return dataclasses.replace(op, java_class=content["estimator"]), model
