@@ -154,7 +154,7 @@ async fn train_single_model(
     report.training = Some(trained.summary(train, early_stopping, adaptive_defaults));
     report.regression_summary = trained.regression_summary;
     let model = job.restore_target_unit(trained.fitted.model);
-    let mut artifact = ModelArtifact::new(pipeline.for_scoring(), model);
+    let mut artifact = ModelArtifact::new(pipeline.clone().for_scoring(), model);
     artifact.mean_contributions = trained.fitted.mean_contributions;
     Ok(artifact)
 }
