@@ -48,7 +48,7 @@ const NARROW: &str = "one_hot: city";
 const WIDE: &str = "hash: {columns: city, size: 4096, as: place}";
 
 fn cluster(workers: usize, job_text: &str) -> TestCluster {
-    let mut cluster = TestCluster::start(
+    let cluster = TestCluster::start(
         program(),
         ClusterOptions::workers(workers).with_coordinator_arguments(&["--checkpoint-every", "1ms"]),
     );

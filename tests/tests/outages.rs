@@ -26,7 +26,7 @@ train: {algorithm: logistic_regression}
 fn start_on_s3(options: ClusterOptions, retry_seconds: Option<u32>) -> (TestCluster, Arc<MockS3Server>) {
     let server = Arc::new(MockS3Server::start(S3Behavior::Healthy));
     let options = ClusterOptions { store_retry_seconds: retry_seconds, ..options.with_s3_store(&server) };
-    let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), options);
+    let cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), options);
     write_parts(&cluster.folder().join("data"), 5, 300);
     cluster.write("job.yaml", JOB);
     (cluster, server)

@@ -9,7 +9,7 @@ use crate::cluster::{ClusterOptions, TestCluster, WorkerLaunchOptions};
 
 /// Starts three workers that use reduce-scatter in every step.
 fn start_cluster(config: &ScenarioConfig, workload: &TrainingWorkload) -> TestCluster {
-    let mut cluster = TestCluster::start(
+    let cluster = TestCluster::start(
         &config.program,
         ClusterOptions::workers(3)
             .with_slow_workers()
