@@ -18,7 +18,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use sheaf_cluster::id::JobId;
-use sheaf_errors::{DiagnosticCode, ExecutionError};
+use sheaf_errors::{DiagnosticCode, ExecutionError, record_format};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use tokio::sync::{mpsc, oneshot};
@@ -130,5 +130,33 @@ async fn commit(context: &CoordinatorContext, changes: Vec<KeyValueChange>) {
 
 /// Returns the change that sets a key, or deletes it for `None`.
 fn encode_change(key: String, value: Option<impl serde::Serialize>) -> KeyValueChange {
-    (key, value.map(|value| serde_json::to_string(&value).expect("plain data always serializes")))
+    (key, value.map(|value| record_format::encode(&value).expect("plain data always serializes")))
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    /// Asserts that a record is written back as it was read, with a version.
+    fn check_round_trip<T: serde::Serialize + serde::de::DeserializeOwned>(released: &str) {
+        let record: T = record_format::decode("key", released.as_bytes()).unwrap();
+        let stored = encode_change(String::new(), Some(record)).1.unwrap();
+        let mut expected: Value = serde_json::from_str(released).unwrap();
+        expected["format_version"] = 1.into();
+        assert_eq!(serde_json::from_str::<Value>(&stored).unwrap(), expected);
+        assert!(record_format::decode::<T>("key", stored.as_bytes()).is_ok());
+    }
+
+    #[test]
+    fn launches_and_usage_of_release_0_4_are_read() {
+        check_round_trip::<sheaf_cluster::usage::WorkerUsage>(r#"{"worker_seconds":1.513,"cost":0.01513}"#);
+        check_round_trip::<sheaf_cluster::autoscale::LaunchRecord>(
+            r#"{"state":"draining","reason":"work is waiting for a worker","end_reason":"it was no longer needed",
+            "machine":"local process","price_per_hour":36.0,"size":{"threads":1,"memory_bytes":536870912},
+            "requested":1798853477926,"created":1798853478181,"joined":1798853478181,"ended":null}"#,
+        );
+    }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use sheaf_cluster::WaitReason;
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::{JobOutcome, JobRecord, JobState, PhaseRecord};
-use sheaf_errors::{DiagnosticCode, ExecutionError};
+use sheaf_errors::{DiagnosticCode, ExecutionError, record_format};
 use sheaf_registry::job_history::{JobActivity, JobLabels, JobOverview, PhaseSpan, activity_file, read_activity, snapshot_file};
 use sheaf_registry::job_result::JobResult;
 use tokio::sync::oneshot;
@@ -45,7 +45,7 @@ impl JobDocuments {
         let documents = tenancy::open_job_store(context, record)?.documents;
         let result = match &record.state {
             JobState::Ended(JobOutcome::Succeeded { result } | JobOutcome::Failed { result: Some(result), .. }) => {
-                Some(documents.get(result).await?)
+                Some(documents.get_record(result).await?)
             }
             _ => None,
         };
@@ -137,7 +137,7 @@ async fn store_snapshot(context: &CoordinatorContext, job: &JobId, is_final: boo
         let Some(record) = record.filter(|record| record.has_ended() == is_final) else { return Ok(()) };
         let labels = JobDocuments::load(context, &record).await?.labels();
         let activity = build_activity(context, job, &record, labels).await?;
-        let bytes = serde_json::to_vec(&activity).map_err(ExecutionError::internal)?;
+        let bytes = record_format::encode(&activity)?;
         let store = tenancy::open_job_store(context, &record)?;
         let file = if is_final { activity_file(&job.0) } else { snapshot_file(&job.0, context.epoch) };
         let location = store.registry.json_store().location(&file);

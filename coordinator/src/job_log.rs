@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::id::JobId;
-use sheaf_errors::{DiagnosticCode, ExecutionError};
+use sheaf_errors::{DiagnosticCode, ExecutionError, record_format};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use sheaf_storage::json_store::JsonStore;
@@ -63,7 +63,7 @@ fn encode_lines(lines: Vec<v1::LogLine>) -> Result<Bytes, ExecutionError> {
     let mut text = String::new();
     for v1::LogLine { time_ms, level, phase, step, worker, text: message } in lines {
         let line = StoredLogLine { time_ms, level, phase, step, worker, text: message };
-        text.push_str(&serde_json::to_string(&line).map_err(|e| ExecutionError::internal(format!("write log line: {e}")))?);
+        text.push_str(&record_format::encode(&line)?);
         text.push('\n');
     }
     Ok(text.into())
@@ -76,8 +76,8 @@ async fn read_lines(store: &JsonStore, file: &str) -> Result<Vec<v1::LogLine>, E
     text.lines()
         .enumerate()
         .map(|(index, line)| {
-            let StoredLogLine { time_ms, level, phase, step, worker, text } = serde_json::from_str(line)
-                .map_err(|e| ExecutionError::internal(format!("read {location}: line {}: {e}", index + 1)))?;
+            let StoredLogLine { time_ms, level, phase, step, worker, text } =
+                record_format::decode(&format!("line {} of {location}", index + 1), line.as_bytes())?;
             Ok(v1::LogLine { time_ms, level, phase, step, worker, text })
         })
         .collect()

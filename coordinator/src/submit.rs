@@ -112,7 +112,7 @@ pub async fn submit(
         Err(error) if error.kind == ExecutionErrorKind::Internal => return Err(internal_status(error)),
         Err(error) => return Ok(SubmitOutcome { errors: validation_errors_to_proto(error), ..SubmitOutcome::default() }),
     };
-    let spec_hash = context.documents.put(&spec).await.map_err(internal_status)?;
+    let spec_hash = context.documents.put_record(&spec).await.map_err(internal_status)?;
     let (estimate, queue_slot) = (Some((&spec.estimate).into()), tenancy::reserve_queue_slot(context).await?);
     let (job, is_new) = enqueue(context, (spec, spec_hash), options, accepted_at, queue_slot).await.map_err(internal_status)?;
     Ok(SubmitOutcome { job: job.0, is_new, errors: Vec::new(), estimate })

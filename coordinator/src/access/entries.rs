@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{ExecutionError, record_format};
 use tonic::Status;
 
 use crate::clock::now;
@@ -35,7 +35,7 @@ pub(super) fn iterate<'a>(entries: &'a KeyValues, prefix: &'a str) -> impl Itera
 
 /// Returns all values whose keys start with `prefix`, keyed by the rest of the key.
 pub(super) fn scan<T: DeserializeOwned>(entries: &KeyValues, prefix: &str) -> Result<BTreeMap<String, T>, ExecutionError> {
-    iterate(entries, prefix).map(|(name, text)| Ok((name.to_owned(), decode(name, text)?))).collect()
+    iterate(entries, prefix).map(|(name, text)| Ok((name.to_owned(), decode(&format!("{prefix}{name}"), text)?))).collect()
 }
 
 /// Reads the entries as the leader, under its lease. Every acknowledged write is visible, and no message is sent.
@@ -52,6 +52,16 @@ pub(super) async fn read<T>(
 pub(super) async fn update<T: Serialize + DeserializeOwned + Send>(
     context: &CoordinatorContext,
     key: &str,
+    decide: impl Fn(Option<&T>) -> Result<Option<AuditedUpdate<T>>, Status> + Send,
+) -> Result<Option<T>, Status> {
+    update_with_encoding(context, key, encode, decide).await
+}
+
+/// Like [`update`], for a value that [`encode`] does not suit.
+pub(super) async fn update_with_encoding<T: DeserializeOwned + Send>(
+    context: &CoordinatorContext,
+    key: &str,
+    encode: fn(&T) -> Result<String, ExecutionError>,
     decide: impl Fn(Option<&T>) -> Result<Option<AuditedUpdate<T>>, Status> + Send,
 ) -> Result<Option<T>, Status> {
     loop {
@@ -77,11 +87,11 @@ pub(super) async fn delete(context: &CoordinatorContext, keys: Vec<String>) -> R
 }
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Result<String, ExecutionError> {
-    serde_json::to_string(value).map_err(ExecutionError::internal)
+    record_format::encode(value)
 }
 
 pub(super) fn decode<T: DeserializeOwned>(key: &str, text: &str) -> Result<T, ExecutionError> {
-    serde_json::from_str(text).map_err(|error| ExecutionError::internal(format!("read {key} in the log: {error}")))
+    record_format::decode(&format!("{key} in the log"), text.as_bytes())
 }
 
 pub(super) fn internal_status(error: ExecutionError) -> Status {

@@ -105,7 +105,9 @@ pub async fn set_role(
         let audit_record = build_detailed_change(context, event, Some(changed_role.to_string())).map_err(internal_status)?;
         Ok(Some(AuditedUpdate { value: Some(grants).filter(|grants| !grants.0.is_empty()), audit_record }))
     };
-    entries::update(context, &format!("{PREFIX}{user}"), decide).await.map(drop)
+    // Version 1 of this map is implied, because every key in it is a namespace.
+    let encode = |grants: &RoleGrants| serde_json::to_string(grants).map_err(ExecutionError::internal);
+    entries::update_with_encoding(context, &format!("{PREFIX}{user}"), encode, decide).await.map(drop)
 }
 
 /// Checks the name of a user. The error does not repeat the name, which may be a token that was pasted by mistake.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sheaf_cluster::replicated_state::ClusterLogEntry;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{ExecutionError, record_format};
 
 use crate::clock::now;
 use crate::context::CoordinatorContext;
@@ -37,16 +37,16 @@ pub async fn scan_stored<T: DeserializeOwned>(
     let copy_entry = |(key, text): (&String, &String)| Some((key.strip_prefix(prefix)?.to_owned(), text.clone()));
     let entries: Vec<_> =
         context.read(|jobs| jobs.0.key_values.range(prefix.to_owned()..).map_while(copy_entry).collect()).await?;
-    let parse_entry = |(key, text): (String, String)| match serde_json::from_str(&text) {
-        Ok(value) => Ok((key, StoredValue { value, text })),
-        Err(error) => Err(ExecutionError::internal(format!("read {prefix}{key} in the log: {error}"))),
+    let parse_entry = |(key, text): (String, String)| {
+        let value = record_format::decode(&format!("{prefix}{key} in the log"), text.as_bytes())?;
+        Ok((key, StoredValue { value, text }))
     };
     entries.into_iter().map(parse_entry).collect()
 }
 
 /// Returns the change that sets a key to a value.
 pub fn set<T: Serialize>(key: String, value: &T) -> Result<KeyValueChange, ExecutionError> {
-    Ok((key, Some(serde_json::to_string(value).map_err(ExecutionError::internal)?)))
+    Ok((key, Some(record_format::encode(value)?)))
 }
 
 /// Applies the changes atomically if each key in `expected` has the given text, or is absent for `None`. Fails

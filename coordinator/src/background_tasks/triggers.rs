@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_alerts::alert::WebhookAlert;
 use sheaf_cluster::id::{JobId, Millis};
 use sheaf_cluster::replicated_state::{JobOutcome, JobState};
-use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind, record_format};
 use sheaf_job::Job;
 use sheaf_job::file::is_registry_name;
 use sheaf_numeric::canonical_json::hash_bytes;
@@ -209,7 +209,7 @@ impl TriggerManager {
             Some(previous) => previous.cursor.clone(),
             None => self.evaluator(&id, &trigger).initial_cursor().await?,
         };
-        let json = serde_json::to_vec_pretty(template).map_err(ExecutionError::internal)?;
+        let json = record_format::encode_pretty(template)?.into_bytes();
         let hash = hash_bytes(&json);
         let file = format!("{}/job-{}.{}.json", trigger_directory(&id), ulid::Ulid::new(), &hash[..TEMPLATE_HASH_DIGITS]);
         self.context.registry.json_store().write_bytes(&file, json.into()).await?;
@@ -392,7 +392,7 @@ impl TriggerManager {
         mut changes: Vec<KeyValueChange>,
     ) -> Result<StoredValue<TriggerState>, ExecutionError> {
         let key = format!("{PREFIX}{key}");
-        let text = serde_json::to_string(&new).map_err(ExecutionError::internal)?;
+        let text = record_format::encode(&new)?;
         changes.push((key.clone(), Some(text.clone())));
         key_value::compare_and_set(&self.context, vec![(key, old.map(|old| old.text.clone()))], changes).await?;
         let files = |state: &TriggerState| state.cursor.files.iter().chain([&state.template]).cloned().collect::<Vec<_>>();
@@ -536,7 +536,7 @@ impl TriggerManager {
                 Some(JobState::Ended(JobOutcome::Failed { message, .. })) => (FiringState::Failed, message),
                 Some(JobState::Ended(JobOutcome::Succeeded { result })) => {
                     let documents = tenancy::find_job_store(&self.context, &job).await?.documents;
-                    match documents.get::<JobResult>(&result).await {
+                    match documents.get_record::<JobResult>(&result).await {
                         Err(error) if error.retry => return Err(error),
                         Err(error) => (FiringState::Succeeded, error.message),
                         Ok(result) => {
@@ -602,7 +602,7 @@ fn decode_template(file: &str, json: &[u8]) -> Result<JobTemplate, ExecutionErro
     if !hash_bytes(json).starts_with(hash) {
         return Err(corrupt_file_error(file));
     }
-    serde_json::from_slice(json).map_err(|e| ExecutionError::internal(format!("failed to parse {file}: {e}")))
+    record_format::decode(file, json)
 }
 
 fn submit_options(trigger: &JobTrigger, key: String) -> Result<SubmitOptions, String> {

@@ -105,7 +105,7 @@ pub fn parse_spec_hash(reference: &str) -> &str {
 /// Reads the specification of a job.
 pub async fn load_spec(context: &CoordinatorContext, record: &JobRecord) -> Result<AcceptedJobSpec, ExecutionError> {
     let documents = open_job_store(context, record)?.documents;
-    documents.get(parse_spec_hash(&record.spec)).await
+    documents.get_record(parse_spec_hash(&record.spec)).await
 }
 
 /// Derives a scoped context from the cluster-wide one. Without `data_locations`, it can access only the namespace's

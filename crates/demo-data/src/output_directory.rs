@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
+use sheaf_errors::record_format;
 
 use super::GenerateOptions;
 
@@ -88,7 +89,7 @@ impl OutputDirectory {
 
     fn write_marker(&self) -> anyhow::Result<()> {
         let (temporary, path) = (self.path.join(temporary_name(MARKER)), self.path.join(MARKER));
-        let text = serde_json::to_string_pretty(&self.marker).context("write marker as JSON")?;
+        let text = record_format::encode_pretty(&self.marker)?;
         fs::write(&temporary, text).with_context(|| format!("write `{}`", temporary.display()))?;
         fs::rename(&temporary, &path).with_context(|| format!("write `{}`", path.display()))
     }
@@ -111,6 +112,7 @@ fn read_marker(directory: &Path) -> anyhow::Result<Option<Marker>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         other => other.with_context(|| format!("read `{}`", path.display()))?,
     };
+    record_format::check_version(&path.to_string_lossy(), text.as_bytes())?;
     let marker = serde_json::from_str(&text).with_context(|| {
         format!("`{}` is not a valid marker file for generated data; remove the directory or choose another", path.display())
     })?;

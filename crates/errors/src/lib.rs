@@ -1,6 +1,7 @@
 //! Errors that cross crates and processes, and the exit codes that they lead to.
 //!
-//! The crate also has the backoff between retries, and the suggestions that error messages make for misspelled names.
+//! The crate also has the backoff between retries, the suggestions that error messages make for misspelled names, and
+//! the check of stored records' format versions.
 
 mod backoff;
 mod code;
@@ -9,6 +10,7 @@ mod exit;
 mod job;
 mod learn;
 mod message;
+pub mod record_format;
 pub mod suggest;
 mod user_code;
 

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
+use sheaf_errors::record_format::{self, RECORD_FORMAT_VERSION, VERSION_KEY};
 use sheaf_storage::checksum::compute_checksum;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
@@ -58,12 +59,16 @@ impl CommitMarker {
     fn encode(&self) -> serde_json::Result<Vec<u8>> {
         let mut stored = serde_json::to_value(self)?;
         stored[CHECKSUM_KEY] = self.checksum()?.into();
+        stored[VERSION_KEY] = RECORD_FORMAT_VERSION.into();
         serde_json::to_vec(&stored)
     }
 
     /// Decodes the marker at `location`. Returns `None` if it is corrupt.
     fn decode(location: &str, bytes: &[u8]) -> Option<Self> {
         let mut stored: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(bytes).ok()?;
+        if stored.remove(VERSION_KEY).is_some_and(|version| version != RECORD_FORMAT_VERSION) {
+            return None;
+        }
         let stored_checksum = stored.remove(CHECKSUM_KEY);
         let marker: Self = serde_json::from_value(stored.into()).ok()?;
         let checksum = marker.checksum().ok()?;
@@ -137,6 +142,7 @@ impl CommitMarkerStore {
 
     async fn read(&self, location: &str) -> Result<CommitMarker, DataError> {
         let bytes = self.stores.get(location).await?;
+        record_format::check_version("the marker", &bytes).map_err(|error| DataError::internal(location, error))?;
         CommitMarker::decode(location, &bytes).ok_or_else(|| DataError::Corrupt { location: location.to_owned() })
     }
 }

@@ -4,15 +4,23 @@
 //! The profile is a separate document, and is not part of the model hash.
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::record_format;
 use sheaf_statistics::profile::{ColumnProfile, PROBABILITIES};
 
 /// The version of the document format.
 pub const FORMAT: u32 = 1;
 
+fn read_format<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    let format = u32::deserialize(deserializer)?;
+    record_format::check_supported("the training profile", format.into(), FORMAT).map_err(serde::de::Error::custom)?;
+    Ok(format)
+}
+
 /// The document that a model record's `training_profile` field refers to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainingProfile {
     /// The version of the document format, [`FORMAT`].
+    #[serde(deserialize_with = "read_format")]
     pub format: u32,
     /// The probabilities at which quantiles were computed.
     pub probabilities: Vec<f64>,

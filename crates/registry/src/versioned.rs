@@ -1,17 +1,13 @@
-//! Format versions of registry entries, alias changes and monitoring observations.
+//! Checksummed records: registry entries, alias changes and monitoring observations.
 //!
-//! Each of these files has a `format_version` key, and a file without one has version 1. The version belongs to the
-//! stored file only, so it does not appear in `-o json` output.
+//! The checksum and the format version belong to the stored file only, so they do not appear in `-o json` output.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sheaf_errors::ExecutionError;
+use sheaf_errors::record_format::{self, RECORD_FORMAT_VERSION};
 use sheaf_storage::json_store::JsonStore;
 use sheaf_storage::record_checksum;
-
-/// The version that this release writes, and the newest that it reads. Increase it when an older release would misread
-/// a file; adding an optional key does not require that.
-pub const RECORD_FORMAT_VERSION: u32 = 1;
 
 /// A record as it is stored, with the format version and the checksum of the file beside its own keys.
 #[derive(Serialize, Deserialize)]
@@ -32,42 +28,22 @@ impl<T> VersionedRecord<T> {
     }
 }
 
-/// The part of a file that is read first. It holds only the version, so that it parses even if the rest of a newer
-/// format does not.
-#[derive(Deserialize)]
-struct VersionHeader {
-    format_version: Option<u32>,
-    /// An alias file keeps its version under this key, because older releases take every other key for an alias.
-    #[serde(rename = "@change")]
-    change: Option<Box<VersionHeader>>,
-}
-
 /// Reads a versioned file. Returns `None` if it does not exist.
 ///
 /// # Errors
 /// Returns an error if the store fails, the file is corrupt, or it has a newer format than this release reads.
 pub async fn read_versioned<T: DeserializeOwned>(store: &JsonStore, name: &str) -> Result<Option<T>, ExecutionError> {
     let Some(bytes) = store.read_bytes(name).await? else { return Ok(None) };
-    parse_versioned(&bytes)
-        .map(Some)
-        .map_err(|reason| ExecutionError::internal(format!("read {}: {reason}", store.location(name))))
-}
-
-fn parse_versioned<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    if !record_checksum::is_intact(bytes) {
-        return Err("the file is corrupt: its content does not match its checksum; restore it from a backup, or remove its \
-                    `file_crc32` line if it was edited on purpose"
-            .to_owned());
+    let location = store.location(name);
+    if !record_checksum::is_intact(&bytes) {
+        // A newer format may compute its checksum differently.
+        record_format::check_version(&location, &bytes)?;
+        return Err(ExecutionError::internal(format!(
+            "read {location}: the file is corrupt: its content does not match its checksum; restore it from a backup, or remove \
+             its `file_crc32` line if it was edited on purpose"
+        )));
     }
-    let header: VersionHeader = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-    let version = header.change.map_or(header.format_version, |change| change.format_version).unwrap_or(1);
-    if version > RECORD_FORMAT_VERSION {
-        return Err(format!(
-            "the file has format version {version}, but this release of Sheaf reads versions up to {RECORD_FORMAT_VERSION}; \
-             upgrade Sheaf"
-        ));
-    }
-    serde_json::from_slice(bytes).map_err(|error| error.to_string())
+    record_format::decode(&location, &bytes).map(Some)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{ExecutionError, record_format};
 use sheaf_numeric::canonical_json::hash_bytes;
 
 use crate::json_store::JsonStore;
@@ -51,6 +51,20 @@ impl DocumentStore {
         let hash = hash_bytes(&bytes);
         self.put_bytes(&hash, bytes).await?;
         Ok(hash)
+    }
+
+    /// Like [`Self::put`], for a struct that has no format version of its own.
+    pub async fn put_record<T: Serialize>(&self, record: &T) -> Result<String, ExecutionError> {
+        let bytes = Bytes::from(record_format::encode(record)?);
+        let hash = hash_bytes(&bytes);
+        self.put_bytes(&hash, bytes).await?;
+        Ok(hash)
+    }
+
+    /// Reads a document of [`Self::put_record`]. Fails if it has a newer format.
+    pub async fn get_record<T: DeserializeOwned>(&self, hash: &str) -> Result<T, ExecutionError> {
+        let bytes = self.get_bytes(hash).await?;
+        record_format::decode(&format!("document {hash}"), &bytes)
     }
 
     /// Stores bytes under a hash that the caller computed. The document is complete in the store when this returns.

@@ -6,7 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{ExecutionError, record_format};
 
 use crate::error::DataError;
 use crate::stores::{ObjectEntry, StoreRegistry, is_remote};
@@ -27,12 +27,10 @@ impl JsonStore {
         join(&self.base, name)
     }
 
-    /// Reads and parses a JSON file. Returns `None` if it does not exist.
+    /// Reads and parses a JSON file. Returns `None` if it does not exist, and fails if it has a newer format.
     pub async fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, ExecutionError> {
         let Some(bytes) = self.read_bytes(name).await? else { return Ok(None) };
-        serde_json::from_slice(&bytes)
-            .map(Some)
-            .map_err(|e| ExecutionError::internal(format!("failed to parse {}: {e}", self.location(name))))
+        record_format::decode(&self.location(name), &bytes).map(Some)
     }
 
     /// Reads the raw bytes of a file. Returns `None` if it does not exist.
@@ -103,10 +101,9 @@ impl JsonStore {
     }
 }
 
-/// Serializes a value as indented JSON, with its checksum if it has a key for one.
+/// Serializes a value as indented JSON, with its format version, and with its checksum if it has a key for one.
 fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, ExecutionError> {
-    let mut file =
-        serde_json::to_vec_pretty(value).map_err(|e| ExecutionError::internal(format!("failed to serialize a record: {e}")))?;
+    let mut file = record_format::encode_pretty(value)?.into_bytes();
     record_checksum::fill_in(&mut file);
     Ok(file.into())
 }

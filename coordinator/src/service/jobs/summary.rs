@@ -141,6 +141,6 @@ pub async fn load_result_json(context: &CoordinatorContext, record: &JobRecord) 
     };
     let Some(hash) = hash else { return Ok(String::new()) };
     let store = tenancy::open_job_store(context, record).map_err(internal_status)?;
-    let result = store.documents.get(hash).await.map_err(internal_status)?;
+    let result = store.documents.get_record(hash).await.map_err(internal_status)?;
     Ok(serialize_result(&store, result))
 }

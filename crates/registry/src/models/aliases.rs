@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::ExecutionError;
 use sheaf_job::file::is_registry_name;
 
 use super::{ModelRegistry, RegistryError};
@@ -172,10 +173,14 @@ impl ModelRegistry {
     }
 
     async fn read_alias_file(&self, name: &str, number: u32) -> Result<AliasFile, RegistryError> {
-        // The first release's file has no format version, and any of its keys may be an alias.
         let file = alias_file(name, number);
-        let aliases = if number == 0 { self.store.read(&file).await? } else { read_versioned(&self.store, &file).await? };
-        Ok(aliases.unwrap_or_default())
+        if number > 0 {
+            return Ok(read_versioned(&self.store, &file).await?.unwrap_or_default());
+        }
+        // The first release's file has no format version, and any of its keys may be an alias.
+        let Some(bytes) = self.store.read_bytes(&file).await? else { return Ok(AliasFile::default()) };
+        let malformed = |error| ExecutionError::internal(format!("failed to parse {}: {error}", self.store.location(&file)));
+        Ok(serde_json::from_slice(&bytes).map_err(malformed)?)
     }
 }
 

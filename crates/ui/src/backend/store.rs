@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::http::StatusCode;
 use futures::StreamExt as _;
 use serde::Deserialize;
+use sheaf_errors::record_format;
 use sheaf_registry::job_history::{JobActivity, JobLabels, JobOverview, JobPage, JobSearch, activity_file, read_activity};
 use sheaf_registry::job_result::JobResult;
 use sheaf_registry::models::ModelRegistry;
@@ -94,9 +95,9 @@ impl LocalStore {
         Ulid::from_string(job).map_err(|_| job_not_found(job))?;
         let stored = read_activity(self.registry.json_store(), job).await?;
         let ((submitted_ms, roots), documents) = (self.read_roots(job).await?, self.registry.documents());
-        let spec: StoredSpec = documents.get(roots.documents.first().ok_or_else(|| job_not_found(job))?).await?;
+        let spec: StoredSpec = documents.get_record(roots.documents.first().ok_or_else(|| job_not_found(job))?).await?;
         let result: Option<JobResult> = match roots.documents.get(1) {
-            Some(hash) => Some(documents.get(hash).await?),
+            Some(hash) => Some(documents.get_record(hash).await?),
             None => None,
         };
         let mut activity = stored.unwrap_or_else(|| JobActivity {
@@ -127,9 +128,10 @@ impl LocalStore {
             let latest = files.iter().filter_map(|file| file.name.strip_suffix(".jsonl")?.parse::<u64>().ok()).max();
             bytes = store.read_bytes(&format!("jobs/{job}/logs/{}.jsonl", latest.unwrap_or(0))).await?;
         }
-        Ok(serde_json::Deserializer::from_slice(&bytes.unwrap_or_default())
-            .into_iter::<JobLogLine>()
-            .collect::<Result<_, _>>()?)
+        let bytes = bytes.unwrap_or_default();
+        let name = format!("the log of job {job}");
+        let lines = bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+        Ok(lines.map(|line| record_format::decode(&name, line)).collect::<Result<_, _>>()?)
     }
 }
 
