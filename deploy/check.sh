@@ -21,7 +21,10 @@ fail() { echo "deploy/check.sh: $*" >&2; exit 1; }
 install_tools() {
   command -v micromamba >/dev/null || fail "micromamba not found: it installs ${conda[*]} from conda-forge"
   command -v apt-get >/dev/null || fail "apt-get not found: it fetches promtool and the schema of cloud-init"
-  rm -rf "$tools"
+  [ ! -e "$tools" ] || [ -f "$tools/installed" ] || fail "$tools was not created by this script: choose another TOOLS"
+  rm -rf "$tools/conda" "$tools/python" "$tools/debian"
+  mkdir -p "$tools"
+  : >"$tools/installed"
   micromamba create --quiet --yes --prefix "$tools/conda" -c conda-forge "${conda[@]}"
   python3 -m venv "$tools/python"
   "$tools/python/bin/pip" install --quiet --disable-pip-version-check "${pypi[@]}"

@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use sheaf_errors::ExitReason;
+use sheaf_errors::{ExitReason, record_format};
 
 use crate::error::CommandError;
 
@@ -132,6 +132,11 @@ pub fn read(file: &Path) -> Result<ContextFile, CommandError> {
     }
     let text = std::fs::read_to_string(file)
         .map_err(|e| CommandError::new(ExitReason::Denied, format!("failed to read the context file {name}: {e}")))?;
+    // Read the version first, so that a newer file with unknown keys is not reported as one to remove.
+    if let Some(version) = serde_json::from_str::<serde_json::Value>(&text).ok().and_then(|file| file["version"].as_u64()) {
+        record_format::check_supported(&format!("the context file {name}"), version, 1)
+            .map_err(|error| CommandError::usage(error.message))?;
+    }
     let contexts: ContextFile = serde_json::from_str(&text)
         .map_err(|e| CommandError::usage(format!("the context file {name} is malformed: {e}; fix or remove it")))?;
     match contexts.version {
@@ -154,6 +159,7 @@ pub fn write(file: &Path, contexts: &ContextFile) -> Result<(), CommandError> {
 pub fn write_private(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
     use std::io::Write as _;
     let directory = file.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+    crate::atomic_file::check_replaceable(file)?;
     // `tempfile` creates files with mode 600.
     let mut temporary = tempfile::NamedTempFile::new_in(directory)?;
     temporary.write_all(bytes)?;

@@ -293,10 +293,7 @@ impl WorkerLauncher {
         // Hold the lock while writing, so that an older list never replaces a newer one.
         let pids = self.pids.lock().unwrap_or_else(PoisonError::into_inner);
         let lines: Vec<String> = pids.iter().flatten().map(u32::to_string).collect();
-        let temporary = file.with_extension("tmp");
-        std::fs::write(&temporary, lines.join("\n"))
-            .and_then(|()| std::fs::rename(&temporary, file))
-            .context("write the pid file")
+        crate::atomic_file::write_atomically(file, lines.join("\n").as_bytes()).context("write the pid file")
     }
 }
 

@@ -4,6 +4,7 @@
 //! lives in the coordinator, worker and serving crates.
 
 mod allocator;
+mod atomic_file;
 pub mod cli;
 pub mod command;
 pub mod connect;

@@ -17,7 +17,7 @@ use crate::stored_outcome::find_stored_outcome;
 use crate::tenancy;
 
 /// The start of the header line of every format.
-const MAGIC: &[u8] = b"sheaf backup ";
+pub const MAGIC: &[u8] = b"sheaf backup ";
 /// The rest of the header line of this format.
 const FORMAT: &[u8] = b"1\n";
 

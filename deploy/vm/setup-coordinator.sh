@@ -31,6 +31,9 @@ check_settings() {
 }
 
 install_certificates() {
+  if [ -f $tls/ca.pem ] && sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' "$1" | grep -qvxFf $tls/ca.pem; then
+    refuse "$pki has the key of another authority than $1; to change the authority, first move $pki and $tls away"
+  fi
   install -d -m 700 $pki $tls
   awk -v pki=$pki '/-----BEGIN/ { name = /PRIVATE KEY/ ? "ca.key" : "ca.pem" } name { print > (pki "/" name) }' "$1"
   set --

@@ -1,8 +1,11 @@
 //! Backup and restore of the coordinators' state: `sheaf cluster backup` and `sheaf cluster restore`.
 
+use std::io::Read as _;
+use std::path::Path;
+
 use serde_json::json;
 use sheaf_consensus::ConsensusError;
-use sheaf_coordinator::backup::{BackupError, UnfinishedJob, restore_backup, verify_backup};
+use sheaf_coordinator::backup::{BackupError, MAGIC, UnfinishedJob, restore_backup, verify_backup};
 use sheaf_errors::ExitReason;
 use sheaf_proto::v1;
 use sheaf_proto::v1::member_service_client::MemberServiceClient;
@@ -17,6 +20,7 @@ use crate::error::CommandError;
 
 /// Downloads a backup from the leader, verifies it, and writes it atomically.
 pub async fn backup(args: BackupArgs) -> Result<ExitReason, CommandError> {
+    check_destination(&args.file)?;
     let mut client = MemberServiceClient::new(connect_channel(&resolve_connection(&args.request.connect)?).await?);
     let (mut pieces, mut bytes) = (client.create_backup(v1::CreateBackupRequest {}).await?.into_inner(), Vec::new());
     while let Some(response) = pieces.message().await? {
@@ -37,6 +41,20 @@ pub async fn backup(args: BackupArgs) -> Result<ExitReason, CommandError> {
             let size = format::bytes(bytes.len() as u64);
             print(&format!("wrote {file} ({size}): {} jobs, up to log entry {}", summary.jobs, summary.last_index))
         }
+    }
+}
+
+/// Rejects an existing file that is neither empty nor a backup, such as the cluster file that `up` and `down` take.
+fn check_destination(path: &Path) -> Result<(), CommandError> {
+    let mut header = Vec::new();
+    if path.is_file() {
+        std::fs::File::open(path)
+            .and_then(|file| file.take(MAGIC.len() as u64).read_to_end(&mut header))
+            .map_err(|error| CommandError::usage(format!("failed to read {}: {error}", path.display())))?;
+    }
+    match MAGIC.starts_with(&header) {
+        true => Ok(()),
+        false => Err(CommandError::usage(format!("{} exists and is not a backup; choose another file", path.display()))),
     }
 }
 

@@ -206,6 +206,12 @@ pub(super) fn save_context(
     secret: &ClusterSecret,
     store_options: &StoreOptions,
 ) -> Result<(), CommandError> {
+    if contexts.contexts.get(LOCAL_CONTEXT).is_some_and(|saved| saved.tls.is_some() || saved.api_token.is_some()) {
+        super::print_warning(&format!(
+            "the context `{LOCAL_CONTEXT}` has other credentials and is kept; add one for {address} with `sheaf context add`"
+        ));
+        return Ok(());
+    }
     let allow = store_options.local_roots.iter().map(|root| root.to_string_lossy().into_owned()).collect();
     let secret = Some(secret.expose().to_owned());
     contexts.put(LOCAL_CONTEXT, ClusterContext { address: address.to_owned(), secret, allow, ..ClusterContext::default() })?;

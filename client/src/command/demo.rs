@@ -77,8 +77,14 @@ fn write_job(dataset: &DemoDataset, file: &Path) -> Result<(), CommandError> {
     let job = DEMO_JOBS.iter().find(|(name, _)| *name == dataset.name);
     let (_, job) =
         job.ok_or_else(|| CommandError::new(ExitReason::Failed, format!("no demo job for dataset {}", dataset.name)))?;
-    std::fs::write(file, job)
-        .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to write {}: {e}", file.display())))
+    let failed = |e| CommandError::new(ExitReason::Failed, format!("failed to write {}: {e}", file.display()));
+    if file.exists() && std::fs::read(file).map_err(failed)? != job.as_bytes() {
+        let mut names = (1..=u32::MAX).map(|number| file.with_extension(format!("{number}.yaml")));
+        let kept = names.find(|name| !name.exists()).expect("a directory has fewer files than there are numbers");
+        std::fs::rename(file, &kept).map_err(failed)?;
+        super::print_warning(&format!("{} differed from the demo's job, and is now {}", file.display(), kept.display()));
+    }
+    std::fs::write(file, job).map_err(failed)
 }
 
 /// Returns the commands to suggest after a successful demo.

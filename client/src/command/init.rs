@@ -86,7 +86,9 @@ pub async fn init(args: InitArgs) -> Result<ExitReason, CommandError> {
         print!("{text}");
         return Ok(ExitReason::Success);
     }
-    std::fs::write(&args.to, &text)
+    // The file may have appeared while the tables were inspected.
+    std::fs::File::create_new(&args.to)
+        .and_then(|mut file| file.write_all(text.as_bytes()))
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to write {}: {e}", args.to)))?;
     let required_roots = args.paths.iter().filter_map(|path| required_root(path, &args.to));
     let roots: String = required_roots.map(|root| format!(" --allow-root {root}")).collect();

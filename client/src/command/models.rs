@@ -1,10 +1,5 @@
 //! Model registry commands: `sheaf models list`, `show`, `card` and `export`.
 
-use std::fs::Permissions;
-use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
-
 use serde_json::{Value, json};
 use sheaf_dataflow::artifact::PythonProvenance;
 use sheaf_errors::{ExecutionError, ExitReason};
@@ -18,6 +13,7 @@ use sheaf_registry::profile::TrainingProfile;
 
 use super::target::CommandTarget;
 use super::{print, print_json, print_raw, print_warning};
+use crate::atomic_file::write_atomically;
 use crate::cli::{CardArgs, ExportArgs, ListArgs, OutputFormat, ShowArgs};
 use crate::error::CommandError;
 use crate::render::{OutputStyle, model_card, models_table};
@@ -193,18 +189,6 @@ async fn read_weights(target: &CommandTarget, record: &ModelRecord) -> Result<Ve
         )));
     };
     Ok(target.fetch_documents(record, [&module.weights]).await?.documents().get_bytes(&module.weights).await?.into())
-}
-
-/// Writes a file atomically, by renaming a temporary file in the same directory.
-fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut builder = tempfile::Builder::new();
-    // Use the default mode of new files, subject to the umask. Temporary files are otherwise private.
-    let mut file = builder.prefix(".sheaf-").permissions(Permissions::from_mode(0o666)).tempfile_in(directory)?;
-    file.write_all(bytes)?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    Ok(())
 }
 
 /// Returns a model record as JSON, with its metrics, row counts, algorithm and parameters at the top level.

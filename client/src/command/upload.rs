@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_errors::ExecutionError;
+use sheaf_storage::scratch::ScratchDir;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
-use tempfile::TempDir;
 
 use super::setup;
 use crate::error::CommandError;
@@ -14,7 +14,7 @@ pub struct PendingUpload {
     stores: StoreRegistry,
     /// The URL of the destination object.
     location: String,
-    temp_dir: TempDir,
+    temp_dir: ScratchDir,
 }
 
 impl PendingUpload {
@@ -27,8 +27,7 @@ impl PendingUpload {
         if location.ends_with('/') || path.as_ref().is_empty() {
             return Err(CommandError::usage(format!("--to {location}: expected a file, got a directory")));
         }
-        let temp_dir = TempDir::new()
-            .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create a temporary directory: {e}")))?;
+        let temp_dir = setup::create_scratch_dir("sheaf-result-")?;
         Ok(Some(Self { stores, location: location.to_owned(), temp_dir }))
     }
 

@@ -1,16 +1,15 @@
 //! The destination of a command's row output: standard output, or the file given with `--to`, which is committed
 //! atomically.
 
-use std::fs::Permissions;
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use sheaf_errors::ExitReason;
-use tempfile::NamedTempFile;
 
+use crate::atomic_file::PendingFile;
 use crate::error::CommandError;
 
 /// Size of the write buffer in bytes.
@@ -35,7 +34,7 @@ impl BrokenPipeFlag {
 
 enum Destination {
     Stdout(BufWriter<io::Stdout>),
-    File { path: PathBuf, file: BufWriter<NamedTempFile> },
+    File { file: BufWriter<File>, pending: PendingFile },
 }
 
 impl OutputSink {
@@ -57,13 +56,9 @@ impl OutputSink {
         if path.is_dir() {
             return Err(CommandError::usage(format!("--to {}: expected a file, got a directory", path.display())));
         }
-        let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let mut builder = tempfile::Builder::new();
-        // Use the default mode for new files, to which the umask applies.
-        let file =
-            builder.prefix(".sheaf-").permissions(Permissions::from_mode(0o666)).tempfile_in(directory).map_err(open_error)?;
+        let (pending, file) = PendingFile::create(path).map_err(open_error)?;
         let file = BufWriter::with_capacity(BUFFER_BYTES, file);
-        Ok(Self { destination: Destination::File { path: path.to_owned(), file }, broken_pipe: BrokenPipeFlag::default() })
+        Ok(Self { destination: Destination::File { file, pending }, broken_pipe: BrokenPipeFlag::default() })
     }
 
     /// Returns the broken-pipe flag, which remains usable after the sink has moved into a writer.
@@ -77,12 +72,11 @@ impl OutputSink {
             Err(_) if self.broken_pipe.is_closed() => return Ok(()),
             flushed => flushed.map_err(write_error)?,
         }
-        let Destination::File { path, file } = self.destination else { return Ok(()) };
+        let Destination::File { file, pending } = self.destination else { return Ok(()) };
         let file = file.into_inner().map_err(|e| write_error(e.into_error()))?;
-        file.as_file().sync_all().map_err(write_error)?;
-        file.persist(&path)
-            .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to write {}: {}", path.display(), e.error)))?;
-        Ok(())
+        pending
+            .commit(file)
+            .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to write {}: {e}", pending.path.display())))
     }
 
     /// Sets the broken-pipe flag if `result` is such an error, and returns `result` unchanged.
@@ -120,6 +114,8 @@ impl Write for OutputSink {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]
