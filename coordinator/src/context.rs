@@ -78,6 +78,8 @@ pub struct CoordinatorContext {
     pub checkpoint_interval: Duration,
     /// Whether the Raft log outlives the process. It does not in an embedded cluster.
     pub is_durable: bool,
+    /// The `id` in the cluster file, by which `sheaf cluster down` finds this cluster's jobs in the store.
+    pub cluster_id: Option<String>,
     /// The URL of the web UI that this process serves, for links to jobs.
     pub ui_url: Option<String>,
     /// Triggered when the coordinator steps down or shuts down: new requests are rejected and streams end.
@@ -228,7 +230,13 @@ impl CoordinatorContext {
 
     /// Records the documents that garbage collection must retain for a job.
     pub async fn write_gc_roots(&self, job: &JobId, documents: Vec<String>, ended: bool) -> Result<(), ExecutionError> {
-        self.registry.json_store().write(&format!("jobs/{job}/{ROOTS_FILE}"), &JobGcRoots { documents, finished: ended }).await
+        self.registry
+            .json_store()
+            .write(
+                &format!("jobs/{job}/{ROOTS_FILE}"),
+                &JobGcRoots { documents, finished: ended, cluster: self.cluster_id.clone() },
+            )
+            .await
     }
 
     /// Returns whether this coordinator has stepped down or is shutting down, which is final for this context.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{ExecutionError, ExecutionErrorKind, record_format};
 use sheaf_registry::models::{ModelRecord, ModelRegistry, rollback_stack, version_file};
 use sheaf_registry::observation;
 use sheaf_registry::versioned::{VersionedRecord, read_versioned};
@@ -20,8 +20,10 @@ use sheaf_storage::json_store::JsonStore;
 use sheaf_storage::retry;
 use sheaf_storage::stores::ObjectEntry;
 
+use crate::dead_jobs::{self, OUTPUTS_DIR, OutputAccess};
+
 const DAY: Duration = Duration::from_secs(86_400);
-/// Days without a write after which a `sheaf run` job is assumed to have been killed.
+/// Days without a write after which a `sheaf run` job on another machine is assumed to have been killed.
 const ASSUME_KILLED_AFTER_DAYS: u32 = 7;
 /// Days for which a coordinator remembers a job.
 ///
@@ -69,18 +71,31 @@ pub struct GcSummary {
     pub oldest_running_job: Option<String>,
 }
 
-/// Collects the garbage in a registry's store.
-pub async fn collect_garbage(registry: &ModelRegistry, policy: &RetentionPolicy) -> Result<GcSummary, ExecutionError> {
+/// Collects the garbage in a registry's store, and the files that its dead jobs have staged in their outputs.
+pub async fn collect_garbage(
+    registry: &ModelRegistry,
+    policy: &RetentionPolicy,
+    outputs: OutputAccess<'_>,
+) -> Result<GcSummary, ExecutionError> {
     let now_ms = sheaf_storage::timestamp::now_ns() / 1_000_000;
     let (reachable, in_use, summary) = Default::default();
     let horizon_ms = now_ms - policy.min_age.as_millis() as i64;
-    let mut collector =
-        GarbageCollector { registry, store: registry.json_store(), policy, now_ms, horizon_ms, reachable, in_use, summary };
+    let mut collector = GarbageCollector {
+        registry,
+        store: registry.json_store(),
+        policy,
+        outputs,
+        now_ms,
+        horizon_ms,
+        reachable,
+        in_use,
+        summary,
+    };
     collector.mark_trigger_references().await?;
     // Scan jobs before models. A job that finishes in between has published its model by the time models are scanned.
     let mut jobs = group_by_directory(collector.store.list("jobs").await?);
     // Ignore directories that Sheaf did not create.
-    jobs.retain(|job, _| ulid::Ulid::from_string(job).is_ok() || job.starts_with("import-"));
+    jobs.retain(|job, _| ulid::Ulid::from_string(job.strip_prefix("import-").unwrap_or(job)).is_ok());
     if let Some(job) = policy.abandoned.iter().find(|job| !jobs.contains_key(*job)) {
         return Err(ExecutionError::new(
             ExecutionErrorKind::Job,
@@ -104,6 +119,7 @@ struct GarbageCollector<'a> {
     registry: &'a ModelRegistry,
     store: &'a JsonStore,
     policy: &'a RetentionPolicy,
+    outputs: OutputAccess<'a>,
     now_ms: i64,
     /// Documents that were written at or after this time are retained.
     horizon_ms: i64,
@@ -145,10 +161,22 @@ impl GarbageCollector<'_> {
     async fn collect_job(&mut self, job: &String, files: &[ObjectEntry]) -> Result<(), ExecutionError> {
         let directory = format!("jobs/{job}");
         // Read in this order, because a job records its result as a root before it removes its running marker.
-        let running_marker: Option<RunningMarker> = self.store.read(&format!("{directory}/{RUNNING_FILE}")).await?;
-        let roots: Option<JobGcRoots> = self.store.read(&format!("{directory}/{ROOTS_FILE}")).await?;
+        let mut running_marker: Option<RunningMarker> = self.store.read(&format!("{directory}/{RUNNING_FILE}")).await?;
+        let has_process_ended = running_marker.as_ref().and_then(|marker| marker.process.as_ref()?.has_ended());
+        let mut roots: Option<JobGcRoots> = self.store.read(&format!("{directory}/{ROOTS_FILE}")).await?;
+        if has_process_ended == Some(true) {
+            if !self.policy.dry_run {
+                dead_jobs::end_job(self.store, job, "its process was killed").await?;
+            }
+            running_marker = None;
+            roots = roots.map(|roots| JobGcRoots { finished: true, ..roots });
+        } else if has_process_ended == Some(false) && self.policy.abandoned.contains(job) {
+            let message = format!("job {job} is still running on this machine; stop it before you abandon it");
+            return Err(ExecutionError::new(ExecutionErrorKind::Job, message));
+        }
         // A job that is not durable cannot resume, so a long time without writes means that its process was killed.
-        let is_killed = running_marker.as_ref().is_some_and(|running_marker| !running_marker.durable)
+        let is_killed = has_process_ended.is_none()
+            && running_marker.as_ref().is_some_and(|running_marker| !running_marker.durable)
             && self.all_older_than(files, DAY * ASSUME_KILLED_AFTER_DAYS);
         let is_abandoned = is_killed || self.policy.abandoned.contains(job);
         // A job of an older release has no roots file, so it may still be running if its files are recent.
@@ -157,11 +185,16 @@ impl GarbageCollector<'_> {
             && !self.all_older_than(files, DAY * JOB_HISTORY_DAYS);
         let is_unfinished = !is_abandoned
             && (running_marker.is_some() || is_recent_legacy_job || roots.as_ref().is_some_and(|roots| !roots.finished));
+        // A job is retained while its records are needed to find its staged files.
+        let has_staged_files = !is_unfinished
+            && !self.policy.dry_run
+            && files.iter().any(|file| file.name.starts_with(OUTPUTS_DIR))
+            && !dead_jobs::try_remove_staged_outputs(self.store, job, self.outputs).await;
+        let has_expired = !has_staged_files && self.policy.jobs.is_some_and(|age| self.all_older_than(files, age));
         // Remove a job that has ended, is not referenced, and was abandoned or has expired.
-        if !is_unfinished
-            && !self.in_use.contains(job)
-            && (is_abandoned || self.policy.jobs.is_some_and(|age| self.all_older_than(files, age)))
-        {
+        if !is_unfinished && !self.in_use.contains(job) && (is_abandoned || has_expired) {
+            // Ending the job has changed its files.
+            let files = if has_process_ended == Some(true) { self.store.list(&directory).await? } else { files.to_vec() };
             // Remove the roots file last. Without it, the directory would look like a job of an older release.
             for file in
                 files.iter().filter(|file| file.name != ROOTS_FILE).chain(files.iter().filter(|file| file.name == ROOTS_FILE))
@@ -185,7 +218,9 @@ impl GarbageCollector<'_> {
         // Mark the job's documents, and the hashes that they and its model record contain.
         let documents = roots.map(|roots| roots.documents).unwrap_or_default();
         for file in documents.iter().map(|hash| format!("objects/{hash}.json")).chain([format!("{directory}/model.json")]) {
-            let referenced = extract_hashes(&self.store.read_bytes(&file).await?.unwrap_or_default());
+            let bytes = self.store.read_bytes(&file).await?.unwrap_or_default();
+            record_format::check_version(&self.store.location(&file), &bytes)?;
+            let referenced = extract_hashes(&bytes);
             self.in_use.extend(referenced.iter().filter(|_| is_unfinished).cloned());
             self.reachable.extend(referenced);
         }

@@ -11,6 +11,7 @@ pub mod backup;
 pub mod clock;
 pub mod context;
 pub mod crash;
+pub mod dead_jobs;
 pub mod driver;
 mod evaluation_view;
 pub mod event_loop;

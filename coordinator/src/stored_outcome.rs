@@ -11,7 +11,7 @@ use crate::job_log;
 /// Returns the outcome of a job if the store shows that it has ended. `store` is that of the job's namespace.
 pub async fn find_stored_outcome(store: &JsonStore, job: &JobId) -> Result<Option<JobOutcome>, ExecutionError> {
     let roots: Option<JobGcRoots> = store.read(&format!("jobs/{job}/{ROOTS_FILE}")).await?;
-    let Some(JobGcRoots { documents, finished: true }) = roots else { return Ok(None) };
+    let Some(JobGcRoots { documents, finished: true, .. }) = roots else { return Ok(None) };
     // The first document is the request.
     let result = documents.into_iter().nth(1);
     let last_line = job_log::load_log(store, job).await?.pop().map(|line| line.text).unwrap_or_default();

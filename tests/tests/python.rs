@@ -114,6 +114,16 @@ fn scripts_and_subqueries_match_duckdb() {
 }
 
 #[test]
+fn files_of_mixed_writers_give_the_same_values_with_and_without_pruning() {
+    passes("test_mixed_tables");
+}
+
+#[test]
+fn guarded_operands_outer_aliases_and_unsigned_positions_match_duckdb() {
+    passes("test_sql_expressions");
+}
+
+#[test]
 fn row_positions_and_ordered_and_partitioned_output() {
     passes("test_row_order");
 }
@@ -199,6 +209,11 @@ fn boosting_adapts_to_the_table_and_ensembles_are_explained() {
 }
 
 #[test]
+fn boosting_defaults_have_no_cliffs_or_leaks() {
+    passes("test_boosting_robustness");
+}
+
+#[test]
 fn untidy_workbooks_and_old_parquet_files() {
     passes("test_real_files");
 }
@@ -226,6 +241,16 @@ fn spark_dialect_matches_recorded_answers() {
 #[test]
 fn pyspark_programs_run_unchanged() {
     passes_with(connect_python(), "test_pyspark");
+}
+
+#[test]
+fn pyspark_programs_delete_only_what_they_name() {
+    passes_with(connect_python(), "test_pyspark_data_safety");
+}
+
+#[test]
+fn the_package_replaces_only_its_own_files() {
+    passes("test_stored_files");
 }
 
 #[test]
@@ -291,6 +316,16 @@ fn models_are_promoted_exported_and_monitored() {
 #[test]
 fn predictions_keep_the_order_of_the_frame() {
     passes("test_prediction_order");
+}
+
+#[test]
+fn written_files_are_read_back_exactly() {
+    passes_with(connect_python(), "test_round_trips");
+}
+
+#[test]
+fn predictions_do_not_depend_on_other_rows() {
+    passes("test_row_independence");
 }
 
 #[test]
@@ -446,6 +481,11 @@ fn web_ui_api_matches_its_description() {
 #[test]
 fn provider_local_from_up_to_down() {
     passes("test_cluster_up");
+}
+
+#[test]
+fn only_dead_or_own_files_are_deleted() {
+    passes("test_deletion");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Cluster deployment: `sheaf cluster up` and `sheaf cluster down`.
 
+mod unfinished_jobs;
+
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -9,6 +11,7 @@ use sheaf_proto::v1;
 use sheaf_providers::{ClusterFile, ClusterHome, ManagedCluster};
 use sheaf_runtime::connect::FailoverOptions;
 
+use self::unfinished_jobs::{UnfinishedJobs, end_stored_jobs};
 use super::print;
 use crate::cli::{ConnectArgs, DownArgs, UpArgs};
 use crate::connect::{ClusterConnection, connect_with_options, env_var, resolve_connection};
@@ -41,15 +44,15 @@ pub async fn up(args: UpArgs) -> Result<ExitReason, CommandError> {
     if args.dry_run {
         return Ok(ExitReason::Success);
     }
-    let result = start_cluster(&cluster, &home, args.timeout).await;
+    let result = start_cluster(&cluster, &home, &args).await;
     if result.is_err() && ManagedCluster::open(&home)?.is_some() {
         print_progress(&format!("note: repeat this command to continue, or remove the cluster with `sheaf cluster down {name}`"));
     }
     result
 }
 
-async fn start_cluster(cluster: &ManagedCluster, home: &ClusterHome, timeout: Duration) -> Result<ExitReason, CommandError> {
-    let address = cluster.create(print_progress).await?;
+async fn start_cluster(cluster: &ManagedCluster, home: &ClusterHome, args: &UpArgs) -> Result<ExitReason, CommandError> {
+    let address = cluster.create(&args.file, print_progress).await?;
     let path = context::path(&env_var)?;
     let mut contexts = context::read(&path)?;
     let files = home.admin_files();
@@ -60,7 +63,7 @@ async fn start_cluster(cluster: &ManagedCluster, home: &ClusterHome, timeout: Du
     context::write(&path, &contexts)?;
     print_progress(&format!("waiting for {address}"));
     let connection = resolve_connection(&ConnectArgs { context: Some(home.name.clone()), ..ConnectArgs::default() })?;
-    wait_for_leader(&connection, timeout).await?;
+    wait_for_leader(&connection, args.timeout).await?;
     let link = home.restart_ui().await?;
     print(&format!("cluster `{}` is up, and is the current context\nweb UI: {link}", home.name))
 }
@@ -86,17 +89,37 @@ async fn call_leader(connection: &ClusterConnection) -> Result<(), CommandError>
 
 /// Removes a cluster, its context and its certificates. The store remains.
 pub async fn down(args: DownArgs) -> Result<ExitReason, CommandError> {
-    let home = select_cluster(args.cluster)?;
+    // A name has neither dots nor slashes.
+    let file_path = args.cluster.as_deref().filter(|argument| argument.contains(['.', '/'])).map(Path::new);
+    let file = file_path.map(ClusterFile::read).transpose()?;
+    let home = select_cluster(file.as_ref().map(ClusterFile::name).or(args.cluster.as_deref()))?;
     let name = &home.name;
     let _lock = home.lock()?;
     let cluster = ManagedCluster::open(&home)?
         .ok_or_else(|| CommandError::new(ExitReason::NotFound, format!("cluster `{name}` not found")))?;
+    if let Some((path, file)) = file_path.zip(file) {
+        cluster.check_described_by(path, &file)?;
+    } else if args.cluster.is_none() {
+        check_default_file(&cluster)?;
+    }
+    // No job may be cancelled for a removal that will be refused.
+    cluster.check_scope().await?;
+
     print_resources(&cluster, name)?;
+    let path = context::path(&env_var)?;
+    let has_context = context::read(&path)?.contexts.get(name).is_some_and(|saved| is_own_context(saved, &home));
+    let jobs = if has_context { UnfinishedJobs::connect(name).await? } else { None };
     if !args.yes {
         confirm_removal()?;
     }
+
+    let was_idle = match jobs {
+        Some(jobs) => jobs.cancel().await,
+        None => false,
+    };
     cluster.destroy(print_progress).await.inspect_err(|_| print_progress("note: resources may remain; repeat this command"))?;
-    let path = context::path(&env_var)?;
+    end_stored_jobs(&cluster, was_idle).await?;
+
     let mut contexts = context::read(&path)?;
     if contexts.contexts.get(name).is_some_and(|saved| is_own_context(saved, &home)) {
         contexts.remove(name)?;
@@ -106,13 +129,18 @@ pub async fn down(args: DownArgs) -> Result<ExitReason, CommandError> {
     print(&format!("removed cluster `{name}`; the store {} remains", cluster.store()))
 }
 
-/// Returns the cluster with a name or a cluster file, or else the only one.
-fn select_cluster(argument: Option<String>) -> Result<ClusterHome, CommandError> {
-    let name = match argument {
-        // A name has neither dots nor slashes.
-        Some(path) if path.contains(['.', '/']) => Some(ClusterFile::read(Path::new(&path))?.name().to_owned()),
-        name => name,
-    };
+/// Fails if `up` without an argument would mean another cluster here, so that `down` never undoes an `up` that was refused.
+fn check_default_file(cluster: &ManagedCluster) -> Result<(), CommandError> {
+    let path = Path::new("cluster.yaml");
+    if !path.exists() || cluster.was_created_from(path) {
+        return Ok(());
+    }
+    let file = ClusterFile::read(path).map_err(|error| CommandError::usage(format!("name the cluster to remove; {error}")))?;
+    Ok(cluster.check_described_by(path, &file)?)
+}
+
+/// Returns the cluster with a name, or else the only one.
+fn select_cluster(name: Option<&str>) -> Result<ClusterHome, CommandError> {
     let mut homes = ClusterHome::list(&find_config_directory()?)?;
     let known = Vec::from_iter(homes.iter().map(|home| home.name.as_str())).join(", ");
     match name {

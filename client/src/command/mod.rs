@@ -103,6 +103,7 @@ fn default_log_filter(command: &CliCommand) -> &'static str {
         // openraft logs every vote at `info`, and routine events of an election as warnings and errors. Sheaf logs the
         // changes of leader, unreachable members and the failure of the log itself.
         CliCommand::Worker(_) | CliCommand::Coordinator(_) | CliCommand::Serve(_) => "info,openraft=off",
+        CliCommand::Store(_) | CliCommand::Cluster(ClusterCommand::Down(_)) => "off,sheaf_coordinator::dead_jobs=warn",
         _ => "off",
     }
 }

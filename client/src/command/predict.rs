@@ -276,6 +276,7 @@ async fn predict_in_process(
     let mut job = request.job.clone();
     pin_now(&mut job, now_ns);
     let job_plan = plan(&job, execution, now_ns).await?;
+    job_plan.warnings.iter().for_each(|warning| progress.note(&format!("warning: {warning}")));
     // The token identifies this process's attempt to write the output.
     let token = format!("{}-{now_ns}", std::process::id());
     let target = request.output_target(token);
@@ -305,6 +306,8 @@ async fn predict_in_process(
     }
     let phase = progress.phase("score", Some(dataset.rows()), "rows");
     let mut output = target.open(&execution.stores).await?;
+    output.warnings.iter().for_each(|warning| progress.note(&format!("warning: {warning}")));
+    let warnings = [job_plan.warnings.as_slice(), &output.warnings].concat();
     let layout = output.plan_layout(compiled.schema()).await;
     let chunk_boundaries = file_boundaries(dataset.boundaries(), dataset.shard_count());
     // Merge the drift statistics along the same reduction tree as a cluster does, so that the results are identical.
@@ -345,7 +348,7 @@ async fn predict_in_process(
     let path = output.commit(files).await?;
     let mut result = JobResult {
         phases: Some(vec![PhaseDuration { name: "score".to_owned(), seconds: start.elapsed().as_secs_f64(), rows: None }]),
-        warnings: Some(job_plan.warnings.clone()),
+        warnings: Some(warnings),
         ..request.to_result(rows, path)
     };
     let observation = create_observation(monitor, drift_merger.total().flatten());

@@ -72,7 +72,8 @@ async fn clean_stores(context: &CoordinatorContext, retention: &RetentionPolicy)
     for store in tenancy::list_stores(context).await {
         let clean = async move {
             let store = store?;
-            let GcSummary { files, bytes, oldest_running_job, .. } = collect_garbage(&store.registry, retention).await?;
+            let access = |_: &str| Ok(context.execution.stores.clone());
+            let GcSummary { files, bytes, oldest_running_job, .. } = collect_garbage(&store.registry, retention, &access).await?;
             info!(namespace = store.namespace(), files, bytes, oldest_running_job, "store cleaned");
             Ok::<_, ExecutionError>(())
         };

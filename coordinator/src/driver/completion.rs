@@ -4,6 +4,7 @@
 //! Nothing is deleted before the end is committed, because the next leader would need it to resume the job.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::id::JobId;
@@ -19,10 +20,14 @@ use tracing::{error, info, warn};
 use super::DriverOutput;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
+use crate::dead_jobs::{self, INTERMEDIATE_DIRS, OUTPUTS_DIR};
 use crate::event_loop::{DriverStopReason, LoopInput};
 use crate::job_events::describe_end;
 use crate::job_log::{self, RUNNING_LOGS_DIR};
 use crate::{crash, job_activity, tenancy};
+
+/// The longest time by which the removal of staged files delays the end of a job, whose output may be unreachable.
+const STAGING_CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Completes a job with the given result. If the term ends before the job's end is committed, the next leader resumes
 /// the job.
@@ -60,8 +65,8 @@ pub(super) async fn complete_job(context: &CoordinatorContext, job: &JobId, end:
 
 /// Deletes the checkpoints and intermediate data of a job whose end is committed.
 async fn delete_temporary_files(context: &CoordinatorContext, job: &JobId) {
-    // The `exchange` directory holds the shuffle data of the job's queries.
-    for subdirectory in ["checkpoints", "prepared", "exchange"] {
+    remove_staged_outputs(context, job).await;
+    for subdirectory in INTERMEDIATE_DIRS {
         let directory = join(&context.store_root, &format!("jobs/{job}/{subdirectory}"));
         let result = retry::with_store_retries(|| context.execution.stores.delete_directory(&directory)).await;
         let result = result.map(drop).map_err(ExecutionError::from);
@@ -72,6 +77,18 @@ async fn delete_temporary_files(context: &CoordinatorContext, job: &JobId) {
     let result = release_gc_roots(context, job).await;
     let message = "could not mark the job as ended in the store; it counts as running until the coordinator restarts";
     context.warn_unless_term_ended(job, DiagnosticCode::RecordNotSaved, message, result).await;
+}
+
+/// Removes what earlier leaders and late tasks have staged for a job whose end is committed.
+async fn remove_staged_outputs(context: &CoordinatorContext, job: &JobId) {
+    // The context of a namespace's store may not allow its outputs, which were checked when the job was accepted.
+    let stores = context.unscoped().execution.stores.clone();
+    let access = |_: &str| Ok(stores.clone());
+    let removal = dead_jobs::remove_staged_outputs(context.registry.json_store(), &job.0, &access);
+    let result = tokio::time::timeout(STAGING_CLEANUP_TIMEOUT, removal).await.map_err(ExecutionError::internal);
+    if let Err(error) = result.flatten() {
+        info!(%job, %error, "any staged files of the job are left to the cleaning of the store");
+    }
 }
 
 /// Updates the garbage collection roots of a job whose end is logged, and removes its running marker.
@@ -125,7 +142,8 @@ async fn clean_up_store(context: &CoordinatorContext, ended_jobs: &BTreeSet<JobI
         let mut parts = object.rsplit_once("/jobs/")?.1.split('/');
         let (job, entry_name) = (JobId(parts.next()?.to_owned()), parts.next()?);
         // Clean an ended job if it still has temporary files or has no garbage collection roots.
-        ((matches!(entry_name, "prepared" | "exchange" | "checkpoints" | RUNNING_LOGS_DIR | RUNNING_FILE)
+        ((INTERMEDIATE_DIRS.contains(&entry_name)
+            || matches!(entry_name, OUTPUTS_DIR | RUNNING_LOGS_DIR | RUNNING_FILE)
             || !with_gc_roots.contains(job.0.as_str()))
             && ended_jobs.contains(&job))
         .then_some(job)
@@ -170,7 +188,7 @@ impl JobEnd {
             Err(DriverStopReason::Cancel) => return Ok(Self::new(JobOutcome::Cancelled, String::new())),
             Err(DriverStopReason::Fail(error)) => return Err(error),
         };
-        let document = context.documents.put(&result).await.map_err(|error| error.context("store the job's result"))?;
+        let document = context.documents.put_record(&result).await.map_err(|error| error.context("store the job's result"))?;
         let outcome = match violation {
             None => JobOutcome::Succeeded { result: document },
             Some(message) => {
@@ -184,7 +202,7 @@ impl JobEnd {
     pub(super) async fn from_outcome(context: &CoordinatorContext, outcome: JobOutcome) -> Result<Self, ExecutionError> {
         let result = match &outcome {
             JobOutcome::Succeeded { result } | JobOutcome::Failed { result: Some(result), .. } => {
-                crate::wire::serialize_result(context, context.documents.get(result).await?)
+                crate::wire::serialize_result(context, context.documents.get_record(result).await?)
             }
             JobOutcome::Failed { result: None, .. } | JobOutcome::Cancelled => String::new(),
         };

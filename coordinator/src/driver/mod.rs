@@ -67,6 +67,7 @@ use sheaf_registry::job_result::JobResult;
 use sheaf_registry::models::ModelId;
 use sheaf_requests::job_request::JobRequest;
 use sheaf_storage::gc_roots::{RUNNING_FILE, RunningMarker};
+use sheaf_storage::process_identity::ProcessIdentity;
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
@@ -199,11 +200,16 @@ impl JobDriver {
         if record.started.is_none() {
             tenancy::check_budget(&context).await?;
         }
-        context
-            .registry
-            .json_store()
-            .create(&format!("jobs/{job}/{RUNNING_FILE}"), &RunningMarker { durable: context.is_durable })
-            .await?;
+        let process = ProcessIdentity::current().filter(|_| !context.is_durable);
+        let marker = RunningMarker { durable: context.is_durable, cluster: context.cluster_id.clone(), process };
+        let marker_file = format!("jobs/{job}/{RUNNING_FILE}");
+        let store = context.registry.json_store();
+        // A job that was restored from a backup now belongs to this cluster.
+        if !store.create(&marker_file, &marker).await?
+            && store.read::<RunningMarker>(&marker_file).await?.is_none_or(|old| old.cluster != marker.cluster)
+        {
+            store.write(&marker_file, &marker).await?;
+        }
         context.propose(ClusterLogEntry::JobStarted { job: job.clone(), now: now() }).await?;
         let demand = spec.estimate.to_demand(spec.python_device.is_some());
         context.fleet.start_job(job.clone(), record.namespace.clone(), demand).await;
@@ -322,7 +328,7 @@ impl JobDriver {
         self.emit(WatchEvent::PhaseStarted(v1::PhaseStarted { phase: phase.to_owned(), detail: detail.to_owned() }));
         if let Some(document) = self.journal.document(self.phase_number) {
             let JournaledPhase { value, warnings: first_warning, timings, seconds } =
-                self.context.documents.get(document).await?;
+                self.context.documents.get_record(document).await?;
             // Restore the warnings and timings that the phase produced when it ran.
             first_warning.into_iter().for_each(|warning: String| self.warn(warning));
             self.timings.extend(timings);
@@ -349,7 +355,7 @@ impl JobDriver {
             self.open_phase.as_ref().ok_or_else(|| ExecutionError::internal("a phase was finished that was not entered"))?;
         let seconds = open.seconds();
         let (warnings, timings) = (self.warnings[open.first_warning..].to_vec(), self.timings[open.first_timing..].to_vec());
-        let document = self.context.documents.put(&JournaledPhase { value, warnings, timings, seconds }).await?;
+        let document = self.context.documents.put_record(&JournaledPhase { value, warnings, timings, seconds }).await?;
         let entry = ClusterLogEntry::PhaseFinished { job: self.job.clone(), number: self.phase_number, document, now: now() };
         self.context.propose(entry).await?;
         crash::crash_point("after-journal");

@@ -20,8 +20,8 @@ use sheaf_table_spec::{TableFormat, WriteMode};
 
 use super::{JobDriver, phases};
 use crate::aggregator_handle::StageOutput;
-use crate::crash;
 use crate::event_loop::FinishedStage;
+use crate::{crash, dead_jobs};
 
 /// The destination of an output.
 pub struct OutputDestination<'a> {
@@ -77,7 +77,7 @@ pub async fn write(
     };
     let committed = match driver.decided_document() {
         Some(document) => {
-            let commit: output::StagedCommit = driver.context.documents.get(document).await?;
+            let commit: output::StagedCommit = driver.context.documents.get_record(document).await?;
             destination.resume_commit(&stores, commit, driver.context.epoch).await?
         }
         // The log has no decision if it was restored, or if the job that this one retries made the commit.
@@ -107,11 +107,13 @@ async fn write_and_commit(
 ) -> Result<WrittenOutput, ExecutionError> {
     let (rows, schema) = choose_timestamp_unit(driver, dataset, rows).await?;
     let (stores, attempt) = (&driver.context.execution.stores, driver.context.epoch);
+    dead_jobs::record_output(&driver.context, driver.phase_number, destination).await?;
     let mut output = match driver.context.is_durable {
         true => destination.open_attempt(stores, attempt).await?,
         // No other leader can resume this job, so its files need not survive an interruption.
         false => destination.open(stores).await?,
     };
+    output.warnings.iter().for_each(|warning| driver.warn(warning));
     // A Delta Lake table requires its own file layout.
     let layout = match output.plan_layout(schema).await {
         Ok(layout) => layout,
@@ -145,7 +147,7 @@ async fn write_and_commit(
         return Err(ExecutionError::internal(format!("{rows} rows were written, but {} were prepared", dataset.rows())));
     }
     let commit = output::StagedCommit { attempt, files, layout };
-    let document = driver.context.documents.put(&commit).await?;
+    let document = driver.context.documents.put_record(&commit).await?;
     // If the term ends here, the decision may be logged nevertheless. The supervisor then leaves the files alone.
     driver.decide_commit(Some(document)).await?;
     let output = driver

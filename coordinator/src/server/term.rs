@@ -296,6 +296,7 @@ async fn start_leading(
         fleet,
         checkpoint_interval: options.checkpoint_interval,
         is_durable: !options.state_is_scratch,
+        cluster_id: options.fleet.autoscale.as_ref().and_then(|autoscale| autoscale.file.id.clone()),
         ui_url: options.ui_url.clone(),
         closing: Default::default(),
         scopes: Default::default(),

@@ -1,20 +1,22 @@
 //! Commits output as a new version of a Delta table.
 //!
 //! The files become visible in a single commit, and the rows that they replace stay in the table's history. A failed
-//! run removes its files. The files of a killed run are not part of the table; the run's next attempt or `VACUUM`
-//! removes them.
+//! run removes its files, and those of a dead run are removed as long as their directory has the flag [`UNCOMMITTED`].
+//! Without it, a request to the log may still be under way, so they are left to `VACUUM`.
 
 use std::collections::HashSet;
 
 use arrow::datatypes::SchemaRef;
-use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
 use sheaf_formats::delta::commit::{DeltaWriteOptions, NewDataFile};
 use sheaf_formats::delta::{DeltaLayout, write};
 use sheaf_storage::json_store::join;
 use sheaf_storage::retry;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 
-use crate::staging::{StagedCommit, StagedFile, remove_earlier_attempts, remove_empty_directories};
+use crate::lease::LEASES;
+use crate::staged_names::{reveal_files, staged_name};
+use crate::staging::{StagedCommit, StagedFile, remove_earlier_attempts, remove_empty_directories, remove_flag_file};
 use crate::target::{NOTHING_PUBLISHED, OutputTarget, SOLE_ATTEMPT, cannot_overwrite, check_no_table_log, with_outcome};
 
 /// A table version that is being written.
@@ -30,6 +32,10 @@ pub struct DeltaCommitter {
 
 /// The prefix of the subdirectory of the table to which an attempt of a job writes its files.
 const RUN_PREFIX: &str = "run-";
+
+/// A file in an attempt's directory that proves that no version of the table refers to the directory. The log alone
+/// cannot prove that, because its transactions may expire.
+const UNCOMMITTED: &str = "_uncommitted";
 
 fn write_options(target: &OutputTarget) -> DeltaWriteOptions {
     DeltaWriteOptions { run: target.run().to_owned(), writer: target.writer.clone(), mode: target.mode }
@@ -49,7 +55,7 @@ pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Resu
     }
     check_no_table_log(stores, &location, &existing).await?;
     let mut names = existing.iter().filter_map(|file| file.strip_prefix(&location)).map(|name| name.trim_start_matches('/'));
-    match names.all(|name| name.starts_with(RUN_PREFIX) && name.contains('/')) {
+    match names.all(|name| (name.starts_with(RUN_PREFIX) && name.contains('/')) || name.starts_with(LEASES)) {
         true => Ok(()),
         false => Err(cannot_overwrite(&location, "it contains files but is not a Delta table")),
     }
@@ -87,10 +93,32 @@ pub(super) async fn resume_commit(
     let committer =
         DeltaCommitter { layout: commit.layout.map(Box::new), ..DeltaCommitter::new(stores, target, commit.attempt)? };
     let names = committer.list_staged_names().await?;
-    match commit.files.iter().all(|file| names.contains(&file.name)) {
+    match commit.files.iter().all(|file| names.contains(&file.name) || names.contains(&staged_name(&file.name))) {
         true => committer.commit(commit.files).await.map(Some),
         false => Ok(None),
     }
+}
+
+/// Removes the directories of a dead job's attempts that have not begun to commit.
+pub(super) async fn remove_dead_job(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
+    let location = target.canonical_location(stores)?;
+    for name in retry::with_store_retries(|| stores.list_subdirectories(&location)).await? {
+        let staging = join(&location, &name);
+        let flag = join(&staging, UNCOMMITTED);
+        // A leader of an older release commits without removing the flag, so the log must agree.
+        if name.strip_prefix(RUN_PREFIX).and_then(|name| target.parse_attempt(name)).is_some()
+            && stores.size(&flag).await?.is_some_and(|bytes| bytes > 0)
+            && find_committed(stores, target).await?.is_none()
+        {
+            // The flag goes last, so that an interrupted removal is continued.
+            let mut files = stores.list(&staging).await?;
+            files.retain(|file| *file != flag);
+            stores.delete_all(files).await?;
+            stores.delete_directory(&staging).await?;
+            remove_empty_directories(stores, &staging).await;
+        }
+    }
+    Ok(())
 }
 
 impl DeltaCommitter {
@@ -115,7 +143,24 @@ impl DeltaCommitter {
         if attempt != SOLE_ATTEMPT && find_committed(stores, target).await?.is_none() {
             remove_earlier_attempts(stores, target, (&committer.location, RUN_PREFIX), attempt).await?;
         }
+        let flag = join(&committer.staging_directory(), UNCOMMITTED);
+        retry::with_store_retries(|| stores.put_atomic(&flag, "These files are not part of the table.\n".into())).await?;
         Ok(committer)
+    }
+
+    /// Gives local files their own names, and withdraws the permission to remove them.
+    async fn begin_commit(&self, files: &[StagedFile]) -> Result<(), ExecutionError> {
+        let staging = self.staging_directory();
+        let flag = join(&staging, UNCOMMITTED);
+        if is_remote(&staging) {
+            return Ok(retry::with_store_retries(|| remove_flag_file(&self.stores, &flag)).await?);
+        }
+
+        self.stores.delete(&flag).await?;
+        let names: Vec<String> = files.iter().map(|file| file.name.clone()).collect();
+        // This syncs the directory, and with it the removal of the flag.
+        reveal_files(&self.stores.resolve_local_path(&staging)?, &names)
+            .map_err(|error| ExecutionError::internal(format!("failed to rename the files in {staging}: {error}")))
     }
 
     /// Returns the layout of the files, or rejects rows that do not fit the table.
@@ -161,6 +206,7 @@ impl DeltaCommitter {
 
     /// Commits the files as a new table version and returns the table's location.
     pub(super) async fn commit(mut self, files: Vec<StagedFile>) -> Result<String, ExecutionError> {
+        self.begin_commit(&files).await.map_err(|error| with_outcome(error, NOTHING_PUBLISHED))?;
         let files = match self.describe_staged_files(files).await {
             Ok(files) => files,
             Err(staging_error) => {
@@ -205,12 +251,12 @@ impl DeltaCommitter {
             Ok(None) => {}
             Ok(Some(_)) => return,
             Err(error) => {
-                tracing::warn!(directory = staging, %error, "the files of a failed run are kept, because the Delta log cannot be read");
+                tracing::warn!(code = %DiagnosticCode::CleanupFailed, directory = staging, %error, "the files of a failed run are kept, because the Delta log cannot be read");
                 return;
             }
         }
         if let Err(error) = self.stores.delete_directory(&staging).await {
-            tracing::warn!(directory = staging, %error, "failed to remove the files of an uncommitted Delta version");
+            tracing::warn!(code = %DiagnosticCode::CleanupFailed, directory = staging, %error, "failed to remove the files of an uncommitted Delta version");
         }
         remove_empty_directories(&self.stores, &staging).await;
     }

@@ -6,7 +6,10 @@
 //! ```text
 //! .NAME.TOKEN.tmp/ATTEMPT/files   the staged files, and after the exchange the previous output
 //! .NAME.TOKEN.tmp/ATTEMPT/old     the previous output, between the two renames of a commit
+//! .NAME.TOKEN.tmp/lease           the lease of a job that cannot be resumed
 //! ```
+//!
+//! The new files get their own names just before the exchange, and the previous ones lose theirs just after it.
 //!
 //! Every step of a commit has a path inside the attempt's directory. A new leader renames that directory before it
 //! completes the commit, so any step that a deposed leader still takes fails.
@@ -17,17 +20,24 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
-use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind, record_format};
 use sheaf_storage::durable;
 use sheaf_storage::stores::StoreRegistry;
 
 use crate::contents::CommitPlan;
 use crate::lock::with_lock;
 use crate::marker::{MARKER, OutputMarker, is_marker};
+use crate::staged_names::{hide_files, is_task_file, list_files, locate_staged, reveal_files};
 use crate::staging::{PLAN_FILE, StagedCommit, StagedFile, TEMPORARY};
 use crate::target::{
     NOTHING_PUBLISHED, OutputTarget, SOLE_ATTEMPT, cannot_overwrite, check_no_table_log, denied_to_job_error, with_outcome,
 };
+
+/// The name of the lease in a run's directory.
+pub(super) const LEASE_FILE: &str = "lease";
+
+/// Files that other tools derive from a directory's content, and that are therefore replaced with it.
+const DERIVED_FILES: [&str; 5] = ["_SUCCESS", "_metadata", "_common_metadata", ".DS_Store", "Thumbs.db"];
 
 /// A local directory that is being written.
 #[derive(Debug)]
@@ -53,11 +63,25 @@ pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Resu
 /// Returns the location of the output if this run has already committed it.
 pub(super) fn find_committed(stores: &StoreRegistry, target: &OutputTarget) -> Result<Option<String>, ExecutionError> {
     let directory = stores.resolve_local_path(&target.location).map_err(denied_to_job_error)?;
-    Ok(has_run(&directory, target).then(|| directory.to_string_lossy().into_owned()))
+    Ok(has_run(&directory, target)?.then(|| directory.to_string_lossy().into_owned()))
 }
 
-fn has_run(directory: &Path, target: &OutputTarget) -> bool {
-    read_marker(&directory.join(MARKER)).is_some_and(|marker| marker.covers_run(target.run()))
+fn has_run(directory: &Path, target: &OutputTarget) -> Result<bool, ExecutionError> {
+    Ok(read_record::<OutputMarker>(&directory.join(MARKER))?.is_some_and(|marker| marker.covers_run(target.run())))
+}
+
+/// Removes the directory of a dead job. If the job died between its two renames, the previous output is put back.
+pub(super) async fn remove_dead_job(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
+    // A location that has no valid staging path, such as an allowed root, was never staged for.
+    let Ok(committer) = DirectoryCommitter::new(stores, target, u64::MAX) else { return Ok(()) };
+    committer.check_fence().await?;
+    for (_, attempt) in committer.list_attempts()?.into_iter().filter(|(number, _)| number.is_some()) {
+        let backup = attempt.join("old");
+        if backup.exists() && attempt.join("files").exists() && !committer.target.join(MARKER).exists() {
+            std::fs::rename(&backup, &committer.target).map_err(|e| io_error("restore the previous output from", &backup, &e))?;
+        }
+    }
+    committer.remove_attempts()
 }
 
 /// Takes over the directory of an earlier attempt and completes its commit. Returns `None` if its files are gone.
@@ -76,8 +100,8 @@ pub(super) async fn resume_commit(
     }
     let staging = committer.staging_directory();
     // After an exchange, the directory holds the previous output, whose files have the same names.
-    let is_exchanged = read_marker(&staging.join(MARKER)).is_some_and(|marker| marker.token != target.run());
-    match !is_exchanged && staging.is_dir() && commit.files.iter().all(|file| staging.join(&file.name).is_file()) {
+    let is_exchanged = read_record::<OutputMarker>(&staging.join(MARKER))?.is_some_and(|marker| marker.token != target.run());
+    match !is_exchanged && staging.is_dir() && commit.files.iter().all(|file| locate_staged(&staging, &file.name).is_file()) {
         true => committer.commit(&commit.files).await.map(Some),
         false => Ok(None),
     }
@@ -104,6 +128,10 @@ impl DirectoryCommitter {
     /// Checks the write fence of the stores, which the direct file system calls of this module bypass.
     async fn check_fence(&self) -> Result<(), ExecutionError> {
         Ok(self.stores.check_write_fence(&self.target.to_string_lossy()).await?)
+    }
+
+    pub(super) fn lease_file(&self) -> String {
+        self.run_directory.join(LEASE_FILE).to_string_lossy().into_owned()
     }
 
     fn attempt_directory(&self) -> PathBuf {
@@ -151,7 +179,10 @@ impl DirectoryCommitter {
 
     /// Removes the directories of this and all earlier attempts, and the files that an older release staged.
     fn remove_attempts(&self) -> Result<(), ExecutionError> {
-        for (number, path) in self.list_attempts()? {
+        let mut entries = self.list_attempts()?;
+        // The lease goes last, so that an interrupted removal is continued.
+        entries.sort_by_key(|(_, path)| path.ends_with(LEASE_FILE));
+        for (number, path) in entries {
             match number {
                 Some(number) if number > self.attempt => {}
                 // Rename first, so that a later leader cannot take over a directory that is being removed.
@@ -160,8 +191,12 @@ impl DirectoryCommitter {
                     remove_if_exists(&removed)?;
                     match std::fs::rename(&path, &removed) {
                         Err(error) if error.kind() != ErrorKind::NotFound => return Err(io_error("remove", &path, &error)),
-                        _ => remove_if_exists(&removed)?,
+                        _ => {}
                     }
+                    if let Err(error) = hide_files(&removed) {
+                        tracing::debug!(%error, "some files keep their names until they are deleted");
+                    }
+                    remove_if_exists(&removed)?;
                 }
                 None => remove_if_exists(&path)?,
             }
@@ -180,7 +215,7 @@ impl DirectoryCommitter {
         let (location, is_new) = (self.target.to_string_lossy().into_owned(), !self.target.exists());
         let commit = || async { self.check_fence().await.and_then(|()| self.move_into_place(files)) };
         if let Err(error) = with_lock(&self.stores, &location, (&self.output, self.attempt), commit).await.flatten()
-            && !has_run(&self.target, &self.output)
+            && !matches!(has_run(&self.target, &self.output), Ok(true))
         {
             if is_new && self.check_fence().await.is_ok() {
                 // The lock has created the directory. This fails, as intended, if another run has filled it.
@@ -194,25 +229,26 @@ impl DirectoryCommitter {
         durable::sync_parent(&self.target).map_err(not_synced)?;
         // An older release that was killed between its two renames left the previous output in the `old` directory.
         if let Err(error) = self.remove_attempts().and_then(|()| remove_if_exists(&self.run_directory.with_extension("old"))) {
-            tracing::warn!(directory = %self.run_directory.display(), %error, "failed to remove the previous output");
+            tracing::warn!(code = %DiagnosticCode::CleanupFailed, directory = %self.run_directory.display(), %error, "failed to remove the previous output");
         }
         Ok(location)
     }
 
     fn move_into_place(&self, files: &[StagedFile]) -> Result<(), ExecutionError> {
-        if has_run(&self.target, &self.output) {
+        if has_run(&self.target, &self.output)? {
             return Ok(());
         }
         // Check again, because the destination may have changed since the committer was opened.
         let replaced = check_replaceable(&self.target, &self.output.writer)?;
         let (staging, backup) = (self.staging_directory(), self.backup_directory());
         let names: Vec<String> = files.iter().map(|file| file.name.clone()).collect();
-        remove_stray_files(&staging, &names)?;
-        let marker = serde_json::to_vec_pretty(&OutputMarker::new(&self.output, (files, names), replaced));
+        let marker = OutputMarker::new(&self.output, (files, names), replaced);
         let temporary = staging.join(MARKER).with_extension("tmp");
-        std::fs::write(&temporary, marker.map_err(ExecutionError::internal)?)
+        std::fs::write(&temporary, record_format::encode_pretty(&marker)?)
             .and_then(|()| durable::rename_file(&temporary, &staging.join(MARKER)))
+            .and_then(|()| reveal_files(&staging, &marker.files))
             .map_err(|e| io_error("write", &staging, &e))?;
+        remove_stray_files(&staging, &marker.files)?;
         // The destination exists, because it holds the lock.
         match renameat_with(CWD, &staging, CWD, &self.target, RenameFlags::EXCHANGE) {
             Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => {}
@@ -237,10 +273,10 @@ impl DirectoryCommitter {
 
     fn remove_staged_files(&self) {
         let backup = self.backup_directory();
-        if backup.exists() && !has_run(&self.target, &self.output) {
-            tracing::warn!(directory = %backup.display(), "a commit failed, and the previous output remains in this directory");
+        if backup.exists() && !matches!(has_run(&self.target, &self.output), Ok(true)) {
+            tracing::warn!(code = %DiagnosticCode::CleanupFailed, directory = %backup.display(), "a commit failed, and the previous output remains in this directory");
         } else if let Err(error) = self.remove_attempts() {
-            tracing::warn!(directory = %self.run_directory.display(), %error, "failed to remove the staging directory");
+            tracing::warn!(code = %DiagnosticCode::CleanupFailed, directory = %self.run_directory.display(), %error, "failed to remove the staging directory");
         }
     }
 }
@@ -258,10 +294,10 @@ fn io_error(action: &str, path: &Path, error: &std::io::Error) -> ExecutionError
     ExecutionError::internal(format!("failed to {action} {}: {error}", path.display()))
 }
 
-/// Removes everything except `files` from the staging directory, such as the partial files of a killed worker. Fails if
-/// one of them is missing.
+/// Removes everything except `files` and the marker from the staging directory, such as the partial files of a killed
+/// worker. Fails if one of them is missing.
 fn remove_stray_files(staging: &Path, files: &[String]) -> Result<(), ExecutionError> {
-    let mut missing: BTreeSet<&str> = files.iter().map(String::as_str).collect();
+    let mut missing: BTreeSet<&str> = files.iter().map(String::as_str).chain([MARKER]).collect();
     let partitions: BTreeSet<&Path> = files.iter().flat_map(|file| Path::new(file).ancestors().skip(1)).collect();
     let mut directories = vec![PathBuf::new()];
     while let Some(directory) = directories.pop() {
@@ -289,15 +325,28 @@ fn staging_path(stores: &StoreRegistry, target: &Path, token: &str) -> Result<Pa
     let name = target.file_name().ok_or_else(invalid_target)?;
     let staging = target.with_file_name(format!(".{}.{token}.tmp", name.to_string_lossy()));
     // An allowed root cannot be replaced, because its siblings are outside the root.
-    stores.resolve_local_path(&staging.to_string_lossy()).map_err(|_| {
+    let resolved = stores.resolve_local_path(&staging.to_string_lossy()).map_err(|_| {
         let message =
             format!("cannot overwrite {}, because it is itself an allowed directory; choose a subdirectory", target.display());
         ExecutionError::new(ExecutionErrorKind::Job, message)
-    })
+    })?;
+    // The directory will be emptied, so it must not be a link to another one.
+    if resolved == staging { Ok(staging) } else { Err(invalid_target()) }
 }
 
-fn read_marker(file: &Path) -> Option<OutputMarker> {
-    std::fs::read(file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok())
+/// Returns the destination and the job of a path that has the form of a run's directory.
+pub(super) fn parse_staging_path(path: &Path) -> Option<(PathBuf, &str)> {
+    let (name, token) = path.file_name()?.to_str()?.strip_prefix('.')?.strip_suffix(".tmp")?.rsplit_once('.')?;
+    Some((path.with_file_name(name), token))
+}
+
+/// Reads a marker or a plan. Returns `None` if it does not exist.
+fn read_record<T: serde::de::DeserializeOwned>(file: &Path) -> Result<Option<T>, ExecutionError> {
+    match std::fs::read(file) {
+        Ok(bytes) => record_format::decode(&file.to_string_lossy(), &bytes).map(Some),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(error) => Err(io_error("read", file, &error)),
+    }
 }
 
 /// Removes a file, or a directory with its content.
@@ -309,29 +358,54 @@ fn remove_if_exists(path: &Path) -> Result<(), ExecutionError> {
     }
 }
 
-/// Returns the commit markers of a directory. Fails unless it is absent, is empty, or has markers that all name `writer`
-/// as the owner.
+/// Returns the commit markers of a directory. Fails unless they all name `writer` as the owner, and list all of its files.
 fn check_replaceable(target: &Path, writer: &str) -> Result<Vec<OutputMarker>, ExecutionError> {
-    let reject = |reason: String| Err(cannot_overwrite(&target.display().to_string(), &reason));
-    let names: Vec<_> = match std::fs::read_dir(target) {
-        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(e) => return reject(e.to_string()),
-        Ok(entries) => entries.filter_map(|entry| Some(entry.ok()?.file_name())).collect(),
-    };
-    let marker_names = names.iter().filter(|name| is_marker(&name.to_string_lossy()));
-    let mut markers: Vec<_> = marker_names.filter_map(|name| read_marker(&target.join(name))).collect();
-    // An interrupted append owns the files that it has put in place, but its run does not count as replaced.
-    for staging in std::fs::read_dir(target.join(TEMPORARY)).into_iter().flatten().flatten() {
-        let plan = std::fs::read(staging.path().join(PLAN_FILE))
-            .ok()
-            .and_then(|bytes| serde_json::from_slice::<CommitPlan>(&bytes).ok());
-        markers.extend(plan.map(|plan| OutputMarker { token: String::new(), ..plan.written }));
+    let reject = |reason: String| cannot_overwrite(&target.display().to_string(), &reason);
+    let mut suspect = None;
+    loop {
+        let names = list_files(target).map_err(|error| reject(error.to_string()))?;
+        let markers = read_markers(target, &names)?;
+        if let Some(other) = markers.iter().find(|marker| marker.writer != writer) {
+            return Err(reject(format!("it was written by `{}`", other.writer)));
+        }
+
+        let owned: BTreeSet<&String> = markers.iter().flat_map(|marker| &marker.files).collect();
+        let is_foreign = |name: &String| !owned.contains(name) && !is_disposable(name, !markers.is_empty());
+        let Some(foreign) = names.into_iter().filter(is_foreign).min() else { return Ok(markers) };
+        // Without the lock, a commit can come between the listing and the markers, so a file must be found twice.
+        if suspect.as_ref() == Some(&foreign) {
+            return Err(reject(format!("it contains files that this job did not write, such as {foreign}")));
+        }
+        suspect = Some(foreign);
     }
-    // Spark and Hadoop stage their files in `_temporary/0`.
-    let has_files = names.iter().any(|name| name != TEMPORARY) || target.join(TEMPORARY).join("0").exists();
-    match markers.iter().find(|marker| marker.writer != writer) {
-        Some(other) => reject(format!("it was written by `{}`", other.writer)),
-        None if markers.is_empty() && has_files => reject("it contains files that this job did not write".to_owned()),
-        None => Ok(markers),
+}
+
+/// Reads the markers among the files `names` of a directory, including those in commit plans.
+fn read_markers(target: &Path, names: &[String]) -> Result<Vec<OutputMarker>, ExecutionError> {
+    let mut markers = Vec::new();
+    for name in names {
+        if is_marker(name) {
+            markers.extend(read_record::<OutputMarker>(&target.join(name))?);
+        } else if Path::new(name).starts_with(TEMPORARY) && Path::new(name).ends_with(PLAN_FILE) {
+            // An interrupted append owns the files that it has put in place, but its run does not count as replaced.
+            let plan = read_record::<CommitPlan>(&target.join(name))?;
+            markers.extend(plan.map(|plan| OutputMarker { token: String::new(), ..plan.written }));
+        }
     }
+    Ok(markers)
+}
+
+/// Returns whether a file that no marker lists may be deleted with its directory.
+fn is_disposable(name: &str, has_marker: bool) -> bool {
+    if let Ok(staged) = Path::new(name).strip_prefix(TEMPORARY) {
+        // Spark and Hadoop stage their files in `_temporary/0`.
+        return !staged.starts_with("0");
+    }
+    let file = name.rsplit('/').next().unwrap_or(name);
+    // An interrupted write of a marker leaves `NAME#1`.
+    let is_own = is_marker(name.split('#').next().unwrap_or(name)) || is_task_file(file);
+    let is_sidecar = file.starts_with("._") || file.starts_with(".nfs") || (file.starts_with('.') && file.ends_with(".crc"));
+    // `sheaf.spark` adds its own marker after each commit.
+    let is_pyspark_marker = matches!(name, ".sheaf-table-v1" | ".sheaf-files-v1");
+    has_marker && (is_own || is_pyspark_marker || is_sidecar || DERIVED_FILES.contains(&file))
 }

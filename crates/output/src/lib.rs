@@ -10,13 +10,17 @@
 //! makes too.
 //!
 //! The commits of different runs to one location are serialized: by the log of a Delta table, and otherwise by `lock`.
+//! `cleanup` removes the staged files of dead jobs.
 
+mod cleanup;
 mod contents;
 mod delta;
 mod directory;
+mod lease;
 mod lock;
 mod marker;
 mod objects;
+mod staged_names;
 mod staging;
 mod target;
 
@@ -30,15 +34,50 @@ use sheaf_table_spec::{TableFormat, WriteMode};
 
 use self::delta::DeltaCommitter;
 use self::directory::DirectoryCommitter;
+use self::lease::LeaseRenewal;
 pub use self::marker::{MARKER, OutputMarker};
 use self::objects::ObjectCommitter;
+pub use self::staged_names::staged_name;
 pub use self::staging::{StagedCommit, StagedFile, stage_upload};
 pub use self::target::OutputTarget;
 use self::target::{SOLE_ATTEMPT, denied_to_job_error};
 
 /// An output that is being written and has not been committed yet.
 #[derive(Debug)]
-pub enum OutputCommitter {
+pub struct OutputCommitter {
+    protocol: ProtocolCommitter,
+    /// The lease of a job that cannot be resumed.
+    lease: Option<StagingLease>,
+    /// Warnings for the user about files that other jobs have left at the location.
+    pub warnings: Vec<String>,
+}
+
+/// A lease that this process holds.
+#[derive(Debug)]
+struct StagingLease {
+    stores: StoreRegistry,
+    target: OutputTarget,
+    renewal: LeaseRenewal,
+    /// Whether the output is a local directory that was created for the lease.
+    is_new_directory: bool,
+}
+
+impl StagingLease {
+    /// Removes a lease inside the output. One in a staging directory is removed with that.
+    async fn release(self) {
+        drop(self.renewal);
+        if let Err(error) = self.target.release_lease(&self.stores).await {
+            tracing::info!(%error, "a staging lease is left to the next job");
+        } else if self.is_new_directory {
+            // This fails, as intended, if anything was committed.
+            let _ = self.stores.resolve_local_path(&self.target.location).map(std::fs::remove_dir);
+        }
+    }
+}
+
+/// The committer of each protocol.
+#[derive(Debug)]
+enum ProtocolCommitter {
     /// A local directory that is replaced by a rename.
     Directory(DirectoryCommitter),
     /// Files that are put in place one by one, in an object store or for an append.
@@ -106,11 +145,27 @@ impl OutputTarget {
     ///
     /// The files of earlier attempts are removed, so none of them may have a commit that can still be completed.
     pub async fn open_attempt(&self, stores: &StoreRegistry, attempt: u64) -> Result<OutputCommitter, ExecutionError> {
-        Ok(match self.commit_protocol(stores).await? {
-            CommitProtocol::Directory => OutputCommitter::Directory(DirectoryCommitter::open(stores, self, attempt).await?),
-            CommitProtocol::Objects => OutputCommitter::Objects(ObjectCommitter::open(stores, self, attempt).await?),
-            CommitProtocol::Delta => OutputCommitter::Delta(DeltaCommitter::open(stores, self, attempt).await?),
-        })
+        let protocol = self.commit_protocol(stores).await?;
+        let location = self.canonical_location(stores)?;
+        let warnings = Box::pin(cleanup::remove_dead_jobs(stores, &location, &self.token)).await;
+
+        let is_new_directory = stores.resolve_local_path(&location).is_ok_and(|directory| !directory.exists());
+        let protocol = match protocol {
+            CommitProtocol::Directory => ProtocolCommitter::Directory(DirectoryCommitter::open(stores, self, attempt).await?),
+            CommitProtocol::Objects => ProtocolCommitter::Objects(ObjectCommitter::open(stores, self, attempt).await?),
+            CommitProtocol::Delta => ProtocolCommitter::Delta(DeltaCommitter::open(stores, self, attempt).await?),
+        };
+        if attempt != SOLE_ATTEMPT {
+            return Ok(OutputCommitter { protocol, lease: None, warnings });
+        }
+
+        let file = match &protocol {
+            ProtocolCommitter::Directory(directory) => directory.lease_file(),
+            ProtocolCommitter::Objects(_) | ProtocolCommitter::Delta(_) => self.lease_file(stores)?,
+        };
+        let renewal = lease::acquire(stores, self, file).await?;
+        let lease = StagingLease { stores: stores.clone(), target: self.clone(), renewal, is_new_directory };
+        Ok(OutputCommitter { protocol, lease: Some(lease), warnings })
     }
 
     /// Completes the commit of an earlier attempt, however far it got, and returns the location of the output.
@@ -144,44 +199,51 @@ impl OutputCommitter {
     /// Returns the layout that the files must have if the output is a Delta table. Fails if the schema does not fit the
     /// table.
     pub async fn plan_layout(&mut self, schema: SchemaRef) -> Result<Option<DeltaLayout>, ExecutionError> {
-        match self {
-            Self::Delta(committer) => committer.plan_layout(schema).await.map(Some),
-            Self::Directory(_) | Self::Objects(_) => Ok(None),
+        match &mut self.protocol {
+            ProtocolCommitter::Delta(committer) => committer.plan_layout(schema).await.map(Some),
+            ProtocolCommitter::Directory(_) | ProtocolCommitter::Objects(_) => Ok(None),
         }
     }
 
-    /// Returns the staging directory, to which workers write the files.
+    /// Returns the staging directory, to which workers write the files. On a local disk, they use [`staged_name`].
     pub fn staging_directory(&self) -> String {
-        match self {
-            Self::Directory(directory) => directory.staging_directory().to_string_lossy().into_owned(),
-            Self::Objects(objects) => objects.staging_directory(),
-            Self::Delta(committer) => committer.staging_directory(),
+        match &self.protocol {
+            ProtocolCommitter::Directory(directory) => directory.staging_directory().to_string_lossy().into_owned(),
+            ProtocolCommitter::Objects(objects) => objects.staging_directory(),
+            ProtocolCommitter::Delta(committer) => committer.staging_directory(),
         }
     }
 
     /// Returns the start of the files' final locations, if workers must stage them with [`stage_upload`].
     pub fn upload_prefix(&self) -> Option<String> {
-        match self {
-            Self::Objects(objects) => objects.upload_prefix(),
-            Self::Directory(_) | Self::Delta(_) => None,
+        match &self.protocol {
+            ProtocolCommitter::Objects(objects) => objects.upload_prefix(),
+            ProtocolCommitter::Directory(_) | ProtocolCommitter::Delta(_) => None,
         }
     }
 
     /// Commits the files and returns their location. An error says what has been published.
     pub async fn commit(self, files: Vec<StagedFile>) -> Result<String, ExecutionError> {
-        match self {
-            Self::Directory(directory) => directory.commit(&files).await,
-            Self::Objects(objects) => objects.commit(&files).await,
-            Self::Delta(committer) => committer.commit(files).await,
+        let result = match self.protocol {
+            ProtocolCommitter::Directory(directory) => directory.commit(&files).await,
+            ProtocolCommitter::Objects(objects) => objects.commit(&files).await,
+            ProtocolCommitter::Delta(committer) => committer.commit(files).await,
+        };
+        if let Some(lease) = self.lease {
+            lease.release().await;
         }
+        result
     }
 
     /// Removes the staged files after a failure.
     pub async fn discard(self) {
-        match self {
-            Self::Directory(directory) => directory.discard().await,
-            Self::Objects(objects) => objects.discard().await,
-            Self::Delta(committer) => committer.discard().await,
+        match self.protocol {
+            ProtocolCommitter::Directory(directory) => directory.discard().await,
+            ProtocolCommitter::Objects(objects) => objects.discard().await,
+            ProtocolCommitter::Delta(committer) => committer.discard().await,
+        }
+        if let Some(lease) = self.lease {
+            lease.release().await;
         }
     }
 }

@@ -18,7 +18,7 @@ use sheaf_storage::stores::StoreRegistry;
 use sheaf_storage::timestamp::now_ns;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::staging::{TEMPORARY, remove_empty_directories};
+use crate::staging::{TEMPORARY, remove_empty_directories, remove_flag_file};
 use crate::target::OutputTarget;
 
 /// The time after which the lock of a dead process is removed.
@@ -77,13 +77,8 @@ impl CommitLock<'_> {
         self.stores.put_atomic(&join(&self.directory, &self.own_name()), now_ns().to_string().into()).await
     }
 
-    /// Removes a claim. If the store does not allow deletions, it empties the file, which has the same meaning.
     async fn remove(&self, name: &str) -> Result<(), DataError> {
-        let file = join(&self.directory, name);
-        match self.stores.delete(&file).await {
-            Err(_) => self.stores.put_atomic(&file, Default::default()).await,
-            Ok(()) => Ok(()),
-        }
+        remove_flag_file(self.stores, &join(&self.directory, name)).await
     }
 
     async fn list_claims(&self) -> Result<Vec<String>, DataError> {

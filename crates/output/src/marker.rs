@@ -14,7 +14,7 @@ const MAX_REPLACED_RUNS: usize = 1000;
 
 /// Returns whether a file is a commit marker: `_sheaf.json` from an overwrite, or `_sheaf-RUN.json` from an append.
 pub(crate) fn is_marker(name: &str) -> bool {
-    name.starts_with("_sheaf") && name.ends_with(".json") && !name.contains('/')
+    name == MARKER || (name.starts_with("_sheaf-") && name.ends_with(".json") && !name.contains('/'))
 }
 
 pub(crate) fn marker_name(target: &OutputTarget) -> String {

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::join_all;
-use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
 use sheaf_formats::hive_paths::parse_partition_segments;
 use sheaf_storage::durable;
 use sheaf_storage::error::DataError;
@@ -23,6 +23,7 @@ use sheaf_table_spec::WriteMode;
 use crate::contents::{CommitPlan, OutputContents};
 use crate::lock::with_lock;
 use crate::marker::{MARKER, OutputMarker, marker_name};
+use crate::staged_names::{locate_staged, staged_name};
 use crate::staging::{self, CONCURRENT_REQUESTS, PLAN_FILE, StagedCommit, StagedFile, TEMPORARY, write_json};
 use crate::target::{NOTHING_PUBLISHED, OutputTarget, check_no_table_log, with_outcome};
 
@@ -266,7 +267,8 @@ impl ObjectCommitter {
         let conflict =
             |reason: &str| Err(ExecutionError::new(ExecutionErrorKind::Data, format!("cannot commit to {location}: {reason}")));
         let is_staged = |file: &StagedFile| {
-            contents.files.contains_key(&join(&self.staging_path(), &file.entry_name()))
+            let names = [file.entry_name(), staged_name(&file.name)];
+            names.iter().any(|name| contents.files.contains_key(&join(&self.staging_path(), name)))
                 && file.upload.is_some() == is_remote(location)
         };
         if !files.iter().all(is_staged) {
@@ -305,7 +307,8 @@ impl ObjectCommitter {
     async fn publish_file(&self, file: &StagedFile, name: &str, plan: &CommitPlan) -> Result<(), ExecutionError> {
         let location = join(&self.location, name);
         let Some(upload) = &file.upload else {
-            let staged = self.stores.resolve_local_path(&join(&self.staging_directory(), &file.name))?;
+            let staged = locate_staged(Path::new(&self.staging_directory()), &file.name);
+            let staged = self.stores.resolve_local_path(&staged.to_string_lossy())?;
             let target = self.stores.resolve_local_path(&location)?;
             self.stores.check_write_fence(&location).await?;
             let created = target.parent().map_or(Ok(()), durable::create_directories);
@@ -375,7 +378,7 @@ impl ObjectCommitter {
         if let Err(error) = staging::remove_staging(&self.stores, staging, completed).await
             && self.stores.check_write_fence(staging).await.is_ok()
         {
-            tracing::warn!(directory = staging, %error, "failed to remove the staging directory");
+            tracing::warn!(code = %DiagnosticCode::CleanupFailed, directory = staging, %error, "failed to remove the staging directory");
         }
     }
 
@@ -385,7 +388,9 @@ impl ObjectCommitter {
         match staging::has_plan(&self.stores, &staging).await {
             Ok(false) => self.clean_up(&staging, &[]).await,
             Ok(true) => {}
-            Err(error) => tracing::warn!(directory = staging, %error, "failed to remove the staging directory"),
+            Err(error) => {
+                tracing::warn!(code = %DiagnosticCode::CleanupFailed, directory = staging, %error, "failed to remove the staging directory")
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{ExecutionError, record_format};
 use sheaf_formats::delta::{DeltaLayout, FileDescription};
 use sheaf_storage::error::DataError;
 use sheaf_storage::json_store::join;
@@ -174,21 +174,27 @@ fn remove_empty_tree(directory: &Path) {
     let _ = std::fs::remove_dir(directory);
 }
 
-/// Reads a JSON file. Returns `None` if it does not exist.
+/// Removes a file whose existence has a meaning. If the store does not allow deletions, it empties the file instead.
+pub(crate) async fn remove_flag_file(stores: &StoreRegistry, file: &str) -> Result<(), DataError> {
+    match stores.delete(file).await {
+        Err(_) => stores.put_atomic(file, Default::default()).await,
+        Ok(()) => Ok(()),
+    }
+}
+
+/// Reads a JSON file. Returns `None` if it does not exist, and fails if it has a newer format.
 pub(crate) async fn read_json<T: serde::de::DeserializeOwned>(
     stores: &StoreRegistry,
     location: &str,
 ) -> Result<Option<T>, ExecutionError> {
     match with_store_retries(|| stores.get(location)).await {
-        Ok(bytes) => serde_json::from_slice(&bytes)
-            .map(Some)
-            .map_err(|e| ExecutionError::internal(format!("failed to parse {location}: {e}"))),
+        Ok(bytes) => record_format::decode(location, &bytes).map(Some),
         Err(DataError::NotFound { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
 
 pub(crate) async fn write_json<T: Serialize>(stores: &StoreRegistry, location: &str, value: &T) -> Result<(), ExecutionError> {
-    let bytes = serde_json::to_vec_pretty(value).map_err(ExecutionError::internal)?;
+    let bytes = record_format::encode_pretty(value)?;
     Ok(with_store_retries(|| stores.put_atomic(location, bytes.clone().into())).await?)
 }

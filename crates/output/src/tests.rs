@@ -1,5 +1,6 @@
 //! Tests of the output commit protocols: overwrite, append, and recovery after a crash.
 
+mod dead_jobs;
 mod mock_store;
 mod model;
 mod real_servers;
@@ -35,7 +36,7 @@ async fn write(target: &OutputTarget, output: OutputCommitter, text: &str, files
     let staging = output.staging_directory();
     std::fs::create_dir_all(&staging).unwrap();
     for name in &names {
-        std::fs::write(Path::new(&staging).join(name), text).unwrap();
+        std::fs::write(Path::new(&staging).join(staged_name(name)), text).unwrap();
     }
     assert!(staging.contains(&target.token));
     output.commit(names.into_iter().map(|name| StagedFile { name, rows: 1, ..StagedFile::default() }).collect()).await
@@ -47,7 +48,8 @@ async fn write_to(folder: &Path, target: &OutputTarget, text: &str, files: usize
 
 /// Opens the object store committer on a local directory, so that it can be tested without an object store.
 async fn objects(folder: &Path, target: &OutputTarget) -> Result<OutputCommitter, ExecutionError> {
-    Ok(OutputCommitter::Objects(ObjectCommitter::open(&stores(folder), target, SOLE_ATTEMPT).await?))
+    let protocol = ProtocolCommitter::Objects(ObjectCommitter::open(&stores(folder), target, SOLE_ATTEMPT).await?);
+    Ok(OutputCommitter { protocol, lease: None, warnings: Vec::new() })
 }
 
 /// Returns the name and content of each data file in `to`, ignoring names that start with an underscore.
@@ -225,7 +227,7 @@ async fn a_former_leader_does_not_remove_the_files_that_its_successor_committed(
     assert!(next.commit(vec![staged]).await.unwrap_err().message.contains("run-2/part-00000.parquet not found"));
 }
 
-/// Stages one file in an attempt, and returns the commit that a leader would record.
+/// Stages one file in an attempt under its own name, as 0.4 did, and returns the commit that a leader would record.
 async fn stage(stores: &StoreRegistry, target: &OutputTarget, attempt: u64, text: &str) -> (OutputCommitter, StagedCommit) {
     let output = target.open_attempt(stores, attempt).await.unwrap();
     std::fs::create_dir_all(output.staging_directory()).unwrap();

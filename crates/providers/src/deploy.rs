@@ -52,6 +52,12 @@ impl ManagedCluster {
             // The last characters of a ULID are random.
             None => Some(format!("sheaf-{}-{}", home.name, ulid::Ulid::new().to_string()[18..].to_lowercase())),
         };
+        for location in &file.allow {
+            ensure(
+                !resolve_links(Path::new(location)).starts_with(resolve_links(&home.directory)),
+                format!("the allowed location {location} is in a directory that `down` deletes"),
+            )?;
+        }
         let cluster = Self::new(home, file, record)?;
         cluster.deployer.validate(&cluster.plan)?;
         Ok(cluster)
@@ -60,6 +66,52 @@ impl ManagedCluster {
     /// Returns the cluster that is saved in `home`, if there is one.
     pub fn open(home: &ClusterHome) -> Result<Option<Self>, ProviderError> {
         home.read_record()?.map(|record| Self::new(home, record.file.clone(), Some(record))).transpose()
+    }
+
+    /// Returns the ID that marks the cluster's resources and jobs.
+    pub fn id(&self) -> &str {
+        &self.plan.id
+    }
+
+    /// Returns whether only the cluster file knows the server of the store, so that its URL alone leads to another one.
+    pub fn has_own_endpoint(&self) -> bool {
+        self.plan.file.aws.endpoint.is_some()
+    }
+
+    fn source(&self) -> Option<&str> {
+        self.record.as_ref()?.source.as_deref()
+    }
+
+    /// Returns whether `up` last applied the file at `path`, which may have been edited since.
+    pub fn was_created_from(&self, path: &Path) -> bool {
+        self.source() == Some(&identify_source(path))
+    }
+
+    /// Fails unless the file that was read from `path` describes this cluster. Its name proves nothing, because most files
+    /// have the default one.
+    pub fn check_described_by(&self, path: &Path, file: &ClusterFile) -> Result<(), ProviderError> {
+        let saved = &self.plan.file;
+        let place_keys = [
+            ("name", saved.name() == file.name()),
+            ("id", file.id.is_none() || saved.id == file.id),
+            ("coordinators.host", saved.coordinators.host == file.coordinators.host),
+            ("kubernetes.context", saved.kubernetes.context == file.kubernetes.context),
+            ("kubernetes.namespace", saved.kubernetes.namespace == file.kubernetes.namespace),
+            ("aws.region", saved.aws.region == file.aws.region),
+        ];
+        let is_copy = ClusterFile { id: saved.id.clone(), ..file.clone() } == *saved;
+        let other_key = compare_fixed_keys(saved, file).into_iter().chain(place_keys).find(|(_, is_same)| !is_same);
+        let difference = match (other_key, self.source()) {
+            (Some((key, _)), _) => format!("has another `{key}`"),
+            (None, Some(source)) if !is_copy && !self.was_created_from(path) => format!("has the settings of {source}"),
+            (None, _) => return Ok(()),
+        };
+        let name = saved.name();
+        Err(ProviderError::Invalid(format!(
+            "{} does not describe the cluster `{name}`, which {difference}; nothing was removed; if you mean that cluster, run \
+             `sheaf cluster down {name}`",
+            path.display()
+        )))
     }
 
     /// Returns the location of the store.
@@ -86,14 +138,22 @@ impl ManagedCluster {
         self.plan.highest_hourly_cost()
     }
 
-    /// Creates what is missing, and returns the coordinators' addresses for clients on this machine.
-    pub async fn create(&self, progress: ProgressCallback) -> Result<String, ProviderError> {
+    /// Creates what is missing, and returns the coordinators' addresses for clients on this machine. `path` is that of
+    /// the cluster file.
+    pub async fn create(&self, path: &Path, progress: ProgressCallback) -> Result<String, ProviderError> {
         let scope = self.check_scope().await?;
         let is_changed = self.record.as_ref().is_none_or(|record| record.file != self.plan.file);
         if is_changed {
             self.deployer.check_access(&self.plan).await?;
-            self.plan.home.write_record(&ClusterRecord { scope, file: self.plan.file.clone() })?;
+            if let Some(source) = self.source().filter(|_| !self.was_created_from(path)) {
+                progress(&format!("warning: this changes the cluster of {source}; a second cluster needs another `name`"));
+            }
         }
+        self.plan.home.write_record(&ClusterRecord {
+            scope,
+            file: self.plan.file.clone(),
+            source: Some(identify_source(path)),
+        })?;
         progress(&format!("the cluster's ID is {}", self.plan.id));
         self.plan.home.ensure_certificates()?;
         self.deployer.create(&self.plan, progress).await
@@ -110,7 +170,7 @@ impl ManagedCluster {
     }
 
     /// Returns the scope of the current credentials. In another one, `down` would find nothing and report success.
-    async fn check_scope(&self) -> Result<String, ProviderError> {
+    pub async fn check_scope(&self) -> Result<String, ProviderError> {
         let scope = self.deployer.find_scope(&self.plan).await?;
         if let Some(record) = &self.record {
             ensure(
@@ -122,17 +182,25 @@ impl ManagedCluster {
     }
 }
 
-/// Rejects the changes that would abandon resources or the Raft group.
-fn check_update(old: &ClusterFile, new: &ClusterFile) -> Result<(), ProviderError> {
-    let keys = [
+fn identify_source(path: &Path) -> String {
+    resolve_links(path).components().as_path().display().to_string()
+}
+
+/// Returns the keys that an update cannot change, each with whether two files agree on it.
+fn compare_fixed_keys(old: &ClusterFile, new: &ClusterFile) -> [(&'static str, bool); 6] {
+    [
         ("provider", old.provider == new.provider),
         ("store", old.store.as_deref().map(Path::new) == new.store.as_deref().map(Path::new)),
         ("coordinators.count", old.coordinators.count == new.coordinators.count),
         ("coordinators.port", old.coordinators.port == new.coordinators.port),
         ("local.directory", old.local == new.local),
         ("aws.subnets", old.aws.subnets == new.aws.subnets),
-    ];
-    for (key, is_same) in keys {
+    ]
+}
+
+/// Rejects the changes that would abandon resources or the Raft group.
+fn check_update(old: &ClusterFile, new: &ClusterFile) -> Result<(), ProviderError> {
+    for (key, is_same) in compare_fixed_keys(old, new) {
         let name = new.name();
         ensure(
             is_same,

@@ -25,7 +25,7 @@ use sheaf_dataflow::reader::ShardReader;
 use sheaf_errors::ExecutionError;
 use sheaf_formats::delta::{DeltaLayout, NanColumns, PartitionBuffer};
 use sheaf_formats::encoding;
-use sheaf_output::{StagedFile, stage_upload};
+use sheaf_output::{StagedFile, stage_upload, staged_name};
 use sheaf_statistics::drift::DriftCounts;
 use sheaf_storage::documents::join;
 use sheaf_storage::scratch::ScratchDir;
@@ -144,7 +144,7 @@ impl TemporaryFile {
         };
         // No two attempts share a file, not even in one process.
         let attempt = ATTEMPTS.fetch_add(1, Ordering::Relaxed);
-        Self(directory.join(name).with_extension(format!("{}-{attempt}.tmp", std::process::id())))
+        Self(directory.join(staged_name(name)).with_extension(format!("{}-{attempt}.tmp", std::process::id())))
     }
 
     fn rename(&self, target: &Path) -> Result<(), ExecutionError> {
@@ -223,7 +223,7 @@ impl<'a> ChunkWriter<'a> {
         let delta = delta.map_err(|e| ExecutionError::internal(format!("compute the statistics of a file: {e}")))?;
         let mut upload = None;
         match self.destination {
-            ChunkDestination::Directory(directory) => temporary.rename(&directory.join(&name))?,
+            ChunkDestination::Directory(directory) => temporary.rename(&directory.join(staged_name(&name)))?,
             ChunkDestination::Store { stores, location, upload_prefix: Some(prefix), .. } => {
                 upload = Some(stage_upload(stores, (location, prefix), &name, &temporary.0).await?);
             }
@@ -288,7 +288,7 @@ mod tests {
         files.extend(futures::executor::block_on(write(1, rows.slice(10_000, 10_000))));
         assert!(files.len() > 2 && files.is_sorted_by_key(|file| &file.name), "{files:?}");
         let mut batches = Vec::new();
-        for file in files.iter().map(|file| File::open(directory.path().join(&file.name)).unwrap()) {
+        for file in files.iter().map(|file| File::open(directory.path().join(staged_name(&file.name))).unwrap()) {
             assert!(file.metadata().unwrap().len() < 30_000);
             batches
                 .extend(parquet::arrow::arrow_reader::ParquetRecordBatchReader::try_new(file, 1000).unwrap().map(Result::unwrap));

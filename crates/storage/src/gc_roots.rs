@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::ExecutionError;
 
 use crate::json_store::JsonStore;
+use crate::process_identity::ProcessIdentity;
 
 /// The name of the [`JobGcRoots`] file in a job's directory.
 pub const ROOTS_FILE: &str = "needs.json";
@@ -38,6 +39,9 @@ pub struct JobGcRoots {
     /// Whether the job has finished.
     #[serde(rename = "ended")]
     pub finished: bool,
+    /// The ID of the cluster that accepted the job, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
 }
 
 /// Marks a job as running.
@@ -45,6 +49,12 @@ pub struct JobGcRoots {
 pub struct RunningMarker {
     /// Whether the job resumes when its coordinator restarts, however much later that is.
     pub durable: bool,
+    /// The ID of the cluster that runs the job, if it has one. After a restore, another cluster has accepted the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    /// The process with which a job dies if it is not durable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process: Option<ProcessIdentity>,
 }
 
 /// Waits until the GC markers that currently exist are gone, and removes those that time out.

@@ -12,6 +12,7 @@ pub mod fence;
 pub mod gc_roots;
 pub mod json_store;
 pub mod pin;
+pub mod process_identity;
 pub mod read_transform;
 pub mod record_checksum;
 pub mod retry;

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::path::Path;
 
 use parquet::file::metadata::ParquetMetaDataReader;
-use sheaf_errors::ExitReason;
-use sheaf_output::{MARKER, OutputMarker, OutputTarget, StagedFile};
+use sheaf_errors::{ExitReason, record_format};
+use sheaf_output::{MARKER, OutputMarker, OutputTarget, StagedFile, staged_name};
 use sheaf_proto::v1;
 use sheaf_requests::job_request::{JobRequest, PredictRequest};
 use sheaf_requests::transfer::check_relative_path;
@@ -69,6 +69,7 @@ impl RemoteCluster {
         progress: &ProgressReporter,
     ) -> Result<String, CommandError> {
         let output = target.open(stores).await?;
+        output.warnings.iter().for_each(|warning| print_warning(warning));
         let staging = output.staging_directory();
         let staged = tokio::select! {
             staged = self.stage_download(id, Path::new(&staging), progress) => staged,
@@ -95,12 +96,13 @@ impl RemoteCluster {
         };
         let mut marker = Vec::new();
         self.copy_download(id, MARKER, &mut marker).await?;
+        record_format::check_version("the commit marker of the predictions", &marker)?;
         let marker: OutputMarker = parse_response(marker)?;
         sheaf_storage::durable::create_directories(staging).map_err(|e| failed(&e))?;
         let (phase, mut staged) = (progress.phase("download", Some(marker.rows), "rows"), Vec::new());
         for name in marker.files {
             check_relative_path(&name)?;
-            let mut file = File::create_new(staging.join(&name)).map_err(|e| failed(&e))?;
+            let mut file = File::create_new(staging.join(staged_name(&name))).map_err(|e| failed(&e))?;
             self.copy_download(id, &name, &mut file).await?;
             file.sync_all().map_err(|e| failed(&e))?;
             let footer = ParquetMetaDataReader::new().parse_and_finish(&file).map_err(|e| failed(&e))?;

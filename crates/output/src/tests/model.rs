@@ -17,13 +17,13 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
 use sheaf_errors::ExecutionError;
 use sheaf_storage::error::FenceError;
 use sheaf_storage::fence::WriteFence;
-use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry};
+use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry, is_remote};
 use sheaf_table_spec::{TableFormat, WriteMode};
 use tokio::sync::Notify;
 
 use super::mock_store::{RequestFault, StoreState, start_mock_store};
 use crate::target::NOTHING_PUBLISHED;
-use crate::{OutputTarget, StagedCommit, StagedFile, stage_upload};
+use crate::{OutputTarget, StagedCommit, StagedFile, stage_upload, staged_name};
 
 const FORMATS: [Option<TableFormat>; 2] = [None, Some(TableFormat::Delta)];
 const REQUEST_FAULTS: [RequestFault; 4] =
@@ -167,7 +167,10 @@ impl CommitWorkload {
                 .map(|layout| layout.describe_file(rows.schema_ref(), &footer, &Default::default(), size).unwrap());
             let upload = match output.upload_prefix() {
                 Some(prefix) => Some(stage_upload(stores, (&staging, &prefix), &name, file.path()).await?),
-                None => stores.put_file(&format!("{staging}/{name}"), file.path()).await.map(|()| None)?,
+                None => {
+                    let name = if is_remote(&staging) { name.clone() } else { staged_name(&name) };
+                    stores.put_file(&format!("{staging}/{name}"), file.path()).await.map(|()| None)?
+                }
             };
             files.push(StagedFile { name, rows: 1, delta, upload });
         }

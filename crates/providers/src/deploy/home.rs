@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::record_format;
 use sheaf_runtime::auth::PeerRole;
 use sheaf_runtime::pki::{CA_CERTIFICATE, CertificateAuthority, CertificateSpec, write_atomically};
 use sheaf_runtime::tls::TlsFiles;
@@ -25,6 +26,9 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 pub(super) struct ClusterRecord {
     pub(super) scope: String,
     pub(super) file: ClusterFile,
+    /// The path of the file that `up` last applied. Older releases did not record it.
+    #[serde(default)]
+    pub(super) source: Option<String>,
 }
 
 /// The directory `clusters/NAME` in the user's configuration directory.
@@ -85,16 +89,15 @@ impl ClusterHome {
 
     pub(super) fn read_record(&self) -> Result<Option<ClusterRecord>, ProviderError> {
         let path = self.directory.join(RECORD_FILE);
-        let record =
-            std::fs::read(&path).and_then(|bytes| serde_json::from_slice::<ClusterRecord>(&bytes).map_err(std::io::Error::from));
-        match record {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            result => result.map(Some).map_err(file_error("read", &path)),
-        }
+        let bytes = match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            result => result.map_err(file_error("read", &path))?,
+        };
+        record_format::decode(&path.to_string_lossy(), &bytes).map(Some).map_err(|error| ProviderError::Invalid(error.message))
     }
 
     pub(super) fn write_record(&self, record: &ClusterRecord) -> Result<(), ProviderError> {
-        let text = serde_json::to_string_pretty(record)?;
+        let text = record_format::encode_pretty(record).map_err(|error| ProviderError::Invalid(error.message))?;
         Ok(write_atomically(&self.directory.join(RECORD_FILE), 0o600, &text)?)
     }
 

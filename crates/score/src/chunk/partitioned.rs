@@ -12,7 +12,7 @@ use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_errors::ExecutionError;
 use sheaf_formats::delta::{PartitionBuffer, PartitionFile};
-use sheaf_output::{StagedFile, stage_upload};
+use sheaf_output::{StagedFile, stage_upload, staged_name};
 use sheaf_storage::documents::join;
 use sheaf_storage::{durable, retry};
 
@@ -77,7 +77,7 @@ async fn stage_file(destination: &ChunkDestination, name: String, file: Partitio
             write_locally()?;
             let partition = directory.join(&file.directories);
             durable::create_directories(&partition).map_err(|e| disk_error(&partition, e))?;
-            temporary.rename(&partition.join(&name))?;
+            temporary.rename(&partition.join(staged_name(&name)))?;
         }
         ChunkDestination::Store { stores, location, upload_prefix: Some(prefix), .. } => {
             write_locally()?;
