@@ -103,6 +103,20 @@ class Workbooks(FormatCase):
         self.assertIn("--skip", self.error("data schema report.xlsx --sheet Q1.é+x"))
         self.assertIn("`first`", self.error("data schema report.xlsx --sheet missing"))
 
+    def test_a_preamble_of_labels_and_values_gets_a_warning(self):
+        preamble = [["Customer:", "Acme"], ["Week:", 12], []]
+        for table in ([["item", "n", "price"], ["a", 1, 2.5]], [["item", "n"], ["a", 1]], [list("abc"), list("xyz")]):
+            self.save("orders.xlsx", rows=preamble + table)
+            self.assertIn("set `skip: 3`", self.sheaf("data head orders.xlsx").stderr.decode())
+
+    def test_dates_as_text_and_beside_a_zero(self):
+        days = [datetime.date(2024, 1, 30), datetime.date(2024, 7, 2)]
+        rows = [[day, day, f"{day:%d.%m.%Y}", f"{day:%d/%m/%Y}"] for day in days]
+        self.save("days.xlsx", rows=[list("abcd"), *rows, [datetime.time(0), 0]])
+        found, warnings = self.query("SELECT * FROM t ORDER BY a", "days.xlsx")
+        self.assertEqual(found, [dict.fromkeys("abcd", day) for day in [*days, None]])
+        self.assertIn("the date column `a` holds 0 in row 4", warnings)
+
     def test_a_distant_cell_needs_little_memory(self):
         book = openpyxl.Workbook()
         book.active["A1"], book.active["XFD1048576"] = "a", 7

@@ -391,27 +391,32 @@ pub fn default_shard_rows(schema: &SchemaRef) -> u32 {
 
 /// Returns the read options of each table that a job's planned dataset reads. Unused tables are left out.
 pub fn table_read_options(specs: &[TableSpec], dataset: &Dataset) -> Vec<TableReadOptions> {
-    let describe = |name: &str, format: TableFormat, csv: Option<&CsvOptions>, columns: &[ColumnSpec]| TableReadOptions {
-        name: name.to_owned(),
-        rules: match specs.iter().find(|table| table.name == name) {
-            // The table was parsed strictly, so record the first version of the rules even if the job would use a newer
-            // one.
-            Some(_) if csv.is_some_and(|csv| !csv.lenient) => ReadRules::FIRST,
-            table => table.map_or(ReadRules::NEWEST, |table| table.rules),
-        },
-        format,
-        csv: csv.map(ResolvedCsvOptions::resolve),
-        columns: columns.iter().map(|column| ColumnSpec::new(column.name.clone(), column.kind.clone())).collect(),
+    let describe = |name: &str, format: TableFormat, csv: Option<&CsvOptions>, columns: &[ColumnSpec], files: &[PinnedFile]| {
+        TableReadOptions {
+            name: name.to_owned(),
+            rules: match specs.iter().find(|table| table.name == name) {
+                // The table was parsed strictly, so record the first version of the rules even if the job would use a newer
+                // one.
+                Some(_) if csv.is_some_and(|csv| !csv.lenient) => ReadRules::FIRST,
+                table => table.map_or(ReadRules::NEWEST, |table| table.rules),
+            },
+            format,
+            csv: csv.map(ResolvedCsvOptions::resolve),
+            dates: files.first().and_then(|file| file.decoding.as_ref()?.dates),
+            columns: columns.iter().map(|column| ColumnSpec::new(column.name.clone(), column.kind.clone())).collect(),
+        }
     };
     match &dataset.source {
-        DatasetSource::Query(tables) => {
-            tables.iter().map(|table| describe(&table.name, table.storage_format(), table.csv.as_ref(), &table.columns)).collect()
-        }
+        DatasetSource::Query(tables) => tables
+            .iter()
+            .map(|table| describe(&table.name, table.storage_format(), table.csv.as_ref(), &table.columns, &table.files))
+            .collect(),
         source => vec![describe(
             &dataset.table,
             source.format().unwrap_or(TableFormat::Parquet),
             source.csv_options(),
             &dataset.table_columns,
+            &dataset.files,
         )],
     }
 }

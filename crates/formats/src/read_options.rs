@@ -24,6 +24,9 @@ pub struct TableReadOptions {
     /// The CSV options, or `None` for other formats.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub csv: Option<ResolvedCsvOptions>,
+    /// The order of day and month that was inferred for JSON files or workbooks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dates: Option<DateOrder>,
     /// The columns of the files in order, with their declared or inferred types.
     pub columns: Vec<ColumnSpec>,
 }
@@ -90,17 +93,17 @@ impl ResolvedCsvOptions {
         CsvOptions { decimal, thousands, points, dates, null, lenient, ..CsvOptions::default() }
     }
 
-    /// Returns the options for reading another file of the same table, combined with those that the job gives.
-    ///
-    /// The dialect (delimiter, quotes) is detected again if the rules allow it. The number format and the date order
-    /// stay those of training.
-    fn options_for_new_file(&self, job_options: &CsvOptions, rules: ReadRules) -> CsvOptions {
-        if !rules.detects_options() {
-            let null = self.null.iter().filter(|text| !text.is_empty()).cloned().collect();
-            return CsvOptions { delimiter: Some(self.delimiter), header: self.header, null, ..CsvOptions::default() };
-        }
-        let points = self.decimal_point_columns.clone();
-        CsvOptions { decimal: self.decimal, thousands: self.thousands, points, dates: self.dates, ..job_options.clone() }
+    /// Returns the options for reading another file under the first version of the rules, which detect nothing.
+    fn legacy_options(&self) -> CsvOptions {
+        let null = self.null.iter().filter(|text| !text.is_empty()).cloned().collect();
+        CsvOptions { delimiter: Some(self.delimiter), header: self.header, null, ..CsvOptions::default() }
+    }
+
+    /// Returns the options that decide the ambiguous values of another file, or `None` if they are the usual ones.
+    fn presumed_options(&self) -> Option<CsvOptions> {
+        let Self { decimal, thousands, decimal_point_columns: points, dates, escape, .. } = self.clone();
+        let options = CsvOptions { decimal, thousands, points, dates, escape, ..CsvOptions::default() };
+        (options != CsvOptions::default()).then_some(CsvOptions { delimiter: Some(self.delimiter), ..options })
     }
 }
 
@@ -133,8 +136,12 @@ pub fn apply_training_read_options(tables: &mut [TableSpec], training_options: &
 fn apply_read_options(table: &mut TableSpec, options: &TableReadOptions) {
     table.rules = options.rules;
     table.types = options.columns.iter().map(|c| (c.name.clone(), c.kind.clone())).collect::<BTreeMap<_, _>>();
-    if let Some(csv) = &options.csv {
-        table.csv = csv.options_for_new_file(&table.csv, options.rules);
+    match &options.csv {
+        Some(csv) if !options.rules.detects_options() => table.csv = csv.legacy_options(),
+        Some(csv) => table.training_csv = csv.presumed_options().map(Box::new),
+        None => {
+            table.training_csv = options.dates.map(|order| Box::new(CsvOptions { dates: Some(order), ..CsvOptions::default() }))
+        }
     }
 }
 
@@ -162,11 +169,11 @@ mod tests {
             CsvOptions { delimiter: Some('\t'), ..CsvOptions::default() },
         ];
         for options in cases {
-            assert_eq!(ResolvedCsvOptions::resolve(&options).options_for_new_file(&plain, ReadRules::FIRST), options);
+            assert_eq!(ResolvedCsvOptions::resolve(&options).legacy_options(), options);
         }
         let detected = CsvOptions { delimiter: Some(';'), decimal: Some(','), lenient: true, ..CsvOptions::default() };
-        let job_options = CsvOptions { null: vec!["x".into()], ..CsvOptions::default() };
-        let new_file_options = ResolvedCsvOptions::resolve(&detected).options_for_new_file(&job_options, ReadRules::NEWEST);
-        assert_eq!(new_file_options, CsvOptions { decimal: Some(','), ..job_options });
+        let presumed = ResolvedCsvOptions::resolve(&detected).presumed_options();
+        assert_eq!(presumed, Some(CsvOptions { lenient: false, ..detected }));
+        assert_eq!(ResolvedCsvOptions::resolve(&plain).presumed_options(), None);
     }
 }

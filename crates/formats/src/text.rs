@@ -18,8 +18,12 @@ mod float_parser;
 mod header;
 mod inference_tasks;
 mod magic_bytes;
+mod merged_rows;
 mod nested_json;
 mod parsed_columns;
+mod quote_rewriter;
+mod quote_scanner;
+mod quote_style;
 mod sniff;
 mod type_inference;
 pub(crate) mod value;
@@ -37,7 +41,8 @@ use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
-use sheaf_table_spec::{CsvOptions, TableSpec};
+use sheaf_table_spec::read_rules::ReadRules;
+use sheaf_table_spec::{CsvOptions, TableFormat, TableSpec};
 
 use crate::batches::BATCH_ROWS;
 use crate::inference_cache::{self, InferenceCache};
@@ -56,8 +61,10 @@ use inference_tasks::CsvSummary;
 pub(crate) use inference_tasks::{ColumnCountTask, CsvSchemaPass, TypeCheckTask};
 pub(crate) use parsed_columns::MAX_UNIT_BYTES;
 pub use parsed_columns::{estimate_parsed_bytes, read_unit};
+pub use quote_scanner::check_quotes;
+use quote_style::FileQuoting;
 pub(crate) use sniff::{DetectedDecoding, SniffTask, detect_csv_options};
-pub(crate) use type_inference::TypeInference;
+pub(crate) use type_inference::{FileReadings, TypeInference, infer_date_order};
 
 /// The maximum number of columns of a table in a text format. No query may be wider.
 pub(crate) const MAX_COLUMNS: usize = 20_000;
@@ -79,6 +86,8 @@ pub(crate) struct InferredCsvTable {
     pub(crate) nulls: Vec<u64>,
     /// Whether any name or value contains a line break, so that files cannot be split at line boundaries.
     pub(crate) multiline: bool,
+    /// Whether more files could change what a value such as `1.250` means.
+    pub(crate) is_ambiguous: bool,
     /// Warnings for the user.
     pub(crate) warnings: Vec<String>,
 }
@@ -92,9 +101,35 @@ pub(crate) struct SchemaHints {
     pub(crate) training_types: BTreeMap<String, DataType>,
     /// The column names that the job ignores, drops or excludes.
     pub(crate) removed_columns: Vec<String>,
+    /// Whether the table's format has the `csv` options, so that a warning may suggest them.
+    has_csv_options: bool,
+    rules: ReadRules,
+    /// The options that the job declares.
+    declared_csv: CsvOptions,
+    /// The options with which a model's training files were read.
+    training_csv: CsvOptions,
 }
 
 impl SchemaHints {
+    /// Returns whether the files are read for a model that has been trained.
+    fn is_scoring(&self) -> bool {
+        !self.training_types.is_empty()
+    }
+
+    fn training_type_is_float(&self, name: &str) -> bool {
+        self.training_types.get(name).is_some_and(DataType::is_floating)
+    }
+
+    /// Returns the number format and the date order that the job declares, or else those of training.
+    pub(crate) fn expected_locale(&self) -> CsvOptions {
+        type_inference::inherit_locale(&self.declared_csv, &self.training_csv)
+    }
+
+    /// Returns whether the delimiter is a comma, but was another one in training.
+    fn has_new_comma_delimiter(&self, options: &CsvOptions) -> bool {
+        options.delimiter == Some(',') && self.training_csv.delimiter.is_some_and(|delimiter| delimiter != ',')
+    }
+
     /// Returns whether the job declares the type of a column.
     pub(crate) fn is_declared(&self, name: &str) -> bool {
         self.declared.contains_key(name)
@@ -132,16 +167,20 @@ impl SchemaHints {
 /// Infers the column names and types of a CSV table and counts its rows, in one pass over all files.
 pub(crate) async fn infer_csv_table(
     context: InferenceContext<'_>,
-    files: Vec<PinnedFile>,
+    mut files: Vec<PinnedFile>,
     options: &CsvOptions,
     hints: &SchemaHints,
     job_path: &str,
 ) -> Result<InferredCsvTable, DataError> {
-    let summary = CsvTableSummary::read_cached(context, &files, options).await?;
-    // The pass found quotes that are escaped with backslashes, so start again with that option.
-    if summary.needs_escape {
-        let options = CsvOptions { escape: Some('\\'), ..options.clone() };
-        return Box::pin(infer_csv_table(context, files, &options, hints, job_path)).await;
+    let mut options = options.clone();
+    let mut warnings = Vec::new();
+    let mut summary = CsvTableSummary::read_cached(context, &files, &options).await?;
+    // Start again if the pass found quotes of another style. No file changes its style twice.
+    while quote_style::apply_styles(&mut files, &summary.quotings, &mut options, hints, &mut warnings) {
+        summary = CsvTableSummary::read_cached(context, &files, &options).await?;
+    }
+    if let Some((location, message)) = &summary.header_mismatch {
+        return Err(DataError::input(location, message.clone()));
     }
     let column_names: HashSet<&String> = summary.names.iter().collect();
     for name in hints.declared.keys() {
@@ -150,25 +189,22 @@ pub(crate) async fn infer_csv_table(
             return Err(error.hint(format!("columns: {}", summary.names.join(", "))).into());
         }
     }
-    let has_explicit_decimal = options.decimal.is_some();
-    let options = type_inference::infer_locale(options, &summary.names, &summary.inferences);
+    let options = type_inference::presume_training_locale(&options, hints, &summary.names, &summary.inferences);
+    let detects_decimal = options.decimal.is_none();
+    let is_ambiguous = options.decimal != Some('.') && summary.inferences.iter().any(TypeInference::has_ambiguous_points);
+    let options = type_inference::infer_locale(&options, &summary.names, &summary.inferences);
     let columns = summary.names.iter().zip(&summary.inferences);
     let data_types: Vec<DataType> = columns.clone().map(|(name, inference)| hints.data_type(name, inference, &options)).collect();
-    let type_warning = |((name, inference), data_type): ((&String, &TypeInference), &DataType)| {
-        if *data_type == DataType::Utf8 && !hints.is_declared(name) { inference.warning(name) } else { None }
-    };
-    let separator_warnings = if has_explicit_decimal {
-        Vec::new()
-    } else {
-        type_inference::thousands_point_warnings(&options, &summary.names, &summary.inferences)
-    };
-    let warnings = summary
-        .warnings
-        .iter()
-        .cloned()
-        .chain(columns.clone().zip(&data_types).filter_map(type_warning))
-        .chain(separator_warnings);
-    let warnings = warnings.chain(column_alignment::missing_column_warnings(&files)).collect();
+
+    warnings.extend(summary.warnings.iter().cloned());
+    let guesses_points = detects_decimal && !summary.inferences.iter().any(TypeInference::proves_thousands_points);
+    for ((name, inference), data_type) in columns.zip(&data_types) {
+        let point_warning =
+            || inference.thousands_point_warning(name, &options).filter(|_| guesses_points && data_type.is_numeric());
+        warnings.extend(summary.readings.warning((name, inference), data_type, &options, hints).or_else(point_warning));
+    }
+    warnings.extend(column_alignment::missing_column_warnings(&files));
+
     // Markers such as `NA` are null only in columns that are not strings.
     let null_count = |((nulls, inference), data_type): ((&u64, &TypeInference), &DataType)| {
         nulls + if *data_type == DataType::Utf8 { 0 } else { inference.missing_count }
@@ -187,7 +223,16 @@ pub(crate) async fn infer_csv_table(
     if summary.names.iter().zip(&summary.inferences).any(violates_declared_type) {
         check_declared_types(context, &files, &options, &columns).await?;
     }
-    Ok(InferredCsvTable { files, options, columns, units: summary.units.clone(), nulls, multiline: summary.multiline, warnings })
+    Ok(InferredCsvTable {
+        files,
+        options,
+        columns,
+        units: summary.units.clone(),
+        nulls,
+        multiline: summary.multiline,
+        is_ambiguous,
+        warnings,
+    })
 }
 
 /// Parses all files with the given types, and fails with the position of the first value that cannot be parsed.
@@ -217,8 +262,9 @@ async fn check_declared_types(
 struct CsvTableSummary {
     names: Vec<String>,
     inferences: Vec<TypeInference>,
-    /// The number of files so far.
-    file_count: usize,
+    readings: FileReadings,
+    /// The quoting of each file so far. If one needs another style, the other fields are incomplete.
+    quotings: Vec<FileQuoting>,
     units: Vec<LoadUnit>,
     nulls: Vec<u64>,
     multiline: bool,
@@ -227,8 +273,10 @@ struct CsvTableSummary {
     /// The first warning about a column whose value differs from that of its partition directory.
     partition_warning: Option<String>,
     warnings: Vec<String>,
-    /// Whether the pass stopped at a backslash-escaped quote, although the options set no escape character.
-    needs_escape: bool,
+    /// The first warning about quotes that may be ordinary characters.
+    quote_warning: Option<String>,
+    /// The location and the error of the first file that has other columns.
+    header_mismatch: Option<(String, String)>,
 }
 
 /// A cache of the summaries of the tables that this process opened most recently.
@@ -252,24 +300,40 @@ impl CsvTableSummary {
         let mut summaries = runner.read_files(CsvSchemaPass::new(&runner, files, options).await?, files);
         let mut summary = Self::default();
         while let Some(CsvSummary { header, records }) = summaries.try_next().await? {
+            let file = &files[summary.quotings.len()];
+            if let Some(records) = records.as_ref().ok().filter(|records| records.quoting.needs_alternative) {
+                summary.quotings.push(records.quoting.clone());
+                continue;
+            }
             // The first file defines the columns.
-            if summary.file_count == 0 {
+            if summary.names.is_empty() {
                 summary.inferences = vec![TypeInference::default(); header.names.len()];
                 summary.nulls = vec![0; header.names.len()];
                 (summary.names, summary.warnings) = (header.names, header.warnings);
             } else if summary.names != header.names {
                 let message = format!("the columns {} differ from those of {}", header.names.join(", "), files[0].location);
-                return Err(DataError::input(&files[summary.file_count].location, format!("{message}; {SEPARATE_TABLES_HINT}")));
+                let mismatch = (file.location.clone(), format!("{message}; {SEPARATE_TABLES_HINT}"));
+                // The names may yet agree when their quotes are read in another style.
+                let Ok(CsvRecordSummary { quoting, .. }) = records else { return Err(DataError::input(&mismatch.0, mismatch.1)) };
+                summary.quotings.push(quoting);
+                summary.header_mismatch.get_or_insert(mismatch);
+                continue;
             }
             summary.multiline |= header.multiline;
             if summary.partition_warning.is_none() {
                 summary.partition_warning = header.partition_warning;
                 summary.warnings.extend(summary.partition_warning.clone());
             }
-            match records? {
-                Some(file_summary) => summary.add_file(file_summary),
-                None => return Ok(SUMMARIES.put(key, Self { needs_escape: true, ..Self::default() })),
-            }
+            summary.add_file(&file.path, records?, options);
+        }
+        summary.warnings.extend(summary.quote_warning.take());
+        let empty_lines: u64 = summary.quotings.iter().map(|quoting| quoting.evidence.empty_lines).sum();
+        if summary.names.len() == 1 && empty_lines > 0 {
+            let lines = if empty_lines == 1 { "1 empty line is".to_owned() } else { format!("{empty_lines} empty lines are") };
+            summary.warnings.push(format!(
+                "{lines} skipped, although with only one column an empty line may be a null; to keep such rows, write nulls \
+                 as `\"\"`, or set `format: text` in a job file"
+            ));
         }
         if options.lenient && summary.empty_rows > 0 {
             let first_column = summary.names.first().map_or("", String::as_str);
@@ -281,14 +345,22 @@ impl CsvTableSummary {
     }
 
     /// Adds the summary of the next file.
-    fn add_file(&mut self, file: CsvRecordSummary) {
+    fn add_file(&mut self, path: &str, file: CsvRecordSummary, options: &CsvOptions) {
+        let own_options = type_inference::infer_locale(options, &self.names, &file.inferences);
+        for (name, inference) in self.names.iter().zip(&file.inferences) {
+            self.readings.add(path, name, inference, &own_options);
+        }
+        if self.quote_warning.is_none() {
+            self.quote_warning = file.multiline_values.warning(path).or_else(|| file.quoting.warning(path, options));
+        }
+
         let (mut first_row, mut start) = (0, 0);
         for (group, (rows, end)) in (0..).zip(file.units) {
             let text = Some([std::mem::replace(&mut start, end), end]);
-            self.units.push(LoadUnit { file: self.file_count as u32, group, first_row, source_rows: rows, rows, text });
+            self.units.push(LoadUnit { file: self.quotings.len() as u32, group, first_row, source_rows: rows, rows, text });
             first_row += rows;
         }
-        self.file_count += 1;
+        self.quotings.push(file.quoting);
         self.multiline |= file.multiline;
         self.empty_rows += file.empty_rows;
         self.inferences.iter_mut().zip(file.inferences).for_each(|(inference, next)| inference.merge(next));
@@ -324,9 +396,6 @@ pub(crate) struct CsvStringReader {
     is_eof: bool,
     /// Whether a name or value with a line break has been read.
     multiline: bool,
-    /// Whether a quoted field with a backslash-escaped quote has been seen, although the options have no escape
-    /// character.
-    has_escaped_quotes: bool,
 }
 
 impl CsvStringReader {
@@ -341,7 +410,7 @@ impl CsvStringReader {
         let head = &pending[..pending.len().min(decode::HEAD_BYTES)];
         let ParsedHeader { names, warnings, multiline } =
             read_header(head, options).map_err(|m| DataError::input(&file.location, m))?;
-        let mut reader = Self {
+        Ok(Self {
             file: file.clone(),
             names,
             warnings,
@@ -353,10 +422,7 @@ impl CsvStringReader {
             text_bytes: first_chunk.len() as u64,
             is_eof: false,
             multiline,
-            has_escaped_quotes: false,
-        };
-        reader.detect_escaped_quotes();
-        Ok(reader)
+        })
     }
 
     /// Returns the next batch, or `None` at the end of the file.
@@ -367,7 +433,6 @@ impl CsvStringReader {
             {
                 self.text_bytes += chunk.len() as u64;
                 self.pending = chunk;
-                self.detect_escaped_quotes();
             }
             // An empty buffer signals the end of the file to the decoder.
             self.is_eof = self.pending.is_empty();
@@ -388,25 +453,6 @@ impl CsvStringReader {
                 }
             }
         }
-    }
-
-    /// Detects quotes that are escaped as Spark writes them: `"He said \"hi\""`.
-    ///
-    /// The sign is a `\"` inside a quoted field that is followed by neither a delimiter, a line break nor another
-    /// quote, which is invalid in RFC 4180.
-    fn detect_escaped_quotes(&mut self) {
-        if !self.options.lenient || self.options.escape.is_some() || self.has_escaped_quotes {
-            return;
-        }
-        let (text, delimiter) = (&self.pending, self.options.delimiter.map_or(b',', |delimiter| delimiter as u8));
-        self.has_escaped_quotes = memchr::memmem::find_iter(text, b"\\\"").any(|position| {
-            let is_in_quoted_field = memchr::memrchr(b'"', &text[..position]).is_some_and(|quote| match quote.checked_sub(1) {
-                Some(previous) => text[previous] == delimiter || matches!(text[previous], b'\n' | b'\r'),
-                None => true,
-            });
-            is_in_quoted_field
-                && text.get(position + 2).is_some_and(|next| *next != delimiter && !matches!(next, b'\n' | b'\r' | b'"'))
-        });
     }
 }
 
@@ -503,7 +549,7 @@ impl CsvTypedReader {
 }
 
 /// Returns the column types that the job declares and those that a model's record stores for the table.
-pub(crate) fn schema_hints(table: &TableSpec, job_path: &str) -> Result<SchemaHints, JobError> {
+pub(crate) fn schema_hints(table: &TableSpec, format: TableFormat, job_path: &str) -> Result<SchemaHints, JobError> {
     // Text holds no bytes. For a model that expects them, the column is read as strings and then decoded from base64.
     let parse_type = |kind: &str| types::parse(kind).filter(|data_type| *data_type != DataType::Binary);
     let mut declared = BTreeMap::new();
@@ -513,5 +559,13 @@ pub(crate) fn schema_hints(table: &TableSpec, job_path: &str) -> Result<SchemaHi
         declared.insert(name.clone(), data_type);
     }
     let training_types = table.types.iter().filter_map(|(name, kind)| Some((name.clone(), parse_type(kind)?))).collect();
-    Ok(SchemaHints { declared, training_types, removed_columns: table.removed_columns.clone() })
+    Ok(SchemaHints {
+        declared,
+        training_types,
+        removed_columns: table.removed_columns.clone(),
+        has_csv_options: format == TableFormat::Csv,
+        rules: table.rules,
+        declared_csv: table.csv.clone(),
+        training_csv: table.training_csv.as_deref().cloned().unwrap_or_default(),
+    })
 }

@@ -11,7 +11,7 @@ use std::str::FromStr;
 use encoding_rs::UTF_8;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sheaf_table_spec::{CsvOptions, ExcelOptions};
+use sheaf_table_spec::{CsvOptions, DateOrder, ExcelOptions};
 
 /// The conversions that are applied to a file's bytes when it is read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,9 +32,39 @@ pub struct FileDecoding {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "order")]
     pub column_alignment: Option<ColumnAlignment>,
-    /// The part of an Excel workbook to read. If this is set, the other fields are unused.
+    /// The part of an Excel workbook to read. If this is set, the fields above are unused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub excel: Option<Box<ExcelOptions>>,
+    /// The dialect of a CSV file whose quotes are rewritten as those of RFC 4180.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quote_rewrite: Option<QuoteRewrite>,
+    /// The order of day and month in the strings of a JSON file or a workbook.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dates: Option<DateOrder>,
+}
+
+/// The ways in which the quotes of a CSV file depart from RFC 4180.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct QuoteStyle {
+    /// Whether quotes and backslashes in a quoted field are escaped with a backslash.
+    pub backslash_escapes: bool,
+    /// Whether spaces may surround a quoted field.
+    pub padded: bool,
+}
+
+/// The quote style of one CSV file, and the characters that are needed to find its quoted fields.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct QuoteRewrite {
+    /// The style in which the file is written.
+    pub style: QuoteStyle,
+    /// The field delimiter.
+    pub delimiter: u8,
+    /// The quote character.
+    pub quote: u8,
+    /// The character that starts a comment line.
+    pub comment: Option<u8>,
 }
 
 impl FileDecoding {
@@ -78,20 +108,24 @@ impl TextCompression {
 }
 
 /// Formats the decoding for the path of a pinned file, as in `gzip+windows-1252+0`. A Parquet rewrite is appended after
-/// `+`, a column alignment after `+o`, or Excel options after `+x`, as hex-encoded JSON.
+/// `+`, a column alignment after `+o`, Excel options after `+x`, a quote rewrite after `+q`, and a date order after
+/// `+y`, each as hex-encoded JSON.
 impl fmt::Display for FileDecoding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let compression = self.compression.map_or("plain", TextCompression::name);
         write!(f, "{compression}+{}+{}", self.encoding.as_deref().unwrap_or("UTF-8"), self.skip_lines)?;
-        let (separator, json) = match (&self.parquet_rewrite, &self.column_alignment, &self.excel) {
-            (Some(rewrite), _, _) => ("+", serde_json::to_vec(rewrite)),
-            (None, Some(alignment), _) => ("+o", serde_json::to_vec(alignment)),
-            (None, None, Some(options)) => ("+x", serde_json::to_vec(options)),
-            (None, None, None) => return Ok(()),
-        };
-        f.write_str(separator)?;
-        json.map_err(|_| fmt::Error)?.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        write_hex_json(f, "+", self.parquet_rewrite.as_ref())?;
+        write_hex_json(f, "+o", self.column_alignment.as_ref())?;
+        write_hex_json(f, "+x", self.excel.as_ref())?;
+        write_hex_json(f, "+q", self.quote_rewrite.as_ref())?;
+        write_hex_json(f, "+y", self.dates.as_ref())
     }
+}
+
+fn write_hex_json(f: &mut fmt::Formatter<'_>, prefix: &str, value: Option<&impl Serialize>) -> fmt::Result {
+    let Some(value) = value else { return Ok(()) };
+    f.write_str(prefix)?;
+    serde_json::to_vec(value).map_err(|_| fmt::Error)?.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
 }
 
 impl FromStr for FileDecoding {
@@ -100,29 +134,24 @@ impl FromStr for FileDecoding {
     fn from_str(text: &str) -> Result<Self, ()> {
         let (compression, rest) = text.split_once('+').ok_or(())?;
         let (encoding, rest) = rest.split_once('+').ok_or(())?;
-        let (skip_lines, suffix) = rest.split_once('+').map_or((rest, None), |(skip_lines, suffix)| (skip_lines, Some(suffix)));
-        if let Some(options) = suffix.and_then(|suffix| suffix.strip_prefix('x')) {
-            return Ok(Self { excel: Some(from_hex_json(options)?), ..Self::default() });
-        }
-        // A suffix that starts with `o` is a column alignment. Any other suffix is a Parquet rewrite.
-        let (column_alignment, parquet_rewrite) = match suffix.map(|suffix| suffix.strip_prefix('o').ok_or(suffix)) {
-            Some(Ok(column_alignment)) => (Some(from_hex_json(column_alignment)?), None),
-            Some(Err(parquet_rewrite)) => (None, Some(from_hex_json(parquet_rewrite)?)),
-            None => (None, None),
-        };
+        let mut parts = rest.split('+');
+        let skip_lines = parts.next().and_then(|lines| lines.parse().ok()).ok_or(())?;
         let compression = match compression {
             "plain" => None,
             name => Some(TextCompression::ALL.iter().find(|(_, format_name, _)| *format_name == name).ok_or(())?.0),
         };
         let encoding = (encoding != UTF_8.name()).then(|| encoding.to_owned());
-        Ok(Self {
-            compression,
-            encoding,
-            skip_lines: skip_lines.parse().map_err(|_| ())?,
-            parquet_rewrite,
-            column_alignment,
-            excel: None,
-        })
+        let mut decoding = Self { compression, encoding, skip_lines, ..Self::default() };
+        for part in parts {
+            match part.split_at_checked(1).ok_or(())? {
+                ("o", hex) => decoding.column_alignment = Some(from_hex_json(hex)?),
+                ("x", hex) => decoding.excel = Some(from_hex_json(hex)?),
+                ("q", hex) => decoding.quote_rewrite = Some(from_hex_json(hex)?),
+                ("y", hex) => decoding.dates = Some(from_hex_json(hex)?),
+                _ => decoding.parquet_rewrite = Some(from_hex_json(part)?),
+            }
+        }
+        Ok(decoding)
     }
 }
 

@@ -16,12 +16,23 @@ impl ReadRules {
     /// The first version.
     pub const FIRST: ReadRules = ReadRules(1);
     /// The newest version that this build supports.
-    pub const NEWEST: ReadRules = ReadRules(2);
+    pub const NEWEST: ReadRules = ReadRules(3);
 
     /// Returns whether unset options are detected from the data and values are parsed leniently, which is the case
     /// since version 2. Version 1 follows RFC 4180, and reads a column as strings if any of its values is not a number.
     pub fn detects_options(self) -> bool {
         self > Self::FIRST
+    }
+
+    /// Returns whether partition columns are independent of the way in which they are stored, which is the case since
+    /// version 3. Before, those of a Delta table came last, and one that only some files store was null in the others.
+    pub fn hides_partition_layout(self) -> bool {
+        self.0 >= 3
+    }
+
+    /// Returns whether the CSV field ` "a"` is read as `a` even if it has no delimiter, which is the case since version 3.
+    pub fn allows_padded_quotes(self) -> bool {
+        self.0 >= 3
     }
 
     /// Returns the version of documents that do not specify one.

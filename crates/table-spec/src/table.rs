@@ -62,6 +62,10 @@ pub struct TableSpec {
     /// allow it. A job file cannot set them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub types: BTreeMap<String, String>,
+    /// The dialect, number format and date order of the model's training files, unless they are the usual ones. In
+    /// contrast to `csv`, they are only a guess about new files. A job file cannot set them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub training_csv: Option<Box<CsvOptions>>,
 }
 
 impl TableSpec {
@@ -78,13 +82,18 @@ impl TableSpec {
     /// Returns this table as overridden by `other`.
     ///
     /// If `other` gives only a path, the format and options of this table are retained. Otherwise `other` replaces it.
-    /// When both tables read files, the read rules and inferred types are always retained.
+    /// When both tables read files, the read rules and what training inferred are always retained.
     #[must_use]
     pub fn replaced_by(&self, other: &TableSpec) -> TableSpec {
         let only_path_given = *other == TableSpec { rules: other.rules, ..TableSpec::from_path(&other.name, &other.path) };
         match (&self.sql, &other.sql) {
             (None, None) if only_path_given => TableSpec { path: other.path.clone(), ..self.clone() },
-            (None, None) => TableSpec { rules: self.rules, types: self.types.clone(), ..other.clone() },
+            (None, None) => TableSpec {
+                rules: self.rules,
+                types: self.types.clone(),
+                training_csv: self.training_csv.clone(),
+                ..other.clone()
+            },
             _ => other.clone(),
         }
     }

@@ -1,7 +1,7 @@
 //! Scoring input: describes the rows that a model scores to the planner ([`ScoringInput`]).
 
 use sheaf_formats::convert::default_parse_options;
-use sheaf_formats::read_options::{ResolvedCsvOptions, TableReadOptions};
+use sheaf_formats::read_options::TableReadOptions;
 use sheaf_job::Job;
 use sheaf_sql::sql::select_all_sql;
 use sheaf_table_spec::{CsvOptions, LabelUse, ScoringInput, TrainingTable};
@@ -49,7 +49,8 @@ pub fn pipeline_features(pipeline: &FeaturePipeline) -> Vec<(String, String)> {
 /// otherwise the defaults.
 pub fn training_parse_options(read_options: &[TableReadOptions]) -> CsvOptions {
     match read_options {
-        [table] => table.csv.as_ref().map_or_else(default_parse_options, ResolvedCsvOptions::value_options),
+        [TableReadOptions { csv: Some(csv), .. }] => csv.value_options(),
+        [table] => CsvOptions { dates: table.dates, ..default_parse_options() },
         _ => default_parse_options(),
     }
 }

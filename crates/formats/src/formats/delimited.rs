@@ -1,6 +1,8 @@
 //! CSV and other delimited text. One pass over all files infers the column types and counts the rows. Dialect detection
 //! and parsing are in the `text` module.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
@@ -35,8 +37,12 @@ impl FileFormat for CsvFormat {
     }
 
     fn restore_metadata(&self, table: &QueryTable, inference_stats: TableInferenceStats) -> (DatasetSource, TableFileStats) {
-        let stats =
-            TableFileStats::Text { rows: inference_stats.rows, nulls: Vec::new(), splittable: inference_stats.splittable };
+        let stats = TableFileStats::Text {
+            rows: inference_stats.rows,
+            nulls: Vec::new(),
+            splittable: inference_stats.splittable,
+            is_ambiguous: false,
+        };
         (DatasetSource::Csv(table.csv.clone().unwrap_or_default()), stats)
     }
 
@@ -64,10 +70,13 @@ async fn open_csv(
         return open_with_dialect(context, files, table, &table.csv, job_path).await;
     }
     files = drop_empty_files(files);
-    let options = text::detect_csv_options(context, &mut files, &table.csv, job_path).await?;
+    let (options, warning) = text::detect_csv_options(context, &mut files, &table.csv, job_path).await?;
     match open_with_dialect(context, files.clone(), table, &options, job_path).await {
         Err(error) => Err(text::add_error_hint(context.stores, &files, &options, error).await),
-        result => result,
+        Ok(mut opened) => {
+            opened.warnings.extend(warning.map(|warning| format!("{job_path}: {warning}")));
+            Ok(opened)
+        }
     }
 }
 
@@ -79,13 +88,16 @@ async fn open_with_dialect(
     options: &CsvOptions,
     job_path: &str,
 ) -> Result<OpenTable, DataError> {
-    let hints = schema_hints(table, job_path)?;
+    let hints = schema_hints(table, TableFormat::Csv, job_path)?;
     let scan = text::infer_csv_table(context, files, options, &hints, job_path).await?;
     let stats = TableFileStats::from_csv(&scan);
     let warnings = scan.warnings.iter().map(|warning| format!("{job_path}: {warning}")).collect();
     let (source, partitions) = (DatasetSource::Csv(scan.options), TablePartitions::default());
+    let alignments = scan.files.iter().filter_map(|file| file.decoding.as_ref()?.column_alignment.as_ref());
+    let incomplete_columns: BTreeSet<&String> = alignments.flat_map(|alignment| &alignment.missing_columns).collect();
     let open_table = OpenTable {
         format: TableFormat::Csv,
+        incomplete_columns: incomplete_columns.into_iter().cloned().collect(),
         source,
         files: scan.files,
         columns: scan.columns,

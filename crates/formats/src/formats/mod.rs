@@ -31,7 +31,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
-use sheaf_table_spec::{CsvOptions, TableFormat, TableSpec};
+use sheaf_table_spec::{CsvOptions, DateOrder, TableFormat, TableSpec};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
@@ -182,8 +182,8 @@ fn untyped_field(name: &str, quoted: bool) -> Field {
 }
 
 /// Returns the options for parsing string values in text formats other than CSV.
-fn value_parse_options() -> CsvOptions {
-    CsvOptions { lenient: true, ..CsvOptions::default() }
+fn value_parse_options(dates: Option<DateOrder>) -> CsvOptions {
+    CsvOptions { lenient: true, dates, ..CsvOptions::default() }
 }
 
 /// Reads a file as batches with the table's schema. `location` identifies the file in errors.
@@ -194,8 +194,10 @@ pub fn read_with_schema(
     schema: SchemaRef,
 ) -> BoxStream<'static, Result<RecordBatch, DataError>> {
     let projection = Arc::clone(&schema);
+    let options = value_parse_options(bytes.dates);
     let raw = read_raw_batches(format, location.clone(), bytes, Some(projection));
-    raw.map(move |batch| adapt_to_schema(&batch?, &schema).map_err(|message| DataError::input(&location, message))).boxed()
+    raw.map(move |batch| adapt_to_schema(&batch?, &schema, &options).map_err(|message| DataError::input(&location, message)))
+        .boxed()
 }
 
 /// Reads a file as batches with the format's own columns. Decoding runs on a blocking thread.
@@ -254,7 +256,7 @@ fn read_raw_batches(
 
 /// Converts a batch to the table's schema. Columns are matched by name and cast, and missing columns are filled with
 /// nulls.
-fn adapt_to_schema(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, String> {
+fn adapt_to_schema(batch: &RecordBatch, schema: &SchemaRef, parse_options: &CsvOptions) -> Result<RecordBatch, String> {
     // Reversed, so that the first of several columns with one name wins.
     let fields = batch.schema_ref().fields().iter().enumerate().rev();
     let by_name: HashMap<&str, (usize, &Field)> =
@@ -265,8 +267,7 @@ fn adapt_to_schema(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatc
         };
         let values = batch.column(index);
         if file_field.metadata().contains_key(UNTYPED_KEY) {
-            return text::parse_column(values, field.name(), field.data_type(), &value_parse_options())
-                .map_err(|(_, message)| message);
+            return text::parse_column(values, field.name(), field.data_type(), parse_options).map_err(|(_, message)| message);
         }
         cast_strict(values, field.data_type()).map_err(|error| format!("column `{}`: {}", field.name(), error.strip_backtrace()))
     };

@@ -13,7 +13,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedObject;
 use sheaf_storage::read_transform::FileDecoding;
-use sheaf_table_spec::ExcelOptions;
+use sheaf_table_spec::{DateOrder, ExcelOptions};
 use tokio::runtime::Handle;
 
 use crate::{pinned, text};
@@ -47,6 +47,8 @@ pub struct FileBytes {
     /// Fetches a range of the stored bytes.
     fetch: FetchRange,
     part: FilePart,
+    /// The order of day and month in dates that are stored as strings.
+    pub(super) dates: Option<DateOrder>,
 }
 
 impl FileBytes {
@@ -59,7 +61,13 @@ impl FileBytes {
             let object = object.clone();
             async move { object.read(range).await }.boxed()
         };
-        Self { stream, size, fetch: Box::new(fetch), part: FilePart::new(decoding.as_ref()) }
+        Self {
+            stream,
+            size,
+            fetch: Box::new(fetch),
+            part: FilePart::new(decoding.as_ref()),
+            dates: decoding.and_then(|decoding| decoding.dates),
+        }
     }
 
     /// Opens a byte range of an uncompressed, untranscoded file as if it were a separate file that begins with
@@ -79,7 +87,13 @@ impl FileBytes {
             let (store, path, to_data_error) = (Arc::clone(&store), meta.location.clone(), to_data_error.clone());
             async move { store.get_range(&path, range).await.map_err(to_data_error) }.boxed()
         };
-        Ok(Self { stream, size, fetch: Box::new(fetch), part: FilePart::new(decoding.as_ref()) })
+        Ok(Self {
+            stream,
+            size,
+            fetch: Box::new(fetch),
+            part: FilePart::new(decoding.as_ref()),
+            dates: decoding.and_then(|decoding| decoding.dates),
+        })
     }
 
     /// Restricts a file of a splittable format to the stripes that start in a byte range.
@@ -96,7 +110,7 @@ impl FileBytes {
         runtime: Handle,
         to_io_error: impl Fn(DataError) -> io::Error + 'static,
     ) -> (ByteStream, Option<RangeReader>) {
-        let Self { stream, size, fetch, part } = self;
+        let Self { stream, size, fetch, part, .. } = self;
         let fetch = move |range: Range<u64>| runtime.block_on(fetch(range)).map_err(&to_io_error);
         (stream, size.map(|size| RangeReader { part, size, fetch: Box::new(fetch), window_start: 0, window: Bytes::new() }))
     }

@@ -51,7 +51,7 @@ async fn open_rows(
     (format, decoder): (TableFormat, &'static dyn RowFormat),
     job_path: &str,
 ) -> Result<OpenTable, DataError> {
-    let hints = schema_hints(table, job_path)?;
+    let hints = schema_hints(table, format, job_path)?;
     let inferred = infer_table((format, decoder), context, drop_empty_files(files), &hints).await?;
     if inferred.columns.is_empty() {
         return Err(JobError::at(job_path, format!("all files at {} are empty", table.path)).into());
@@ -77,6 +77,7 @@ async fn open_rows(
         source: DatasetSource::Rows(format),
         files: inferred.files,
         columns: inferred.columns,
+        incomplete_columns: inferred.incomplete_columns,
         units: inferred.rows.iter().enumerate().map(load_unit).collect(),
         partitions: TablePartitions::default(),
         has_log_metadata: false,

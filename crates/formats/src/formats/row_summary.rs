@@ -116,7 +116,7 @@ impl TextValueSummary {
             self.has_strings |= field.metadata().contains_key(json::HAS_STRINGS_KEY);
             self.has_non_lists = self.has_non_lists || !strings.iter().flatten().all(vectors::is_vector_literal);
         }
-        self.inference.observe_batch(strings, &value_parse_options());
+        self.inference.observe_batch(strings, &value_parse_options(None));
     }
 
     fn merge(&mut self, next: Self) {

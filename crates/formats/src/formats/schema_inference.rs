@@ -8,14 +8,15 @@ use futures::TryStreamExt;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::read_transform::FileDecoding;
-use sheaf_table_spec::TableFormat;
+use sheaf_table_spec::{CsvOptions, DateOrder, TableFormat};
 
 use super::row_summary::{RowColumnSummary, RowSchemaPass, TextValueSummary, TypeEvidence};
 use super::{RowFormat, value_parse_options};
 use crate::inference_cache::{self, InferenceCache};
 use crate::schema_tasks::TaskRunner;
 use crate::schema_workers::InferenceContext;
-use crate::text::{MAX_COLUMNS, SchemaHints};
+use crate::text::{FileReadings, MAX_COLUMNS, SchemaHints, infer_date_order};
+use crate::type_widening::{ColumnTypes, ValueRange, common_type, settle_type};
 use crate::types::{self, ColumnSpec};
 
 /// The type name of a column of numeric arrays.
@@ -28,6 +29,8 @@ pub(crate) struct InferredTable {
     /// The files, with their detected compression and encoding.
     pub(crate) files: Vec<PinnedFile>,
     pub(crate) columns: Vec<ColumnSpec>,
+    /// The names of the columns that some files lack.
+    pub(crate) incomplete_columns: Vec<String>,
     /// The number of rows in each file.
     pub(crate) rows: Vec<u64>,
     /// Warnings for the user.
@@ -37,9 +40,11 @@ pub(crate) struct InferredTable {
 /// The merged summaries of all files, before the job's declarations are applied.
 #[derive(Default)]
 struct TableSummary {
-    /// The columns, each with the number of files that have it. A column whose type the files declare has exactly one
-    /// type.
+    /// The columns, each with the number of files that have it.
     columns: Vec<(RowColumnSummary, usize)>,
+    /// The common type of each column for which the files declare several.
+    common_types: HashMap<String, String>,
+    readings: FileReadings,
     /// The names of the JSON fields that hold an object in some record.
     object_fields: HashSet<String>,
     /// The detected compression and encoding of each file.
@@ -96,8 +101,37 @@ pub(crate) async fn infer_table(
             ));
         }
     }
-    let columns = columns.into_iter().map(|(column, _)| choose_type(column, hints, format, &mut warnings)).collect();
-    Ok(InferredTable { files, columns, rows: table.rows.clone(), warnings })
+    // A JSON file without records has no columns at all.
+    let files_with_columns = table.rows.iter().filter(|rows| **rows > 0 || format != TableFormat::Json).count();
+    let incomplete_columns = columns.iter().filter(|(_, files_with_column)| *files_with_column < files_with_columns);
+    let incomplete_columns = incomplete_columns.map(|(column, _)| column.name.clone()).collect();
+
+    let dates = find_date_order(columns.iter().map(|(column, _)| column)).or(hints.expected_locale().dates);
+    let chooser = TypeChooser {
+        format,
+        hints,
+        options: value_parse_options(dates),
+        readings: &table.readings,
+        common_types: &table.common_types,
+    };
+    let columns = columns.into_iter().map(|(column, _)| chooser.choose_type(column, &mut warnings)).collect();
+    // The order is stored with each file, so that every process reads the same dates.
+    if dates.is_some() && matches!(format, TableFormat::Json | TableFormat::Excel) {
+        for decoding in files.iter_mut().map(|file| file.decoding.get_or_insert_default()) {
+            decoding.dates = dates;
+            if format == TableFormat::Excel {
+                decoding.excel.get_or_insert_default();
+            }
+        }
+    }
+    Ok(InferredTable { files, columns, incomplete_columns, rows: table.rows.clone(), warnings })
+}
+
+fn find_date_order<'a>(columns: impl Iterator<Item = &'a RowColumnSummary>) -> Option<DateOrder> {
+    infer_date_order(columns.filter_map(|column| match &column.evidence {
+        TypeEvidence::Inferred(values) => Some(&values.inference),
+        TypeEvidence::Declared(_) => None,
+    }))
 }
 
 /// Reads all files and merges their summaries in file order.
@@ -111,7 +145,11 @@ async fn summarize(
     let (mut table, mut positions) = (TableSummary::default(), HashMap::<String, usize>::new());
     while let Some(summary) = summaries.try_next().await? {
         let file = &files[table.rows.len()];
+        let own_options = value_parse_options(find_date_order(summary.columns.iter()));
         for column in summary.columns {
+            if let TypeEvidence::Inferred(values) = &column.evidence {
+                table.readings.add(&file.path, &column.name, &values.inference, &own_options);
+            }
             let position = *positions.entry(column.name.clone()).or_insert(table.columns.len());
             match table.columns.get_mut(position) {
                 Some((existing, _)) => existing.merge(column),
@@ -120,11 +158,11 @@ async fn summarize(
             let (column, files_with_column) = &mut table.columns[position];
             *files_with_column += 1;
             // Reduce the declared types to one common type.
-            if let TypeEvidence::Declared(type_names) = &mut column.evidence {
-                while type_names.len() > 1 {
-                    let next = type_names.remove(1);
-                    type_names[0] = merge_column_types(&type_names[0], &next, &column.name, file)?;
-                }
+            if let TypeEvidence::Declared(type_names) = &column.evidence
+                && type_names.len() > 1
+            {
+                let merge = |common: String, next: &String| merge_column_types(&common, next, &column.name, file);
+                table.common_types.insert(column.name.clone(), type_names[1..].iter().try_fold(type_names[0].clone(), merge)?);
             }
         }
         if let Some(error) = summary.error {
@@ -153,7 +191,7 @@ async fn summarize(
 
 /// Returns the common type of a column that has different types in two files, or an error if there is none.
 fn merge_column_types(earlier_type: &str, file_type: &str, column: &str, file: &PinnedFile) -> Result<String, DataError> {
-    crate::table::common_type(earlier_type, file_type).ok_or_else(|| {
+    common_type(earlier_type, file_type).ok_or_else(|| {
         let message = format!(
             "column `{column}` has type {file_type}, but type {earlier_type} in another file; read the files as separate tables \
                  and use CAST in `prepare`"
@@ -162,61 +200,61 @@ fn merge_column_types(earlier_type: &str, file_type: &str, column: &str, file: &
     })
 }
 
-/// Decides the type of a column, and adds a warning if it was probably meant as a number.
-fn choose_type(column: &RowColumnSummary, hints: &SchemaHints, format: TableFormat, warnings: &mut Vec<String>) -> ColumnSpec {
-    let (name, is_declared_in_job) = (&column.name, hints.is_declared(&column.name));
-    if let (TypeEvidence::Inferred(_), Some(data_type)) = (&column.evidence, hints.composite_type(name)) {
-        return ColumnSpec::new(name.clone(), types::name(data_type));
-    }
-    let kind = match &column.evidence {
-        TypeEvidence::Declared(type_names) => type_names.first().cloned().unwrap_or_default(),
-        TypeEvidence::Inferred(values) if values.are_vectors() && !is_declared_in_job => VECTOR_TYPE_NAME.to_owned(),
-        TypeEvidence::Inferred(values) if format == TableFormat::Excel && !is_declared_in_job => {
-            types::name(&choose_cell_type(name, values, hints, warnings))
-        }
-        TypeEvidence::Inferred(values) => {
-            let inferred = hints.data_type(name, &values.inference, &value_parse_options());
-            let is_time = matches!(inferred, DataType::Date32 | DataType::Timestamp(_, _));
-            // A quoted number such as `"12345"` stays a string. Dates are still inferred, because JSON can only write
-            // them as strings.
-            let kind = if !values.has_unquoted && !is_time && !is_declared_in_job { DataType::Utf8 } else { inferred };
-            if kind == DataType::Utf8 && !is_declared_in_job && values.has_unquoted {
-                warnings.extend(values.inference.mostly_numeric().map(|(percent, example)| {
-                    let remedy = format!("use NULLIF(\"{name}\", '{example}') in the query to make it null");
-                    format!(
-                        "column `{name}` is read as text because `{example}` is not a number, although {percent}% of its \
-                         values are numbers; {remedy}"
-                    )
-                }));
-            }
-            types::name(&kind)
-        }
-    };
-    ColumnSpec {
-        name: name.clone(),
-        kind,
-        opaque_kind: column.opaque_kind.clone(),
-        element_bits: column.element_bits,
-        path_prefix: None,
-    }
+/// Decides the types of a table's columns.
+struct TypeChooser<'a> {
+    format: TableFormat,
+    hints: &'a SchemaHints,
+    options: CsvOptions,
+    readings: &'a FileReadings,
+    common_types: &'a HashMap<String, String>,
 }
 
-/// Decides the type of a workbook's column, and adds the warnings that a column of a CSV file would get.
-fn choose_cell_type(name: &str, values: &TextValueSummary, hints: &SchemaHints, warnings: &mut Vec<String>) -> DataType {
-    match hints.data_type(name, &values.inference, &value_parse_options()) {
-        DataType::Utf8 => {
-            warnings.extend(values.inference.warning_for_format(name, /* has_csv_options */ false));
-            DataType::Utf8
+impl TypeChooser<'_> {
+    fn choose_type(&self, column: &RowColumnSummary, warnings: &mut Vec<String>) -> ColumnSpec {
+        let name = &column.name;
+        if let (TypeEvidence::Inferred(_), Some(data_type)) = (&column.evidence, self.hints.composite_type(name)) {
+            return ColumnSpec::new(name.clone(), types::name(data_type));
         }
-        // Digits in text cells are often codes, whereas fractions are amounts.
-        DataType::Int64 if !values.has_unquoted => {
-            warnings.push(format!(
-                "column `{name}` is read as text because its numbers are stored as text; declare `schema: {{{name}: int64}}` for \
-                 the table if they are quantities, or `schema: {{{name}: utf8}}` if they are codes"
-            ));
-            DataType::Utf8
+        let may_be_vector = !self.hints.is_declared(name) && self.hints.training_types.get(name) != Some(&DataType::Utf8);
+        let kind = match &column.evidence {
+            TypeEvidence::Declared(in_files) => {
+                let common = self.common_types.get(name).or(in_files.first()).map_or("", String::as_str);
+                let recorded = self.hints.training_types.get(name).cloned();
+                settle_type(name, ColumnTypes { in_files, common, recorded, range: ValueRange::Unknown }, warnings)
+            }
+            TypeEvidence::Inferred(values) if values.are_vectors() && may_be_vector => VECTOR_TYPE_NAME.to_owned(),
+            TypeEvidence::Inferred(values) => types::name(&self.infer_type(name, values, warnings)),
+        };
+        ColumnSpec {
+            name: name.clone(),
+            kind,
+            opaque_kind: column.opaque_kind.clone(),
+            element_bits: column.element_bits,
+            path_prefix: None,
+            prefers_directory: false,
         }
-        DataType::Boolean if !values.has_unquoted => DataType::Utf8,
-        inferred => inferred,
+    }
+
+    /// Returns the type and adds the warning that a column of a CSV file would get, except that quoted numbers stay strings.
+    fn infer_type(&self, name: &str, values: &TextValueSummary, warnings: &mut Vec<String>) -> DataType {
+        let inferred = self.hints.data_type(name, &values.inference, &self.options);
+        // Dates are inferred from strings, because JSON cannot write them in any other way.
+        if !values.has_unquoted && !self.hints.is_declared(name) && !inferred.is_temporal() {
+            match (self.format, &inferred) {
+                // Digits in text cells are often codes, whereas fractions are amounts.
+                (TableFormat::Excel, DataType::Int64) => {
+                    warnings.push(format!(
+                        "column `{name}` is read as text because its numbers are stored as text; declare `schema: {{{name}: \
+                         int64}}` for the table if they are quantities, or `schema: {{{name}: utf8}}` if they are codes"
+                    ));
+                    return DataType::Utf8;
+                }
+                (TableFormat::Excel, DataType::Float64 | DataType::Utf8) => {}
+                (_, DataType::Utf8) if !values.inference.is_numeric() => {}
+                _ => return DataType::Utf8,
+            }
+        }
+        warnings.extend(self.readings.warning((name, &values.inference), &inferred, &self.options, self.hints));
+        inferred
     }
 }

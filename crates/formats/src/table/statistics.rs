@@ -24,6 +24,8 @@ pub enum TableFileStats {
         nulls: Vec<u64>,
         /// Whether a reader can start at any line of a file.
         splittable: bool,
+        /// Whether more files could change what a value such as `1.250` means.
+        is_ambiguous: bool,
     },
 }
 
@@ -33,7 +35,12 @@ impl TableFileStats {
         let rows = scan.units.iter().fold(0u64, |rows, unit| rows.saturating_add(unit.source_rows));
         // A file that is decompressed, transcoded or rewritten cannot be read from a byte offset.
         let is_decoded = scan.files.iter().any(|file| file.decoding.is_some());
-        Self::Text { rows, nulls: scan.nulls.clone(), splittable: !scan.multiline && !is_decoded }
+        Self::Text {
+            rows,
+            nulls: scan.nulls.clone(),
+            splittable: !scan.multiline && !is_decoded,
+            is_ambiguous: scan.is_ambiguous,
+        }
     }
 
     /// Returns the number of nulls in each column, where it is known for all files.

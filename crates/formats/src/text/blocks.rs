@@ -19,7 +19,10 @@ use sheaf_table_spec::CsvOptions;
 use tokio::sync::mpsc::Receiver;
 
 use super::field_decoder::string_schema;
+use super::merged_rows::MultilineValues;
 use super::parsed_columns::SpeculativeColumns;
+use super::quote_scanner::QuoteScanner;
+use super::quote_style::{self, FileQuoting};
 use super::{BOM, CsvBatchDecoder, TypeInference, batch_rows, decode, value};
 use crate::schema_tasks::read_partial_record;
 
@@ -42,6 +45,8 @@ pub(super) struct CsvRecordSummary {
     pub(super) nulls: Vec<u64>,
     /// Whether any value contains a line break.
     pub(super) multiline: bool,
+    pub(super) multiline_values: MultilineValues,
+    pub(super) quoting: FileQuoting,
     /// The number of rows in which every field is empty.
     #[serde(rename = "empty")]
     pub(super) empty_rows: u64,
@@ -65,6 +70,8 @@ impl CsvRecordSummary {
             inferences: vec![TypeInference::default(); columns],
             nulls: vec![0; columns],
             multiline: false,
+            multiline_values: MultilineValues::default(),
+            quoting: FileQuoting::default(),
             empty_rows: 0,
             units: Vec::new(),
         }
@@ -75,7 +82,10 @@ impl CsvRecordSummary {
         self.rows += batch.num_rows() as u64;
         self.empty_rows += count_empty_rows(batch);
         for (index, (inference, column)) in self.inferences.iter_mut().zip(batch.columns()).enumerate() {
-            self.multiline |= memchr::memchr(b'\n', column.as_string::<i32>().values()).is_some();
+            if memchr::memchr(b'\n', column.as_string::<i32>().values()).is_some() {
+                self.multiline = true;
+                self.multiline_values.observe(column.as_string(), index, batch.num_columns(), options.delimiter.unwrap_or(','));
+            }
             let column = value::apply_null_markers(column, &options.null);
             let floats = inference.observe_and_cast(column.as_string(), options, parsed.is_some());
             self.nulls[index] += column.null_count() as u64;
@@ -89,6 +99,8 @@ impl CsvRecordSummary {
     pub(super) fn merge(&mut self, next: Self) {
         self.rows += next.rows;
         self.multiline |= next.multiline;
+        self.multiline_values.merge(next.multiline_values);
+        self.quoting.evidence.merge(next.quoting.evidence);
         self.empty_rows += next.empty_rows;
         self.units.extend(next.units);
         self.inferences.iter_mut().zip(next.inferences).for_each(|(inference, next)| inference.merge(next));
@@ -96,18 +108,19 @@ impl CsvRecordSummary {
     }
 }
 
-/// Summarizes all records of a file. Returns `None` if the quoting is irregular or a record is invalid; the caller then
-/// reads the file sequentially, which reports the position of an error.
+/// Summarizes all records of a file. Returns `None` if a record is invalid, or if `detects_style` is set and the quotes may be
+/// of another style. The caller then examines the file sequentially, which reports the position of an error.
 pub(super) async fn summarize_file(
     stores: &StoreRegistry,
     file: &PinnedFile,
     options: &CsvOptions,
     names: &[String],
     threads: usize,
+    detects_style: bool,
 ) -> Result<Option<CsvRecordSummary>, DataError> {
     let object = file.open(stores)?;
     let text = decode::decoded_text(&object, &file.decoding.clone().unwrap_or_default());
-    let span = TextSpan { text, start: 0, is_first: true, is_last: true };
+    let span = TextSpan { text, start: 0, is_first: true, is_last: true, detects_style };
     Ok(read_blocks(span, &object, options, names, threads).await?.map(|(summary, _)| summary))
 }
 
@@ -128,7 +141,8 @@ pub(super) async fn summarize_range(
     let text = stream::iter((!partial_record.is_empty()).then_some(Ok(partial_record)))
         .chain(object.clone().stream_range(range.clone()))
         .boxed();
-    let span = TextSpan { text, start, is_first: range.start == 0, is_last: range.end == file.size };
+    let detects_style = quote_style::detects_style(options, file.decoding.as_ref());
+    let span = TextSpan { text, start, is_first: range.start == 0, is_last: range.end == file.size, detects_style };
     let result = read_blocks(span, &object, options, names, 1).await?;
     Ok(result.map(|(summary, leftover_bytes)| (start..range.end - leftover_bytes as u64, summary)))
 }
@@ -137,11 +151,9 @@ pub(super) async fn summarize_range(
 /// either ends a record or is within a quoted field. The wrong assumption usually leads to a misplaced quote.
 fn guess_record_start(window: &[u8], options: &CsvOptions) -> Option<usize> {
     let scan_start = memchr::memchr(b'\n', window)? + 1;
-    let find_end = |in_quotes: bool| {
-        QuoteTracker { in_quotes, ..QuoteTracker::new(options) }.last_record_end(&window[scan_start..]).ok().flatten()
-    };
-    // Assume first that the line break is outside quotes, then that it is inside.
-    find_end(false).or_else(|| find_end(true)).map(|end| scan_start + end + 1)
+    let find_end = |mut scanner: QuoteScanner| Some((scanner.scan(&window[scan_start..])?, scanner.evidence.irregularity()));
+    let guesses = [QuoteScanner::new(options), QuoteScanner::new(options).starting_in_quotes()].into_iter().filter_map(find_end);
+    guesses.min_by_key(|(_, irregularity)| *irregularity).map(|(end, _)| scan_start + end + 1)
 }
 
 /// A part of a file's text that begins at the start of a record.
@@ -153,31 +165,26 @@ struct TextSpan {
     is_first: bool,
     /// Whether the span includes the end of the file.
     is_last: bool,
+    /// Whether the quotes may be of another style than the options say.
+    detects_style: bool,
 }
 
 /// Decodes `threads` blocks at a time. Returns their summary, and the number of bytes that are left for the next span.
 async fn read_blocks(
-    TextSpan { text, start, is_first, is_last }: TextSpan,
+    TextSpan { text, start, is_first, is_last, detects_style }: TextSpan,
     object: &PinnedObject,
     options: &CsvOptions,
     names: &[String],
     threads: usize,
 ) -> Result<Option<(CsvRecordSummary, usize)>, DataError> {
-    let file = object.file();
     let mut chunks = prefetch_chunks(text, threads);
-    let mut quotes = QuoteTracker::new(options);
+    let mut quotes = QuoteScanner::new(options).with_empty_line_count(names.len() == 1);
     let mut summary = CsvRecordSummary::with_columns(names.len());
     // The chunks that are not part of a block yet, and their total size.
     let (mut pending_chunks, mut pending_bytes) = (Vec::new(), 0);
     let (mut blocks, mut is_past_header, mut is_finished) = (Vec::new(), !is_first, false);
     // The positions at which the next block starts, and up to which the text has been received.
     let (mut block_start, mut position) = (start, start);
-    let unterminated_quote = |text: String| {
-        let message = format!("unterminated quoted field starting with `{text}`; it would include the rows that follow");
-        let remedy =
-            "add the closing quote or, if quotes are ordinary characters in this file, set `quote: \"\\u0001\"` under `csv`";
-        DataError::input(&file.location, format!("{message}; {remedy}"))
-    };
     while !is_finished {
         let chunk = chunks.recv().await.transpose()?.map(|chunk| {
             let has_byte_order_mark = is_first && position == 0 && chunk.starts_with(BOM);
@@ -189,15 +196,11 @@ async fn read_blocks(
             None if !is_last => is_finished = true,
             None => {
                 (is_finished, pending_bytes) = (true, 0);
-                if let Some(text) = quotes.unterminated_field().filter(|_| options.lenient) {
-                    return Err(unterminated_quote(text));
-                }
+                quotes.finish();
                 blocks.extend((block_start < position).then(|| (block_start..position, std::mem::take(&mut pending_chunks))));
             }
-            Some(chunk) => match quotes.last_record_end(&chunk) {
-                Err(IrregularQuote::Unterminated(text)) if options.lenient => return Err(unterminated_quote(text)),
-                Err(_) => return Ok(None),
-                Ok(Some(end)) if pending_bytes + end >= MIN_BLOCK_BYTES => {
+            Some(chunk) => match quotes.scan(&chunk) {
+                Some(end) if pending_bytes + end >= MIN_BLOCK_BYTES => {
                     let next = chunk.slice(end + 1..);
                     pending_chunks.push(chunk.slice(..=end));
                     pending_bytes = next.len();
@@ -205,12 +208,17 @@ async fn read_blocks(
                     blocks.push((block_start..block_end, std::mem::replace(&mut pending_chunks, vec![next])));
                     block_start = block_end;
                 }
-                Ok(None) if pending_bytes > MAX_BYTES_WITHOUT_BOUNDARY => return Ok(None),
-                Ok(_) => {
+                None if pending_bytes > MAX_BYTES_WITHOUT_BOUNDARY => return Ok(None),
+                _ => {
                     pending_bytes += chunk.len();
                     pending_chunks.push(chunk);
                 }
             },
+        }
+        let evidence = &quotes.evidence;
+        let suggests_style = evidence.has_escaped_quotes || evidence.has_padded_quotes;
+        if evidence.unterminated_field.is_some() || (detects_style && suggests_style) {
+            return Ok(None);
         }
         // Collect one block per thread before decoding.
         if !is_finished && blocks.len() < threads {
@@ -234,6 +242,7 @@ async fn read_blocks(
         is_past_header = true;
         blocks.clear();
     }
+    summary.quoting.evidence = quotes.evidence;
     Ok(Some((summary, pending_bytes)))
 }
 
@@ -249,126 +258,6 @@ fn prefetch_chunks(mut chunks: BoxStream<'static, Result<Bytes, DataError>>, cou
         }
     });
     receiver
-}
-
-/// Tracks the quoting state across chunks, to find the line breaks that end records.
-struct QuoteTracker {
-    quote: u8,
-    delimiter: u8,
-    /// The escape character, or a backslash if none is set. A quote that follows it counts as irregular.
-    escape: u8,
-    in_quotes: bool,
-    /// Whether the previous chunk ended with a quote inside a quoted field. The next byte determines whether the field
-    /// ends.
-    has_pending_quote: bool,
-    previous_byte: u8,
-    /// The offset at which the current quoted field began, if that was in the current chunk.
-    field_start: Option<usize>,
-    /// The first bytes of the current quoted field, if it began in an earlier chunk.
-    field_prefix: Vec<u8>,
-    /// Whether the current quoted field had a line break in an earlier chunk.
-    spans_lines: bool,
-}
-
-/// A quote that neither begins nor ends a field.
-enum IrregularQuote {
-    /// The quote is invalid in RFC 4180, or is escaped. The file is left to the sequential reader.
-    Misplaced,
-    /// The field already spans several lines, so its closing quote is probably missing. Holds the start of the field.
-    Unterminated(String),
-}
-
-/// The maximum number of bytes of a field that an error message shows.
-const MAX_EXCERPT_BYTES: usize = 40;
-
-impl QuoteTracker {
-    fn new(options: &CsvOptions) -> Self {
-        let byte = |option: Option<char>, default: u8| option.map_or(default, |option| option as u8);
-        let (quote, delimiter) = (byte(options.quote, b'"'), byte(options.delimiter, b','));
-        Self {
-            quote,
-            delimiter,
-            escape: byte(options.escape, b'\\'),
-            in_quotes: false,
-            has_pending_quote: false,
-            previous_byte: b'\n',
-            field_start: None,
-            field_prefix: Vec::new(),
-            spans_lines: false,
-        }
-    }
-
-    fn is_field_boundary(&self, byte: u8) -> bool {
-        byte == self.delimiter || matches!(byte, b'\n' | b'\r')
-    }
-
-    /// Returns the start of the current quoted field if the field spans several lines.
-    fn multiline_field_excerpt(&self, chunk: &[u8], end: usize) -> Option<String> {
-        let start = self.field_start.unwrap_or(0);
-        let text = if self.field_start.is_some() { &chunk[start..end] } else { &self.field_prefix[..] };
-        let spans_lines = self.spans_lines || memchr::memchr(b'\n', &chunk[start..end]).is_some();
-        let line = text.split(|byte| matches!(byte, b'\n' | b'\r')).next().unwrap_or_default();
-        spans_lines.then(|| String::from_utf8_lossy(&line[..line.len().min(MAX_EXCERPT_BYTES)]).into_owned())
-    }
-
-    /// Returns the start of a multiline quoted field that is still open at the end of the file.
-    fn unterminated_field(&self) -> Option<String> {
-        if self.in_quotes && !self.has_pending_quote { self.multiline_field_excerpt(&[], 0) } else { None }
-    }
-
-    /// Classifies a quote in the middle of a quoted field, which is followed by the byte `next`.
-    fn classify_irregular_quote(&self, chunk: &[u8], offset: usize, next: u8) -> IrregularQuote {
-        let is_blank = next == b' ' || next == b'\t';
-        self.multiline_field_excerpt(chunk, offset)
-            .filter(|_| !is_blank)
-            .map_or(IrregularQuote::Misplaced, IrregularQuote::Unterminated)
-    }
-
-    /// Scans the next chunk, and returns the offset of its last line break that ends a record.
-    fn last_record_end(&mut self, chunk: &[u8]) -> Result<Option<usize>, IrregularQuote> {
-        let (mut position, mut end) = (0, None);
-        // Resolve a quote at the end of the previous chunk: it was either doubled or the end of its field.
-        if let (true, Some(&first)) = (self.has_pending_quote, chunk.first()) {
-            self.has_pending_quote = false;
-            match first == self.quote {
-                true => position = 1,
-                false if self.is_field_boundary(first) => self.in_quotes = false,
-                false => return Err(self.classify_irregular_quote(chunk, 0, first)),
-            }
-        }
-        loop {
-            let next = memchr::memchr(self.quote, &chunk[position..]).map(|next| position + next);
-            if !self.in_quotes {
-                let unquoted = &chunk[position..next.unwrap_or(chunk.len())];
-                end = memchr::memrchr(b'\n', unquoted).map(|offset| position + offset).or(end);
-            }
-            let Some(next) = next else { break };
-            let previous = next.checked_sub(1).map_or(self.previous_byte, |previous| chunk[previous]);
-            position = next + 1;
-            match (self.in_quotes, chunk.get(position)) {
-                (false, _) if self.is_field_boundary(previous) => {
-                    (self.in_quotes, self.field_start, self.spans_lines) = (true, Some(position), false)
-                }
-                (false, _) => return Err(IrregularQuote::Misplaced),
-                (true, _) if previous == self.escape => return Err(IrregularQuote::Misplaced),
-                (true, None) => self.has_pending_quote = true,
-                // A doubled quote is a literal quote.
-                (true, Some(&next)) if next == self.quote => position += 1,
-                (true, Some(&next)) if self.is_field_boundary(next) => (self.in_quotes, self.field_start) = (false, None),
-                (true, Some(&other)) => return Err(self.classify_irregular_quote(chunk, next, other)),
-            }
-        }
-        // Save the start of a field that continues in the next chunk, for error messages.
-        if self.in_quotes {
-            let start = self.field_start.take();
-            self.spans_lines |= memchr::memchr(b'\n', &chunk[start.unwrap_or(0)..]).is_some();
-            if let Some(start) = start {
-                self.field_prefix = chunk[start..chunk.len().min(start + MAX_EXCERPT_BYTES)].to_vec();
-            }
-        }
-        self.previous_byte = chunk.last().copied().unwrap_or(self.previous_byte);
-        Ok(end)
-    }
 }
 
 /// Decodes and summarizes a block, and parses it into `columns`. The first block of a file may begin with a header.
@@ -398,34 +287,6 @@ fn summarize_block(
 mod tests {
     use super::*;
 
-    fn last_record_end_with_split(text: &str, cut: usize) -> Option<Option<usize>> {
-        let mut quotes = QuoteTracker::new(&CsvOptions::default());
-        let (first, second) = text.as_bytes().split_at(cut);
-        let first = quotes.last_record_end(first).ok()?;
-        let second = quotes.last_record_end(second).ok()?.map(|end| cut + end);
-        Some(second.or(first))
-    }
-
-    #[test]
-    fn record_ends_do_not_depend_on_chunk_boundaries() {
-        for (text, expected) in [
-            ("a,b\n1,2\n3", Some(Some(7))),
-            ("\"a\",\"b\"\n\"x\ny\",\"\"\n\"z\n", Some(Some(16))),
-            ("\"he said \"\"no\"\"\"\n1", Some(Some(16))),
-            ("\"\",\"\"\"\"\r\n", Some(Some(8))),
-            ("no end", Some(None)),
-            // Irregular quotes are left to the sequential reader.
-            ("5\" pipe\n", None),
-            ("a, \"b\"\n", None),
-            ("\"he said \\\"no\\\"\"\n", None),
-            ("\"a\"b\n", None),
-        ] {
-            for cut in 0..=text.len() {
-                assert_eq!(last_record_end_with_split(text, cut), expected, "{text:?} cut at {cut}");
-            }
-        }
-    }
-
     /// Every way of splitting the text into blocks gives the same summary as one block.
     #[test]
     fn merged_blocks_match_a_single_block() {
@@ -443,7 +304,7 @@ mod tests {
         );
         assert_eq!(read(&["id,x,note\n,,\n1,,\n,,"], /* is_first */ true).empty_rows, 2);
         for cut in 0..=text.len() {
-            let Some(Some(end)) = QuoteTracker::new(&options).last_record_end(&text.as_bytes()[..cut]).ok() else { continue };
+            let Some(end) = QuoteScanner::new(&options).scan(&text.as_bytes()[..cut]) else { continue };
             let (first, rest) = text.split_at(end + 1);
             let mut merged = read(&[&first[..first.len() / 2], &first[first.len() / 2..]], /* is_first */ true);
             merged.merge(read(&[rest], /* is_first */ false));

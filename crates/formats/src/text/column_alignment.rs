@@ -14,9 +14,6 @@ use sheaf_table_spec::CsvOptions;
 
 use super::{FieldDecoder, ParsedHeader, field_decoder, parse_error_message};
 
-/// A backslash-escaped quote, which RFC 4180 does not allow and the rewrite does not support.
-const ESCAPED_QUOTE: &[u8] = b"\\\"";
-
 /// Returns, for each header, the alignment to the union of the columns of all headers.
 ///
 /// A header that shares no name with the first one, or has different warnings, may really be a title or a data row. In
@@ -96,11 +93,6 @@ impl AlignmentStream {
             if self.pending.is_empty()
                 && let Some(chunk) = self.text.next().await.transpose()?
             {
-                if memchr::memmem::find(&chunk, ESCAPED_QUOTE).is_some() {
-                    let message = "the file's columns differ from those of the other files, and cannot be aligned because it \
-                         escapes quotes with backslashes; write all files with the same columns in the same order";
-                    return Err(DataError::input(&self.file.location, message));
-                }
                 self.pending = chunk;
             }
             self.is_eof = self.pending.is_empty();

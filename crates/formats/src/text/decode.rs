@@ -18,6 +18,7 @@ use sheaf_table_spec::CsvOptions;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::io::StreamReader;
 
+use super::quote_rewriter::QuoteRewriter;
 use super::{column_alignment, magic_bytes};
 
 /// The size of the chunks of decoded text.
@@ -106,10 +107,10 @@ pub(crate) fn decoded_text(object: &PinnedObject, decoding: &FileDecoding) -> Bo
     }
 }
 
-/// Streams the text of a file after decompression, transcoding and skipping lines.
+/// Streams the text of a file after decompression, transcoding, skipping lines and rewriting quotes.
 fn decompress_and_transcode(object: &PinnedObject, decoding: &FileDecoding) -> BoxStream<'static, Result<Bytes, DataError>> {
     let bytes = object.clone().stream_range(0..object.file().size);
-    if *decoding == FileDecoding::default() {
+    if *decoding == (FileDecoding { dates: decoding.dates, ..FileDecoding::default() }) {
         return bytes;
     }
     let bytes = StreamReader::new(bytes.map_err(io::Error::other));
@@ -142,6 +143,7 @@ fn decompress_and_transcode(object: &PinnedObject, decoding: &FileDecoding) -> B
         bytes,
         transcoder: encoding.map(|encoding| (encoding, encoding.new_decoder_with_bom_removal())),
         lines_to_skip: decoding.skip_lines,
+        quote_rewriter: decoding.quote_rewrite.map(QuoteRewriter::new),
         file: object.file().clone(),
         is_eof: false,
     };
@@ -154,6 +156,7 @@ struct DecodeStream {
     transcoder: Option<(&'static Encoding, encoding_rs::Decoder)>,
     /// The number of lines that remain to be skipped.
     lines_to_skip: u32,
+    quote_rewriter: Option<QuoteRewriter>,
     file: PinnedFile,
     is_eof: bool,
 }
@@ -169,7 +172,13 @@ impl DecodeStream {
                 }
             }
             let text = self.transcode(chunk)?;
-            let text = self.skip_leading_lines(text);
+            let mut text = self.skip_leading_lines(text);
+            if let Some(rewriter) = &mut self.quote_rewriter {
+                text = rewriter.rewrite(&text);
+                if self.is_eof {
+                    rewriter.finish(&mut text);
+                }
+            }
             if !text.is_empty() {
                 return Ok(Some(text.into()));
             }

@@ -7,6 +7,7 @@ use sheaf_table_spec::CsvOptions;
 
 use super::BOM;
 use super::decode::FileHead;
+use super::quote_style::rewrite_head;
 use crate::hive_paths;
 
 /// The number of records that are examined.
@@ -44,7 +45,12 @@ pub(super) fn detect_dialect(head: &FileHead, options: &CsvOptions, default: u8)
         job_delimiter.map_or_else(|| std::iter::once(default).chain(DELIMITERS).collect(), |job_delimiter| vec![job_delimiter]);
     let text = skip_lines(&head.text, skip);
     let splits_uniformly = |delimiter: &&u8| has_uniform_width(&record_widths(text, head.is_truncated, options, **delimiter));
-    if let Some(delimiter) = candidates.iter().find(splits_uniformly) {
+    let splits_in_another_style = |delimiter: &&u8| {
+        rewrite_head(text, head.is_truncated, options, **delimiter)
+            .is_some_and(|text| has_uniform_width(&record_widths(&text, head.is_truncated, options, **delimiter)))
+    };
+    if let Some(delimiter) = candidates.iter().find(splits_uniformly).or_else(|| candidates.iter().find(splits_in_another_style))
+    {
         return DetectedDialect { delimiter: *delimiter, quote: None, skip };
     }
     if options.quote.is_none()
@@ -71,6 +77,16 @@ fn has_single_quotes(text: &[u8], is_truncated: bool, options: &CsvOptions, deli
     !text.contains(&b'"')
         && has_uniform_width(&record_widths(text, is_truncated, &options, delimiter))
         && records_are_single_lines()
+}
+
+/// Returns whether some field begins with `quote`, and a later quote on its line ends a field.
+pub(super) fn has_quoted_field(text: &[u8], quote: u8, delimiter: u8) -> bool {
+    let is_boundary = |byte: Option<&u8>| byte.is_none_or(|byte| [delimiter, b'\n', b'\r'].contains(byte));
+    let is_closed = |start: usize| {
+        let marks = memchr::memchr2_iter(quote, b'\n', &text[start + 1..]).map(|offset| start + 1 + offset);
+        marks.take_while(|end| text[*end] == quote).any(|end| is_boundary(text.get(end + 1)))
+    };
+    memchr::memchr_iter(quote, text).filter(|start| is_boundary(text[..*start].last())).take(SAMPLE_RECORDS).any(is_closed)
 }
 
 /// Returns whether spaces are delimiters: all records have the same number of fields, and there are too many fields to
@@ -127,6 +143,9 @@ pub(super) fn skip_lines(text: &[u8], lines: u32) -> &[u8] {
 
 /// Returns a CSV reader with these options that allows records of different widths.
 pub(super) fn flexible_reader<'a>(text: &'a [u8], options: &CsvOptions, delimiter: u8) -> csv::Reader<&'a [u8]> {
+    // csv-core takes a final comment without a line break for a record.
+    let last_line = memchr::memrchr(b'\n', text).map_or(0, |end| end + 1);
+    let ends_with_comment = options.comment.is_some_and(|comment| text.get(last_line) == Some(&(comment as u8)));
     csv::ReaderBuilder::new()
         .has_headers(false)
         .flexible(true)
@@ -134,7 +153,7 @@ pub(super) fn flexible_reader<'a>(text: &'a [u8], options: &CsvOptions, delimite
         .quote(options.quote.map_or(b'"', |quote| quote as u8))
         .escape(options.escape.map(|escape| escape as u8))
         .comment(options.comment.map(|comment| comment as u8))
-        .from_reader(text)
+        .from_reader(if ends_with_comment { &text[..last_line] } else { text })
 }
 
 /// Returns the records of a text without quotes or comments, which are its non-empty lines. Building a CSV reader takes

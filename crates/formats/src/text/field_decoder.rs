@@ -21,11 +21,12 @@ pub(super) struct FieldDecoder {
     inner: Decoder,
     /// The number of records before the next batch, including the header.
     records_read: usize,
+    has_comments: bool,
 }
 
 /// Returns a decoder for these columns. `header` is true if the text begins with their names.
 pub(super) fn field_decoder(names: &[String], options: &CsvOptions, header: bool) -> FieldDecoder {
-    FieldDecoder::new(reader_builder(string_schema(names), options).with_batch_size(batch_rows(names.len())), header)
+    FieldDecoder::new(reader_builder(string_schema(names), options).with_batch_size(batch_rows(names.len())), options, header)
 }
 
 /// Returns a schema of nullable strings.
@@ -49,12 +50,20 @@ pub(super) fn reader_builder(schema: SchemaRef, options: &CsvOptions) -> ReaderB
 
 impl FieldDecoder {
     /// Creates a decoder of string columns. `header` is true if the text begins with their names.
-    pub(super) fn new(builder: ReaderBuilder, header: bool) -> Self {
-        Self { inner: builder.with_header(header).build_decoder(), records_read: usize::from(header) }
+    pub(super) fn new(builder: ReaderBuilder, options: &CsvOptions, header: bool) -> Self {
+        Self {
+            inner: builder.with_header(header).build_decoder(),
+            records_read: usize::from(header),
+            has_comments: options.comment.is_some(),
+        }
     }
 
     /// Consumes text until the batch is full, and returns the number of bytes consumed. Empty text marks the end of the file.
     pub(super) fn decode(&mut self, text: &[u8]) -> Result<usize, ArrowError> {
+        // csv-core takes a final comment without a line break for a record of one empty field.
+        if text.is_empty() && self.has_comments {
+            self.inner.decode(b"\n")?;
+        }
         self.inner.decode(text)
     }
 

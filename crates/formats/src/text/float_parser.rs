@@ -78,7 +78,9 @@ fn extract_digits(bytes: &[u8], start: usize, end: usize, digits: &mut Digits) -
     let point = !digit_bytes & (0x1_0000 - first);
     let leading_zero = (equal_mask(&window, b'0') & first) << 1 & digit_bytes;
     let invalid_point = point & (point.wrapping_sub(1) | !equal_mask(&window, b'.') | first | 0x8000);
-    if leading_zero | invalid_point != 0 {
+    // Type inference must see an integer that may exceed 2^53.
+    let is_long_integer = (length == 16) & (point == 0) & (window[0] == b'9');
+    if leading_zero | invalid_point | u64::from(is_long_integer) != 0 {
         return None;
     }
     // Remove the point by moving the integer part one byte towards the end.

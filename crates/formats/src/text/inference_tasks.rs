@@ -15,6 +15,7 @@ use sheaf_table_spec::CsvOptions;
 
 use super::blocks::{self, CsvRecordSummary, MIN_BLOCK_BYTES};
 use super::parsed_columns::SpeculativeColumns;
+use super::quote_style::{self, FileQuoting};
 use super::{CsvStringReader, CsvTypedReader, dialect};
 use crate::schema_tasks::{FilePass, InputError, RangeSummary, SchemaTask, TaskRunner};
 use crate::types::{self, ColumnSpec};
@@ -38,9 +39,9 @@ pub(crate) struct CsvSchemaPass {
 pub(crate) struct CsvSummary {
     /// Empty for a range that is not the first.
     pub(super) header: CsvHeader,
-    /// `None` if the file escapes quotes with backslashes and must be read again with that option. An error here is reported
-    /// only if the header matches the table's.
-    pub(super) records: Result<Option<CsvRecordSummary>, InputError>,
+    /// Empty if the file must be read again in another quote style. An error here is reported only if the header matches
+    /// the table's.
+    pub(super) records: Result<CsvRecordSummary, InputError>,
 }
 
 /// The column names and warnings from the start of a file.
@@ -76,15 +77,40 @@ impl CsvSchemaPass {
         Ok(Self { options: options.clone(), columns, parallel_blocks })
     }
 
-    /// Reads the records in parallel blocks, or one after the other if the quoting is irregular or there is an error.
-    async fn read_records(
-        &self,
-        stores: &StoreRegistry,
-        mut reader: CsvStringReader,
-    ) -> Result<Option<CsvRecordSummary>, DataError> {
+    /// Reads a file in parallel blocks. Returns `None` if its quotes must be checked first, or if it has an error.
+    async fn read_regular_file(&self, stores: &StoreRegistry, file: &PinnedFile) -> Result<Option<CsvSummary>, DataError> {
+        // Aligning the columns hides how the file is quoted.
+        if file.decoding.as_ref().is_some_and(|decoding| decoding.column_alignment.is_some()) {
+            return Ok(None);
+        }
+        let reader = CsvStringReader::open(stores, file, &self.options).await?;
+        let header = CsvHeader::from_reader(&reader);
+        let detects_style = quote_style::detects_style(&self.options, file.decoding.as_ref());
+        let records =
+            blocks::summarize_file(stores, file, &self.options, &header.names, self.parallel_blocks, detects_style).await?;
+        Ok(records.map(|records| CsvSummary { header, records: Ok(records) }))
+    }
+
+    /// Reads a file whose quotes have been checked.
+    async fn read_checked_file(&self, stores: &StoreRegistry, file: &PinnedFile) -> Result<CsvSummary, DataError> {
+        let reader = CsvStringReader::open(stores, file, &self.options).await?;
+        let header = CsvHeader::from_reader(&reader);
+        Ok(CsvSummary { header, records: InputError::capture(self.read_records(stores, reader).await)? })
+    }
+
+    /// Reads the records in parallel blocks, or one after the other if a record is very long or there is an error.
+    async fn read_records(&self, stores: &StoreRegistry, mut reader: CsvStringReader) -> Result<CsvRecordSummary, DataError> {
         let options = &self.options;
-        if let Some(summary) = blocks::summarize_file(stores, &reader.file, options, &reader.names, self.parallel_blocks).await? {
-            return Ok(Some(summary));
+        let in_blocks = blocks::summarize_file(
+            stores,
+            &reader.file,
+            options,
+            &reader.names,
+            self.parallel_blocks,
+            /* detects_style */ false,
+        );
+        if let Some(summary) = in_blocks.await? {
+            return Ok(summary);
         }
         let mut summary = CsvRecordSummary::with_columns(reader.names.len());
         let object = reader.file.open(stores)?;
@@ -93,11 +119,7 @@ impl CsvSchemaPass {
         let mut unit_rows = 0;
         let mut parsed = SpeculativeColumns::new(reader.names.len());
         loop {
-            let result = reader.next().await;
-            if reader.has_escaped_quotes {
-                return Ok(None);
-            }
-            let batch = result?;
+            let batch = reader.next().await?;
             // A batch ends with a record.
             let position = reader.text_bytes - reader.pending.len() as u64;
             let may_cache = position <= object.cache_limit();
@@ -118,7 +140,7 @@ impl CsvSchemaPass {
             }
         }
         summary.multiline = reader.multiline;
-        Ok(Some(summary))
+        Ok(summary)
     }
 }
 
@@ -129,9 +151,25 @@ impl FilePass for CsvSchemaPass {
     type Summary = CsvSummary;
 
     async fn read_file(&self, stores: &StoreRegistry, file: &PinnedFile) -> Result<CsvSummary, DataError> {
-        let reader = CsvStringReader::open(stores, file, &self.options).await?;
-        let header = CsvHeader::from_reader(&reader);
-        Ok(CsvSummary { header, records: InputError::capture(self.read_records(stores, reader).await)? })
+        if let Some(summary) = self.read_regular_file(stores, file).await? {
+            return Ok(summary);
+        }
+        let quoting = FileQuoting::scan(&file.open(stores)?, &self.options).await?;
+        if !quoting.needs_alternative {
+            match self.read_checked_file(stores, file).await {
+                Ok(CsvSummary { header, records: Ok(records) }) => {
+                    return Ok(CsvSummary { header, records: Ok(CsvRecordSummary { quoting, ..records }) });
+                }
+                // If the other style fails too, the next pass reports the error.
+                Ok(_) | Err(DataError::Input { .. }) if quoting.alternative.is_some() => {}
+                failure => return failure,
+            }
+        }
+        let quoting = FileQuoting { needs_alternative: true, ..quoting };
+        Ok(CsvSummary {
+            header: CsvHeader::default(),
+            records: Ok(CsvRecordSummary { quoting, ..CsvRecordSummary::with_columns(0) }),
+        })
     }
 
     fn can_split(&self, _: &PinnedFile) -> bool {
@@ -150,12 +188,12 @@ impl FilePass for CsvSchemaPass {
         };
         let names: Vec<String> = (0..self.columns).map(|column| column.to_string()).collect();
         let result = blocks::summarize_range(stores, file, &self.options, &names, range).await?;
-        Ok(result.map(|(bytes, records)| RangeSummary { bytes, summary: CsvSummary { header, records: Ok(Some(records)) } }))
+        Ok(result.map(|(bytes, records)| RangeSummary { bytes, summary: CsvSummary { header, records: Ok(records) } }))
     }
 
     fn merge(&self, mut summary: CsvSummary, next: CsvSummary) -> Option<CsvSummary> {
         // Both parts must have a record summary; otherwise the file is read again as a whole.
-        summary.records.as_mut().ok()?.as_mut()?.merge(next.records.ok()??);
+        summary.records.as_mut().ok()?.merge(next.records.ok()?);
         Some(summary)
     }
 }

@@ -10,14 +10,20 @@ use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::CsvOptions;
 
 use super::header::{ParsedHeader, read_header};
-use super::{SEPARATE_TABLES_HINT, column_alignment, decode, dialect};
+use super::{SEPARATE_TABLES_HINT, column_alignment, decode, dialect, quote_style};
 use crate::inference_cache::{self, InferenceCache};
 use crate::schema_tasks::{SchemaTask, TaskRunner};
 use crate::schema_workers::InferenceContext;
 
-/// A cache of the decoding of each file and the options of the table, for the tables that this process opened most
-/// recently.
-static DIALECTS: InferenceCache<(Vec<Option<FileDecoding>>, CsvOptions)> = InferenceCache::new();
+/// A cache of the dialects of the tables that this process opened most recently.
+static DIALECTS: InferenceCache<TableDialect> = InferenceCache::new();
+
+/// What the first bytes of all files show.
+struct TableDialect {
+    decodings: Vec<Option<FileDecoding>>,
+    options: CsvOptions,
+    warning: Option<String>,
+}
 
 /// The parts of a [`FileDecoding`] that can be detected from one file alone.
 #[derive(Default, Serialize, Deserialize)]
@@ -62,6 +68,8 @@ pub(crate) struct FileDialect {
     delimiter: char,
     /// The quote character that the options set or that was detected, if any.
     quote: Option<char>,
+    /// The quote character that encloses some field. A single quote counts only if no field has double quotes.
+    used_quote: Option<char>,
     is_empty: bool,
     /// The header, if it is valid. An invalid header is reported later, by the pass over the records.
     header: Option<ParsedHeader>,
@@ -86,14 +94,18 @@ impl SchemaTask for SniffTask {
             decode::detect_decoding(&file.open(stores)?, options, job_path).await?;
         let detected = dialect::detect_dialect(&head, options, if has_tsv_extension { b'\t' } else { b',' });
         let (delimiter, quote) = (char::from(detected.delimiter), options.quote.or(detected.quote.map(char::from)));
+        let text = dialect::skip_lines(&head.text, detected.skip);
+        let used_quote = ['"', '\''].into_iter().find(|quote| dialect::has_quoted_field(text, *quote as u8, detected.delimiter));
+        let rewritten = quote_style::rewrite_head(text, head.is_truncated, options, detected.delimiter);
         let read_header = |quote: Option<char>| {
             let options = CsvOptions { lenient: true, delimiter: Some(delimiter), quote, ..options.clone() };
-            read_header(dialect::skip_lines(&head.text, detected.skip), &options).ok()
+            read_header(rewritten.as_deref().unwrap_or(text), &options).ok()
         };
         Ok(FileDialect {
             decoding: DetectedDecoding { compression, encoding, skip_lines: detected.skip },
             delimiter,
             quote,
+            used_quote,
             is_empty: head.text.is_empty(),
             header: read_header(quote),
             single_quoted_header: if quote.is_none() { read_header(Some('\'')) } else { None },
@@ -101,32 +113,31 @@ impl SchemaTask for SniffTask {
     }
 }
 
-/// Sets the decoding of each file, and returns the options completed with the detected delimiter and quote.
+/// Sets the decoding of each file. Returns the options completed with the detected delimiter and quote, and any warning.
 pub(crate) async fn detect_csv_options(
     context: InferenceContext<'_>,
     files: &mut [PinnedFile],
     options: &CsvOptions,
     job_path: &str,
-) -> Result<CsvOptions, DataError> {
+) -> Result<(CsvOptions, Option<String>), DataError> {
     let key = inference_cache::cache_key(files, options);
     let detected = match DIALECTS.get(key.as_deref()) {
         Some(detected) => detected,
         None => DIALECTS.put(key, sniff_files(context, files, options, job_path).await?),
     };
-    for (file, decoding) in files.iter_mut().zip(&detected.0) {
+    for (file, decoding) in files.iter_mut().zip(&detected.decodings) {
         file.decoding.clone_from(decoding);
     }
-    Ok(detected.1.clone())
+    Ok((detected.options.clone(), detected.warning.clone()))
 }
 
-/// Sniffs all files, checks that they use the same delimiter, and aligns their columns by name. Returns the decoding of
-/// each file and the completed options.
+/// Sniffs all files, checks that they use the same delimiter, and aligns their columns by name.
 async fn sniff_files(
     context: InferenceContext<'_>,
     files: &[PinnedFile],
     options: &CsvOptions,
     job_path: &str,
-) -> Result<(Vec<Option<FileDecoding>>, CsvOptions), DataError> {
+) -> Result<TableDialect, DataError> {
     let tasks: Vec<SniffTask> = files
         .iter()
         .map(|file| SniffTask { file: file.clone(), options: options.clone(), job_path: job_path.to_owned() })
@@ -136,7 +147,14 @@ async fn sniff_files(
     // The distinct headers, and the index of each file's header among them.
     let (mut headers, mut header_index_by_file) = (Vec::<ParsedHeader>::new(), Vec::new());
     let (mut delimiter, mut decodings) = (None, Vec::new());
+    // The first file with double quotes, and the first with single quotes that it could be read without.
+    let mut double_quoted = None;
+    let mut single_quoted = None;
     while let Some(dialect) = dialects.try_next().await? {
+        if let (None, Some(quote)) = (dialect.quote, dialect.used_quote) {
+            let first = if quote == '"' { &mut double_quoted } else { &mut single_quoted };
+            first.get_or_insert(&files[decodings.len()]);
+        }
         let file_delimiter = dialect.delimiter;
         // An empty file has no delimiter.
         if !dialect.is_empty && *delimiter.get_or_insert(file_delimiter) != file_delimiter {
@@ -164,5 +182,18 @@ async fn sniff_files(
             decoding.get_or_insert_default().column_alignment = Some(alignment);
         }
     }
-    Ok((decodings, resolved_options))
+
+    if let (Some(file), Some(_)) = (double_quoted, resolved_options.quote) {
+        let message = "this file has fields in double quotes, but another has them in single quotes";
+        return Err(DataError::input(&file.location, format!("{message}; {SEPARATE_TABLES_HINT}")));
+    }
+    let warning = single_quoted.filter(|_| double_quoted.is_none()).map(|file| {
+        let reading = if resolved_options.quote.is_some() { "removed, as in the table's other files" } else { "kept" };
+        format!(
+            "the single quotes around values in {} are {reading}; under `csv`, set `quote: \"'\"` to remove them, or \
+             `quote: '\"'` to keep them",
+            file.path
+        )
+    });
+    Ok(TableDialect { decodings, options: resolved_options, warning })
 }

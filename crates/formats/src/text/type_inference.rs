@@ -4,10 +4,13 @@
 //! separators, and non-ISO dates. It also produces warnings for columns that fall back to strings.
 
 mod accounting;
+mod ambiguity;
 mod fast_paths;
 mod hints;
 mod literals;
 mod locale;
+#[cfg(test)]
+mod tests;
 
 use arrow::array::{Float64Array, StringArray};
 use arrow::compute::kernels::cast_utils::string_to_datetime;
@@ -19,15 +22,15 @@ use sheaf_table_spec::{CsvOptions, DateOrder};
 use super::value::{match_separators, parse_date, strip_zero_fraction};
 use crate::types;
 use accounting::FormattedAmounts;
+pub(crate) use ambiguity::FileReadings;
 use hints::{conversion_hint, is_totals_label};
-use literals::{exceeds_nanosecond_range, is_code, is_iso_date, is_iso_timestamp, is_plain_float, is_plain_int};
-pub(super) use locale::{infer_locale, thousands_point_warnings};
+use literals::{exceeds_nanosecond_range, is_code, is_iso_date, is_iso_timestamp, is_long_integer, is_plain_float, is_plain_int};
+pub(crate) use locale::infer_date_order;
+pub(super) use locale::{infer_locale, inherit_locale, presume_training_locale};
 
-/// The fraction of numbers (or timestamps) in a string column at which the other values are probably errors, and cause
-/// a warning.
-const WARNING_FRACTION: f64 = 0.9;
-/// The minimum count of numbers (or timestamps) at which a single other value, such as `Total` in the last row, causes
-/// a warning.
+/// The percentage of numbers in a string column at which the other values are probably errors, and cause a warning.
+const WARNING_PERCENTAGE: f64 = 90.0;
+/// The minimum count of numbers at which a single other value, such as `Total` in the last row, causes a warning.
 const MIN_VALUES_FOR_OUTLIER: u64 = 5;
 /// The maximum number of characters of a value that a message shows.
 const MAX_EXAMPLE_CHARS: usize = 40;
@@ -45,12 +48,14 @@ pub(crate) struct TypeInference {
     #[serde(rename = "whole")]
     pub(super) integral: bool,
     float: bool,
-    /// Whether any number has a fraction or an exponent, or is NaN or infinite.
+    /// Whether any number has a fraction other than zero or an exponent, or is NaN or infinite.
     #[serde(rename = "fraction")]
     has_fraction: bool,
     /// Whether any integer does not fit in 64 bits.
     #[serde(rename = "long")]
     exceeds_i64: bool,
+    /// The first integer beyond 2^53, where floats no longer keep all integers apart.
+    long_integer: Option<String>,
     date: bool,
     timestamp: bool,
     /// Whether any date or timestamp is outside the range of nanosecond timestamps.
@@ -71,6 +76,8 @@ pub(crate) struct TypeInference {
     /// The evidence for the order of day and month.
     #[serde(rename = "days")]
     dates: DateEvidence,
+    /// The first date that is valid with the day first and with the month first.
+    ambiguous_date: Option<String>,
     /// The count of values that are numbers.
     #[serde(rename = "numbers")]
     number_count: u64,
@@ -139,6 +146,7 @@ impl Default for TypeInference {
             float: true,
             has_fraction: false,
             exceeds_i64: false,
+            long_integer: None,
             date: true,
             timestamp: true,
             exceeds_nanoseconds: false,
@@ -147,6 +155,7 @@ impl Default for TypeInference {
             point_example: None,
             has_point_and_comma: false,
             dates: DateEvidence { dmy: true, mdy: true, has_year_last: false, has_time: false },
+            ambiguous_date: None,
             number_count: 0,
             non_number_count: 0,
             non_number_example: None,
@@ -200,6 +209,7 @@ impl TypeInference {
             float: self.float && next.float,
             has_fraction: self.has_fraction || next.has_fraction,
             exceeds_i64: self.exceeds_i64 || next.exceeds_i64,
+            long_integer: self.long_integer.take().or(next.long_integer),
             date: self.date && next.date,
             timestamp: self.timestamp && next.timestamp,
             exceeds_nanoseconds: self.exceeds_nanoseconds || next.exceeds_nanoseconds,
@@ -213,6 +223,7 @@ impl TypeInference {
                 has_year_last: self.dates.has_year_last || next.dates.has_year_last,
                 has_time: self.dates.has_time || next.dates.has_time,
             },
+            ambiguous_date: self.ambiguous_date.take().or(next.ambiguous_date),
             number_count: self.number_count + next.number_count,
             non_number_count: self.non_number_count + next.non_number_count,
             non_number_example: self.non_number_example.take().or(next.non_number_example),
@@ -253,11 +264,15 @@ impl TypeInference {
         }
         // A number that is not an i64 is either a very large integer or has a fraction.
         if self.float && !self.int {
-            let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
+            let number = strip_zero_fraction(value);
+            let digits = number.strip_prefix(['-', '+']).unwrap_or(number);
             match digits.bytes().all(|b| b.is_ascii_digit()) {
-                true => self.exceeds_i64 |= value.parse::<i64>().is_err(),
+                true => self.exceeds_i64 |= number.len() == value.len() && value.parse::<i64>().is_err(),
                 false => self.has_fraction = true,
             }
+        }
+        if self.long_integer.is_none() && is_long_integer(value) {
+            self.long_integer = Some(value.chars().take(MAX_EXAMPLE_CHARS).collect());
         }
         // Collect the evidence for warnings about values that are not numbers.
         if !self.float && !is_plain_float(value) {
@@ -273,7 +288,11 @@ impl TypeInference {
         }
         // Narrow down the possible orders of day and month.
         if self.dates.dmy || self.dates.mdy {
-            self.dates = match parse_date(value) {
+            let candidate = parse_date(value);
+            if candidate.is_some_and(|date| date.dmy && date.mdy && !date.is_year_first) {
+                self.ambiguous_date.get_or_insert_with(|| value.to_owned());
+            }
+            self.dates = match candidate {
                 None => DateEvidence { dmy: false, mdy: false, ..self.dates },
                 Some(candidate) => DateEvidence {
                     dmy: self.dates.dmy && candidate.dmy,
@@ -315,6 +334,8 @@ impl TypeInference {
             TypeInference { has_values: false, .. } => DataType::Utf8,
             TypeInference { bool: true, .. } => DataType::Boolean,
             TypeInference { int: true, .. } => DataType::Int64,
+            // One `5.0` must not round the IDs around it.
+            TypeInference { integral: true, long_integer: Some(_), .. } => DataType::Int64,
             // Integers beyond 64 bits stay strings, because different ones could become the same float.
             TypeInference { float: true, exceeds_i64: true, has_fraction: false, .. } => DataType::Utf8,
             TypeInference { float: true, .. } => DataType::Float64,
@@ -370,13 +391,28 @@ impl TypeInference {
         fits.then_some(data_type)
     }
 
-    /// Returns a warning for a string column that was probably meant to be read differently.
-    pub(super) fn warning(&self, column: &str) -> Option<String> {
-        self.warning_for_format(column, /* has_csv_options */ true)
+    /// Returns whether all values are numbers without separators.
+    pub(crate) fn is_numeric(&self) -> bool {
+        self.float
     }
 
-    /// Like [`Self::warning`], but suggests the options of CSV files only if the table has them.
-    pub(crate) fn warning_for_format(&self, column: &str, has_csv_options: bool) -> Option<String> {
+    /// Returns a warning for a column of floats that has integers which floats cannot keep apart.
+    fn rounding_warning(&self, column: &str) -> Option<String> {
+        let example = self.long_integer.as_ref()?;
+        Some(format!(
+            "column `{column}` is read as floats because not all of its values are integers, so long integers such as `{example}` \
+             may be rounded; declare `schema: {{{column}: utf8}}` for the table to keep their digits"
+        ))
+    }
+
+    /// Returns a warning for a string column that was probably meant to be read differently. It suggests the options of CSV
+    /// files only if the table has them.
+    fn warning_for_format(&self, column: &str, has_csv_options: bool) -> Option<String> {
+        self.type_warning(column, has_csv_options).or_else(|| self.layout_warning(column))
+    }
+
+    /// Returns a warning about a totals row or padded values in a string column.
+    fn layout_warning(&self, column: &str) -> Option<String> {
         let totals_warning = self.totals_label.as_ref().and_then(Option::as_ref).map(|label| {
             format!(
                 "the last value of column `{column}` is `{label}`; if that is a totals row, add WHERE \"{column}\" IS \
@@ -386,7 +422,7 @@ impl TypeInference {
         let padding_warning = (self.has_values && self.all_space_prefixed).then(|| {
             format!("every value of column `{column}` begins with a space; use trim(\"{column}\") in the query to remove it")
         });
-        self.type_warning(column, has_csv_options).or(totals_warning).or(padding_warning)
+        totals_warning.or(padding_warning)
     }
 
     /// Returns a warning that explains why a column that looks like numbers or dates is read as strings.
@@ -413,6 +449,13 @@ impl TypeInference {
             let remedy = choose_remedy("set `csv: {dates: dmy}` or `csv: {dates: mdy}` for the table");
             return Some(format!("{prefix}: the date `{example}` could be day-first or month-first; {remedy}"));
         }
+        let non_dates = self.number_count + self.non_number_count - self.datetime_count;
+        if self.datetime_count > 0 && non_dates == 0 {
+            return Some(format!(
+                "{prefix}: the table has day-first and month-first dates, such as `{example}`; convert the column with to_date in \
+                 the query"
+            ));
+        }
         if let Some(warning) = self.amounts.warning(column, self.number_count, self.number_count + self.non_number_count) {
             return Some(warning);
         }
@@ -429,11 +472,16 @@ impl TypeInference {
                 "{prefix} because `{example}` is not a number, although {percent}% of its values are numbers; {remedy}"
             ));
         }
-        let (percent, example) = dominant_percentage(
-            self.datetime_count,
-            self.number_count + self.non_number_count - self.datetime_count,
-            self.unparsed_example.as_deref(),
-        )?;
+        if self.datetime_count <= non_dates {
+            return None;
+        }
+        let percent = percentage(self.datetime_count, non_dates);
+        let Some(example) = &self.unparsed_example else {
+            return Some(format!(
+                "{prefix} because it has numbers, although {percent}% of its values are dates or timestamps; use TRY_CAST in the \
+                 query to make the numbers null"
+            ));
+        };
         Some(format!(
             "{prefix} because `{example}` is not a date or timestamp, although {percent}% of its values are; {}",
             remedy(example)
@@ -441,228 +489,14 @@ impl TypeInference {
     }
 
     /// Returns the percentage of numeric values and an example of the others, if nearly all values are numbers.
-    pub(crate) fn mostly_numeric(&self) -> Option<(f64, &str)> {
-        dominant_percentage(self.number_count, self.non_number_count, self.non_number_example.as_deref())
+    fn mostly_numeric(&self) -> Option<(f64, &str)> {
+        let percent = percentage(self.number_count, self.non_number_count);
+        let is_single_outlier = self.non_number_count == 1 && self.number_count >= MIN_VALUES_FOR_OUTLIER;
+        (percent >= WARNING_PERCENTAGE || is_single_outlier).then_some((percent, self.non_number_example.as_deref()?))
     }
 }
 
-/// Returns the percentage of matching values and an example of the others, if at least [`WARNING_FRACTION`] of the
-/// values match or there is a single outlier. Returns `None` if all match.
-fn dominant_percentage(matching: u64, non_matching: u64, example: Option<&str>) -> Option<(f64, &str)> {
-    let fraction = matching as f64 / (matching + non_matching).max(1) as f64;
-    // Round down, so that the percentage is never shown as 100.
-    let percent = (fraction * 1000.0).floor() / 10.0;
-    let is_single_outlier = non_matching == 1 && matching >= MIN_VALUES_FOR_OUTLIER;
-    (non_matching > 0 && (fraction >= WARNING_FRACTION || is_single_outlier)).then_some((percent, example?))
-}
-
-#[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "tests")]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn totals_row_causes_a_type_warning() {
-        let times = ["2026-01-01", "2026-01-02", "2026-01-03", "2026-01-04", "2026-01-05", "Total"];
-        let (inference, _) = observe(&times, /* lenient */ true);
-        let warning = inference.warning("day").unwrap();
-        assert!(warning.contains("`Total` is not a date or timestamp, although 83.3% of its values are"), "{warning}");
-        let (inference, _) = observe(&["1", "2", "3", "4", "5", "Total"], /* lenient */ true);
-        assert!(inference.warning("id").unwrap().contains("`Total` is not a number"));
-        let (inference, _) = observe(&["2026-01-01", "2026-01-02", "soon", "later"], /* lenient */ true);
-        assert_eq!(inference.warning("day"), None, "a column of words");
-    }
-
-    #[test]
-    fn suspicious_strings_cause_warnings() {
-        let warning_for = |values: &[&str]| observe(values, /* lenient */ true).0.warning("c").unwrap_or_default();
-        assert!(warning_for(&["north", "south", "Total"]).contains("the last value of column `c` is `Total`"));
-        assert!(warning_for(&[" north", " south"]).contains("begins with a space"));
-        for number in ["2\u{a0}944", "39.1 mm"] {
-            assert!(warning_for(&[number]).contains("if it is meant as a number"), "{number}");
-        }
-        assert_eq!(warning_for(&["12 Elm", "total", " partial"]), "");
-    }
-
-    /// Splitting a column into parts and merging their states does not change any result.
-    #[test]
-    fn merged_states_match_a_single_pass() {
-        const VALUES: [&str; 24] = [
-            "1.5",
-            "-0.25",
-            "12.125",
-            "3",
-            "007",
-            "1e5",
-            "1,234",
-            "1,5",
-            "1.234,5",
-            "NA",
-            "",
-            "x",
-            "true",
-            "2026-01-31",
-            "31.01.2026",
-            "01/02/2026",
-            "2026-01-31 10:00:00",
-            "9999-12-31",
-            "12345678901234567890",
-            " 4.5 ",
-            "nan",
-            "-",
-            "1 234,5",
-            "0.5",
-        ];
-        let results = |inference: &TypeInference, options: &CsvOptions| {
-            let training_types =
-                [DataType::Boolean, DataType::Int64, DataType::Float64, DataType::Date32, types::timestamp_utc()];
-            let compatible_types: Vec<_> = training_types.iter().map(|kind| inference.compatible_type(kind, options)).collect();
-            let outlier = inference.mostly_numeric().map(|(percent, example)| (percent, example.to_owned()));
-            (inference.data_type(options), compatible_types, inference.warning("c"), outlier, inference.missing_count)
-        };
-        let mut rng_state = 7_u64;
-        let mut random_below = |bound: usize| {
-            // A linear congruential generator, with Knuth's MMIX constants.
-            rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (rng_state >> 33) as usize % bound
-        };
-        for round in 0..4000 {
-            // Use few distinct values per round, because a mix of all of them is always inferred as a string.
-            let distinct_values: Vec<&str> = (0..1 + round % 4).map(|_| VALUES[random_below(VALUES.len())]).collect();
-            let values: Vec<&str> = (0..12).map(|_| distinct_values[random_below(distinct_values.len())]).collect();
-            let (single_pass, options) = observe(&values, /* lenient */ true);
-            let cuts = [random_below(13), random_below(13)];
-            let (first, last) = (cuts[0].min(cuts[1]), cuts[0].max(cuts[1]));
-            let mut merged = observe(&values[..first], /* lenient */ true).0;
-            merged.merge(observe(&values[first..last], /* lenient */ true).0);
-            merged.merge(observe(&values[last..], /* lenient */ true).0);
-            assert_eq!(
-                infer_locale(&CsvOptions { lenient: true, ..CsvOptions::default() }, &names(), &[merged.clone()]),
-                options,
-                "{values:?}"
-            );
-            assert_eq!(results(&merged, &options), results(&single_pass, &options), "{values:?} in parts at {first} and {last}");
-        }
-    }
-
-    fn names() -> [String; 1] {
-        ["c".to_owned()]
-    }
-
-    fn observe(values: &[&str], lenient: bool) -> (TypeInference, CsvOptions) {
-        let options = CsvOptions { lenient, ..CsvOptions::default() };
-        let mut inference = TypeInference::default();
-        let column: StringArray = values.iter().map(|value| Some(*value)).chain([None]).collect();
-        inference.observe_batch(&column, &options);
-        let options = infer_locale(&options, &names(), std::slice::from_ref(&inference));
-        (inference, options)
-    }
-
-    fn infer_strict(values: &[&str]) -> DataType {
-        let (inference, options) = observe(values, /* lenient */ false);
-        inference.data_type(&options)
-    }
-
-    fn infer_lenient(values: &[&str]) -> DataType {
-        let (inference, options) = observe(values, /* lenient */ true);
-        inference.data_type(&options)
-    }
-
-    #[test]
-    fn infers_the_narrowest_common_type() {
-        for infer in [infer_strict, infer_lenient] {
-            assert_eq!(infer(&["1", "-2"]), DataType::Int64);
-            assert_eq!(infer(&["1", "2.5", "nan", "-inf", "1e-3"]), DataType::Float64);
-            assert_eq!(infer(&["true", "False"]), DataType::Boolean);
-            assert_eq!(infer(&["2026-01-31", "2026-02-01"]), DataType::Date32);
-            assert_eq!(infer(&["2026-01-31", "2026-02-01T10:00:00Z"]), types::timestamp_utc());
-            assert_eq!(infer(&["1", "x"]), DataType::Utf8);
-            assert_eq!(infer(&["2026-01-31", "7"]), DataType::Utf8);
-            assert_eq!(infer(&[]), DataType::Utf8);
-            // Codes with leading zeros stay text.
-            assert_eq!(infer(&["007", "123"]), DataType::Utf8);
-            assert_eq!(infer(&["0", "0.5"]), DataType::Float64);
-        }
-    }
-
-    #[test]
-    fn lenient_inference_handles_common_formats() {
-        assert_eq!(
-            [infer_strict(&["1", "NA"]), infer_strict(&["1", " 2"]), infer_strict(&["18123456789012340001"])],
-            [DataType::Utf8, DataType::Utf8, DataType::Float64]
-        );
-        let cases: [(&[&str], DataType); 19] = [
-            (&["1", "NA", " 2 ", "-"], DataType::Int64),
-            (&["1.5", "N/A", "?"], DataType::Float64),
-            (&["true", "null"], DataType::Boolean),
-            (&["NA", "NA"], DataType::Utf8),
-            (&["NA", "DE"], DataType::Utf8),
-            (&["18123456789012340001", "7"], DataType::Utf8),
-            (&["1e30", "100000000000000000000"], DataType::Float64),
-            (&["1,5", "2"], DataType::Float64),
-            (&["0101.21", "2203.5"], DataType::Utf8),
-            (&["0101,21", "2203,5"], DataType::Utf8),
-            (&["+491701234567"], DataType::Utf8),
-            (&["1e5", "3e123456"], DataType::Utf8),
-            (&["nan", "+7"], DataType::Int64),
-            (&["1,200,300", "2"], DataType::Float64),
-            (&["1,200", "2"], DataType::Utf8),
-            (&["2026/1/5", "None"], DataType::Date32),
-            (&["05.01.2026", "6.1.2026"], DataType::Date32),
-            (&["1/31/2026 9:30", "2/1/2026 10:00"], types::timestamp_utc()),
-            (&["1/5/2026", "2/6/2026"], DataType::Utf8),
-        ];
-        for (values, expected) in cases {
-            assert_eq!(infer_lenient(values), expected, "{values:?}");
-        }
-    }
-
-    #[test]
-    fn type_warnings_suggest_a_fix() {
-        let warning_for = |values: &[&str]| observe(values, /* lenient */ true).0.warning("income");
-        let mut incomes = vec!["12.5"; 24];
-        assert_eq!(warning_for(&incomes), None);
-        incomes.insert(7, "about 3");
-        let text = warning_for(&incomes).unwrap_or_default();
-        assert!(
-            text.starts_with(
-                "column `income` is read as text because `about 3` is not a number, although 96% of its values are numbers"
-            ),
-            "{text}"
-        );
-        assert_eq!((warning_for(&["1", "2", "a"]), warning_for(&["May Smith 12", "elm"])), (None, None));
-        for (values, remedy) in [
-            (["$12.50", "$3"], "replace(\"income\", '$', '')"),
-            (["5 Mar 2026", "17 Apr 2026"], "to_date(\"income\", '%d %b %Y')"),
-            (["1,200", "3,400"], "thousands: \",\""),
-            (["1/5/2026", "2/6/2026"], "dates: dmy"),
-            (["18123456789012340001", "7"], "too large for 64 bits"),
-        ] {
-            assert!(warning_for(&values).is_some_and(|text| text.contains(remedy)), "{values:?}: {:?}", warning_for(&values));
-        }
-    }
-
-    #[test]
-    fn training_types_apply_if_all_values_parse() {
-        let cases: [(&[&str], DataType, Option<DataType>); 12] = [
-            (&[], DataType::Float64, Some(DataType::Float64)),
-            (&[], DataType::Boolean, Some(DataType::Boolean)),
-            (&["10115"], DataType::Utf8, Some(DataType::Utf8)),
-            (&["3.0", "4"], DataType::Int64, Some(DataType::Int64)),
-            (&["3.0", "4.5"], DataType::Int64, None),
-            (&["3."], DataType::Int64, None),
-            (&["007"], DataType::Int64, None),
-            (&["3"], DataType::Int32, Some(DataType::Int64)),
-            (&["3"], DataType::Float32, Some(DataType::Float64)),
-            (&["2026-01-31"], types::timestamp_utc(), Some(types::timestamp_utc())),
-            (&["2026-01-31T10:00:00Z"], DataType::Date32, None),
-            (&["1.5"], DataType::Decimal128(10, 2), None),
-        ];
-        for (values, training_type, expected) in cases {
-            for lenient in [false, true] {
-                let (inference, options) = observe(values, lenient);
-                assert_eq!(inference.compatible_type(&training_type, &options), expected, "{values:?} for {training_type}");
-            }
-        }
-    }
+/// Returns the percentage of matching values. It is rounded down, so that it is shown as 100 only if all match.
+fn percentage(matching: u64, non_matching: u64) -> f64 {
+    (matching as f64 / (matching + non_matching).max(1) as f64 * 1000.0).floor() / 10.0
 }

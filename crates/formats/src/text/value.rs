@@ -245,7 +245,7 @@ fn normalize_offset(offset: &str) -> Option<String> {
 }
 
 /// Rewrites a value in the form that Arrow's cast accepts for `target_type`. Returns `None` if the value is missing.
-fn normalize_for_cast<'a>(value: &'a str, target_type: &DataType, options: &CsvOptions) -> Option<Cow<'a, str>> {
+pub(super) fn normalize_for_cast<'a>(value: &'a str, target_type: &DataType, options: &CsvOptions) -> Option<Cow<'a, str>> {
     let value = if options.lenient { normalize_value(value)? } else { Cow::Borrowed(value) };
     let rewritten = match target_type {
         data_type if data_type.is_integer() => match normalize_number(&value, options) {

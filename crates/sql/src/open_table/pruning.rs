@@ -2,8 +2,9 @@
 //!
 //! The predicates stay in the query. Each is also turned into a *probe*: a small query that DataFusion runs over a
 //! table of the partition values, and that returns the indexes of the matching files. The schema is then inferred from
-//! the remaining files; if those leave any doubt about it, all files are opened. Files of a Delta table are also
-//! skipped by the statistics in its log, and the log alone determines its schema.
+//! the remaining files; if those leave any doubt about it, all files are opened. In a text format, any value can
+//! change a column's type, so the result is also compared with that of all files if they are small. Files of a Delta table
+//! are also skipped by the statistics in its log, and the log alone determines its schema.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,20 +19,29 @@ use datafusion::physical_optimizer::pruning::{PruningPredicateBuilder, PruningSt
 use datafusion::physical_plan::collect;
 use futures::future::BoxFuture;
 use sheaf_formats::delta::LogStatistics;
-use sheaf_formats::table::{OpenTable, TablePartitions, planning_schema};
+use sheaf_formats::formats::file_format;
+use sheaf_formats::schema_workers::InferenceContext;
+use sheaf_formats::table::discovery::TableFiles;
+use sheaf_formats::table::listing::pin_files;
+use sheaf_formats::table::{OpenTable, TableFileStats, TablePartitions, planning_schema};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::sql_models::SqlModels;
-use sheaf_table_spec::{JobParam, SqlQuery, TableSpec};
+use sheaf_table_spec::{JobParam, SqlQuery, TableFormat, TableSpec};
 
+use super::text_dates::keep_parsed_dates_as_text;
 use crate::execution_context::ExecutionContext;
 use crate::models::with_model_functions;
 use crate::open_table::open_pruned;
 use crate::session::create_session;
 use crate::sql::partition_predicates::{self, FILE_INDEX_COLUMN, TableMention};
 use crate::sql::{self, SqlTable, SqlView};
+
+/// The size and the number of files up to which the types of a text table are inferred from its skipped files too.
+const MAX_VERIFIED_BYTES: u64 = 64 << 20;
+const MAX_VERIFIED_FILES: usize = 1000;
 
 /// The query whose predicates are used for pruning, with its views and parameters.
 pub struct PruningQuery<'q> {
@@ -63,9 +73,11 @@ pub fn open_for_query<'a>(
     // The future is boxed because it is large, and would otherwise be embedded in the future of every caller.
     Box::pin(async move {
         let (mut open_tables, mut pruned_tables) = (NamedTables::new(), Vec::new());
+        let queries: Vec<&SqlQuery> = query.views.iter().map(|view| &view.sql).chain([query.sql]).collect();
         for table in tables {
             let pruner = FilePruner::for_table(table, query);
-            let (opened, skipped) = open_pruned(execution.inference(), table, pruner.as_ref()).await?;
+            let (mut opened, skipped) = open_pruned(execution.inference(), table, pruner.as_ref()).await?;
+            keep_parsed_dates_as_text(&mut opened, table, &queries);
             if skipped > 0 {
                 pruned_tables.push((open_tables.len(), skipped));
             }
@@ -81,6 +93,7 @@ pub fn open_for_query<'a>(
                 table.warnings.push(format!("tables.{name}: {warning}; column types are inferred from the other files only"));
             } else {
                 *table = super::open_table(execution.inference(), tables[index]).await?;
+                keep_parsed_dates_as_text(table, tables[index], &queries);
             }
         }
         let uses_spark = sql::spark::is_used(query.views, query.sql);
@@ -114,8 +127,8 @@ impl PruningQuery<'_> {
 
 /// Returns whether a subset of a table's files is enough to determine its schema.
 ///
-/// That requires that there are no warnings, no column is entirely null, no column is also a partition column, and
-/// every column from the model's training is present with the same type.
+/// That requires that there are no warnings or ambiguous numbers, no column is entirely null, no column is also a partition
+/// column, and every column from the model's training is present with the same type.
 pub(super) fn determines_schema(opened_table: &OpenTable, table: &TableSpec, partition_columns: &[ColumnSpec]) -> bool {
     let has_column = |name: &str, kind: &str| {
         opened_table
@@ -125,9 +138,38 @@ pub(super) fn determines_schema(opened_table: &OpenTable, table: &TableSpec, par
             .any(|candidate| candidate.name == name && candidate.has_recorded_type(kind))
     };
     opened_table.warnings.is_empty()
+        && !matches!(opened_table.stats, TableFileStats::Text { is_ambiguous: true, .. })
         && !opened_table.stats.null_counts(opened_table.columns.len()).contains(&Some(opened_table.rows()))
         && partition_columns.iter().all(|column| opened_table.column(&column.name).is_none())
         && table.types.iter().all(|(name, kind)| has_column(name, kind))
+}
+
+/// Opens all files of a table whose types depend on its values, if that is cheap.
+///
+/// Returns `None` after an error, because a file that the query excludes must not fail it. The warning about skipped files
+/// then says where the types come from.
+pub(super) async fn open_small_text_table(
+    context: InferenceContext<'_>,
+    listing: &TableFiles,
+    table: &TableSpec,
+    job_path: &str,
+) -> Option<OpenTable> {
+    let is_text = matches!(listing.format, TableFormat::Csv | TableFormat::Json | TableFormat::Excel | TableFormat::Libsvm);
+    if !is_text || listing.files.len() > MAX_VERIFIED_FILES {
+        return None;
+    }
+    let files = pin_files(context.stores, listing.files.clone(), &listing.objects).await.ok()?;
+    if files.iter().map(|file| file.size).sum::<u64>() > MAX_VERIFIED_BYTES {
+        return None;
+    }
+    file_format(listing.format).open(context, files, table, job_path).await.ok()
+}
+
+/// Returns whether the files that remain after pruning have the same types and options as they have in the whole table.
+pub(super) fn reads_alike(pruned: &OpenTable, whole: &OpenTable, partition_columns: &[ColumnSpec]) -> bool {
+    pruned.source == whole.source
+        && pruned.columns.iter().all(|column| whole.column(&column.name) == Some(column))
+        && partition_columns.iter().all(|column| whole.column(&column.name).is_none())
 }
 
 /// Returns the files whose indexes are in `selected`.

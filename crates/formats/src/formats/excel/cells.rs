@@ -29,6 +29,8 @@ struct SheetCell {
     column: u16,
     /// Whether the cell is text in the workbook too.
     is_text: bool,
+    /// Whether the cell is a date or a timestamp, and not only a time of day.
+    is_date: bool,
     /// The position of the value in [`SheetCells::values`]. It is empty for an error such as `#DIV/0!`.
     value: Range<u32>,
 }
@@ -67,7 +69,9 @@ impl SheetCells {
         }
         self.values.push_str(&formatted);
         let is_text = matches!(value, Data::String(_));
-        self.cells.push(SheetCell { row, column: column as u16, is_text, value: start as u32..end as u32 });
+        let is_date =
+            matches!(value, Data::DateTime(time) if !time.is_duration() && (1.0..END_OF_DATES).contains(&time.as_f64()));
+        self.cells.push(SheetCell { row, column: column as u16, is_text, is_date, value: start as u32..end as u32 });
         Ok(())
     }
 
@@ -83,6 +87,7 @@ impl SheetCells {
             let warnings = self.check_header(&self.cells[..header_cells], &columns);
             self.warnings.extend(warnings);
         }
+        self.clear_zero_dates(header_cells, &columns);
         if let Some(selected) = projection.map(types::index_by_name) {
             columns.retain(|(_, name)| selected.contains_key(name.as_str()));
         }
@@ -93,6 +98,33 @@ impl SheetCells {
             next = (end < self.cells.len()).then_some(end);
             Some(self.build_batch(&self.cells[start..end], &columns))
         })))
+    }
+
+    /// Makes the zeros in columns of dates null. A formula that refers to an empty cell gives 0, which is no date.
+    fn clear_zero_dates(&mut self, header_cells: usize, columns: &[(u16, String)]) {
+        let width = columns.last().map_or(0, |(position, _)| usize::from(*position) + 1);
+        let mut has_dates = vec![false; width];
+        let mut has_numbers = vec![false; width];
+        let mut zeros = vec![Vec::new(); width];
+        for (index, cell) in self.cells.iter().enumerate().skip(header_cells).filter(|(_, cell)| !cell.is_text) {
+            let column = usize::from(cell.column);
+            match self.value(cell) {
+                _ if cell.is_date => has_dates[column] = true,
+                "0" | "00:00:00" if !has_numbers[column] => zeros[column].push(index),
+                value => has_numbers[column] |= !value.is_empty(),
+            }
+        }
+
+        for (position, name) in columns {
+            let column = usize::from(*position);
+            let Some(first) = zeros[column].first().filter(|_| has_dates[column] && !has_numbers[column]) else { continue };
+            self.warnings.push(format!(
+                "the date column `{name}` holds 0 in row {}, as a formula does that refers to an empty cell; such cells are read \
+                 as null",
+                u64::from(self.cells[*first].row) + 1
+            ));
+            zeros[column].iter().for_each(|index| self.cells[*index].value = 0..0);
+        }
     }
 
     /// Returns the number of cells in the next `rows` rows, from the cell at `start` on.
@@ -121,7 +153,7 @@ impl SheetCells {
         Ok((0_u16..).zip(names).filter(|(position, _)| positions.contains(position)).collect())
     }
 
-    /// Returns the warnings about a header: it has numbers, the next row looks more like one, or names were replaced.
+    /// Returns the warnings about a header: it has numbers, a later row looks more like one, or names were replaced.
     fn check_header(&self, header: &[SheetCell], columns: &[(u16, String)]) -> Vec<String> {
         let written_name = |(position, _): &(u16, String)| match header.binary_search_by_key(position, |cell| cell.column) {
             Ok(index) => self.value(&header[index]).trim().to_owned(),
@@ -129,17 +161,7 @@ impl SheetCells {
         };
         let written: Vec<String> = columns.iter().map(written_name).collect();
         let names: Vec<String> = columns.iter().map(|(_, name)| name.clone()).collect();
-        let mut rows = self.cells[header.len()..].chunk_by(|a, b| a.row == b.row);
-        let (second, later) = (rows.next().unwrap_or_default(), rows.take(HEADER_CHECK_ROWS).flatten());
-        // Text directly above a column of numbers or dates is a name, unless it marks a missing value.
-        let mut has_text = BTreeMap::new();
-        later.for_each(|cell| *has_text.entry(cell.column).or_insert(false) |= cell.is_text);
-        let is_name = |cell: &SheetCell| {
-            has_text.get(&cell.column) == Some(&false) && !["NA", "N/A", "n/a", "-"].contains(&self.value(cell))
-        };
-        let is_second_header =
-            second.iter().all(|cell| cell.is_text) && 2 * second.len() > columns.len() && second.iter().any(is_name);
-        let later_header = second.first().filter(|_| is_second_header).map(|cell| {
+        let later_header = self.find_later_header(columns.len()).map(|cell| {
             format!(
                 "row {} was read as data, but looks like the header; if it is, set `skip: {}` under `excel`, or --skip {1}",
                 u64::from(cell.row) + 1,
@@ -148,6 +170,28 @@ impl SheetCells {
         });
         let warnings = text::missing_header_warning(&written, "excel").into_iter().chain(later_header);
         warnings.chain(text::describe_renames(&written, &names)).collect()
+    }
+
+    /// Returns the first cell of a row that looks like the header below a preamble. The sheet has `width` columns.
+    fn find_later_header(&self, width: usize) -> Option<&SheetCell> {
+        let rows: Vec<&[SheetCell]> = self.cells.chunk_by(|a, b| a.row == b.row).take(2 * HEADER_CHECK_ROWS).collect();
+        let is_header = |index: &usize| {
+            let row = rows[*index];
+            // Text directly above a column of numbers or dates is a name, unless it marks a missing value.
+            let mut has_text = BTreeMap::new();
+            let later = rows[index + 1..].iter().take(HEADER_CHECK_ROWS).copied().flatten();
+            later.for_each(|cell| *has_text.entry(cell.column).or_insert(false) |= cell.is_text);
+            let has_name = row
+                .iter()
+                .any(|cell| has_text.get(&cell.column) == Some(&false) && !["NA", "N/A", "n/a", "-"].contains(&self.value(cell)));
+            let follows_gap = row[0].row > rows[index - 1][0].row + 1;
+            let is_wider = rows[..*index].iter().all(|above| above.len() < row.len());
+            let stands_out = if has_name { *index == 1 || follows_gap || is_wider } else { follows_gap && is_wider };
+            stands_out && row.iter().all(|cell| cell.is_text) && 2 * row.len() > width
+        };
+        // A line of the preamble may look like a header too, but the table is wider.
+        let index = (1..rows.len().min(HEADER_CHECK_ROWS)).rev().filter(is_header).max_by_key(|index| rows[*index].len())?;
+        rows[index].first()
     }
 
     fn build_batch(&self, cells: &[SheetCell], columns: &[(u16, String)]) -> Result<RecordBatch, String> {

@@ -83,7 +83,7 @@ fn batches_and_failures_match_arrow_csv() {
         let batch_rows = [1, 3, 7, 1000][below(4)];
         let builder =
             reader_builder(Arc::clone(&schema), &options).with_batch_size(batch_rows).with_projection(projection.clone());
-        let expected = decode_with_arrow(FieldDecoder::new(builder, options.header), &text).ok();
+        let expected = decode_with_arrow(FieldDecoder::new(builder, &options, options.header), &text).ok();
         for chunk_bytes in [3 + below(130), usize::MAX] {
             let mut decoder =
                 CsvBatchDecoder::try_new(Arc::clone(&schema), projection.clone(), options.clone(), batch_rows).unwrap();

@@ -6,7 +6,7 @@ use super::super::byte_masks::digit_mask;
 use super::super::float_parser::parse_floats;
 use super::super::value::normalize_value;
 use super::TypeInference;
-use super::literals::{is_plain_decimal, is_plain_float};
+use super::literals::{MAX_EXACT_DIGITS, is_plain_decimal, is_plain_float};
 
 /// The number of digits up to which every integer fits in an `i64`.
 const MAX_INTEGER_DIGITS: usize = 18;
@@ -27,7 +27,7 @@ impl TypeInference {
                 self.number_count += (next - row) as u64;
                 row = next;
                 if let Some(&[start, end]) = values.value_offsets()[row..].first_chunk()
-                    && is_short_number(values.value_data(), start as usize, end as usize, /* allows_fraction */ true)
+                    && self.is_short_number(values.value_data(), start as usize, end as usize, /* allows_fraction */ true)
                 {
                     self.number_count += 1;
                     row += 1;
@@ -63,13 +63,18 @@ impl TypeInference {
         }
         let (bytes, allows_fraction, mut row) = (values.value_data(), self.is_float_only(), first_row);
         for ends in values.value_offsets()[first_row..].windows(2) {
-            if values.is_null(row) || !is_short_number(bytes, ends[0] as usize, ends[1] as usize, allows_fraction) {
+            if values.is_null(row) || !self.is_short_number(bytes, ends[0] as usize, ends[1] as usize, allows_fraction) {
                 break;
             }
             row += 1;
         }
         self.number_count += (row - first_row) as u64;
         row
+    }
+
+    #[inline(always)]
+    fn is_short_number(&self, bytes: &[u8], start: usize, end: usize, allows_fraction: bool) -> bool {
+        is_short_number(bytes, start, end, allows_fraction, /* allows_long */ self.long_integer.is_some())
     }
 
     fn may_be_bool_or_time(&self) -> bool {
@@ -96,9 +101,9 @@ fn is_word(value: &str) -> bool {
 }
 
 /// Returns whether `bytes[start..end]` is a number such as `-12`, or `-12.5` if fractions are allowed, without leading zeros.
-/// Returns false for a long value, and near the end of `bytes`.
+/// Returns false for a very long value, near the end of `bytes`, and without `allows_long` for an integer that may exceed 2^53.
 #[inline(always)]
-fn is_short_number(bytes: &[u8], start: usize, end: usize, allows_fraction: bool) -> bool {
+fn is_short_number(bytes: &[u8], start: usize, end: usize, allows_fraction: bool, allows_long: bool) -> bool {
     let start = start + usize::from(bytes.get(start) == Some(&b'-'));
     let length = end.wrapping_sub(start);
     let (Some(window), 1..=32) = (bytes.get(start..).and_then(<[u8]>::first_chunk::<32>), length) else { return false };
@@ -107,7 +112,9 @@ fn is_short_number(bytes: &[u8], start: usize, end: usize, allows_fraction: bool
     // The operators do not short-circuit, because a branch on the first digit would be unpredictable.
     let is_padded = (window[0] == b'0') & (length > 1) & (digits & 2 != 0);
     if non_digits == 0 {
-        return !is_padded & (length <= MAX_INTEGER_DIGITS);
+        // 2^53 begins with a 9 and has one digit more, as times in microseconds have.
+        let max_digits = if allows_long { MAX_INTEGER_DIGITS } else { MAX_EXACT_DIGITS + usize::from(window[0] != b'9') };
+        return !is_padded & (length <= max_digits);
     }
     let point = non_digits.trailing_zeros() as usize % 32;
     let is_only_point = (non_digits & (non_digits - 1) == 0) & (window[point] == b'.');
@@ -125,7 +132,7 @@ mod tests {
     fn fast_paths_give_the_same_state_as_the_general_rules() {
         let values: Vec<&str> =
             "0|-7|123456789012345678|3.0|1.250|-0.5|12.25|word|true|Nil|inf|Infinity |e5|a 1.5|x-|é||-|-0|007|-01.5|\
-             00|+1|1.|.5|-.5|1.2.3|1e5|3e123456|1,5|1,200|(1.5)|1-| 1|NA|9223372036854775808|2026-01-31|1500-01-01|1/5/2026|\
+             00|+1|1.|.5|-.5|1.2.3|1e5|3e123456|1,5|1,200|(1.5)|1-| 1|NA|9007199254740993|9223372036854775808|2026-01-31|1500-01-01|1/5/2026|\
              0.123456789012345678901234567890|0.123456789012345678901234567890x"
                 .split('|')
                 .collect();

@@ -25,6 +25,17 @@ pub(super) fn is_plain_int(value: &str) -> bool {
     (digits == "0" || !digits.starts_with('0')) && value.parse::<i64>().is_ok()
 }
 
+/// The number of digits up to which every integer is exact as a float.
+pub(super) const MAX_EXACT_DIGITS: usize = 15;
+
+/// Returns whether a value is an integer whose magnitude exceeds 2^53.
+pub(super) fn is_long_integer(value: &str) -> bool {
+    let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
+    digits.len() > MAX_EXACT_DIGITS
+        && digits.bytes().all(|b| b.is_ascii_digit())
+        && digits.parse::<u64>().ok().is_none_or(|magnitude| magnitude > 1 << f64::MANTISSA_DIGITS)
+}
+
 /// Returns whether a value is a plain decimal number such as `-12.5`, which is always a valid float. It is cheaper than
 /// parsing.
 pub(super) fn is_plain_decimal(value: &str) -> bool {

@@ -4,6 +4,7 @@
 
 use sheaf_table_spec::{CsvOptions, DateOrder};
 
+use super::super::SchemaHints;
 use super::{CommaEvidence, DateEvidence, TypeInference};
 
 /// Returns the options, completed with the separators and the date order where the columns together leave no ambiguity.
@@ -41,47 +42,77 @@ pub(in crate::text) fn infer_locale(options: &CsvOptions, names: &[String], infe
         let columns: Vec<String> = columns.map(|(name, _)| name.clone()).collect();
         resolved.points.extend(columns);
     }
-    if options.dates.is_none() {
-        let any_date_column = |evidence: fn(DateEvidence) -> bool| {
-            non_empty().any(|inference| inference.dates.has_year_last && evidence(inference.dates))
-        };
-        // Choose an order only if some column requires it and no column requires the opposite one.
-        resolved.dates = match (any_date_column(|d| d.dmy && !d.mdy), any_date_column(|d| d.mdy && !d.dmy)) {
-            (true, false) => Some(DateOrder::Dmy),
-            (false, true) => Some(DateOrder::Mdy),
-            _ => None,
-        };
-    }
+    resolved.dates = options.dates.or_else(|| infer_date_order(inferences));
     resolved
 }
 
-/// Returns a warning for each column whose points are read as thousands separators only because the table uses decimal
-/// commas.
-pub(in crate::text) fn thousands_point_warnings(
+/// Returns the order of day and month if some column requires it and no column requires the opposite one.
+pub(crate) fn infer_date_order<'a>(inferences: impl IntoIterator<Item = &'a TypeInference>) -> Option<DateOrder> {
+    let mut required = inferences.into_iter().filter_map(|inference| match inference.dates {
+        DateEvidence { dmy: true, mdy: false, .. } => Some(DateOrder::Dmy),
+        DateEvidence { dmy: false, mdy: true, .. } => Some(DateOrder::Mdy),
+        _ => None,
+    });
+    required.next().filter(|first| required.all(|order| order == *first))
+}
+
+/// Completes declared options with the number format and the date order of training.
+pub(in crate::text) fn inherit_locale(declared: &CsvOptions, training: &CsvOptions) -> CsvOptions {
+    let mut options = declared.clone();
+    if declared.decimal.is_none() && (declared.thousands.is_none() || declared.thousands == training.thousands) {
+        options.decimal = training.decimal;
+    }
+    if options.decimal == training.decimal {
+        options.thousands = declared.thousands.or(training.thousands);
+        options.points.extend(training.points.iter().filter(|name| !declared.points.contains(name)).cloned());
+    }
+    options.dates = declared.dates.or(training.dates);
+    options
+}
+
+/// Applies the locale of training to new files, unless their own values or their delimiter contradict it.
+pub(in crate::text) fn presume_training_locale(
     options: &CsvOptions,
+    hints: &SchemaHints,
     names: &[String],
     inferences: &[TypeInference],
-) -> Vec<String> {
-    // No warning is needed if a value such as `1.234,5` proves that points separate thousands.
-    if !options.lenient
-        || options.decimal != Some(',')
-        || inferences.iter().any(|inference| inference.decimal_commas.all_valid && inference.has_point_and_comma)
-    {
-        return Vec::new();
-    }
-    let columns = names
-        .iter()
-        .zip(inferences)
-        .filter(|(name, inference)| inference.float && inference.decimal_commas.all_valid && !options.points.contains(name));
-    let warning_for = |(name, inference): (&String, &TypeInference)| {
-        let example = inference.point_example.as_ref()?;
-        let parsed = example.replace('.', "");
-        Some(format!(
-            "column `{name}`: `{example}` is read as {parsed} because the table uses decimal commas; if the point is a \
-             decimal point, set `csv: {{decimal_point_columns: {name}}}`"
-        ))
+) -> CsvOptions {
+    let own = infer_locale(options, names, inferences);
+    let presumed = inherit_locale(options, &hints.training_csv);
+    let dates = own.dates.or(presumed.dates);
+
+    let has_commas = inferences.iter().any(|inference| !inference.float && inference.decimal_commas.all_valid);
+    // Decimal commas come with another delimiter. A file of one column shows none.
+    let suggests_points = hints.has_new_comma_delimiter(options) && inferences.len() > 1 && !has_commas;
+    let is_contradicted = match presumed.decimal {
+        Some(',') => suggests_points || own.thousands == Some(','),
+        _ => own.decimal == Some(','),
     };
-    columns.filter_map(warning_for).collect()
+    CsvOptions { dates, ..if is_contradicted { options.clone() } else { presumed } }
+}
+
+impl TypeInference {
+    /// Returns whether all values are numbers whose points could separate either fractions or thousands.
+    pub(in crate::text) fn has_ambiguous_points(&self) -> bool {
+        self.float && self.ambiguous_value().is_some()
+    }
+
+    /// Returns whether a value such as `1.234,5` shows that points separate thousands.
+    pub(in crate::text) fn proves_thousands_points(&self) -> bool {
+        self.decimal_commas.all_valid && self.has_point_and_comma
+    }
+
+    /// Returns a warning if the column's points are read as thousands separators because the table uses decimal commas.
+    pub(in crate::text) fn thousands_point_warning(&self, name: &str, options: &CsvOptions) -> Option<String> {
+        let is_affected = self.decimal_commas.all_valid && options.for_column(name).decimal == Some(',');
+        let example = self.point_example.as_ref().filter(|example| is_affected && example.parse::<f64>().is_ok())?;
+        let remedy = match self.float {
+            true => format!("if the point is a decimal point, set `csv: {{decimal_point_columns: {name}}}`"),
+            false => "set `csv: {decimal: \",\"}` to confirm it, or write all rows with the same number format".to_owned(),
+        };
+        let parsed = example.replace('.', "");
+        Some(format!("column `{name}`: `{example}` is read as {parsed} because the table uses decimal commas; {remedy}"))
+    }
 }
 
 #[cfg(test)]
@@ -120,7 +151,7 @@ mod tests {
             let mut inference = TypeInference::default();
             inference.observe_batch(&StringArray::from(vec![value]), &decimal_comma);
             let options = infer_locale(&decimal_comma, &names(), std::slice::from_ref(&inference));
-            (options.points.len(), thousands_point_warnings(&options, &names(), &[inference]).len())
+            (options.points.len(), usize::from(inference.thousands_point_warning("c", &options).is_some()))
         };
         // Each pair counts the columns that are recorded as using decimal points, and the warnings.
         assert_eq!(

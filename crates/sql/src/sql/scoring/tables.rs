@@ -65,6 +65,22 @@ impl<'a> TableComparison<'a> {
         SqlTable { name: self.name().to_owned(), schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())), provider: None }
     }
 
+    /// Returns a warning for a numeric column that type inference has left as text, if its numbers could then be converted
+    /// to other values than without the rows that made it text.
+    fn text_conversion_warning(&self, column: &str) -> Option<String> {
+        let options = self.training_table.csv_options.for_column(column);
+        let rule = match options.null.iter().find(|marker| marker.parse::<f64>().is_ok_and(f64::is_finite)) {
+            _ if !matches!(self.format?, TableFormat::Csv | TableFormat::Json | TableFormat::Excel) => return None,
+            _ if options.decimal == Some(',') => "the decimal separator was a comma, and `1.250` meant 1250".to_owned(),
+            marker => format!("`{}` meant null", marker?),
+        };
+        Some(format!(
+            "tables.{}: column `{column}` is text, and is converted as in training, where {rule}; if that is wrong, write all \
+             of its values as plain numbers",
+            self.name()
+        ))
+    }
+
     /// Returns the view that takes the place of the table, or `None` if the table can be read as it is.
     ///
     /// With `add_placeholders`, absent columns that scoring does not need are added as nulls, so that the query can still
@@ -81,6 +97,9 @@ impl<'a> TableComparison<'a> {
                         needs_conversion(actual_type, training_type, usage, column, self.format.is_some())
                     }) =>
                 {
+                    if **actual_type == DataType::Utf8 && training_type.as_ref().is_some_and(DataType::is_numeric) {
+                        warnings.extend(self.text_conversion_warning(name));
+                    }
                     quote_identifier(name)
                 }
                 Some(_) => {
