@@ -341,7 +341,10 @@ class Model(VersionedPickle, RecommenderQueries):
         with tempfile.TemporaryDirectory(prefix="sheaf-predict-") as folder:
             table_options, target = _table_options(tables | converted, Path(folder)), Path(folder) / "scored"
             command = ["predict", self.reference, *table_options, "--to", str(target), "--quiet"]
-            self._registry.call([*command, "-o", "json", *options])
+            result = self._registry.call_json([*command, *options])
+            for warning in result.get("warnings") or []:
+                if warning.startswith("tables."):
+                    warnings.warn(warning, stacklevel=3)
             files = sorted(str(file) for file in target.rglob("*.parquet"))
             scored = ds.dataset(files).to_table()
         identifying = list(dict.fromkeys([*self._key, *keep]))

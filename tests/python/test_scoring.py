@@ -236,6 +236,9 @@ class RewrittenQueries(LabelCase):
         self.train_query("commas", "SELECT * FROM rows", rows="commas.csv")
         with self.served("commas") as url:
             served = self.invoke(url, "commas", json=[{"x": x} for x in (1.5, "1.500", "1.500,25")])
+            for body, expected in [("id,x\n1,1.500\n", 2.5), ("id;x\n1;1.500\n", 1501)]:
+                found = self.invoke(url, "commas", data=body, headers={"Content-Type": "text/csv"})
+                np.testing.assert_allclose(found, [expected], rtol=1e-6)
         np.testing.assert_allclose(served, [2.5, 2.5, 1501.25], rtol=1e-6)
 
 

@@ -167,6 +167,7 @@ class Serving(Case):
                 ([ROW, ROW | {"income": "1,5"}], {}, 400, 'row 2: column `income` contains "1,5"'),
                 ([ROW | {"at": 1767225600}], {}, 400, "`at`.*timestamps, so pass a string"),
                 ([ROW | {"at": "03/04/2026"}], {}, 400, "`at`.*03/04/2026"),
+                (b'id,note\n1,"a\n2,b\n', {"Content-Type": "text/csv"}, 400, "unterminated quoted field"),
                 ([{"incom": 1}], {}, 400, "reads `income`"),
                 ({"inputs": [[1, 2]]}, {}, 400, "2 values, not 6"),
                 ({"rows": [ROW]}, {}, 400, "dataframe_split"),

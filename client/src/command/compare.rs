@@ -36,7 +36,7 @@ use sheaf_storage::error::DataError;
 use sheaf_table_spec::{ColumnRoles, LabelUse};
 
 use super::scoring_input::{ScoringDataFlags, prepare_dataset};
-use super::setup;
+use super::{print_warning, setup};
 use crate::cli::CompareArgs;
 use crate::command::inspection_context::{InspectionContext, InspectionReport};
 use crate::error::CommandError;
@@ -215,7 +215,10 @@ async fn prepare_rows(
     let labeled_plan = plan(&job, execution, now_ns).await;
     match labeled_plan {
         Ok(planned) => match prepare_dataset(&planned, execution, &create_directory("labelled")?).await {
-            Ok(dataset) => return Ok(PreparedRows { job, dataset, now_ns: planned.now_ns, has_labels: true }),
+            Ok(dataset) => {
+                planned.warnings.iter().for_each(|warning| print_warning(warning));
+                return Ok(PreparedRows { job, dataset, now_ns: planned.now_ns, has_labels: true });
+            }
             Err(failure) if failure.message.contains(NO_ROWS) => {}
             Err(failure) => return Err(failure),
         },
@@ -227,6 +230,7 @@ async fn prepare_rows(
         input.labels = LabelUse::Optional;
     }
     let planned = plan(&job, execution, now_ns).await?;
+    planned.warnings.iter().for_each(|warning| print_warning(warning));
     let dataset = prepare_dataset(&planned, execution, &create_directory("unlabelled")?).await?;
     Ok(PreparedRows { job, dataset, now_ns: planned.now_ns, has_labels: false })
 }

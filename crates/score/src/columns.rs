@@ -27,8 +27,8 @@ pub type JsonColumns = BTreeMap<String, Vec<JsonPosition>>;
 pub enum RequestRows {
     /// JSON values. The fields of objects are columns too: `user.age` is `user_age`.
     Json(JsonDocument, JsonColumns),
-    /// The fields of a CSV body, as strings.
-    Csv(JsonDocument, JsonColumns),
+    /// The fields of a CSV body, as strings, and its delimiter.
+    Csv(JsonDocument, JsonColumns, u8),
     /// An Arrow batch. The fields of its structs are columns too.
     Arrow(RecordBatch),
 }
@@ -37,6 +37,8 @@ pub enum RequestRows {
 pub(crate) struct TrainingFormat {
     /// The options for parsing values from strings.
     pub parse_options: CsvOptions,
+    /// Whether the table was CSV with commas as delimiters.
+    pub is_comma_separated: bool,
     /// Whether the table was JSON. In JSON, a null field may be left out, and a string column may hold numbers and
     /// booleans.
     pub is_json: bool,
@@ -48,7 +50,7 @@ impl RequestRows {
     /// Returns the number of rows.
     pub fn num_rows(&self) -> usize {
         match self {
-            RequestRows::Json(_, columns) | RequestRows::Csv(_, columns) => columns.values().next().map_or(0, Vec::len),
+            RequestRows::Json(_, columns) | RequestRows::Csv(_, columns, _) => columns.values().next().map_or(0, Vec::len),
             RequestRows::Arrow(batch) => batch.num_rows(),
         }
     }
@@ -71,7 +73,7 @@ impl RequestRows {
 
     pub(crate) fn has_column(&self, name: &str, format: &TrainingFormat) -> bool {
         match self {
-            RequestRows::Json(document, columns) | RequestRows::Csv(document, columns) => {
+            RequestRows::Json(document, columns) | RequestRows::Csv(document, columns, _) => {
                 columns.contains_key(name) || !column_sources(document, columns, name, format).is_empty()
             }
             RequestRows::Arrow(batch) => batch.column_by_name(name).is_some(),
@@ -81,7 +83,7 @@ impl RequestRows {
     /// Returns the names of the top-level columns.
     pub(crate) fn column_names(&self) -> Vec<&str> {
         match self {
-            RequestRows::Json(_, columns) | RequestRows::Csv(_, columns) => columns.keys().map(String::as_str).collect(),
+            RequestRows::Json(_, columns) | RequestRows::Csv(_, columns, _) => columns.keys().map(String::as_str).collect(),
             RequestRows::Arrow(batch) => batch.schema_ref().fields().iter().map(|field| field.name().as_str()).collect(),
         }
     }
@@ -95,9 +97,14 @@ impl RequestRows {
                 let Some(values) = merge_sources(document, name, sources)? else { return Ok(None) };
                 return convert_json(field, document, &values, format).map(Some);
             }
-            RequestRows::Csv(document, columns) => {
+            RequestRows::Csv(document, columns, delimiter) => {
                 let Some(fields) = columns.get(name) else { return Ok(None) };
                 let is_value = |text: &&str| !format.parse_options.null.iter().any(|null| null == text);
+                // Decimal commas come with another delimiter. In a comma-separated request, `1.500` means what it does in JSON.
+                let has_new_delimiter = *delimiter == b',' && columns.len() > 1 && !format.is_comma_separated;
+                if has_new_delimiter && format.parse_options.decimal == Some(',') && target_type.is_numeric() {
+                    return convert_json(field, document, fields, format).map(Some);
+                }
                 let strings: StringArray = fields.iter().map(|field| document.text(*field).filter(is_value)).collect();
                 convert(name, &(Arc::new(strings) as ArrayRef), target_type, &format.parse_options)
             }

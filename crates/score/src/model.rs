@@ -244,7 +244,8 @@ fn training_format(record: &ModelRecord) -> TrainingFormat {
     let is_json = matches!(&record.tables[..], [table] if table.format == TableFormat::Json);
     let columns = record.tables.iter().flat_map(|table| &table.columns);
     let unflattened = columns.filter(|column| types::is_composite_name(&column.kind)).map(|column| column.name.clone()).collect();
-    TrainingFormat { parse_options: training_parse_options(&record.tables), is_json, unflattened }
+    let is_comma_separated = record.tables.iter().filter_map(|table| table.csv.as_ref()).any(|csv| csv.delimiter == ',');
+    TrainingFormat { parse_options: training_parse_options(&record.tables), is_comma_separated, is_json, unflattened }
 }
 
 /// Returns the schema of prepared input rows: the feature inputs, the offset, and the monitoring slice columns.

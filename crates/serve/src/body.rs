@@ -145,6 +145,7 @@ pub fn from_csv(bytes: &[u8]) -> Result<RequestRows, HttpError> {
     // default.
     let delimiter =
         b"|\t;,".iter().copied().max_by_key(|candidate| header.split(|byte| byte == candidate).count()).unwrap_or(b',');
+    sheaf_formats::text::check_quotes(bytes, delimiter).map_err(bad_request)?;
     let (mut reader, invalid) =
         (csv::ReaderBuilder::new().delimiter(delimiter).from_reader(bytes), |e: csv::Error| bad_request(e.to_string()));
     if let Some(name) = reader.headers().map_err(invalid)?.iter().find(|name| name.starts_with(' ')) {
@@ -159,7 +160,7 @@ pub fn from_csv(bytes: &[u8]) -> Result<RequestRows, HttpError> {
     let mut push_field = |field: &str| if field.is_empty() { JsonPosition::NULL } else { document.push_text(field) };
     let rows = reader.records().map(|row| Ok(row.map_err(invalid)?.iter().map(&mut push_field).collect::<Vec<_>>().into_iter()));
     let columns = from_rows(names, rows)?;
-    Ok(RequestRows::Csv(document, columns))
+    Ok(RequestRows::Csv(document, columns, delimiter))
 }
 
 #[cfg(test)]
