@@ -20,8 +20,8 @@ PACKAGES = {
         "pyarrow pandas polars scikit-learn pyyaml lightgbm fairlearn mlflow nbclient jsonschema ipykernel maturin "
         f"deltalake duckdb onnxruntime skl2onnx tokenizers statsmodels clarabel lifelines openpyxl xlwt {XGBOOST}"
     ),
-    # What `sheaf-ml[spark]` installs.
-    "connect": "pyspark-client",
+    # What `sheaf-ml[spark]` installs, and another reader for the files that it writes.
+    "connect": "pyspark-client duckdb",
     # Large reference implementations, which only the full tier needs. Spark also needs Java.
     "spark": (
         "pyspark implicit pyarrow pandas polars scikit-learn statsmodels clarabel networkx gensim duckdb "
