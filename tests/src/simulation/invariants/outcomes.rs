@@ -69,8 +69,15 @@ impl SimInvariant for JustifiedOutcomes {
                 self.now = self.now.max(*now);
                 Ok(())
             }
-            // The outcome is checked when it is proposed, because only that leader's leases can justify it.
-            SimObservation::Proposed { entry: ClusterLogEntry::JobEnded { job, outcome, .. } } => {
+            // Workers keep leaving a deposed leader, which may blame a shard for that. Its proposal is never committed.
+            SimObservation::Proposed {
+                entry: ClusterLogEntry::JobEnded { outcome: JobOutcome::Failed { kind: FailKind::Data, .. }, .. },
+            } => Ok(()),
+            SimObservation::Proposed { entry: ClusterLogEntry::JobEnded { job, outcome, .. } }
+            | SimObservation::Applied {
+                entry: ClusterLogEntry::JobEnded { job, outcome: outcome @ JobOutcome::Failed { kind: FailKind::Data, .. }, .. },
+                ..
+            } => {
                 let deadline = reference.committed.jobs.get(job).and_then(|record| record.deadline);
                 self.check_outcome(job, outcome, deadline, reference)
             }
