@@ -18,6 +18,7 @@ use super::target::CommandTarget;
 use super::{print, print_json, setup};
 use crate::cli::{OutputFormat, PlanArgs};
 use crate::command::job_outcome::job_error_from_proto;
+use crate::command::scoring_input::table_roots;
 use crate::error::CommandError;
 use crate::render::escape::escape_message;
 use crate::render::{OutputStyle, table};
@@ -32,7 +33,7 @@ pub async fn plan(args: PlanArgs) -> Result<ExitReason, CommandError> {
             plan_on_cluster(cluster, &loaded, &roots, &UploadSources::new(&roots, args.file.table.iter().map(|(_, path)| path))?)
                 .await?
         }
-        None => plan_locally(target.local_store(), &loaded, &roots).await?,
+        None => plan_locally(target.local_store(), &loaded, &[roots, table_roots(&args.file.table)?].concat()).await?,
     };
     let module_schema = plan.module_schema.take();
     let has_module = module_schema.is_some();

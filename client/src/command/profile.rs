@@ -20,7 +20,7 @@ use sheaf_table_spec::{PREPARED, TableFormat as FileFormat, TableSpec, quote_ide
 
 use super::preview::is_job_file;
 use super::python::{CodeSnapshot, pin_job};
-use super::scoring_input::implicit_root;
+use super::scoring_input::{implicit_root, table_roots};
 use super::{setup, sql_catalog};
 use crate::cli::{JobFileArgs, ProfileArgs};
 use crate::command::inspection_context::{InspectionContext, InspectionReport};
@@ -130,7 +130,7 @@ pub(super) async fn job_to_profile(args: &ProfileArgs) -> Result<(Job, Vec<PathB
         let loaded = setup::load_job_file(&file)?;
         let mut job = loaded.file.job.clone();
         let code = pin_job(&loaded, &mut job).await?;
-        return Ok((job, vec![loaded.directory], code));
+        return Ok((job, [vec![loaded.directory], table_roots(&args.table)?].concat(), code));
     }
     let named_paths = if is_query { args.table.clone() } else { vec![("data".to_owned(), args.source.clone())] };
     let to_table = |named_paths: (String, String)| TableSpec {

@@ -10,6 +10,7 @@ use sheaf_requests::job_request::JobRequest;
 use sheaf_storage::stores::StoreOptions;
 
 use super::python::pin_job;
+use super::scoring_input::table_roots;
 use super::target::CommandTarget;
 use super::{print_job_result, setup};
 use crate::cli::RunArgs;
@@ -25,6 +26,7 @@ pub async fn run(args: RunArgs) -> Result<ExitReason, CommandError> {
     let store = setup::store_location(&local.store)?;
     let mut roots = args.roots.allow_root.clone();
     roots.push(loaded.directory.clone());
+    roots.extend(table_roots(&args.file.table)?);
     let store_options: StoreOptions = setup::store_options(&store, &roots)?;
     let progress = if local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
     let mut options = setup::embedded_options(&local.cluster, workers, store, store_options);

@@ -110,6 +110,12 @@ fn parse_as_same_type(current: &JobParam, text: &str) -> Result<JobParam, String
     })
 }
 
+/// Returns the locations to allow for the paths of `--table`. A missing one is reported when its table is opened.
+pub fn table_roots(tables: &[(String, String)]) -> Result<Vec<PathBuf>, CommandError> {
+    let existing_root = |(_, path): &(String, String)| implicit_root(path).filter(|root| is_remote(path) || root.is_dir());
+    Ok(setup::absolute_tables(tables)?.iter().filter_map(existing_root).collect())
+}
+
 /// Returns the directory or object store prefix to allow for a path. A path that the user gave on the command line is
 /// allowed implicitly.
 pub fn implicit_root(path: &str) -> Option<PathBuf> {
