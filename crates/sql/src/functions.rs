@@ -26,6 +26,7 @@ mod size_limits;
 pub(crate) mod sorted_distinct_agg;
 pub(crate) mod time_in_range;
 mod tokens;
+pub(crate) mod unsigned_arguments;
 mod whole_days;
 
 use arrow::datatypes::DataType;
@@ -74,7 +75,8 @@ pub(crate) fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
     let functions = math.chain(clock.map(ScalarUDF::from)).chain(random).chain(sheaf_functions);
     let functions = functions.chain(tables.into_iter().flat_map(default_dialect_functions));
     let functions = functions.chain(size_limits::wrap_generators().map(ScalarUDF::from));
-    functions.chain(timestamps).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from)).collect()
+    let functions = functions.chain(timestamps).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from));
+    unsigned_arguments::wrap_counting_functions(functions.collect())
 }
 
 /// The part of the fixed timestamp that a clock function returns.

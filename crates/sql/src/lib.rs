@@ -32,6 +32,7 @@ pub mod rowwise;
 pub mod scan;
 pub mod session;
 mod settings;
+mod short_circuit;
 mod size_estimate;
 pub mod sql;
 pub mod unary;

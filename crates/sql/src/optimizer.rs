@@ -1,7 +1,7 @@
 //! DataFusion's logical optimizer rules, wrapped to avoid inexact or incorrect rewrites.
 //!
 //! * `SingleDistinctToGroupBy` must not split a float sum into a sum of sums, because each would be rounded.
-//! * Filter pushdown must not move a constant filter below a global aggregate.
+//! * Filter pushdown must not move a constant filter below a global aggregate, or a division ahead of its guard.
 //! * Predicates are rewritten where DataFusion would infer wrong column bounds from them.
 //! * Casts and functional dependencies are handled by wrappers from `crate::workarounds`.
 
@@ -90,7 +90,7 @@ impl OptimizerRule for GuardedFilterPushdown {
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let pushed = match &plan {
             LogicalPlan::Filter(filter) if is_global_aggregate(&filter.input) => Transformed::no(plan),
-            _ => self.0.rewrite(plan, config)?,
+            _ => crate::short_circuit::keep_conjunct_order(plan)?.transform_data(|plan| self.0.rewrite(plan, config))?,
         };
         pushed.transform_data(|plan| {
             let LogicalPlan::Filter(filter) = &plan else { return Ok(Transformed::no(plan)) };

@@ -25,7 +25,7 @@ use sheaf_formats::batches::{cast_strict, new_batch, prepared_schema};
 use sheaf_formats::types;
 use sheaf_storage::error::DataError;
 
-use crate::physical::short_circuit::short_circuit;
+use crate::short_circuit::{guard_predicate, guard_value};
 use crate::sql;
 pub use lookup::{LookupJoin, has_only_joins};
 
@@ -257,12 +257,13 @@ impl RowwiseQuery {
                     self.scan_predicates =
                         split_conjunction(&node.predicate).into_iter().map(compile).collect::<Result<_, _>>()?;
                 }
-                self.steps.push(RowwiseStep::Filter(short_circuit(to_physical(&node.predicate, node.input.schema())?)?.data));
+                let predicate = guard_predicate(node.predicate.clone(), node.input.schema())?;
+                self.steps.push(RowwiseStep::Filter(to_physical(&predicate, node.input.schema())?));
                 Ok(())
             }
             LogicalPlan::Projection(node) => {
                 self.add_steps(&node.input, probe_table, path)?;
-                let compile = |e: &Expr| to_physical(e, node.input.schema());
+                let compile = |e: &Expr| to_physical(&guard_value(e.clone(), node.input.schema())?.data, node.input.schema());
                 let exprs = node.expr.iter().map(compile).collect::<Result<Vec<_>, _>>()?;
                 self.steps.push(RowwiseStep::Project(exprs, with_nullable_fields(node.schema.as_arrow())));
                 Ok(())
@@ -274,7 +275,8 @@ impl RowwiseQuery {
                 build.add_steps(other, None, path)?;
                 self.steps.push(RowwiseStep::Lookup(Box::new(LookupJoin::try_new(join, (probe, other), build)?)));
                 if let Some(predicate) = &join.filter {
-                    self.steps.push(RowwiseStep::Filter(short_circuit(to_physical(predicate, &join.schema)?)?.data));
+                    let predicate = guard_predicate(predicate.clone(), &join.schema)?;
+                    self.steps.push(RowwiseStep::Filter(to_physical(&predicate, &join.schema)?));
                 }
                 Ok(())
             }

@@ -17,6 +17,7 @@ use sheaf_formats::{pinned, types};
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
 use crate::functions::catalog::{SqlFunctionInfo, describe_functions};
+use crate::functions::unsigned_arguments::UnsignedPositionPlanner;
 pub use crate::python::find_user_code;
 use crate::sql::bundles::{BundlePlanner, normalize_bundle, sort_key};
 use crate::{functions, optimizer, physical};
@@ -47,6 +48,7 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
         .with_physical_optimizer_rules(physical::rules())
         .with_query_planner(Arc::new(BundlePlanner));
     builder.expr_planners().get_or_insert_default().push(Arc::new(functions::interval_product::IntervalProduct));
+    builder.expr_planners().get_or_insert_default().insert(0, Arc::new(UnsignedPositionPlanner));
     let state = builder.build();
     let context = SessionContext::new_with_state(state);
     for function in functions::scalar_functions(now_ns) {

@@ -236,16 +236,26 @@ impl Translator<'_> {
         }
         // In `t.a`, a table `t` takes precedence over an alias `t`.
         let is_qualified = parts.len() > 1 && scope.columns.iter().any(|column| column.has_qualifier(&parts[..1]));
+        // So does an outer table `t` over a column `t` that has no field `a`.
+        let outer_scopes = || std::iter::successors(scope.outer, |outer| outer.outer);
+        let names_outer_table =
+            parts.len() > 1 && outer_scopes().flat_map(|outer| outer.columns).any(|column| column.has_qualifier(&parts[..1]));
+        let find = |columns: &[Column]| {
+            let hides_table = |&(index, length): &(usize, usize)| {
+                names_outer_table && length == 1 && access_field(columns[index].value.clone(), &parts[1]).is_err()
+            };
+            find_column(columns, parts).map(|found| found.filter(|found| !hides_table(found)))
+        };
         for columns in
             if scope.prefers_aliases && !is_qualified { [scope.aliases, scope.columns] } else { [scope.columns, scope.aliases] }
         {
-            if let Some((index, length)) = find_column(columns, parts)? {
+            if let Some((index, length)) = find(columns)? {
                 self.record_use(&columns[index]);
                 return Ok(Some((columns[index].value.clone(), length)));
             }
         }
-        for outer in std::iter::successors(scope.outer, |outer| outer.outer) {
-            if let Some((index, length)) = find_column(outer.columns, parts)? {
+        for outer in outer_scopes() {
+            if let Some((index, length)) = find(outer.columns)? {
                 self.usage.spans_queries = true;
                 return Ok(Some((Value { form: Form::Other, ..outer.columns[index].value.clone() }, length)));
             }

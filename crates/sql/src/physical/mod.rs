@@ -4,7 +4,6 @@ mod list_window;
 mod operator_substitution;
 mod runtime_filter;
 mod sequential_union;
-pub(crate) mod short_circuit;
 mod sliding;
 mod string_view_filter;
 mod timestamp_arithmetic;
@@ -48,7 +47,6 @@ pub fn rules() -> PhysicalRules {
     rules.insert(position_after_join_selection(&rules), Arc::new(SequentialUnionRule));
     rules.insert(position_after_join_selection(&rules), Arc::new(DeclareRequirementsRule));
     rules.insert(0, Arc::new(RenumberLambdaVariablesRule));
-    rules.insert(0, Arc::new(short_circuit::ShortCircuitRule));
     rules.into_iter().map(|rule| Arc::new(DeadlineRule(rule)) as _).collect()
 }
 

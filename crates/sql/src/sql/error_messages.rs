@@ -100,12 +100,16 @@ const CASTS: [(&str, &str); 5] =
 
 /// Rewrites the error for a call that matches no signature, to suggest a cast and list the accepted signatures.
 fn signature_mismatch_message(text: &str) -> Option<String> {
-    let (cause, rest) = text.split_once(". No function matches the given name and argument types '")?;
+    let (cause, rest) = text.rsplit_once(". No function matches the given name and argument types '")?;
     let (call, rest) = rest.split_once("'. You might")?;
     if call.starts_with("map_extract(") && !call.starts_with("map_extract(Map") {
         return Some("`element_at` and `map_extract` take a map: write list[1] for the first element of a list".to_owned());
     }
     if let Some((_, reason)) = cause.split_once("user-defined coercion failed with: ") {
+        // A wrapper passes on the error of the function that it wraps.
+        if let Some(message) = signature_mismatch_message(reason) {
+            return Some(message);
+        }
         // DataFusion reports some arguments of the wrong type as its own bug.
         let reason =
             reason.split("\nThis issue was likely caused").next().unwrap_or(reason).trim_start_matches("Internal error: ");

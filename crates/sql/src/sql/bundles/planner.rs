@@ -113,6 +113,8 @@ impl QueryPlanner for BundlePlanner {
         let input = expansion.map_or(plan, |expansion| &expansion.input);
         let isolated = isolate_steps(input)?;
         let input = isolated.as_ref().unwrap_or(input);
+        let guarded = crate::short_circuit::guard_plan(input)?;
+        let input = guarded.as_ref().unwrap_or(input);
         let planner = DefaultPhysicalPlanner::with_extension_planners(vec![
             Arc::new(PythonTablePlanner),
             Arc::new(RecursionPlanner),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::Field;
-use datafusion::common::TableReference;
+use datafusion::common::{DFSchema, DFSchemaRef, TableReference};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
@@ -92,8 +92,17 @@ impl<'a> ColumnResolver<'a> {
 
     /// Returns the columns of a FROM clause in order, or `None` if it cannot be planned on its own.
     pub(super) fn columns(&self, from: &[TableWithJoins]) -> Option<Vec<QualifiedColumn>> {
+        let column = |(table, field): (Option<&TableReference>, &Arc<Field>)| QualifiedColumn {
+            table: table.cloned(),
+            name: field.name().clone(),
+        };
+        Some(self.schema(from)?.iter().map(column).collect())
+    }
+
+    /// Like [`Self::columns`], but with the types.
+    pub(super) fn schema(&self, from: &[TableWithJoins]) -> Option<DFSchemaRef> {
         if from.is_empty() {
-            return Some(Vec::new());
+            return Some(Arc::new(DFSchema::empty()));
         }
         let wildcard = || vec![SelectItem::Wildcard(WildcardAdditionalOptions::default())];
         let mut query = build_select(wildcard(), from)?;
@@ -108,11 +117,7 @@ impl<'a> ColumnResolver<'a> {
         let statement = Statement::Statement(Box::new(ast::Statement::Query(query)));
         // The catalog is in memory: there is nothing to wait for.
         let plan = self.scope.state.statement_to_plan(statement).now_or_never()?.ok()?;
-        let column = |(table, field): (Option<&TableReference>, &Arc<Field>)| QualifiedColumn {
-            table: table.cloned(),
-            name: field.name().clone(),
-        };
-        Some(plan.schema().iter().map(column).collect())
+        Some(Arc::clone(plan.schema()))
     }
 }
 

@@ -9,6 +9,7 @@
 //! | windows that extend a named window | complete window specifications | `named_windows` |
 //! | SEMI JOIN, ANTI JOIN | LEFT SEMI JOIN, LEFT ANTI JOIN | `joins` |
 //! | `t JOIN (SELECT … FROM t)` | a subquery with an alias | `subquery_aliases` |
+//! | `t.x` in a subquery that has a column `t` | another alias for the outer table | `hidden_tables` |
 //! | an alias of an earlier SELECT item | its expression | `lateral_aliases` |
 //! | `(a, b) IN (SELECT …)`, `count(DISTINCT a, b)` | EXISTS, a count of structs | `row_values` |
 //! | `(a, b) < (c, d)`, `x = ANY (list)` | comparisons of the fields, ALL | `row_comparisons` |
@@ -24,6 +25,7 @@ mod copies;
 mod from_columns;
 pub(super) mod generators;
 pub(super) mod grouping;
+mod hidden_tables;
 mod joins;
 mod lateral_aliases;
 mod merged_columns;
@@ -170,7 +172,7 @@ impl SyntaxRewriter<'_> {
         }
     }
 
-    fn rewrite_select(&mut self, select: &mut Select, order_by: Option<&mut OrderBy>) -> Result<(), SyntaxRejection> {
+    fn rewrite_select(&mut self, select: &mut Select, mut order_by: Option<&mut OrderBy>) -> Result<(), SyntaxRejection> {
         if select.flavor == SelectFlavor::FromFirstNoSelect && select.projection.is_empty() {
             select.projection.push(SelectItem::Wildcard(WildcardAdditionalOptions::default()));
         }
@@ -180,7 +182,8 @@ impl SyntaxRewriter<'_> {
         if self.outer_depth == 0 {
             lateral_aliases::inline(select, &self.resolver, &mut self.budget)?;
         }
-        self.expand_using_and_wildcards(select, order_by)?;
+        self.expand_using_and_wildcards(select, order_by.as_deref_mut())?;
+        hidden_tables::rename(select, order_by, &mut self.resolver);
         grouping::resolve_positions(select, &mut self.budget)?;
         join_groups::group_joins(&mut select.from);
         Ok(())
