@@ -86,7 +86,11 @@ class DeltaCase(Case):
         tables = ["--table", f"t={table}", *["--table", f"u={table}"] * ("FROM u" in sql)]
         (self.folder / "result.parquet").unlink(missing_ok=True)
         self.succeed("sql", sql, *tables, "--workers", "1", "--to", "result.parquet")
-        return comparable(pq.read_table(self.folder / "result.parquet").to_pylist())
+        result = pq.read_table(self.folder / "result.parquet")
+        if sql == "SELECT * FROM t" and (metadata := self.actions(table, "metaData")):
+            declared = [field["name"] for field in json.loads(metadata[-1]["schemaString"])["fields"]]
+            self.assertEqual(result.column_names, declared)
+        return comparable(result.to_pylist())
 
     def peer_reads(self, table, sql="SELECT * FROM t"):
         opened = DeltaTable(self.folder / table)

@@ -144,7 +144,7 @@ fn model_records_its_read_options_and_training_profile() {
         json!({"delimiter": ",", "quote": "\"", "escape": null, "header": true, "null": [""], "trim": true, "encoding": "utf-8"});
     let table = |name: &str, columns: &[(&str, &str)]| {
         let columns: Vec<Value> = columns.iter().map(|(name, kind)| json!({"name": name, "type": kind})).collect();
-        json!({"name": name, "reading": 2, "format": "csv", "csv": csv, "columns": columns})
+        json!({"name": name, "reading": 3, "format": "csv", "csv": csv, "columns": columns})
     };
     let t = table("t", &[("id", "int64"), ("years", "int64"), ("zip", "utf8"), ("pay", "int64")]);
     assert_eq!(shown["tables"], json!([t, table("more", &[("zip", "utf8"), ("region", "utf8")])]));

@@ -358,7 +358,7 @@ async fn ignored_partition_values_and_delta_logs_cause_warnings() {
     write_parquet(&folder.path("lake/a.parquet"), &batch(1, 1), 5);
     assert_eq!(table_warnings(&folder, "lake/*.parquet").await, "");
     commit(&folder, 0, &[]);
-    assert!(table_warnings(&folder, "lake/*.parquet").await.contains("this Delta table without its log"));
+    assert!(table_warnings(&folder, "lake/*.parquet").await.contains("lake without its log"));
 }
 
 #[tokio::test]

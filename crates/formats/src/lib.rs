@@ -24,5 +24,6 @@ pub mod table_logs;
 pub mod task_dispatch;
 pub mod text;
 pub mod text_output;
+mod type_widening;
 pub mod types;
 pub mod vectors;

@@ -13,6 +13,7 @@ mod rebase;
 mod run_length;
 mod segments;
 mod summary;
+mod unmarked_text;
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -47,6 +48,7 @@ pub(crate) use large_footer::LargeFooterTask;
 use rebase::CalendarRebase;
 pub use segments::SegmentedFile;
 pub use summary::FooterSummary;
+pub(crate) use unmarked_text::check_unmarked_text;
 
 /// The maximum number of rows in a file. It is far above any real file, and guards sums of row counts against overflow.
 const MAX_FILE_ROWS: u64 = 1 << 48;

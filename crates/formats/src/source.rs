@@ -117,7 +117,7 @@ pub struct TableInferenceStats {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MetadataColumns {
-    /// The columns, which come last in the table's schema.
+    /// The columns, which are also in the table's schema.
     pub columns: Vec<ColumnSpec>,
     /// The values as strings, one list per file. `None` is null.
     pub values: Vec<Vec<Option<String>>>,

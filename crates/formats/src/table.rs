@@ -20,7 +20,7 @@ use crate::text;
 use crate::types::{self, ColumnSpec};
 pub use discovery::{check_path_allowed, find_table_files};
 pub use partitions::TablePartitions;
-pub(crate) use schema_merge::{MergedSchema, common_type, merge_schemas};
+pub(crate) use schema_merge::{MergedSchema, merge_schemas};
 pub use statistics::TableFileStats;
 
 /// A table with all its files pinned.
@@ -32,11 +32,13 @@ pub struct OpenTable {
     pub source: DatasetSource,
     /// The pinned files, in table order.
     pub files: Vec<PinnedFile>,
-    /// All columns, with the partition columns last.
+    /// All columns. The partition columns are last, unless a Delta log declares another order.
     pub columns: Vec<ColumnSpec>,
+    /// The names of the columns that some files lack.
+    pub incomplete_columns: Vec<String>,
     /// The load units: row groups of Parquet files, runs of CSV records, or whole files of other formats.
     pub units: Vec<LoadUnit>,
-    /// The partition columns, which are last in `columns` and are not read from the files.
+    /// The partition columns, which no file stores.
     pub partitions: TablePartitions,
     /// Whether the schema and the partition values come from a Delta log and not from the files and their paths.
     pub has_log_metadata: bool,
@@ -51,10 +53,34 @@ pub struct OpenTable {
 impl OpenTable {
     /// Adds the given columns as partition columns, except those that the files contain themselves.
     pub fn with_partitions(mut self, columns: &[ColumnSpec]) -> Self {
+        for restored in columns.iter().filter(|column| column.prefers_directory) {
+            self.columns.iter_mut().filter(|column| column.name == restored.name).for_each(|column| column.clone_from(restored));
+        }
         let columns = columns.iter().filter(|column| self.column(&column.name).is_none()).cloned().collect();
         self.partitions = TablePartitions::from_paths(self.files.iter().map(|file| file.path.as_str()), columns);
         self.columns.extend(self.partitions.columns.iter().cloned());
         self
+    }
+
+    /// Takes a partition column that only some files store from the directories, so that its values and its type are the
+    /// same whichever files are opened. If a file is in no such directory, it keeps its values and the column its type.
+    pub fn prefer_directory(&mut self, partition_column: &ColumnSpec, job_path: &str) -> Result<(), JobError> {
+        let name = &partition_column.name;
+        let Some(column) = self.columns.iter_mut().find(|column| column.name == *name) else { return Ok(()) };
+        if self.files.iter().all(|file| partitions::has_directory(&file.path, name)) {
+            column.clone_from(partition_column);
+        } else {
+            partitions::check_directory_values(self.files.iter().map(|file| file.path.as_str()), column, job_path)?;
+        }
+        column.prefers_directory = true;
+
+        // What the reader has reported about the nulls in the files does not hold for the table.
+        let obsolete_warning = format!("{job_path}: column `{name}` is ");
+        self.warnings.retain(|warning| !warning.starts_with(&obsolete_warning));
+        if let TableFileStats::Text { nulls, .. } = &mut self.stats {
+            nulls.clear();
+        }
+        Ok(())
     }
 
     /// Returns the column with this name.
@@ -70,6 +96,7 @@ impl OpenTable {
     /// Returns whether the shard reader can read the table's files. Any other table must be read through DataFusion.
     pub fn is_readable_in_place(&self) -> bool {
         match self.source {
+            _ if self.columns.iter().any(|column| column.prefers_directory) => false,
             DatasetSource::Parquet => !self.has_mixed_schemas,
             DatasetSource::Csv(_) => {
                 self.units.iter().all(|unit| text::estimate_parsed_bytes(unit, self.columns.len()) <= text::MAX_UNIT_BYTES)

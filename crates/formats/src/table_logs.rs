@@ -1,29 +1,68 @@
-//! Detects directories whose current files are listed in a log: Delta tables, the output of Spark streams, and Hive's
-//! transactional tables.
+//! Detects directories whose current files are listed in a log: Delta, Iceberg and Hudi tables, the output of Spark
+//! streams, and Hive's transactional tables.
 //!
 //! Such a directory also holds files that were replaced or never committed. Reading its files without the log gives
 //! wrong rows, and files that are added without it are not part of the table.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use sheaf_storage::error::DataError;
 use sheaf_storage::json_store::join;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::TableFormat;
 
-/// The kind of a table with a log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The kind of a table with a log. A table with several logs, as Delta UniForm writes them, is of the first kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TableLogKind {
     /// A Delta table.
     Delta,
+    /// An Apache Iceberg table.
+    Iceberg,
+    /// An Apache Hudi table.
+    Hudi,
     /// The output of Spark's Structured Streaming.
     SparkStream,
     /// A transactional table of Hive, whose directory names serve as its log.
     Hive,
 }
 
-/// The name of the log's directory, for the kinds that have one.
-const LOG_DIRECTORIES: [(&str, TableLogKind); 2] =
-    [("_delta_log", TableLogKind::Delta), ("_spark_metadata", TableLogKind::SparkStream)];
+impl TableLogKind {
+    /// Returns whether such a table can have data files of this format.
+    pub(crate) fn can_store(self, format: TableFormat) -> bool {
+        match self {
+            Self::Delta => format == TableFormat::Parquet,
+            Self::Iceberg | Self::Hudi => matches!(format, TableFormat::Parquet | TableFormat::Orc | TableFormat::Avro),
+            Self::SparkStream | Self::Hive => !matches!(format, TableFormat::Files | TableFormat::Excel),
+        }
+    }
+}
+
+/// The subdirectory in which a kind of table keeps its log.
+struct LogDirectory {
+    kind: TableLogKind,
+    name: &'static str,
+    /// Returns whether an entry of this name shows that the directory is a log.
+    is_marker: fn(&str) -> bool,
+}
+
+const LOG_DIRECTORIES: [LogDirectory; 4] = [
+    LogDirectory { kind: TableLogKind::Delta, name: "_delta_log", is_marker: |_| true },
+    LogDirectory { kind: TableLogKind::Iceberg, name: "metadata", is_marker: is_iceberg_metadata },
+    LogDirectory { kind: TableLogKind::Hudi, name: ".hoodie", is_marker: |_| true },
+    LogDirectory { kind: TableLogKind::SparkStream, name: "_spark_metadata", is_marker: |_| true },
+];
+
+/// Recognizes Iceberg's table metadata, which is named after a version or a UUID, its manifest lists and its manifests.
+fn is_iceberg_metadata(name: &str) -> bool {
+    let is_id = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+    match name.split_once('.') {
+        Some((stem, "metadata.json" | "gz.metadata.json" | "metadata.json.gz")) => {
+            stem.trim_start_matches('v').starts_with(|first: char| first.is_ascii_digit()) || is_id(stem)
+        }
+        Some((stem, "avro")) => stem.strip_prefix("snap-").or(stem.strip_suffix("-m0")).is_some_and(is_id),
+        _ => false,
+    }
+}
 
 /// A table with a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +78,8 @@ impl std::fmt::Display for LoggedTable {
         let location = &self.location;
         match self.kind {
             TableLogKind::Delta => write!(f, "the Delta table {location}"),
+            TableLogKind::Iceberg => write!(f, "the Apache Iceberg table {location}"),
+            TableLogKind::Hudi => write!(f, "the Apache Hudi table {location}"),
             TableLogKind::SparkStream => write!(f, "the output of a Spark stream in {location} (it has `_spark_metadata`)"),
             TableLogKind::Hive => write!(f, "the Hive transactional (ACID) table {location}"),
         }
@@ -50,6 +91,9 @@ impl LoggedTable {
     pub(crate) fn reading_hint(&self) -> String {
         match self.kind {
             TableLogKind::Delta => format!("use {} as the path, and select partitions with WHERE", self.location),
+            TableLogKind::Iceberg | TableLogKind::Hudi => {
+                "this format is not supported yet; export the table as plain Parquet files and use their directory".to_owned()
+            }
             TableLogKind::SparkStream => {
                 "read it with Spark, and write its rows to a Delta table or a plain directory".to_owned()
             }
@@ -61,8 +105,8 @@ impl LoggedTable {
 /// Returns the table that contains `root`. As in Spark, a directory below a name that starts with `_` or `.` is not part
 /// of the table.
 pub async fn find_enclosing_table(stores: &StoreRegistry, root: &str) -> Result<Option<LoggedTable>, DataError> {
-    let search = LOG_DIRECTORIES.map(|(name, kind)| async move {
-        Ok::<_, DataError>(stores.find_ancestor_with(root, name).await?.map(|location| LoggedTable { kind, location }))
+    let search = LOG_DIRECTORIES.map(|LogDirectory { kind, name, is_marker }| async move {
+        Ok::<_, DataError>(stores.find_ancestor_with(root, name, is_marker).await?.map(|location| LoggedTable { kind, location }))
     });
     let is_hidden = |name: &str| name.starts_with('.') || (name.starts_with('_') && !name.contains('='));
     let contains_root =
@@ -71,19 +115,20 @@ pub async fn find_enclosing_table(stores: &StoreRegistry, root: &str) -> Result<
     Ok(tables.into_iter().flatten().find(contains_root).or_else(|| find_hive_table(&join(root, ""))))
 }
 
-/// Returns the tables that a recursive listing of files shows.
-pub fn find_listed_tables(files: &[String]) -> Vec<LoggedTable> {
+/// Returns the tables that a recursive listing of files shows. A directory that was not entered has a final slash.
+pub fn find_listed_tables<'f>(files: impl IntoIterator<Item = &'f String>) -> Vec<LoggedTable> {
     let find_table = |file: &String| {
-        let by_log = LOG_DIRECTORIES.iter().find_map(|(name, kind)| {
-            let (end, _) = file
-                .rmatch_indices(name)
-                .find(|(at, _)| file[..*at].ends_with('/') && file[at + name.len()..].starts_with('/'))?;
-            Some(LoggedTable { kind: *kind, location: file[..end - 1].to_owned() })
+        let by_log = LOG_DIRECTORIES.iter().find_map(|log| {
+            file.rmatch_indices(log.name).find_map(|(at, _)| {
+                let location = file[..at].strip_suffix('/')?;
+                let entry = file[at + log.name.len()..].strip_prefix('/')?.split('/').next()?;
+                (log.is_marker)(entry).then(|| (location.to_owned(), log.kind))
+            })
         });
-        by_log.or_else(|| find_hive_table(file))
+        by_log.or_else(|| find_hive_table(file).map(|table| (table.location, table.kind)))
     };
-    let by_location: BTreeMap<_, _> = files.iter().filter_map(find_table).map(|table| (table.location.clone(), table)).collect();
-    by_location.into_values().collect()
+    let tables: BTreeSet<_> = files.into_iter().filter_map(find_table).collect();
+    tables.into_iter().map(|(location, kind)| LoggedTable { kind, location }).collect()
 }
 
 /// Recognizes a file in one of Hive's directories `base_N`, `delta_N_N` and `delete_delta_N_N`, which may have a suffix.
@@ -109,6 +154,8 @@ mod tests {
         let find = |file: &str| find_listed_tables(&[file.to_owned()]).pop().map(|table| (table.kind, table.location));
         for (file, kind) in [
             ("/t/_delta_log/0.json", TableLogKind::Delta),
+            ("/t/metadata/v3.gz.metadata.json", TableLogKind::Iceberg),
+            ("/t/.hoodie/", TableLogKind::Hudi),
             ("/t/_spark_metadata/9.compact", TableLogKind::SparkStream),
             ("/t/base_0000002_v0000031/000000_0", TableLogKind::Hive),
             ("/t/delete_delta_0000003_0000003_0000/bucket_00000", TableLogKind::Hive),
@@ -118,6 +165,7 @@ mod tests {
         for file in [
             "/t/old_delta_log/0.json",
             "/t/_delta_log.csv",
+            "/t/metadata/sales.metadata.json",
             "/t/base_20260101/a.csv",
             "/t/delta_0000001/a.csv",
             "/t/base_0000001",

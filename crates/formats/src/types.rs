@@ -61,12 +61,15 @@ pub struct ColumnSpec {
     /// For the suffix column of a wildcard table, the start of each path that precedes the value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path_prefix: Option<String>,
+    /// Whether the value of a file's partition directory replaces the one in the file, because only some files have one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prefers_directory: bool,
 }
 
 impl ColumnSpec {
     /// Creates a column whose type has only one name.
     pub fn new(name: String, kind: String) -> Self {
-        Self { name, kind, opaque_kind: None, element_bits: None, path_prefix: None }
+        Self { name, kind, opaque_kind: None, element_bits: None, path_prefix: None, prefers_directory: false }
     }
 
     /// Creates a column that is read as the type `kind` from values of `file_type`.
@@ -77,6 +80,7 @@ impl ColumnSpec {
             kind,
             element_bits: find_element_bits(file_type),
             path_prefix: None,
+            prefers_directory: false,
         }
     }
 }

@@ -63,7 +63,7 @@ pub(crate) async fn check_no_table_log(stores: &StoreRegistry, location: &str, f
     let Some(table) = listed.or(table_logs::find_enclosing_table(stores, location).await?) else { return Ok(()) };
     let remedy = match table.kind {
         TableLogKind::Delta => format!("write to {} to add rows to the table, or choose another directory", table.location),
-        TableLogKind::SparkStream | TableLogKind::Hive => "choose another output directory".to_owned(),
+        _ => "choose another output directory".to_owned(),
     };
     let message = format!("cannot write to {location}: it overlaps {table}, whose log would not list the new files; {remedy}");
     Err(ExecutionError::new(ExecutionErrorKind::Job, message))

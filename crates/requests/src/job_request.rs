@@ -47,9 +47,9 @@ impl JobRequest {
         for (table, previous) in normalized.tables_mut().zip(earlier.clone().tables_mut()) {
             // Requests that use the first version of the reading rules have an explicit delimiter, a comma by default.
             if previous.rules.is_first() && !table.rules.is_first() {
-                table.rules = previous.rules;
                 table.csv.delimiter.get_or_insert(',');
             }
+            table.rules = table.rules.min(previous.rules);
             // Older releases stored the view for point-in-time features (`history`) without its specification.
             if table.sql.as_deref().map(sheaf_table_spec::history::without_spec) == previous.sql.as_deref() {
                 table.sql.clone_from(&previous.sql);

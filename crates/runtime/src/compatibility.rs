@@ -13,10 +13,10 @@ use tonic::metadata::MetadataMap;
 
 /// The version of the worker protocol: `workers.proto`, and the stage specifications and partial results that it
 /// carries. Increase it when they change.
-const PROTOCOL_VERSION: u32 = 5;
+const PROTOCOL_VERSION: u32 = 6;
 
 /// The oldest protocol version that this build still works with. Raise it after a change that older builds cannot ignore.
-const MIN_PROTOCOL_VERSION: u32 = 5;
+const MIN_PROTOCOL_VERSION: u32 = 6;
 
 /// The version of serialized query plans. Increase it when the encoding or the meaning of an operator or SQL function
 /// changes, which includes every upgrade of DataFusion or Ballista.

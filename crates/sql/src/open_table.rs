@@ -3,12 +3,16 @@
 //! Pinning records the current version of a file, so that a later read fails if the file has changed.
 
 mod pruning;
+mod text_dates;
+
+use std::collections::BTreeSet;
 
 use sheaf_errors::JobError;
 use sheaf_formats::delta::LogStatistics;
 use sheaf_formats::formats;
 use sheaf_formats::schema_workers::InferenceContext;
 use sheaf_formats::source::{QueryTable, TableInferenceStats};
+use sheaf_formats::table::discovery::TableFiles;
 use sheaf_formats::table::listing::pin_files;
 use sheaf_formats::table::partitions::{self, TablePartitions};
 use sheaf_formats::table::{OpenTable, delta_table, find_table_files, row_position};
@@ -59,7 +63,7 @@ async fn open_files(
             }
         }
         // Skipped files cannot change a Delta table's schema, so the caller need not know of them.
-        return Ok((delta_table::open_delta_table(context, &listing.root, &listing.objects, log).await?, 0));
+        return Ok((delta_table::open_delta_table(context, &listing.root, &listing.objects, log, table.rules).await?, 0));
     }
     let paths: Vec<&str> = listing.files.iter().map(|(_, path)| path.as_str()).collect();
     let (partition_columns, mut warnings) = partitions::infer_partition_columns(&paths, table, &job_path)?;
@@ -69,7 +73,9 @@ async fn open_files(
     // Try the files that remain after partition pruning, and use them only if they determine the schema on their own.
     if let Some(pruner) = pruner {
         let all_partitions = TablePartitions::from_paths(paths.iter().copied(), partition_columns.clone());
-        if let Some(selected_files) = pruner.needed_files(context.stores, &all_partitions).await {
+        if let Some(selected_files) = pruner.needed_files(context.stores, &all_partitions).await
+            && !skips_stored_partition_values(context, &listing, &selected_files, &partition_columns, &file_table).await?
+        {
             let files =
                 pin_files(context.stores, pruning::select_files(listing.files.clone(), &selected_files), &listing.objects)
                     .await?;
@@ -81,14 +87,28 @@ async fn open_files(
         }
     }
     let (mut opened_table, skipped) = match pruned {
-        Some(pruned) => pruned,
+        Some(pruned) => match pruning::open_small_text_table(context, &listing, &file_table, &job_path).await {
+            Some(whole) if !pruning::reads_alike(&pruned.0, &whole, &partition_columns) => (whole, 0),
+            _ => pruned,
+        },
         None => {
             let files = pin_files(context.stores, listing.files, &listing.objects).await?;
             (format.open(context, files, &file_table, &job_path).await?, 0)
         }
     };
-    // A column that is both in the files and in the paths is read from the files.
-    for ColumnSpec { name, kind: partition_type, .. } in &partition_columns {
+    for column @ ColumnSpec { name, kind: partition_type, .. } in &partition_columns {
+        if table.rules.hides_partition_layout() && opened_table.incomplete_columns.contains(name) {
+            opened_table.prefer_directory(column, &job_path)?;
+            opened_table.warnings.push(format!(
+                "{job_path}: the partition column `{name}` is also stored in some of the files; the values of the directories \
+                 are used, and those in a file only if it is in no such directory"
+            ));
+            if opened_table.files.iter().any(|file| !partitions::has_directory(&file.path, name)) {
+                warnings.remove(name);
+            }
+            continue;
+        }
+        // A column that is both in all files and in the paths is read from the files.
         let Some(file_column) = opened_table.column(name) else { continue };
         if table.schema.contains_key(name) && types::parse(&file_column.kind) != types::parse(partition_type) {
             let error = JobError::at(
@@ -106,6 +126,31 @@ async fn open_files(
     }
     opened_table.warnings.extend(warnings.into_values().chain(listing.warning).map(|warning| format!("{job_path}: {warning}")));
     Ok((opened_table.with_partitions(&partition_columns), skipped))
+}
+
+/// Returns whether a file that is not selected lacks the directory of a partition column and may store that column itself.
+async fn skips_stored_partition_values(
+    context: InferenceContext<'_>,
+    listing: &TableFiles,
+    selected_files: &BTreeSet<u64>,
+    partition_columns: &[ColumnSpec],
+    table: &TableSpec,
+) -> Result<bool, DataError> {
+    let mut outside = Vec::new();
+    for (index, file) in (0_u64..).zip(&listing.files) {
+        let lacks_directory =
+            |column: &ColumnSpec| column.path_prefix.is_none() && !partitions::has_directory(&file.1, &column.name);
+        if !selected_files.contains(&index) && partition_columns.iter().any(lacks_directory) {
+            outside.push(file.clone());
+        }
+    }
+    if outside.is_empty() {
+        return Ok(false);
+    }
+    let files = pin_files(context.stores, outside, &listing.objects).await?;
+    // If these files cannot be opened on their own, opening the whole table decides whether that is an error.
+    let Ok(opened) = formats::file_format(listing.format).open(context, files, table, "").await else { return Ok(true) };
+    Ok(partition_columns.iter().any(|column| opened.column(&column.name).is_some()))
 }
 
 /// Opens a table whose files were pinned earlier.
@@ -131,6 +176,7 @@ fn restore_table(table: &QueryTable, scan_summary: TableInferenceStats) -> OpenT
         source,
         files: table.files.clone(),
         columns: table.columns[..file_columns].to_vec(),
+        incomplete_columns: Vec::new(),
         units: Vec::new(),
         partitions: TablePartitions::default(),
         has_log_metadata: false,
@@ -146,6 +192,6 @@ fn restore_table(table: &QueryTable, scan_summary: TableInferenceStats) -> OpenT
     (restored.has_log_metadata, restored.has_mixed_schemas) = (true, true);
     restored.partitions =
         TablePartitions::from_strings(log_partitions.columns.iter().enumerate().map(column_with_values).collect());
-    restored.columns.extend(log_partitions.columns.iter().cloned());
+    restored.columns.clone_from(&table.columns);
     restored
 }

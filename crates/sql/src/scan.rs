@@ -14,6 +14,7 @@
 //!
 //! The scan supports projection and predicate pushdown.
 
+mod column_layout;
 pub(crate) mod csv_source;
 mod file_list;
 pub mod read_files;
@@ -56,9 +57,11 @@ use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::{CsvOptions, TableFormat};
 
+use self::column_layout::ColumnLayoutProvider;
 use self::row_positions::RowPositionExec;
 use self::statistics::ScanProperties;
 use crate::functions::from_text::{ConversionSpec, from_text};
+use crate::short_circuit::guard_predicate;
 
 /// The result of planning a scan.
 type ScanPlanResult = QueryResult<Arc<dyn ExecutionPlan>>;
@@ -70,6 +73,9 @@ pub fn table_provider(stores: &StoreRegistry, name: &str, table: &OpenTable) -> 
     let Some(first_file) = table.files.first() else {
         return Ok(Arc::new(EmptyTable::new(table::planning_schema(&table.columns))));
     };
+    if let Some(stored) = column_layout::to_stored_layout(table) {
+        return Ok(Arc::new(ColumnLayoutProvider::new(table, table_provider(stores, name, &stored)?)));
+    }
     let url = pinned::store_url(first_file)?;
     let format = table.source.format().ok_or_else(|| internal("materialized rows must be read by the shard reader"))?;
     let files = table.files.iter().map(|file| pinned_meta_in_store(stores, file, &url)).collect::<Result<Vec<_>, _>>()?;
@@ -193,7 +199,10 @@ impl PinnedTableProvider {
     fn prune_partitions(&self, state: &dyn Session, predicates: Vec<Expr>) -> QueryResult<Cow<'_, Self>> {
         let Some(predicate) = conjunction(predicates) else { return Ok(Cow::Borrowed(self)) };
         let files = self.partitions.to_record_batch()?;
-        let matches = state.create_physical_expr(predicate, &DFSchema::try_from(files.schema())?)?.evaluate(&files)?;
+        let schema = DFSchema::try_from(files.schema())?;
+        let predicate = state.create_physical_expr(guard_predicate(predicate, &schema)?, &schema)?;
+        // The filter above the scan reports the error, unless a test of another column removes the rows that cause it.
+        let Ok(matches) = predicate.evaluate(&files) else { return Ok(Cow::Borrowed(self)) };
         let matches = matches.into_array(files.num_rows())?;
         let mut selected: Vec<usize> =
             (0..files.num_rows()).filter(|index| matches.is_valid(*index) && matches.as_boolean().value(*index)).collect();

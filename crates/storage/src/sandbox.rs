@@ -119,6 +119,8 @@ const MAX_CANONICALIZE_RETRIES: u32 = 8;
 /// The result of listing a local directory recursively.
 #[derive(Debug, Default)]
 pub(crate) struct DirectoryListing {
+    /// The directories whose names begin with a dot. They are not entered.
+    pub(crate) hidden_directories: Vec<Path>,
     /// The files, in byte order. Symlinks in their paths are not resolved.
     pub(crate) files: Vec<Path>,
     /// Symlinks that point outside the allowed directories: the path of each link, and whether it points to a
@@ -158,7 +160,12 @@ pub(crate) fn walk_directory(allowed: &[PathBuf], prefix: &Path) -> Result<Direc
                 "cannot list {prefix}: it has more than {MAX_DIRECTORIES} subdirectories"
             ))));
         }
-        for path in visible_entries(&directory)? {
+        for path in sorted_entries(&directory)? {
+            if path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".")) {
+                // A hidden name need not be a valid path in a store.
+                listing.hidden_directories.extend(Path::from_absolute_path(&path).ok().filter(|_| path.is_dir()));
+                continue;
+            }
             // Skip dangling symlinks.
             let Ok(meta) = std::fs::metadata(&path) else { continue };
             match resolve_within(allowed, &path) {
@@ -177,8 +184,8 @@ pub(crate) fn walk_directory(allowed: &[PathBuf], prefix: &Path) -> Result<Direc
     Ok(listing)
 }
 
-/// Returns the sorted entries of a directory, without hidden ones. A missing directory has no entries.
-fn visible_entries(directory: &FsPath) -> Result<Vec<PathBuf>> {
+/// Returns the sorted entries of a directory. A missing directory has no entries.
+fn sorted_entries(directory: &FsPath) -> Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(e) if matches!(e.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => return Ok(Vec::new()),
@@ -186,10 +193,7 @@ fn visible_entries(directory: &FsPath) -> Result<Vec<PathBuf>> {
     };
     let mut paths = Vec::new();
     for entry in entries {
-        let entry = entry.map_err(local_store_error)?;
-        if !entry.file_name().as_encoded_bytes().starts_with(b".") {
-            paths.push(entry.path());
-        }
+        paths.push(entry.map_err(local_store_error)?.path());
     }
     paths.sort();
     Ok(paths)

@@ -68,6 +68,8 @@ const INPUT_CACHE_BYTES: usize = 64 << 20;
 /// The result of listing a directory.
 #[derive(Debug, Default)]
 pub struct TableFileListing {
+    /// The local directories whose names begin with a dot, each with a final slash. Their files are not listed.
+    pub hidden_directories: Vec<String>,
     /// The canonical locations of the files, in byte order.
     pub files: Vec<String>,
     /// Symlinks that point outside the allowed directories, each with whether it points to a directory.
@@ -487,13 +489,15 @@ impl StoreRegistry {
         let Some(listing) = self.walk_local(directory).await? else {
             let objects = self.list_objects(directory).await?;
             let files = objects.iter().map(|(location, _)| location.clone()).collect();
-            return Ok(TableFileListing { files, escaping_links: Vec::new(), objects: objects.into_iter().collect() });
+            return Ok(TableFileListing { files, objects: objects.into_iter().collect(), ..TableFileListing::default() });
         };
         let mut files: Vec<_> = listing.files.iter().map(|file| canonical_location(directory, file)).collect();
         files.sort();
         let escaping_links =
             listing.escaping_links.iter().map(|(link, is_directory)| (canonical_location(directory, link), *is_directory));
-        Ok(TableFileListing { files, escaping_links: escaping_links.collect(), objects: HashMap::new() })
+        let hidden_directories =
+            listing.hidden_directories.iter().map(|path| canonical_location(directory, path) + "/").collect();
+        Ok(TableFileListing { hidden_directories, files, escaping_links: escaping_links.collect(), objects: HashMap::new() })
     }
 
     /// Lists a local directory recursively. Returns `None` for a remote location.

@@ -30,6 +30,8 @@ pub struct DeltaTableState {
     pub columns: Vec<DeltaColumn>,
     /// The partition columns, whose values the log records for each file.
     pub partitions: Vec<DeltaColumn>,
+    /// All columns, in the order of the log's schema.
+    pub(crate) declared_columns: Vec<ColumnSpec>,
     /// The active data files.
     pub files: Vec<DeltaDataFile>,
 }
@@ -110,15 +112,17 @@ pub(super) fn read_table_state(engine: &KernelEngine, table: &Url) -> KernelResu
     let partition_names = snapshot.table_configuration().metadata().partition_columns().to_vec();
     let mapping = snapshot.table_configuration().column_mapping_mode();
     let (mut columns, mut partitions) = (Vec::new(), Vec::new());
+    let mut declared_columns = Vec::new();
     for (field, arrow_field) in schema.fields().zip(arrow_schema.fields()) {
         let physical_name = field.physical_name(mapping).to_owned();
         let field_id = field.column_mapping_id().filter(|_| mapping == ColumnMappingMode::Id);
         let kind = source_type_name(arrow_field.data_type());
         let spec = ColumnSpec::from_file(field.name().clone(), kind, arrow_field.data_type());
+        declared_columns.push(spec.clone());
         let destination = if partition_names.iter().any(|name| name == field.name()) { &mut partitions } else { &mut columns };
         destination.push(DeltaColumn { spec, physical_name, field_id, delta_type: field.data_type().clone(), mapping });
     }
-    Ok(DeltaTableState { url: table.clone(), columns, partitions, files: active_files(&snapshot, engine)? })
+    Ok(DeltaTableState { url: table.clone(), columns, partitions, declared_columns, files: active_files(&snapshot, engine)? })
 }
 
 /// Returns the data files of a snapshot, sorted by URL. This function blocks.
@@ -170,6 +174,8 @@ fn source_type_name(declared: &DataType) -> String {
         DataType::Timestamp(TimeUnit::Microsecond, Some(_)) => {
             DataType::Timestamp(TimeUnit::Microsecond, Some(types::UTC.into()))
         }
+        // A `void` column has only nulls. As in other formats, it is read as strings.
+        DataType::Null => DataType::Utf8,
         other => other.clone(),
     };
     types::name(&types::source_type(&normalized).unwrap_or(normalized))

@@ -2,18 +2,18 @@
 
 mod framing;
 
-use std::cell::Cell;
-use std::rc::Rc;
+use std::io::{Cursor, Read as _};
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UnionArray};
 use arrow::compute::interleave;
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::{DataType, Int64Type, Schema};
 use arrow_avro::reader::ReaderBuilder;
 
-use super::{BATCH_ROWS, BatchIterator, FileInput, RowFormat};
+use super::{BATCH_ROWS, BatchIterator, FileInput, RowFormat, WARNINGS_KEY};
 use crate::batches::cast_strict;
-use crate::{table, types};
+use crate::type_widening::{self, MAX_EXACT_INTEGER};
+use crate::types;
 pub(super) use framing::SYNC_MARKER_BYTES;
 use framing::{BlockPosition, FramedInput};
 
@@ -23,14 +23,61 @@ pub(super) struct AvroFormat;
 impl RowFormat for AvroFormat {
     fn read_batches(&self, file: FileInput, _: Option<&Schema>) -> Result<BatchIterator, String> {
         let read_error = |error| format!("not readable as Avro: {error}");
-        let position = Rc::new(Cell::new(BlockPosition::Header));
-        let file = FramedInput { file, position: Rc::clone(&position) };
-        let reader = ReaderBuilder::new().with_batch_size(BATCH_ROWS).build(file).map_err(read_error)?;
-        position.set(BlockPosition::Start);
+        let mut file = FramedInput { file, header: Vec::new(), position: BlockPosition::Header };
+        let schema = ReaderBuilder::new().build(&mut file).map_err(read_error)?.schema();
+        file.position = BlockPosition::Start;
+        let file = Cursor::new(std::mem::take(&mut file.header)).chain(file);
+
+        // arrow-avro 59 can skip a record without fields, but fails to decode one.
+        let (skipped, decoded): (Vec<usize>, Vec<usize>) =
+            (0..schema.fields().len()).partition(|index| has_empty_record(schema.field(*index).data_type()));
+        if decoded.is_empty() {
+            return Err("the Avro file has no columns, apart from records without fields; write it with at least one".to_owned());
+        }
+        let describe = |index: &usize| {
+            let name = schema.field(*index).name();
+            format!("column `{name}` is left out because it has a record without fields; give the record a field to read it")
+        };
+        let mut warnings: Vec<String> = skipped.iter().map(describe).collect();
+        let builder = ReaderBuilder::new().with_batch_size(BATCH_ROWS);
+        let reader =
+            if skipped.is_empty() { builder } else { builder.with_projection(decoded) }.build(file).map_err(read_error)?;
+
         // Start with an empty batch, so that a file without rows still reports its schema.
         let empty_batch = RecordBatch::new_empty(reader.schema());
         let batches = std::iter::once(Ok(empty_batch)).chain(reader);
-        Ok(Box::new(batches.map(move |batch| batch.and_then(|batch| flatten_numeric_unions(&batch)).map_err(read_error))))
+        Ok(Box::new(batches.map(move |batch| {
+            let batch = batch.map_err(read_error)?;
+            let mut flattened = flatten_numeric_unions(&batch).map_err(read_error)?;
+            warn_about_rounding(&batch, &flattened, &mut warnings);
+            if !warnings.is_empty() {
+                flattened.schema_metadata_mut().insert(WARNINGS_KEY.to_owned(), warnings.join("\0"));
+            }
+            Ok(flattened)
+        })))
+    }
+}
+
+fn has_empty_record(data_type: &DataType) -> bool {
+    types::contains_type(data_type, &|part| match part {
+        DataType::Struct(fields) => fields.is_empty(),
+        DataType::Union(members, _) => members.iter().any(|(_, member)| has_empty_record(member.data_type())),
+        _ => false,
+    })
+}
+
+/// Adds a warning for each union in `batch` whose integers are not exact in `flattened`.
+fn warn_about_rounding(batch: &RecordBatch, flattened: &RecordBatch, warnings: &mut Vec<String>) {
+    for (values, field) in batch.columns().iter().zip(flattened.schema_ref().fields()) {
+        let (DataType::Union(members, _), DataType::Float64) = (values.data_type(), field.data_type()) else { continue };
+        let integers = members.iter().filter_map(|(id, _)| values.as_union().child(id).as_primitive_opt::<Int64Type>());
+        let warning = format!(
+            "column `{}` is a union that is read as float64, which rounds its integers above 2^53; write it with one type",
+            field.name()
+        );
+        if !warnings.contains(&warning) && integers.flatten().flatten().any(|value| value.unsigned_abs() > MAX_EXACT_INTEGER) {
+            warnings.push(warning);
+        }
     }
 }
 
@@ -60,7 +107,7 @@ fn union_to_numeric(union: &UnionArray) -> Option<ArrayRef> {
     let DataType::Union(fields, _) = union.data_type() else { return None };
     let mut type_names = fields.iter().map(|(_, field)| types::name(field.data_type()));
     let first = type_names.next()?;
-    let common_type = types::parse(&type_names.try_fold(first, |widest, next| table::common_type(&widest, &next))?)
+    let common_type = types::parse(&type_names.try_fold(first, |widest, next| type_widening::common_type(&widest, &next))?)
         .filter(DataType::is_numeric)?;
     let values =
         fields.iter().map(|(id, _)| cast_strict(union.child(id), &common_type).ok()).collect::<Option<Vec<ArrayRef>>>()?;

@@ -10,7 +10,7 @@ use sheaf_storage::read_transform::{FileDecoding, ParquetRewrite};
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::FileFormat;
-use crate::parquet_file::{FooterSummary, ParquetFile};
+use crate::parquet_file::{FooterSummary, ParquetFile, check_unmarked_text};
 use crate::schema_workers::InferenceContext;
 use crate::source::{DatasetSource, QueryTable, TableInferenceStats};
 use crate::table::{MergedSchema, OpenTable, TableFileStats, TablePartitions, merge_schemas};
@@ -62,8 +62,12 @@ async fn open_parquet(
     }
     let footers = FooterSummary::read_cached(context, &files).await?;
     let file_schemas: Vec<_> = files.iter().zip(&footers.file_columns).map(|(file, columns)| (file, &columns[..])).collect();
-    let MergedSchema { mut columns, has_mixed_schemas: is_mixed, warnings } = merge_schemas(&file_schemas)?;
-    let has_overrides = apply_binary_types(&mut columns, table, job_path)?;
+    let MergedSchema { mut columns, incomplete_columns, has_mixed_schemas: is_mixed, warnings } =
+        merge_schemas(&file_schemas, &footers.ranges, &table.types)?;
+    apply_binary_types(&mut columns, table, job_path)?;
+    let is_guess = |column: &&mut ColumnSpec| column.kind == types::UNMARKED_UTF8 && !table.types.contains_key(&column.name);
+    let guesses = columns.iter_mut().filter(is_guess).collect();
+    check_unmarked_text(context, &files, guesses).await?;
     let duplicate_warnings = footers.first().map(duplicate_column_warnings).unwrap_or_default();
     let warnings = duplicate_warnings.into_iter().chain(warnings).map(|warning| format!("{job_path}: {warning}")).collect();
     let is_container = |data_type: &DataType| matches!(data_type, DataType::List(_) | DataType::Map(..));
@@ -71,8 +75,7 @@ async fn open_parquet(
     let rewrite = ParquetRewrite { is_only_for_nested: !footers.is_retyped, ..ParquetRewrite::default() };
     let (units, rows) = (footers.units.clone(), footers.rows());
     // Footer statistics are indexed by column position, so they are usable only if all files match the table's schema.
-    let stats =
-        if is_mixed || is_retyped || has_overrides { TableFileStats::Rows { rows } } else { TableFileStats::Parquet(footers) };
+    let stats = if is_mixed || is_retyped { TableFileStats::Rows { rows } } else { TableFileStats::Parquet(footers) };
     let (mut source, partitions, format) = (DatasetSource::Parquet, TablePartitions::default(), TableFormat::Parquet);
     if is_retyped {
         // DataFusion's Parquet reader would use the file's own names and types, so the files are converted to Arrow
@@ -87,6 +90,7 @@ async fn open_parquet(
         source,
         files,
         columns,
+        incomplete_columns,
         units,
         partitions,
         has_log_metadata: false,
@@ -100,14 +104,11 @@ fn is_binary(kind: &str) -> bool {
     types::parse(kind) == Some(DataType::Binary)
 }
 
-/// Reads byte arrays that look like text as bytes, if the job declares that or the model was trained so. Writers omit the
-/// statistics of large values such as images, and nothing else tells the two apart. Returns whether a column changed.
-fn apply_binary_types(columns: &mut [ColumnSpec], table: &TableSpec, job_path: &str) -> Result<bool, JobError> {
-    let mut has_changed = false;
+/// Reads byte arrays that look like text as bytes, if the job declares that or the model was trained so.
+fn apply_binary_types(columns: &mut [ColumnSpec], table: &TableSpec, job_path: &str) -> Result<(), JobError> {
     for column in columns.iter_mut().filter(|column| column.kind == types::UNMARKED_UTF8) {
         if table.schema.get(&column.name).or(table.types.get(&column.name)).is_some_and(|kind| is_binary(kind)) {
             column.kind = types::name(&DataType::Binary);
-            has_changed = true;
         }
     }
     for name in table.schema.keys() {
@@ -116,7 +117,7 @@ fn apply_binary_types(columns: &mut [ColumnSpec], table: &TableSpec, job_path: &
             return Err(error.hint("use CAST in `prepare` to change a column's type"));
         }
     }
-    Ok(has_changed)
+    Ok(())
 }
 
 /// Returns a warning for each column that was renamed because its name is a duplicate.

@@ -40,6 +40,7 @@ impl FileFormat for WholeFilesFormat {
             columns: columns.into(),
             units: (0..files.len() as u32).map(load_unit).collect(),
             partitions: TablePartitions::default(),
+            incomplete_columns: Vec::new(),
             has_log_metadata: false,
             has_mixed_schemas: false,
             stats: TableFileStats::Rows { rows: files.len() as u64 },

@@ -1,9 +1,14 @@
 //! Column statistics that are summed over the footers of Parquet files.
 
-use parquet::file::metadata::ParquetMetaData;
+use arrow::datatypes::{DataType, TimeUnit};
+use parquet::basic::Type as PhysicalType;
+use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
+use parquet::file::statistics::Statistics;
 use serde::{Deserialize, Serialize};
 
+use crate::batches::DAY_NS;
 use crate::parquet_file::{ParquetFile, find_leaves};
+use crate::type_widening::{MAX_EXACT_INTEGER, ValueRange};
 use crate::types::{self, ColumnSpec};
 
 /// The exact statistics of one column, over all files.
@@ -23,6 +28,7 @@ pub(crate) struct FooterStats {
     /// The fields of each [`ColumnSpec`]. Postcard cannot encode that struct, because it skips fields.
     pub(super) specs: Vec<(String, String, Option<String>, Option<u8>)>,
     pub(super) columns: Vec<ColumnSummary>,
+    pub(super) ranges: Vec<ValueRange>,
     pub(super) is_retyped: bool,
 }
 
@@ -43,8 +49,51 @@ impl FooterStats {
             has_reliable_statistics: types::source_type(field.data_type()).is_some()
                 && !has_misleading_statistics(file.metadata(), index),
         });
-        Self { row_groups: file.row_group_rows().collect(), specs, columns: columns.collect(), is_retyped: file.is_retyped() }
+        let ranges = (0..file.schema().fields().len()).map(|index| find_range(file, index)).collect();
+        Self {
+            row_groups: file.row_group_rows().collect(),
+            specs,
+            ranges,
+            columns: columns.collect(),
+            is_retyped: file.is_retyped(),
+        }
     }
+}
+
+/// Returns whether the bounds of a column in one file allow widening it to floats or to nanoseconds.
+fn find_range(file: &ParquetFile, column: usize) -> ValueRange {
+    let max_nanos = i64::MAX.unsigned_abs();
+    let limit = match file.schema().field(column).data_type() {
+        DataType::Date32 => max_nanos / DAY_NS.unsigned_abs(),
+        DataType::Timestamp(TimeUnit::Second, _) => max_nanos / 1_000_000_000,
+        DataType::Timestamp(TimeUnit::Millisecond, _) => max_nanos / 1_000_000,
+        DataType::Timestamp(TimeUnit::Microsecond, _) => max_nanos / 1_000,
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => return ValueRange::Fits,
+        _ => MAX_EXACT_INTEGER,
+    };
+    let chunk_range = |chunk: &ColumnChunkMetaData| {
+        // Unsigned integers are stored with the same bits in a signed type.
+        let magnitude = |bound: &i64| match chunk.column_descr().sort_order().is_signed() {
+            true => bound.unsigned_abs(),
+            false => bound.cast_unsigned(),
+        };
+        let largest = match chunk.statistics() {
+            Some(statistics) if statistics.null_count_opt() == Some(chunk.num_values().unsigned_abs()) => Some(0),
+            Some(Statistics::Int64(bounds)) => bounds.min_opt().into_iter().chain(bounds.max_opt()).map(magnitude).max(),
+            Some(Statistics::Int32(bounds)) => {
+                bounds.min_opt().into_iter().chain(bounds.max_opt()).map(|bound| u64::from(bound.unsigned_abs())).max()
+            }
+            _ => None,
+        };
+        match largest {
+            Some(largest) if largest > limit => ValueRange::Exceeds,
+            None if chunk.column_type() == PhysicalType::INT64 && chunk.num_values() > 0 => ValueRange::Unknown,
+            _ => ValueRange::Fits,
+        }
+    };
+    let leaves = find_leaves(file.metadata(), column);
+    let chunks = file.metadata().row_groups().iter().flat_map(|group| &group.columns()[leaves.clone()]);
+    chunks.map(chunk_range).max().unwrap_or(ValueRange::Fits)
 }
 
 /// Returns the null count of a column in one file, if the column is not nested and every row group records it.

@@ -21,6 +21,7 @@ use crate::parquet_file::footer_stats::{ColumnSummary, FooterStats};
 use crate::schema_tasks::TaskRunner;
 use crate::schema_workers::InferenceContext;
 use crate::source::LoadUnit;
+use crate::type_widening::ValueRange;
 use crate::types::{self, ColumnSpec};
 
 /// The memory limit of the sample: about 500 footers of 30 columns and one row group.
@@ -47,6 +48,8 @@ pub struct FooterSummary {
     pub file_columns: Vec<Arc<[ColumnSpec]>>,
     /// Statistics by column position. They are only meaningful if all files have the same columns.
     pub columns: Vec<ColumnSummary>,
+    /// The range of each column whose values are not known to fit, by name.
+    pub(crate) ranges: HashMap<String, ValueRange>,
     /// Whether [`ParquetFile::is_retyped`] holds for any file.
     pub(crate) is_retyped: bool,
     /// The sampled files in table order, always including the first and the last. A large footer has only some of its
@@ -157,7 +160,7 @@ impl FooterSummary {
     }
 
     /// Adds the statistics of the next file.
-    fn add(&mut self, FooterStats { row_groups, specs, columns, is_retyped }: FooterStats) {
+    fn add(&mut self, FooterStats { row_groups, specs, columns, ranges, is_retyped }: FooterStats) {
         let (index, mut first_row) = (self.file_columns.len() as u32, 0);
         for (group, rows) in (0..).zip(row_groups) {
             self.units.push(LoadUnit { file: index, group, first_row, source_rows: rows, rows, text: None });
@@ -173,13 +176,15 @@ impl FooterSummary {
         let specs: Vec<ColumnSpec> = specs
             .into_iter()
             .map(|(name, kind, opaque_kind, element_bits)| ColumnSpec {
-                name,
-                kind,
                 opaque_kind,
                 element_bits,
-                path_prefix: None,
+                ..ColumnSpec::new(name, kind)
             })
             .collect();
+        for (spec, range) in specs.iter().zip(ranges).filter(|(_, range)| *range != ValueRange::Fits) {
+            let merged = self.ranges.entry(spec.name.clone()).or_insert(range);
+            *merged = range.max(*merged);
+        }
         let previous_specs = self.file_columns.last().filter(|previous| previous[..] == specs[..]).cloned();
         self.file_columns.push(previous_specs.unwrap_or_else(|| specs.into()));
         self.is_retyped |= is_retyped;

@@ -8,6 +8,7 @@ use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::read_transform::{FileDecoding, ParquetRewrite};
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::read_rules::ReadRules;
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::listing::{ListedObjects, pin_files};
@@ -45,6 +46,7 @@ pub async fn open_delta_table(
     table_dir: &str,
     listing: &ListedObjects,
     log: delta::DeltaTableState,
+    rules: ReadRules,
 ) -> Result<OpenTable, DataError> {
     let location_and_path = |file: &delta::DeltaDataFile| {
         let location = delta::url_to_location(&file.url)?;
@@ -70,7 +72,8 @@ pub async fn open_delta_table(
         format: TableFormat::Delta,
         source,
         files,
-        columns,
+        columns: if rules.hides_partition_layout() { log.declared_columns } else { columns },
+        incomplete_columns: Vec::new(),
         units,
         partitions,
         has_log_metadata: !is_plain,

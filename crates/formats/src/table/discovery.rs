@@ -12,7 +12,7 @@ use sheaf_table_spec::read_rules::ReadRules;
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::listing::ListedObjects;
-use crate::table_logs::{self, LoggedTable};
+use crate::table_logs::{self, LoggedTable, TableLogKind};
 use magic_bytes::detect_by_content;
 use unsupported::find_unsupported;
 
@@ -76,7 +76,10 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
         None => None,
         Some(p) => Some(glob::Pattern::new(p).map_err(|e| JobError::at(job_path, format!("invalid glob pattern `{p}`: {e}")))?),
     };
-    let TableFileListing { files: listed_files, escaping_links, objects } = match stores.list_table_files(&root).await {
+    let TableFileListing { files: listed_files, hidden_directories, escaping_links, objects } = match stores
+        .list_table_files(&root)
+        .await
+    {
         // A single object may be readable even if listing is forbidden, or unsupported as on a web server.
         Err(_) if stores::is_remote(&root) && matcher.is_none() && stores.size(&root).await.is_ok_and(|size| size.is_some()) => {
             TableFileListing::default()
@@ -93,30 +96,19 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
         };
         let format = format.map_or_else(|| detect_format(&[&name], table, job_path), Ok)?;
         let logged_table = find_enclosing_table(stores, &root, format).await?;
-        let warning = logged_table.map(|logged| format!("{}; {}", describe_bypassed_log(&logged), logged.reading_hint()));
+        let warning = logged_table.as_ref().map(bypassed_log_warning);
         return Ok(TableFiles { format, files: vec![(root.clone(), name)], root, pattern: None, objects, warning });
     }
-    let lakehouse_format = match table.format {
-        Some(TableFormat::Files) => None,
-        _ => detect_lakehouse_format(stores, &listed_files, &root).await,
-    };
-    // Without a glob, the directory of a lakehouse table must be read through its metadata, which is supported only for
-    // Delta.
+    let mut listed_tables = table_logs::find_listed_tables(listed_files.iter().chain(&hidden_directories));
+    listed_tables.retain(|logged| logged.location.len() >= root.trim_end_matches('/').len());
+    // Without a glob, the directory of a table must be read through its log, which is supported only for Delta.
     if matcher.is_none()
-        && let Some(lakehouse_format) = lakehouse_format
+        && table.format != Some(TableFormat::Files)
+        && let Some(logged) = listed_tables.first().filter(|logged| logged.location == root.trim_end_matches('/'))
     {
-        let LakehouseFormat::Delta = lakehouse_format else {
-            let error = JobError::at(
-                job_path,
-                format!("{} is an Apache {lakehouse_format:?} table, which is not supported yet", table.path),
-            );
-            return Err(error
-                .hint(
-                    "only its metadata records which files are current; export the table as plain Parquet files and use \
-                     their directory",
-                )
-                .into());
-        };
+        if logged.kind != TableLogKind::Delta {
+            return Err(unreadable_log_error(logged, table, job_path));
+        }
         return Ok(TableFiles { format: TableFormat::Delta, root, files: Vec::new(), pattern: None, objects, warning: None });
     }
     if table.format == Some(TableFormat::Delta) {
@@ -147,7 +139,6 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     if let Some((link, _)) = escaping_links.iter().find(is_relevant) {
         return Err(to_job_error(DataError::not_allowed(link, "a symlink leads out of the allowed folders", stores.remedy())));
     }
-    let listed_tables = table_logs::find_listed_tables(&listed_files);
     let commit_warning = find_unfinished_commit(&listed_files);
     // Select the table's files, each as (location, path relative to the root).
     let (files, mut excluded_files): (Vec<_>, Vec<_>) =
@@ -181,24 +172,22 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
         return Err(JobError::at(job_path, format!("no data files found at {}", table.path)).hint(hint).into());
     }
     let names: Vec<_> = files.iter().map(|(_, path)| path.as_str()).collect();
+    let listed_table =
+        listed_tables.into_iter().find(|logged| table.format != Some(TableFormat::Files) && has_file_in(&files, logged));
+    if let (Some(logged), None) = (&listed_table, &matcher) {
+        return Err(unreadable_log_error(logged, table, job_path));
+    }
     let format = detect_format(&names, table, job_path)?;
     let excluded_files: Vec<&str> =
         excluded_files.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules)).collect();
-    let logged_table = match listed_tables
-        .into_iter()
-        .find(|logged| logged.location.len() >= root.trim_end_matches('/').len() && has_file_in(&files, logged))
-    {
-        Some(logged) if format != TableFormat::Files => Some(logged),
-        _ => find_enclosing_table(stores, &root, format).await?,
+    let logged_table = match listed_table {
+        Some(logged) => Some(logged),
+        None => find_enclosing_table(stores, &root, format).await?,
     };
-    let bypass_warning = match (logged_table, lakehouse_format) {
-        (_, Some(lakehouse_format)) => Some(bypassed_log_warning(lakehouse_format)),
-        (Some(logged), None) if matcher.is_none() => {
-            let message = format!("{} has files of {logged}, which cannot be read correctly without its log", table.path);
-            return Err(JobError::at(job_path, message).hint(logged.reading_hint()).into());
-        }
-        (logged, None) => logged.map(|logged| format!("{}; {}", describe_bypassed_log(&logged), logged.reading_hint())),
-    };
+    if let (Some(logged), None) = (&logged_table, &matcher) {
+        return Err(unreadable_log_error(logged, table, job_path));
+    }
+    let bypass_warning = logged_table.as_ref().map(bypassed_log_warning);
     let ignored_warning = (matcher.is_none() && !excluded_files.is_empty()).then(|| ignored_files_warning(&excluded_files));
     let warning = commit_warning.or(bypass_warning).or(ignored_warning);
     Ok(TableFiles { format, root, pattern: pattern.map(str::to_owned), files, objects, warning })
@@ -210,7 +199,7 @@ async fn find_enclosing_table(stores: &StoreRegistry, root: &str, format: TableF
         TableFormat::Files | TableFormat::Excel => None,
         _ => table_logs::find_enclosing_table(stores, root).await?,
     };
-    Ok(logged_table.filter(|logged| logged.kind != table_logs::TableLogKind::Delta || format == TableFormat::Parquet))
+    Ok(logged_table.filter(|logged| logged.kind.can_store(format)))
 }
 
 /// Returns whether one of the files, which are sorted by location, is in the directory of a table.
@@ -221,8 +210,15 @@ fn has_file_in(files: &[(String, String)], logged: &LoggedTable) -> bool {
         .is_some_and(|(location, _)| location.starts_with(&prefix))
 }
 
-fn describe_bypassed_log(logged: &LoggedTable) -> String {
-    format!("the path reads files of {logged} without its log, so deleted, replaced and uncommitted rows are included")
+fn unreadable_log_error(logged: &LoggedTable, table: &TableSpec, job_path: &str) -> DataError {
+    let message = format!("{} has files of {logged}, which cannot be read correctly without its log", table.path);
+    JobError::at(job_path, message).hint(logged.reading_hint()).into()
+}
+
+/// Returns the warning for a glob or a single file, which are deliberate choices of files.
+fn bypassed_log_warning(logged: &LoggedTable) -> String {
+    let hint = logged.reading_hint();
+    format!("the path reads files of {logged} without its log, so deleted, replaced and uncommitted rows are included; {hint}")
 }
 
 /// Returns a warning if the listing has the plan of an output commit, which exists until all files are in place.
@@ -233,43 +229,6 @@ fn find_unfinished_commit(files: &[String]) -> Option<String> {
         "a commit to {output} is in progress or was interrupted, so the rows may be incomplete or come from two runs; wait for \
          the job that writes it, or run that job again"
     ))
-}
-
-/// Table formats whose directories also hold files that are no longer part of the table.
-#[derive(Debug, Clone, Copy)]
-enum LakehouseFormat {
-    Delta,
-    Iceberg,
-    Hudi,
-}
-
-/// Detects the table format of a directory from its metadata files.
-async fn detect_lakehouse_format(stores: &StoreRegistry, files: &[String], root: &str) -> Option<LakehouseFormat> {
-    let relative_path = |file: &String| file.strip_prefix(root).map(|path| path.trim_start_matches('/').to_owned());
-    let has_file = |fits: fn(&str) -> bool| files.iter().filter_map(relative_path).any(|path| fits(&path));
-    // Some stores do not list names that begin with a dot, so Hudi's file is requested directly.
-    let hudi_properties = format!("{}/.hoodie/hoodie.properties", root.trim_end_matches('/'));
-    if has_file(|path| path.starts_with("_delta_log/")) {
-        Some(LakehouseFormat::Delta)
-    } else if has_file(|path| path.starts_with("metadata/") && path.ends_with(".metadata.json")) {
-        Some(LakehouseFormat::Iceberg)
-    } else if stores.size(&hudi_properties).await.is_ok_and(|size| size.is_some()) {
-        Some(LakehouseFormat::Hudi)
-    } else {
-        None
-    }
-}
-
-/// Returns the warning for a glob that reads the files of a lakehouse table directly.
-fn bypassed_log_warning(lakehouse_format: LakehouseFormat) -> String {
-    let remedy = match lakehouse_format {
-        LakehouseFormat::Delta => "use the table's directory as the path instead",
-        LakehouseFormat::Iceberg | LakehouseFormat::Hudi => "export the table as plain Parquet files",
-    };
-    format!(
-        "the glob reads the files of this {lakehouse_format:?} table without its log, so deleted and overwritten rows are included; \
-         {remedy}"
-    )
 }
 
 /// Returns whether a path has a hidden segment, which begins with `.` or `_`. As in Spark, a directory `_name=value` is

@@ -109,7 +109,7 @@ pub fn infer_partition_columns(
             continue;
         }
         let values: Vec<Option<&str>> = segments_by_file.iter().map(|segments| partition_value(segments, name)).collect();
-        let hints = crate::text::schema_hints(table, job_path)?;
+        let hints = crate::text::schema_hints(table, sheaf_table_spec::TableFormat::Csv, job_path)?;
         let (declared, training_type) = (hints.declared.get(name).cloned(), hints.training_types.get(name).cloned());
         if let Some(data_type) = &declared
             && let Some(text) = first_unparsable(&values, data_type)
@@ -155,6 +155,30 @@ pub fn without_partition_declarations(table: &TableSpec, partition_columns: &[Co
         table.types.extend(table.schema.remove_entry(&column.name));
     }
     table
+}
+
+/// Returns whether a path has a partition directory for the column.
+pub fn has_directory(path: &str, name: &str) -> bool {
+    parse_partition_segments(path).iter().any(|(other, _)| *other == name)
+}
+
+/// Checks that the directories of a column can be parsed as the type that it has in the files.
+pub(super) fn check_directory_values<'p>(
+    paths: impl Iterator<Item = &'p str>,
+    ColumnSpec { name, kind, .. }: &ColumnSpec,
+    job_path: &str,
+) -> Result<(), JobError> {
+    let data_type = types::parse(kind).unwrap_or(DataType::Utf8);
+    for segments in paths.map(parse_partition_segments) {
+        if let Some(text) = first_unparsable(&[partition_value(&segments, name)], &data_type) {
+            let message =
+                format!("column `{name}` has type {kind} in the files, which the directory `{name}={text}` does not fit");
+            return Err(
+                JobError::at(job_path, message).hint("move every file into a partition directory, or rename the directory")
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Returns the first string that cannot be parsed as the given type.

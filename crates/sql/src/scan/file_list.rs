@@ -23,6 +23,7 @@ use object_store::ObjectMeta;
 use sheaf_formats::table::{self, OpenTable};
 
 use super::read_files::{CONTENT_COLUMN, PATH_COLUMN, ReadFilesExec, ReadFilesSpec, SIZE_COLUMN};
+use crate::short_circuit::guard_predicate;
 
 /// The largest number of files in a batch.
 const BATCH_FILES: usize = 256;
@@ -62,7 +63,8 @@ impl FileListProvider {
     /// Returns the files that satisfy all `filters`.
     fn prune(&self, state: &dyn Session, filters: &[Expr]) -> Result<RecordBatch> {
         let Some(predicate) = conjunction(filters.iter().cloned()) else { return Ok(self.listing.clone()) };
-        let predicate = state.create_physical_expr(predicate, &DFSchema::try_from(self.listing.schema())?)?;
+        let schema = DFSchema::try_from(self.listing.schema())?;
+        let predicate = state.create_physical_expr(guard_predicate(predicate, &schema)?, &schema)?;
         let matches = predicate.evaluate(&self.listing)?.into_array(self.listing.num_rows())?;
         Ok(filter_record_batch(&self.listing, matches.as_boolean())?)
     }

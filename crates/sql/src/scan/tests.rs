@@ -355,7 +355,7 @@ async fn hudi_and_iceberg_are_rejected_and_ignored_files_are_reported() {
         put(&format!("{kind}/{log}"), "{}");
         let error =
             open_table::open_table(InferenceContext::local(&world.stores), &world.table(kind)).await.unwrap_err().to_string();
-        assert!(error.contains(&format!("is an Apache {kind} table")), "{error}");
+        assert!(error.contains(&format!("has files of the Apache {kind} table")), "{error}");
     }
     put("t/a.csv", "x\n1\n");
     put("t/README.txt", "Orders");

@@ -1,7 +1,7 @@
 //! Finds the directory above a location that has a given subdirectory, such as the Delta table that contains it.
 //!
 //! This is the only access outside the allowed locations, because a job is often allowed just the directory that it
-//! names. It reveals only whether the subdirectory exists.
+//! names. It reveals only whether the subdirectory has a file of a given kind.
 
 use futures::StreamExt as _;
 use futures::future::join_all;
@@ -10,16 +10,28 @@ use object_store::path::Path;
 use super::{StoreRegistry, bucket_root, canonical_location};
 use crate::error::DataError;
 
+/// The number of files in a subdirectory that are examined, which an object store lists in one response.
+const MAX_EXAMINED_FILES: usize = 1_000;
+
 impl StoreRegistry {
-    /// Returns the nearest ancestor of an allowed location that has a non-empty subdirectory `name`. An ancestor that
-    /// cannot be listed has none.
-    pub async fn find_ancestor_with(&self, location: &str, name: &str) -> Result<Option<String>, DataError> {
+    /// Returns the nearest ancestor of an allowed location whose subdirectory `name` has a file whose name satisfies
+    /// `is_marker`. An ancestor that cannot be listed has none.
+    ///
+    /// Local listings omit names that begin with a dot, so such a name is also looked for in a local location itself.
+    pub async fn find_ancestor_with(
+        &self,
+        location: &str,
+        name: &str,
+        is_marker: fn(&str) -> bool,
+    ) -> Result<Option<String>, DataError> {
         let (_, path) = self.resolve(location)?;
         let Some(bucket) = bucket_root(location).and_then(|root| self.inner.remotes.get(&root)) else {
-            let has_entries =
-                |directory: std::path::PathBuf| directory.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+            let has_marker = |ancestor: &&std::path::Path| {
+                let Ok(entries) = ancestor.join(name).read_dir() else { return false };
+                entries.take(MAX_EXAMINED_FILES).flatten().any(|entry| is_marker(&entry.file_name().to_string_lossy()))
+            };
             let path = self.resolve_local_path(location)?;
-            let ancestor = path.ancestors().skip(1).find(|ancestor| has_entries(ancestor.join(name)));
+            let ancestor = path.ancestors().skip(usize::from(!name.starts_with('.'))).find(has_marker);
             return Ok(ancestor.map(|ancestor| ancestor.to_string_lossy().into_owned()));
         };
         let probe = |depth: usize| {
@@ -27,8 +39,13 @@ impl StoreRegistry {
             let subdirectory = ancestor.clone().join(name);
             let mut objects = bucket.client.objects.list(Some(&subdirectory));
             async move {
-                let first = objects.next().await?.ok()?;
-                first.location.prefix_matches(&subdirectory).then(|| canonical_location(location, &ancestor))
+                for _ in 0..MAX_EXAMINED_FILES {
+                    let file = objects.next().await?.ok()?.location;
+                    if is_marker(file.prefix_match(&subdirectory)?.next().unwrap_or_default().as_ref()) {
+                        return Some(canonical_location(location, &ancestor));
+                    }
+                }
+                None
             }
         };
         Ok(join_all((0..path.parts().count()).rev().map(probe)).await.into_iter().flatten().next())

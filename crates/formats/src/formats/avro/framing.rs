@@ -3,9 +3,7 @@
 //!
 //! arrow-avro 59 drops such a block without an error. This has not been reported upstream.
 
-use std::cell::Cell;
 use std::io::{self, BufRead, Read};
-use std::rc::Rc;
 
 use crate::formats::FileInput;
 
@@ -57,14 +55,16 @@ impl BlockPosition {
 /// A reader that fails if the file ends anywhere but at the end of a block.
 pub(super) struct FramedInput {
     pub(super) file: FileInput,
-    /// Shared with the caller, which sets it to [`BlockPosition::Start`] once the decoder has read the header.
-    pub(super) position: Rc<Cell<BlockPosition>>,
+    /// The bytes that were consumed as the header.
+    pub(super) header: Vec<u8>,
+    /// The caller sets it to [`BlockPosition::Start`] once the decoder has read the header.
+    pub(super) position: BlockPosition,
 }
 
 impl BufRead for FramedInput {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         let buffer = self.file.fill_buf()?;
-        if buffer.is_empty() && !matches!(self.position.get(), BlockPosition::Header | BlockPosition::Start) {
+        if buffer.is_empty() && !matches!(self.position, BlockPosition::Header | BlockPosition::Start) {
             let message = "the last block is incomplete, so the file is truncated or still being written";
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
         }
@@ -76,7 +76,10 @@ impl BufRead for FramedInput {
         if amount > 0
             && let Ok(buffer) = self.file.fill_buf()
         {
-            self.position.set(self.position.get().advance(&buffer[..amount]));
+            match self.position {
+                BlockPosition::Header => self.header.extend_from_slice(&buffer[..amount]),
+                position => self.position = position.advance(&buffer[..amount]),
+            }
         }
         self.file.consume(amount);
     }
