@@ -74,7 +74,7 @@ def measure_table(systems: dict[str, Sheaf | Peer], split: Split, cache: Path) -
             status = report.format_outcome(cache.name, outcomes[name])
         except RunError as error:
             status = f"failed: {error}"
-        print(f"{cache.name:13}{name:10}{status}", file=sys.stderr)
+        print(f"{cache.name:17}{name:10}{status}", file=sys.stderr)
     return outcomes
 
 

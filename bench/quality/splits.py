@@ -24,6 +24,10 @@ class Split:
     task: Task
     train: pd.DataFrame
     test: pd.DataFrame
+    # The group of each training row, if the test rows belong to other groups.
+    groups: NDArray[np.int64] | None = None
+    # The feature that orders the rows, if the test rows are the latest.
+    time: str = ""
 
     @property
     def metric(self) -> str:
@@ -42,7 +46,7 @@ class Split:
 
 
 def load_split(table: Table, data: Path, seed: int) -> Split:
-    """Reads a table and splits its rows at random, stratified by class."""
+    """Reads a table and splits its rows by its groups, by its time, or at random and stratified by class."""
     frame = table.source.read(data).drop(columns=table.drop.split()).dropna(subset=table.target)
     if table.task == "regression":
         labels = frame.pop(table.target).astype(float)
@@ -56,4 +60,16 @@ def load_split(table: Table, data: Path, seed: int) -> Split:
     frame = frame.sample(frac=1, random_state=seed, ignore_index=True)
     strata = frame.groupby(np.zeros(len(frame)) if table.task == "regression" else "label")
     is_test = strata.cumcount() < (strata.transform("size") * TEST_FRACTION).round()
-    return Split(table.task, frame[~is_test].reset_index(drop=True), frame[is_test].reset_index(drop=True))
+    groups = None
+    if table.group:
+        numbers = pd.factorize(frame.pop(table.group))[0]
+        is_test = np.random.default_rng(seed).permutation(numbers.max() + 1)[numbers] < TEST_FRACTION * numbers.max()
+        groups = numbers[~is_test]
+    elif table.time:
+        is_test = frame[table.time] > frame[table.time].quantile(1 - TEST_FRACTION)
+
+    train = frame[~is_test]
+    if table.copies > 1:
+        rarest = train[train["label"] == train["label"].value_counts().idxmin()]
+        train = pd.concat([train, *[rarest] * (table.copies - 1)])
+    return Split(table.task, train.reset_index(drop=True), frame[is_test].reset_index(drop=True), groups, table.time)

@@ -64,8 +64,18 @@ class Sheaf:
             "train": {"algorithm": self.algorithm, "task": split.task, **metric},
             "publish": {"model": "quality"},
         }
+        rows = split.train
+        if split.groups is not None:
+            rows = rows.assign(row_group=split.groups)
+            job["columns"] = {"target": "label", "group": "row_group"}
+        elif split.time:
+            # A split by time needs a test period, which is a copy of one training row.
+            days = pd.to_datetime(rows[split.time].rank(method="dense"), unit="D")
+            rows = pd.concat([rows.assign(row_time=days), rows[:1].assign(row_time=pd.Timestamp("2100-01-02"))])
+            job["columns"] = {"target": "label", "time": "row_time"}
+            job["split"] = {"by": "time", "test": "2100-01-01"}
         (folder / "job.json").write_text(json.dumps(job, indent=2) + "\n")
-        split.train.to_parquet(folder / "train.parquet", index=False)
+        rows.to_parquet(folder / "train.parquet", index=False)
         split.test.drop(columns="label").reset_index(names="row").to_parquet(folder / "test.parquet", index=False)
         cpu_s = self.call(folder, "run", "job.json", "--workers=1", *(f"--set={item}" for item in self.settings))
         self.call(folder, "predict", "quality@latest", "--local", "--input=test.parquet", "--keep=row", "--to=scored")

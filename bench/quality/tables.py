@@ -5,7 +5,7 @@ can change which tables are held out.
 """
 
 import hashlib
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from sources import ADULT, AMAZON, MAMMOGRAPHY, PHONEME, POLLUTION, Csv, RDataset, common_dataset
@@ -26,6 +26,12 @@ class Table:
     codes: str = ""
     # Whether results on the table had already influenced Sheaf's design or defaults when the list was fixed.
     used_before: bool = False
+    # The column whose groups are divided between training and test. It is not a feature.
+    group: str = ""
+    # The numeric column whose latest values are the test rows. It is also a feature.
+    time: str = ""
+    # How often each training row of the rarest class occurs.
+    copies: int = 1
 
 
 # A class is rare if it has less than a fifth of an equal share of the rows. A table has many categories if one of its
@@ -306,6 +312,55 @@ SECOND_SET = {
     "proteins": Table(common_dataset("regression/casp/CASP.csv", header=True), "RMSD", "regression", "P. Rana; UCI"),
 }
 
+INDEPENDENT = {name: table for tables in KINDS.values() for name, table in tables.items()} | SECOND_SET
+SAVINGS = Table(RDataset("Ecdat", "SumHes"), "sr", "regression", "R. Summers and A. Heston, Penn World Table")
+EARNINGS = Table(RDataset("Ecdat", "LaborSupply"), "lnwg", "regression", "J. Ziliak (1997)", codes="id")
+LIFESPANS = Table(RDataset("dslabs", "gapminder"), "life_expectancy", "regression", "Gapminder")
+
+# Tables with related rows: entities by year, time order, groups, and rows that the benchmark repeats.
+RELATED = {
+    "savings": SAVINGS,
+    "earnings": EARNINGS,
+    "savings-time": replace(SAVINGS, time="year"),
+    "earnings-time": replace(EARNINGS, time="year"),
+    "maths-group": Table(
+        RDataset("wooldridge", "mathpnl"),
+        "math7",
+        "regression",
+        "L. Papke; J. Wooldridge",
+        codes="distid",
+        group="intid",
+    ),
+    "anger-copies": Table(
+        RDataset("lme4", "VerbAgg"), "r2", "binary", "De Boeck and Wilson (2004)", drop="resp", codes="id", copies=3
+    ),
+}
+TOWNS = Table(
+    RDataset("AER", "Municipalities"), "grants", "regression", "Dahlberg and Johansson (2000)", codes="municipality"
+)
+STAR = Table(RDataset("mlmRev", "star"), "math", "regression", "Project STAR", drop="read", codes="id sch tch")
+RELATED_SET = {
+    "lifespans": LIFESPANS,
+    "towns": TOWNS,
+    "lifespans-time": replace(LIFESPANS, time="year"),
+    "fares-time": Table(
+        RDataset("wooldridge", "airfare"), "lfare", "regression", "J. Wooldridge", drop="fare", codes="id", time="year"
+    ),
+    "hotel-time": Table(
+        RDataset("modeldata", "hotel_rates"),
+        "avg_price_per_room",
+        "regression",
+        "Antonio, de Almeida and Nunes (2019)",
+        drop="arrival_date",
+        time="arrival_date_num",
+    ),
+    "students-group": replace(STAR, group="id"),
+    "schools-group": replace(STAR, group="sch"),
+    "vaccines-copies": Table(
+        RDataset("mlmRev", "guImmun"), "immun", "binary", "Rodriguez and Goldman", "kid", "mom comm", copies=3
+    ),
+}
+
 
 def choose_held_out(tables: dict[str, Table]) -> list[str]:
     """Returns a third of the names: first those that were not used before, in the order of their SHA-256."""
@@ -313,10 +368,11 @@ def choose_held_out(tables: dict[str, Table]) -> list[str]:
     return names[: len(names) // 3]
 
 
-TABLES = {name: table for tables in KINDS.values() for name, table in tables.items()} | SECOND_SET
+TABLES = INDEPENDENT | RELATED | RELATED_SET
 HELD_OUT = {
     "first": [name for tables in KINDS.values() for name in choose_held_out(tables)],
     "second": list(SECOND_SET),
+    "related": list(RELATED_SET),
 }
 HELD_OUT_SET_OF = {name: held_out for held_out, names in HELD_OUT.items() for name in names}
 DEVELOPMENT = [name for name in TABLES if name not in HELD_OUT_SET_OF]
