@@ -136,7 +136,7 @@ WORKLOADS = {
     "categories": Workload(
         "Boosting, 500,000 × 10 with 1,000 categories each, 100 trees of depth 6",
         Dataset(datasets.categories, 500_000),
-        SHALLOW_BOOSTING,
+        SHALLOW_BOOSTING | {"category_statistics": False},
         BOOSTING_PEERS,
         features="categorical",
     ),

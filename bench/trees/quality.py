@@ -97,7 +97,7 @@ def job(data: Set, bins: int, folder: pathlib.Path) -> dict:
         columns["query"] = "query"
     train = {"algorithm": "gradient_boosting", "objective": OBJECTIVE[data.task], "trees": TREES, "learning_rate": RATE,
              "growth": "leaf_wise", "max_leaves": LEAVES, "max_bins": bins, "min_samples_leaf": ROWS_OF_A_LEAF,
-             "min_child_weight": LEAF_WEIGHT, "l2": L2}
+             "min_child_weight": LEAF_WEIGHT, "l2": L2, "category_statistics": False}
     return {"version": 1, "name": "quality", "seed": 7, "tables": {"rows": "rows.parquet"}, "columns": columns,
             "split": {"by": "column", "column": "part"}, "train": train,
             "predict": {"tables": {"rows": "test.parquet"}, "to": str(folder / "scored")}}

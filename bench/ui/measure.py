@@ -25,7 +25,7 @@ def write_job(folder):
     rng = np.random.default_rng(50)
     rows = pd.DataFrame(rng.normal(size=(300_000, 20))).add_prefix("x")
     rows.assign(y=rows.x0 * rows.x1 + rng.logistic(size=len(rows)) > 0).to_parquet(folder / "rows.parquet")
-    train = {"algorithm": "gradient_boosting", "objective": "binary", "trees": 200}
+    train = {"algorithm": "gradient_boosting", "objective": "binary", "trees": 200, "learning_rate": 0.1}
     job = {"version": 1, "name": "trees", "tables": {"t": "rows.parquet"}, "columns": {"target": "y"}, "train": train}
     (folder / "job.yaml").write_text(json.dumps(job))
 

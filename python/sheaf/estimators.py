@@ -947,9 +947,9 @@ class GradientBoostingClassifier(Classifier):
     lambdarank_norm
         Whether ranking objectives normalize the gradients of each query (default: true).
     trees
-        Number of boosting rounds; for multiclass, each round adds one tree per class. If neither this nor
-        `learning_rate` is set, both and the regularization adapt to the table, as `sheaf plan` shows (default: 100;
-        aliases: `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
+        Number of boosting rounds; for multiclass, each round adds one tree per class. Unless both this and
+        `learning_rate` are set, the defaults adapt to the table, as `sheaf plan` shows (default: 100; aliases:
+        `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
     learning_rate
         Shrinkage factor applied to the leaf values of each tree (default: 0.1; aliases: `eta`, `step_size`,
         `shrinkage`).
@@ -997,8 +997,8 @@ class GradientBoostingClassifier(Classifier):
         Maximum number of histogram bins per feature; missing values get an additional bin (default: 255; aliases:
         `max_bin`).
     category_statistics
-        Whether columns with more than 64 categories are split by the cross-fitted mean target and count of each
-        category (default: false).
+        Whether columns with many or rare categories are also split by the cross-fitted mean target and count of each
+        category; jobs turn it on unless it is set (default: false).
     cat_smooth
         Smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be
         considered (default: 10).
@@ -1205,9 +1205,9 @@ class GradientBoostingRegressor(Regressor):
     lambdarank_norm
         Whether ranking objectives normalize the gradients of each query (default: true).
     trees
-        Number of boosting rounds; for multiclass, each round adds one tree per class. If neither this nor
-        `learning_rate` is set, both and the regularization adapt to the table, as `sheaf plan` shows (default: 100;
-        aliases: `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
+        Number of boosting rounds; for multiclass, each round adds one tree per class. Unless both this and
+        `learning_rate` are set, the defaults adapt to the table, as `sheaf plan` shows (default: 100; aliases:
+        `n_estimators`, `num_iterations`, `num_boost_round`, `num_trees`, `ntrees`, `n_trees`, `iterations`).
     learning_rate
         Shrinkage factor applied to the leaf values of each tree (default: 0.1; aliases: `eta`, `step_size`,
         `shrinkage`).
@@ -1255,8 +1255,8 @@ class GradientBoostingRegressor(Regressor):
         Maximum number of histogram bins per feature; missing values get an additional bin (default: 255; aliases:
         `max_bin`).
     category_statistics
-        Whether columns with more than 64 categories are split by the cross-fitted mean target and count of each
-        category (default: false).
+        Whether columns with many or rare categories are also split by the cross-fitted mean target and count of each
+        category; jobs turn it on unless it is set (default: false).
     cat_smooth
         Smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be
         considered (default: 10).

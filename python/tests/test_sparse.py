@@ -84,7 +84,7 @@ class SameAsPeers(Case):
     def test_boosting(self) -> None:
         dense, target = small_matrix(7)
         rows = sparse.csr_matrix(np.round(dense * 4))
-        ours = estimators.GradientBoostingRegressor(trees=4, max_leaves=8).fit(rows, target)
+        ours = estimators.GradientBoostingRegressor(trees=4, learning_rate=0.1, max_leaves=8).fit(rows, target)
         theirs = lightgbm.LGBMRegressor(n_estimators=4, num_leaves=8, min_data_in_bin=1, n_jobs=1, verbose=-1)
         np.testing.assert_allclose(ours.predict(rows), theirs.fit(rows, target).predict(rows), atol=1e-5)
 

@@ -134,6 +134,9 @@ class Auto(AutoMLCase):
             rows = ROWS[["debt"]].assign(y=np.arange(len(ROWS)) < positives)
             result = self.train("rare", rows, columns={"target": "y"}, split={"folds": 2}, train=train)
             self.assertEqual(result["tune"]["metric"], metric)
+        rows = ROWS[["debt"]].assign(y=np.arange(len(ROWS)) % 2 == 0)
+        result = self.train("few", rows, columns={"target": "y"}, split={"validation": 0.1}, train=train)
+        self.assertEqual(result["tune"]["metric"], "log_loss")
 
     def test_every_useful_column_of_a_messy_table_is_used(self):
         train = {"algorithm": "auto", "algorithms": ["linear"], "trials": 2}

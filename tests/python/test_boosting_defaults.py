@@ -88,7 +88,7 @@ class CategoryStatistics(Fits):
         rows = pd.DataFrame({'The "shop"': [f"s{number}" for number in shop], "Item.id": (shop + shift) % 110})
         rows = rows.assign(y=2.0 * shift - 1, part=np.tile(["train"] * 6 + ["validation", "test"], 220))
         rows["y"] += np.random.default_rng(5).normal(0, 0.2, len(rows))
-        train = {"algorithm": "auto", "algorithms": ["gradient_boosting"], "trials": 2}
+        train = {"algorithm": "auto", "algorithms": ["gradient_boosting"], "trials": 3}
         result = self.fit("pairs", rows, train, columns={"target": "y", "categorical": ["Item.id"]})
         self.assertLess(result["metrics"]["test"]["rmse"], 0.3)
         contributions = self.predict("pairs", rows[::40], "--explain").filter(like="contribution_")
@@ -123,14 +123,19 @@ class AdaptiveDefaults(Fits):
         def plan(params, **sections):
             sections = {"columns": {"target": "y"}, "split": {"validation": 0.2}} | sections
             self.write("plan", tables={"rows": "rows.parquet"}, train=BOOSTING | params, **sections)
-            return set(self.ask("plan plan.yaml").get("adaptive_defaults", {}))
+            return self.ask("plan plan.yaml").get("adaptive_defaults", {})
 
-        for params in ({"n_estimators": 100}, {"learning_rate": 0.1}, {"objective": "huber"}, {"boosting": "dart"}):
-            self.assertEqual(plan(params), set(), params)
-        self.assertEqual(plan({}, tune={"space": {"train.learning_rate": [0.1, 0.2]}}), set())
-        names = plan({})
+        defaults = plan({})
+        for params in ({"trees": 400}, {"learning_rate": 0.07}, {"objective": "huber"}, {"cat_l2": 1}):
+            self.assertEqual(plan(params) | params, defaults | params)
+        self.assertEqual(plan({}, columns={"target": "y", "group": "shop"}), defaults)
+        self.assertEqual(plan({"n_estimators": 100})["learning_rate"], 0.14)
+        self.assertEqual(plan({"learning_rate": 0.14})["trees"], 200)
+        for params in ({"trees": 100, "learning_rate": 0.1}, {"boosting": "dart"}):
+            self.assertEqual(plan(params), {"category_statistics": True}, params)
+        names = defaults.keys()
+        self.assertEqual(names - plan({}, tune={"space": {"train.learning_rate": [0.1, 0.2]}}), {"learning_rate"})
         self.assertEqual(names - plan({"l2": 1, "max_leaves": 255}), {"relative_l2", "max_leaves", "max_depth"})
-        self.assertEqual(names - plan({}, columns={"target": "y", "group": "shop"}), {"category_statistics"})
 
 
 class EnsembleExplanations(Fits):

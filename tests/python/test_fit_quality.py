@@ -73,7 +73,7 @@ class FitQuality(Case):
 
     def test_boosting_of_a_rare_class_does_not_diverge_whatever_the_unit_of_the_weights(self):
         rows = generate(71, "binary", 20_000, -7)
-        train = {"algorithm": "gradient_boosting", "task": "binary", "trees": 100}
+        train = {"algorithm": "gradient_boosting", "task": "binary", "trees": 100, "learning_rate": 0.1}
         peer = compute_loss(HistGradientBoostingClassifier(l2_regularization=10, early_stopping=False), rows, "binary")
         result = self.fit(rows, train)
         self.assertLess(result["metrics"]["test"]["log_loss"], 1.05 * peer)
@@ -88,7 +88,8 @@ class FitQuality(Case):
 
     def test_categories_that_trees_ignore_are_reported(self):
         rows = generate(72, "regression").assign(postcode=[f"p{row // 6}" for row in range(2000)])
-        result = self.fit(rows, {"algorithm": "gradient_boosting", "task": "regression", "trees": 2})
+        train = {"algorithm": "gradient_boosting", "task": "regression", "trees": 2, "category_statistics": False}
+        result = self.fit(rows, train)
         self.assertIn("1000 of 1000 training rows have a category of `postcode`", str(result["warnings"]))
 
     def test_a_factorization_machine_does_not_inflate_rare_values(self):

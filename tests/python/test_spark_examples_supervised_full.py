@@ -17,7 +17,7 @@ from sklearn.svm import SVC
 from spark_example_case import SPARK_HOME, SparkExampleCase, assert_close, collect, collect_matrix, expand
 
 BINARY, MULTICLASS, REGRESSION = ({"task": task} for task in ("binary", "multiclass", "regression"))
-BOOSTING = {"trees": 10, "max_depth": 5, "growth": "depth_wise", "min_samples_leaf": 1}
+BOOSTING = {"trees": 10, "learning_rate": 0.1, "max_depth": 5, "growth": "depth_wise", "min_samples_leaf": 1}
 SPARK_FM_DEFAULTS = {"init_std": 0.01, "l2": 0, "factor_l2": 0}
 
 

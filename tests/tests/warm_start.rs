@@ -33,7 +33,7 @@ const FEATURES: &str = "features: [{impute: {columns: age, strategy: median, ind
 fn train(trees: u32, more: &str) -> String {
     format!(
         "train: {{algorithm: gradient_boosting, objective: binary, trees: {trees}, max_leaves: 8, subsample: 0.8, \
-         colsample_bytree: 0.8{more}}}"
+         learning_rate: 0.1, colsample_bytree: 0.8{more}}}"
     )
 }
 
@@ -83,7 +83,8 @@ fn warm_start_trains_on_new_rows_and_scores_them() {
     let sheaf = sheaf();
     run(&sheaf, &job("old", "data/", LABEL_COLUMNS, &format!("{FEATURES}\n{}", train(10, ""))), &["--workers", "1"]).succeeded();
     let section = "predict: {tables: {rows: more/}, to: scored/}";
-    let rest = format!("{}\n{section}", train(10, ", learning_rate: 0.05, warm_start: old@latest, early_stopping: {rounds: 10}"));
+    let slower = train(10, ", warm_start: old@latest, early_stopping: {rounds: 10}").replace("rate: 0.1", "rate: 0.05");
+    let rest = format!("{slower}\n{section}");
     let newer = job("new", "more/", "target: label", &rest);
     let hashes: Vec<String> = ["1", "3"].map(|n| run(&sheaf, &newer, &["--workers", n]).succeeded().sha256()).to_vec();
     assert_eq!(hashes[0], hashes[1]);

@@ -43,6 +43,7 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> 
                 (search.search, search.trials, search.budget_s, search.prune) =
                     (SearchMethod::Random, members.len(), None, false);
                 search.portfolio = members;
+                search.has_baseline = false;
             }
             _ => restrict_to_trial(&mut job, &record, tune.best as u64)?,
         }

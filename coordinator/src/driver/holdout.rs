@@ -98,7 +98,7 @@ impl HoldoutEvaluator {
                     fitted.iter().zip(self.evaluate(runner, data, &scoring_pipeline, models, metrics).await?)
                 {
                     let documents = &runner.driver.context.documents;
-                    let model = if self.job.evaluate.needs_holdout() || self.job.stacks() {
+                    let model = if self.job.evaluate.needs_holdout() || self.job.stacks() || self.job.has_baseline_trial() {
                         Some(documents.put(&(&scoring_pipeline, &fitted.model)).await?)
                     } else {
                         None

@@ -18,7 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use arrow::datatypes::SchemaRef;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
-use sheaf_job::Job;
+use sheaf_job::{Job, SplitSpec};
+use sheaf_learn::algorithms::gradient_boosting::{CATEGORY_FOLDS, CATEGORY_STATISTICS};
 use sheaf_learn::model::Model;
 use sheaf_learn::model::forecast::SCALING_COLUMNS;
 use sheaf_learn_core::shard::{EncodedFeature, EncodedSchema, FeatureKind};
@@ -134,6 +135,23 @@ pub enum RowIds {
     OfColumns(Vec<String>),
     /// The hash of this column's value, which the rows of a group share. No row is left out.
     OfGroups(String),
+    /// In a split by time, the number of the row's period. These ascending timestamps start all periods but the first.
+    OfPeriods(Vec<i64>),
+}
+
+impl RowIds {
+    /// Returns the IDs that related rows share, from which boosting forms the folds of its category statistics.
+    fn for_related_rows(job: &Job) -> RowIds {
+        let starts = match &job.split {
+            Some(SplitSpec::Time(split)) => split.training_period_boundaries(CATEGORY_FOLDS as u32),
+            _ => Vec::new(),
+        };
+        // The first boundary may be the earliest time, so it takes two to be sure of two periods.
+        if starts.len() > 1 {
+            return RowIds::OfPeriods(starts);
+        }
+        job.fold_group().map_or(RowIds::Omitted, |group| RowIds::OfGroups(group.to_owned()))
+    }
 }
 
 impl EncodingSpec {
@@ -179,6 +197,12 @@ impl EncodingSpec {
         if job.forecast.is_some() {
             self.outputs.retain(|output| !SCALING_COLUMNS.contains(&output.name.as_str()));
             self.use_scaled_target();
+        }
+        let has_statistics =
+            job.train.iter().any(|train| train.params.get(CATEGORY_STATISTICS).is_some_and(|value| *value == true));
+        if has_statistics && self.schema().features.iter().any(|feature| matches!(feature.kind, FeatureKind::Categorical { .. }))
+        {
+            self.row_ids = RowIds::for_related_rows(job);
         }
         EncodingSpec { target_transform: job.columns.target_transform, ..self }
     }

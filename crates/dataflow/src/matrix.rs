@@ -170,6 +170,7 @@ fn feature_array(feature: &EncodedFeature, column: &EncodedColumn, shard: &Encod
         }
         (FeatureKind::Categorical { names }, EncodedColumn::Code(codes)) => {
             let mut builder = StringBuilder::new();
+            let names = &names[..feature.kind.null_code().unwrap_or(names.len())];
             codes.iter().for_each(|code| builder.append_option(names.get(*code as usize)));
             Ok(Arc::new(builder.finish()))
         }

@@ -46,15 +46,15 @@ fn categories_are_encoded_as_indices() {
     let (pipeline, _, _) = fit(&job, &batch(), 64).unwrap();
     let slots = |names: &[&str]| FeatureKind::Categorical { names: names.iter().map(|n| (*n).to_owned()).collect() };
     let kinds: Vec<(&str, &FeatureKind)> = pipeline.schema.features.iter().map(|f| (f.name.as_str(), &f.kind)).collect();
-    let (city, zone) = (slots(&["Bern", "Oslo", "Zürich"]), slots(&["100", "40", "7"]));
+    let (city, zone) = (slots(&["Bern", "Oslo", "Zürich", "‹missing›"]), slots(&["100", "40", "7"]));
     assert_eq!(kinds, [("amount", &FeatureKind::Numeric { shift: 0.0, scale: 1.0 }), ("city", &city), ("zone", &zone)]);
     let encoded = encode(&EncodingSpec::features(&job, &pipeline), &shards(&batch(), 64)).unwrap();
     let [EncodedColumn::F32(amount), EncodedColumn::Code(city), EncodedColumn::Code(_)] = &encoded[0].columns[..] else {
         panic!("{:?}", encoded[0].columns)
     };
-    assert!(amount[0].is_nan() && city[0] == 2 && city[3] == u32::MAX, "a null is missing");
+    assert!(amount[0].is_nan() && city[0] == 2 && city[3] == 3, "a null has the last category");
     let test = encoded[0].bounds[2];
-    assert!(city[test..].iter().all(|slot| *slot == u32::MAX), "a category unseen in training is missing too");
+    assert!(city[test..].iter().all(|slot| *slot == u32::MAX), "a category unseen in training has no index");
     let uses = PipelineFitter::new(&job, &batch().schema()).unwrap().column_uses();
     let why = |name: &str| uses.iter().find(|u| u.name == name).unwrap().reason.clone();
     assert_eq!((why("city"), why("zone")), ("feature, treated as categorical".into(), "feature, treated as categorical".into()));

@@ -49,6 +49,9 @@ pub struct TuneSpec {
     /// The candidates that a random or TPE search tries first. A job file cannot set them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub portfolio: Vec<SearchCandidate>,
+    /// Whether the first trial wins unless another model is significantly better. A job file cannot set it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_baseline: bool,
     /// Whether to combine the best trials in a stacked ensemble.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stack: bool,
@@ -70,6 +73,11 @@ impl Job {
     /// Returns whether the job's search ends with stacking.
     pub fn stacks(&self) -> bool {
         self.tune.as_ref().is_some_and(|tune| tune.stack && tune.fixed_candidate.is_none())
+    }
+
+    /// Returns whether the job's search ends with a comparison against its first trial.
+    pub fn has_baseline_trial(&self) -> bool {
+        self.tune.as_ref().is_some_and(|tune| tune.has_baseline && tune.fixed_candidate.is_none())
     }
 
     /// Returns whether the best candidate of a search is retrained with the validation rows included.

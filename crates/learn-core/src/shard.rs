@@ -314,7 +314,16 @@ pub enum FeatureKind {
     },
 }
 
+/// The name of the category that trees give to missing values, if the training rows have any. It is the last one.
+pub const NULL_CATEGORY: &str = "‹missing›";
+
 impl FeatureKind {
+    /// Returns the code of missing values, if they have a category of their own.
+    pub fn null_code(&self) -> Option<usize> {
+        let FeatureKind::Categorical { names } = self else { return None };
+        (names.last()? == NULL_CATEGORY).then(|| names.len() - 1)
+    }
+
     /// Returns the number of feature indices that the column expands to.
     #[inline]
     pub fn width(&self) -> usize {

@@ -217,7 +217,7 @@ fn time_kernels(shard: &EncodedShard, columns: usize) -> Result<(), LearnError> 
         quantize_gradients(
             level,
             &out,
-            GradientScale { gradient: 1.0, hessian: 0.25, dispersion: 1.0, l2: 0.0, min_gain_per_level: 0.0 },
+            GradientScale { gradient: 1.0, hessian: 0.25, dispersion: 1.0, l2: 0.0, min_gain_per_level: 0.0, row_hessian: None },
             7,
             &mut words,
         )
@@ -252,7 +252,14 @@ fn time_split_search(level: SimdLevel, bins: &BinMappers, binned: &BinnedShard, 
         let whole = NodeTotals {
             rows,
             total: sums.total(),
-            scale: GradientScale { gradient: 1.0, hessian: 0.25, dispersion: 1.0, l2: 0.0, min_gain_per_level: 0.0 },
+            scale: GradientScale {
+                gradient: 1.0,
+                hessian: 0.25,
+                dispersion: 1.0,
+                l2: 0.0,
+                min_gain_per_level: 0.0,
+                row_hessian: None,
+            },
             bounds: [f64::NEG_INFINITY, f64::INFINITY],
         };
         let node = NodeHistogram { sums: &sums, first_feature: 0, totals: whole };

@@ -4,7 +4,7 @@
 ///
 /// It is incremented, with a changelog entry, whenever the same job may no longer produce a bit-for-bit identical
 /// result.
-pub const NUMERIC_VERSION: u32 = 12;
+pub const NUMERIC_VERSION: u32 = 13;
 
 /// Describes what changed in each numeric version, starting with version 1.
 pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
@@ -30,4 +30,8 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
      integer sums and vector-free L-BFGS; multiclass forests ignore rows of weight zero when they search splits; \
      boosting without `trees` and `learning_rate` adapts its defaults to the table, and `auto` boosts with other settings; \
      k-means and Gaussian mixtures choose their initial centers from a sample of each large shard",
+    "boosting keeps the splits of frequent categories, forms the folds of category statistics by group and time, and keeps \
+     its adaptive defaults when other parameters are set; trees tell missing values from unseen categories; their penalties \
+     resist extreme weights; `auto` starts from default boosting; some CSV, JSON, workbook and Delta tables were read wrongly \
+     before",
 ];

@@ -12,6 +12,7 @@ use sheaf_numeric::simd::SimdLevel;
 
 use super::bin_search::BinningKernel;
 use super::category_encoding::CrossFittedBins;
+use super::category_folds::FoldRule;
 
 /// The bin mappers of all features, like LightGBM's `BinMapper`s.
 ///
@@ -28,6 +29,11 @@ pub struct BinMappers {
     pub sparse: Option<SparseColumns>,
     /// The lookup tables of the numeric columns that are statistics of a categorical feature, by column.
     pub encodings: BTreeMap<u32, CrossFittedBins>,
+    /// The folds of those statistics.
+    pub fold_rule: FoldRule,
+    /// The bin of missing values in the categorical columns where they are a category, by column. The missing-value bin
+    /// of such a column is that of unseen categories.
+    pub null_bins: BTreeMap<u32, u8>,
 }
 
 impl BinMappers {
@@ -43,6 +49,11 @@ impl BinMappers {
         }
         let extra = (column as usize).checked_sub(self.source_feature_count()).and_then(|index| self.extra_sources.get(index));
         extra.copied().unwrap_or(column)
+    }
+
+    /// Returns whether a column belongs to a feature with target statistics.
+    pub(super) fn has_statistics(&self, column: u32) -> bool {
+        self.encodings.contains_key(&self.source_feature(column))
     }
 
     /// Returns the columns of the given sorted features, including their extra columns, in ascending order.

@@ -152,7 +152,11 @@ impl DistributedAlgorithm for TreeBoosting {
         }
         if state.init.is_none() {
             if self.next_columns(state).is_empty() && !self.schema.is_sparse() {
-                return BoostingStepInput::CategorySums(stats.choose_sum_scales());
+                return BoostingStepInput::CategorySums {
+                    features: self.list_encoded_features(stats),
+                    scales: stats.choose_sum_scales(),
+                    fold_rule: self.choose_fold_rule(stats),
+                };
             }
             return BoostingStepInput::Sample { columns: self.next_columns(state), threshold: threshold(stats.rows) };
         }
@@ -197,7 +201,7 @@ impl DistributedAlgorithm for TreeBoosting {
             BoostingStepInput::Statistics
             | BoostingStepInput::Sample { .. }
             | BoostingStepInput::Targets(_)
-            | BoostingStepInput::CategorySums(_)
+            | BoostingStepInput::CategorySums { .. }
             | BoostingStepInput::Idle => Ok(()),
             BoostingStepInput::Rows { .. } => shard_state.ensure_binned(context, shard).map(|_| ()),
             BoostingStepInput::Gradients { trees } => shard_state.advance_to_gradients(context, shard, *trees as usize),
@@ -209,7 +213,7 @@ impl DistributedAlgorithm for TreeBoosting {
     }
 
     fn reads_columns(&self, input: &BoostingStepInput, shard_state: &TreeShardState) -> bool {
-        matches!(input, BoostingStepInput::Statistics | BoostingStepInput::Sample { .. } | BoostingStepInput::CategorySums(_))
+        matches!(input, BoostingStepInput::Statistics | BoostingStepInput::Sample { .. } | BoostingStepInput::CategorySums { .. })
             || !shard_state.is_binned()
     }
 
@@ -236,9 +240,7 @@ impl DistributedAlgorithm for TreeBoosting {
                 nodes * self.settings.classes_per_tree * Histogram::max_bytes(features)
             }
             BoostingStepInput::Rows { bytes } => *bytes,
-            BoostingStepInput::CategorySums(_) => {
-                self.list_encoded_features().iter().map(|(_, sums)| sums * size_of::<i64>()).sum()
-            }
+            BoostingStepInput::CategorySums { features, .. } => features.iter().map(|(_, sums)| sums * size_of::<i64>()).sum(),
             _ => 0,
         }
     }
@@ -263,8 +265,9 @@ impl DistributedAlgorithm for TreeBoosting {
         shard_state: &TreeShardState,
         total: &mut Option<TreePartial>,
     ) {
-        // Skip a shard that has neither training nor validation rows.
-        if shard.range(DataSplit::Validation).end == 0 {
+        // Skip a shard that has neither training nor validation rows, except to count its unseen categories.
+        let counts_unseen = matches!(input, BoostingStepInput::Statistics) && shard.rows > 0 && self.has_reported_categories();
+        if shard.range(DataSplit::Validation).end == 0 && !counts_unseen {
             return;
         }
         match self.add_shard(input, broadcasts, shard, shard_state, total) {
@@ -279,7 +282,7 @@ impl DistributedAlgorithm for TreeBoosting {
         match total {
             None => Err(LearnError::Data("there are no training rows".into())),
             Some(TreePartial::Error(message)) => Err(LearnError::Data(message)),
-            Some(TreePartial::Statistics(stats)) if state.statistics.is_none() => self.apply_statistics(state, stats),
+            Some(TreePartial::Statistics(stats)) if state.statistics.is_none() => self.apply_statistics(state, *stats),
             Some(TreePartial::Sample(samples)) if state.statistics.is_some() && state.init.is_none() => {
                 self.apply_sample(state, samples)
             }
@@ -326,7 +329,7 @@ impl DistributedAlgorithm for TreeBoosting {
         let model =
             self.apply_dart_weights(model).with_warm_start(self.settings.warm_start.as_deref(), self.schema.count_inputs());
         let iterations = (model.trees.len() / outputs) as u32;
-        let warnings = [self.warnings(&state, rounds), self.describe_ignored_categories(&state)].concat();
+        let warnings = [self.warnings(&state, rounds), self.describe_data_problems(&state)].concat();
         let (model, loss) = (TaggedModel(model), losses.train);
         // A forest reports only its first and last loss.
         let is_measured = |i: &usize| !self.settings.forest || [0, rounds].contains(i);
@@ -376,7 +379,11 @@ impl TreeBoosting {
         }
         match input {
             BoostingStepInput::Statistics => {
-                Ok(Some(TreePartial::Statistics(TreeDatasetStatistics::from_shard(&self.schema, self.objective, shard)?)))
+                let mut stats = TreeDatasetStatistics::from_shard(&self.schema, self.objective, shard)?;
+                if self.settings.category_statistics {
+                    stats.inspect_rows(shard);
+                }
+                Ok(Some(TreePartial::Statistics(Box::new(stats))))
             }
             BoostingStepInput::Sample { columns, threshold } => Ok(Some(self.sample(shard, columns, *threshold)?)),
             BoostingStepInput::Gradients { .. } => Ok(shard_state.gradient_statistics().map(TreePartial::Gradients)),
@@ -412,7 +419,9 @@ impl TreeBoosting {
             }
             BoostingStepInput::Rows { .. } => Ok(shard_state.copy_rows(shard).map(|rows| TreePartial::Rows(vec![rows]))),
             BoostingStepInput::Idle => Ok(None),
-            BoostingStepInput::CategorySums(scales) => self.add_category_sums(shard, *scales, total).map(|()| None),
+            BoostingStepInput::CategorySums { features, scales, fold_rule } => {
+                self.add_category_sums(shard, features, *scales, *fold_rule, total).map(|()| None)
+            }
             BoostingStepInput::Targets(pass) => Ok(Some(Self::count_targets(shard, pass)?)),
             BoostingStepInput::Residuals(partial_trees, pass) => {
                 let empty = || TreePartial::ResidualCounts(vec![ResidualHistogram::default(); pass.leaves()]);

@@ -2,24 +2,27 @@
 //!
 //! Bins are sorted by gradient / Hessian, and prefixes from both ends of that order are tried as the left child.
 //! Features with few bins use one-vs-rest splits instead. The constraints follow LightGBM
-//! (`FindBestThresholdCategorical` in `feature_histogram.hpp`). Missing values form a category of their own, and
-//! categories unseen in training follow them.
+//! (`FindBestThresholdCategorical` in `feature_histogram.hpp`). Missing values form a category of their own.
 //!
 //! The order is fitted to the training rows, so it is mostly noise when the categories barely differ. To limit
 //! overfitting, the L2 penalty is estimated from the variance between categories, as in empirical Bayes shrinkage.
 
 use super::CELLS_PER_FEATURE;
 use super::binned_tree::SplitRule;
+use super::bins::BinMappers;
 use super::gradient_pair::GradientPair;
 use super::params::SplitRegularization;
 use super::split_gain::{FeatureSplit, SplitEvaluator};
+use super::splitmix::splitmix64;
 
 /// Features with at most this many bins use one-vs-rest splits, like LightGBM's `max_cat_to_onehot`.
-const MAX_CAT_TO_ONEHOT: usize = 4;
+pub(super) const MAX_CAT_TO_ONEHOT: usize = 4;
 /// With more occupied bins than this, a binary search is cheaper than estimating the rows of each.
 const MIN_BINS_FOR_SEARCH: usize = 64;
 /// The maximum estimated L2 penalty, as a multiple of `cat_l2`.
 const MAX_CAT_L2_FACTOR: f64 = 30.0;
+/// Categories differ significantly if Cochran's Q exceeds its expected value by this many standard deviations.
+const MIN_Z_SCORE: f64 = 2.0;
 
 /// A bin's sort key, and its index among the occupied bins.
 type SortedBin = (f64, u8);
@@ -73,6 +76,32 @@ pub fn find_best_split(
     }
 }
 
+/// Like [`find_best_split`], for a feature with target statistics. It is split only where its categories differ
+/// significantly, because the statistics capture weak differences with less overfitting.
+pub(super) fn find_significant_split(
+    regularization: &SplitRegularization,
+    evaluator: &SplitEvaluator,
+    occupied: &[(u8, GradientPair)],
+    bin_count: usize,
+) -> Option<FeatureSplit> {
+    let regularization = regularization.for_feature_with_statistics();
+    let [total_gradient, total_hessian] = dequantize(evaluator, evaluator.total);
+    let mean = total_gradient / total_hessian;
+    let mut cochran_q = 0.0;
+    let mut bins: f64 = 0.0;
+    for (_, sums) in
+        occupied.iter().filter(|(_, sums)| sums[1] > 0 && evaluator.estimate_rows(*sums) >= regularization.cat_smooth)
+    {
+        let [g, h] = dequantize(evaluator, *sums);
+        cochran_q += (g - h * mean) * (g - h * mean) / h;
+        bins += 1.0;
+    }
+    if cochran_q <= evaluator.dispersion * (bins + MIN_Z_SCORE * (2.0 * bins).sqrt()) {
+        return None;
+    }
+    find_best_split(&regularization, evaluator, occupied, bin_count)
+}
+
 /// Returns a random categorical split, in which every bin goes left with probability 1/2, including empty ones. Both
 /// children must have rows (P. Geurts, D. Ernst and L. Wehenkel, "Extremely randomized trees", 2006).
 pub fn random_split(
@@ -87,6 +116,31 @@ pub fn random_split(
     let left_bins = occupied.iter().filter(|(bin, _)| contains_bin(&bitset, *bin));
     let left = left_bins.fold([0; 2], |sum, (_, sums)| [sum[0] + sums[0], sum[1] + sums[1]]);
     Some(FeatureSplit { gain: evaluator.gain(left, 0)?, rule: SplitRule::Categorical(bitset), left, extra_l2: 0.0 })
+}
+
+/// Sends unseen categories to the child with more weight of known categories, so that they do not follow missing values.
+///
+/// `weights` are those of the node's occupied bins. The rule is unchanged if training rows share the unseen categories' bin.
+pub(super) fn route_unseen(
+    rule: SplitRule,
+    bins: &BinMappers,
+    column: u32,
+    weights: impl Iterator<Item = (u8, i64)>,
+) -> SplitRule {
+    let SplitRule::Categorical(mut bitset) = rule else { return rule };
+    let Some(&null_bin) = bins.null_bins.get(&column) else { return rule };
+    let unseen_bin = bins.features[column as usize].missing_bin();
+    let mut left_excess = 0;
+    for (bin, weight) in weights.filter(|(bin, weight)| *bin != null_bin && *weight > 0) {
+        if bin == unseen_bin {
+            return rule;
+        }
+        left_excess += if contains_bin(&bitset, bin) { weight } else { -weight };
+    }
+    if contains_bin(&bitset, unseen_bin) != (left_excess > 0) {
+        bitset[usize::from(unseen_bin) / 64] ^= 1 << (unseen_bin % 64);
+    }
+    SplitRule::Categorical(bitset)
 }
 
 fn contains_bin(bitset: &[u64; CELLS_PER_FEATURE / 64], bin: u8) -> bool {
@@ -105,14 +159,6 @@ pub fn random_left_bins(occupied: &[(u8, GradientPair)], bin_count: usize, rando
     };
     // Use rejection sampling, so that all valid partitions are equally likely.
     (0..64).map(sample).find(separates_rows).unwrap_or_default()
-}
-
-/// Returns the output at `index` of a SplitMix64 generator seeded with `seed`.
-fn splitmix64(seed: u64, index: u64) -> u64 {
-    let x = seed.wrapping_add((index + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    let x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ x >> 31
 }
 
 /// Converts quantized sums back to gradient and Hessian values.
@@ -267,7 +313,14 @@ mod tests {
     fn evaluator(histogram: &[GradientPair; CELLS_PER_FEATURE], dispersion: f64) -> SplitEvaluator {
         let total = histogram.iter().fold([0; 2], |t, c| [t[0] + c[0], t[1] + c[1]]);
         let max_value = f64::from(crate::gradient_pair::MAX_QUANTIZED) / 1_000.0;
-        let scale = GradientScale { gradient: max_value, hessian: max_value, dispersion, l2: 0.0, min_gain_per_level: 0.0 };
+        let scale = GradientScale {
+            gradient: max_value,
+            hessian: max_value,
+            dispersion,
+            l2: 0.0,
+            min_gain_per_level: 0.0,
+            row_hessian: None,
+        };
         let bounds = [f64::NEG_INFINITY, f64::INFINITY];
         SplitEvaluator::new(&regularization(), &NodeTotals { rows: BINS as u64 * ROWS as u64, total, scale, bounds })
     }
@@ -316,7 +369,14 @@ mod tests {
         for bins in [vec![3], vec![0, 7], vec![1, 2, 5], (0..=200).collect::<Vec<u8>>()] {
             let occupied: Vec<(u8, GradientPair)> = bins.iter().map(|&bin| (bin, [10, 4_000])).collect();
             let total = [10 * occupied.len() as i64, 4_000 * occupied.len() as i64];
-            let scale = GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0, l2: 0.0, min_gain_per_level: 0.0 };
+            let scale = GradientScale {
+                gradient: 1.0,
+                hessian: 1.0,
+                dispersion: 1.0,
+                l2: 0.0,
+                min_gain_per_level: 0.0,
+                row_hessian: None,
+            };
             let bounds = [f64::NEG_INFINITY, f64::INFINITY];
             let totals = NodeTotals { rows: occupied.len() as u64, total, scale, bounds };
             let node_evaluator = SplitEvaluator::new(&SplitRegularization { min_samples_leaf: 1, ..regularization() }, &totals);

@@ -3,19 +3,16 @@
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
-use sheaf_learn_core::kernels::random::generate_bits;
-use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard};
-use sheaf_numeric::philox::RandomStream;
+use sheaf_learn_core::shard::{EncodedColumn, EncodedShard};
 
-/// The number of cross-fitting folds.
-pub(super) const FOLDS: usize = 8;
+use super::category_folds::FOLDS;
 
 /// A numeric input of a model's trees that is derived from a categorical feature.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CategoryEncoding {
     /// The categorical feature.
     pub feature: u32,
-    /// The value of each category, followed by that of missing and unseen categories.
+    /// The value of each category, followed by that of rows without one.
     pub values: Vec<u8>,
 }
 
@@ -36,17 +33,15 @@ impl CategoryEncoding {
 /// The form of an encoding during training.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CrossFittedBins {
-    /// The seed of the folds.
-    pub seed: u64,
-    /// For each category and then for missing values: the bin without each fold, followed by the bin with all folds.
+    /// For each category and then for unseen ones: the bin without each fold, followed by the bin with all folds.
     pub bins: Vec<u8>,
 }
 
 impl CrossFittedBins {
     /// Bins the first `out.len()` rows of a feature. Validation rows use all folds, as the model does.
-    pub(super) fn bin_rows(&self, feature: usize, shard: &EncodedShard, codes: &[u32], out: &mut [u8]) {
+    pub(super) fn bin_rows(&self, training_folds: &[usize], codes: &[u32], out: &mut [u8]) {
         let missing = self.bins.len() / (FOLDS + 1) - 1;
-        let folds = assign_folds(self.seed, feature, shard).into_iter().chain(std::iter::repeat(FOLDS));
+        let folds = training_folds.iter().copied().chain(std::iter::repeat(FOLDS));
         for ((bin, code), fold) in out.iter_mut().zip(codes).zip(folds) {
             *bin = self.bins[missing.min(*code as usize) * (FOLDS + 1) + fold];
         }
@@ -56,11 +51,4 @@ impl CrossFittedBins {
     pub(super) fn to_encoding(&self, feature: u32) -> CategoryEncoding {
         CategoryEncoding { feature, values: self.bins.chunks(FOLDS + 1).map(|category| category[FOLDS]).collect() }
     }
-}
-
-/// Returns the fold of each training row of a shard. Every feature has its own folds.
-pub(super) fn assign_folds(seed: u64, feature: usize, shard: &EncodedShard) -> Vec<usize> {
-    let stream = RandomStream::new(seed, "category folds", u64::from(shard.index), feature as u64);
-    let bits = generate_bits(stream, shard.range(DataSplit::Train).len() as u32);
-    bits.into_iter().map(|bits| bits as usize % FOLDS).collect()
 }

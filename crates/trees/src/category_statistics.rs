@@ -1,25 +1,36 @@
 //! Target statistics of categorical features: the smoothed mean target and the count of each category.
 //!
-//! They replace the categorical splits of a feature with many categories. Training rows are cross-fitted: each belongs
-//! to a random fold, and gets the statistics of the other folds. The counts are cross-fitted too, because a row's target
-//! can be recovered from the mean without it and the count with it.
+//! They let trees learn from categories that are too rare for categorical splits. Training rows are cross-fitted: each
+//! belongs to a [fold](super::category_folds), and gets the statistics of the other folds. The counts are cross-fitted too,
+//! because a row's target can be recovered from the mean without it and the count with it.
 //!
-//! A missing value is treated like a category without rows, because the encoded shards do not distinguish the two.
+//! A frequent category keeps its categorical splits. If one row barely affects its statistics, they are not cross-fitted,
+//! because a tree that identifies the category could infer a fold's targets from the mean of the other folds.
 
 use sheaf_errors::LearnError;
-use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard, FeatureKind};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard};
 
 use super::bin_edges::find_bins;
 use super::bins::{FeatureBins, find_bin, round_up};
 use super::boosting::TreeBoosting;
-use super::category_encoding::{CrossFittedBins, FOLDS, assign_folds};
+use super::categorical_split::MAX_CAT_TO_ONEHOT;
+use super::category_encoding::CrossFittedBins;
+use super::category_folds::{FOLDS, FoldRule, MANY_CATEGORIES, ShardFolds};
 use super::dataset_statistics::TreeDatasetStatistics;
 use super::partial::TreePartial;
 use super::quantile_leaves::weight_scale_for;
 
-/// Features with at most this many categories keep their categorical splits.
-const MAX_SPLIT_CATEGORIES: usize = 64;
-/// Each class adds a column that the trees of all classes search, so the cost grows with the square of their number.
+/// A feature with few categories gets statistics if categorical splits ignore more than this fraction of its rows.
+const MAX_IGNORED_FRACTION: f64 = 0.01;
+/// A category keeps its splits if it has this many rows outside each fold.
+const MIN_SPLIT_ROWS: f64 = 8.0;
+/// A category with this many rows keeps its splits even if they are in one fold, like those of a new product.
+const LARGE_CATEGORY_ROWS: u64 = 10;
+/// The same limit if the rows in one fold may be copies of each other.
+const LARGE_CATEGORY_COPIES: u64 = 100;
+/// A statistic is not cross-fitted if its category has this many effective rows outside each fold.
+const MIN_STABLE_ROWS: f64 = 8.0;
+/// Only the most frequent classes get a mean, because each adds a column that the trees of all classes search.
 const MAX_CLASSES: usize = 20;
 /// The maximum number of 8-byte sums of all features.
 const MAX_SUMS: usize = 1 << 23;
@@ -34,17 +45,31 @@ impl TreeDatasetStatistics {
 }
 
 impl TreeBoosting {
+    /// Returns the number of rows whose category is too rare for categorical splits.
+    pub(super) fn count_rare_rows(&self, counts: &[u64]) -> u64 {
+        counts.iter().filter(|rows| (**rows as f64) < self.settings.regularization.cat_smooth).sum()
+    }
+
+    pub(super) fn choose_fold_rule(&self, stats: &TreeDatasetStatistics) -> FoldRule {
+        let largest_feature = (0..stats.category_counts.len()).max_by_key(|feature| stats.category_counts[*feature].len());
+        FoldRule {
+            seed: self.settings.seed,
+            joins_copies: stats.copy_evidence.indicates_copies(),
+            key_feature: largest_feature.filter(|_| stats.copy_evidence.indicates_key()),
+        }
+    }
+
     /// Returns the features that get statistics, each with its number of sums.
-    pub(super) fn list_encoded_features(&self) -> Vec<(usize, usize)> {
+    pub(super) fn list_encoded_features(&self, stats: &TreeDatasetStatistics) -> Vec<(usize, usize)> {
         let mut encoded = Vec::new();
-        if !self.settings.category_statistics || self.objective.outputs() > MAX_CLASSES {
+        if !self.settings.category_statistics {
             return encoded;
         }
         let mut budget = MAX_SUMS;
-        for (index, feature) in self.schema.features.iter().enumerate() {
-            let FeatureKind::Categorical { names } = &feature.kind else { continue };
-            let sums = (1 + self.objective.outputs()) * names.len() * FOLDS;
-            if names.len() > MAX_SPLIT_CATEGORIES && sums <= budget {
+        for (index, counts) in stats.category_counts.iter().enumerate().filter(|(_, counts)| counts.len() > MAX_CAT_TO_ONEHOT) {
+            let sums = (1 + self.objective.outputs()) * counts.len() * FOLDS;
+            let has_rare_rows = self.count_rare_rows(counts) as f64 > MAX_IGNORED_FRACTION * stats.rows as f64;
+            if (counts.len() > MANY_CATEGORIES || has_rare_rows) && sums <= budget {
                 budget -= sums;
                 encoded.push((index, sums));
             }
@@ -57,10 +82,12 @@ impl TreeBoosting {
     pub(super) fn add_category_sums(
         &self,
         shard: &EncodedShard,
+        features: &[(usize, usize)],
         [weight_scale, target_scale]: [f64; 2],
+        fold_rule: FoldRule,
         total: &mut Option<TreePartial>,
     ) -> Result<(), LearnError> {
-        let features = self.list_encoded_features();
+        let folds = ShardFolds::new(fold_rule, shard);
         let empty = || TreePartial::CategorySums(features.iter().map(|(_, sums)| vec![0; *sums]).collect());
         // Any other total is the error of an earlier shard.
         let TreePartial::CategorySums(all_sums) = total.get_or_insert_with(empty) else { return Ok(()) };
@@ -70,7 +97,7 @@ impl TreeBoosting {
                 return Err(LearnError::Data(format!("column {feature} of shard {} is not categorical", shard.index)));
             };
             let cells = sums.len() / (1 + outputs);
-            for (row, fold) in shard.range(DataSplit::Train).zip(assign_folds(self.settings.seed, *feature, shard)) {
+            for (row, fold) in shard.range(DataSplit::Train).zip(folds.assign(*feature)) {
                 let cell = codes[row] as usize * FOLDS + fold;
                 if cell >= cells {
                     continue;
@@ -86,22 +113,73 @@ impl TreeBoosting {
         Ok(())
     }
 
-    /// Returns the bin columns of a feature from its sums: the count, and the mean of each output.
-    pub(super) fn bin_statistics(&self, stats: &TreeDatasetStatistics, sums: &[i64]) -> Vec<(FeatureBins, CrossFittedBins)> {
-        let (fold_weights, fold_targets) = sums.split_at(sums.len() / (1 + self.objective.outputs()));
-        let row_weight = stats.train_weight.value() * stats.choose_sum_scales()[0] / stats.rows as f64;
-        let weights = leave_folds_out(fold_weights);
-        let counts: Vec<f64> = weights.iter().map(|weight| weight / row_weight).collect();
-        let means =
-            fold_targets.chunks(fold_weights.len()).map(|sums| smooth_means(&leave_folds_out(sums), &weights, row_weight));
-        let bin = |values: Vec<f64>| {
-            let values: Vec<f64> = values.into_iter().map(|value| f64::from(round_up(value))).collect();
-            let feature_bins = choose_bins(&values, fold_weights, self.settings.max_bins);
-            let bins = values.iter().map(|value| find_bin(&feature_bins, *value)).collect();
-            (feature_bins, CrossFittedBins { seed: self.settings.seed, bins })
-        };
-        std::iter::once(counts).chain(means).map(bin).collect()
+    /// Returns the outputs that get a mean, each with the effective fraction of its rows. That is small for a rare class or
+    /// a skewed target, where few rows decide the mean.
+    fn list_encoded_outputs(&self, stats: &TreeDatasetStatistics) -> Vec<(usize, f64)> {
+        if self.objective.outputs() == 1 {
+            return vec![(0, stats.effective_rows as f64 / stats.rows as f64)];
+        }
+        let total = stats.train_weight.value();
+        let mut classes: Vec<(usize, f64)> = stats.class_weights().iter().map(|weight| weight / total).enumerate().collect();
+        classes.sort_by(|a, b| b.1.total_cmp(&a.1));
+        classes.into_iter().take(MAX_CLASSES).map(|(class, share)| (class, 4.0 * share * (1.0 - share))).collect()
     }
+
+    /// Returns the bin columns of a feature from the rows and sums of its categories: the count, and the means.
+    pub(super) fn bin_statistics(
+        &self,
+        stats: &TreeDatasetStatistics,
+        rows: &[u64],
+        sums: &[i64],
+    ) -> Vec<(FeatureBins, CrossFittedBins)> {
+        let (fold_weights, fold_targets) = sums.split_at(rows.len() * FOLDS);
+        let mean_weight = stats.train_weight.value() * stats.choose_sum_scales()[0] / stats.rows as f64;
+        let row_weight = mean_weight / stats.compute_weight_inflation();
+        let weights = leave_folds_out(fold_weights);
+        let outside_rows = count_rows_outside_folds(rows, sums);
+        let bin = |mut values: Vec<f64>, effective_fraction: f64| {
+            for (category, outside) in values.chunks_mut(FOLDS + 1).zip(&outside_rows) {
+                if outside * effective_fraction >= MIN_STABLE_ROWS {
+                    let of_all_folds = category[FOLDS];
+                    category.fill(of_all_folds);
+                }
+            }
+            let values: Vec<f64> = values.into_iter().map(|value| f64::from(round_up(value))).collect();
+            let feature_bins = choose_bins(&values, rows, fold_weights, self.settings.max_bins);
+            let bins = values.iter().map(|value| find_bin(&feature_bins, *value)).collect();
+            (feature_bins, CrossFittedBins { bins })
+        };
+
+        // The count is cross-fitted as long as any mean is.
+        let outputs = self.list_encoded_outputs(stats);
+        let smallest_fraction = outputs.iter().map(|(_, fraction)| *fraction).fold(1.0, f64::min);
+        let mut columns = vec![bin(weights.iter().map(|weight| weight / row_weight).collect(), smallest_fraction)];
+        for (output, fraction) in outputs {
+            let targets = leave_folds_out(&fold_targets[output * fold_weights.len()..][..fold_weights.len()]);
+            columns.push(bin(smooth_means(&targets, &weights, row_weight), fraction));
+        }
+        columns
+    }
+}
+
+/// Estimates each category's number of rows outside its largest fold, from its rows and the weights that start `sums`.
+fn count_rows_outside_folds(rows: &[u64], sums: &[i64]) -> Vec<f64> {
+    let count = |(rows, weights): (&u64, &[i64])| {
+        let total: i64 = weights.iter().sum();
+        let largest = weights.iter().copied().fold(0, i64::max);
+        (*rows as f64 * (total - largest) as f64 / total.max(1) as f64).round()
+    };
+    rows.iter().zip(sums.chunks(FOLDS)).map(count).collect()
+}
+
+/// Returns the categories that keep their splits, the most frequent first.
+pub(super) fn list_frequent_categories(rows: &[u64], sums: &[i64], rule: FoldRule) -> Vec<usize> {
+    let large = if rule.joins_copies { LARGE_CATEGORY_COPIES } else { LARGE_CATEGORY_ROWS };
+    let outside_rows = count_rows_outside_folds(rows, sums);
+    let is_frequent = |category: &usize| outside_rows[*category] >= MIN_SPLIT_ROWS || rows[*category] >= large;
+    let mut categories: Vec<usize> = (0..rows.len()).filter(is_frequent).collect();
+    categories.sort_by_key(|category| std::cmp::Reverse(rows[*category]));
+    categories
 }
 
 /// Converts sums by category and fold to the layout of [`CrossFittedBins::bins`].
@@ -125,15 +203,18 @@ fn smooth_means(targets: &[f64], weights: &[f64], prior_weight: f64) -> Vec<f64>
 }
 
 /// Computes the bins from a systematic sample of the values that the training rows get.
-fn choose_bins(values: &[f64], fold_weights: &[i64], max_bins: usize) -> FeatureBins {
-    let total = fold_weights.iter().sum::<i64>().max(1) as f64;
+fn choose_bins(values: &[f64], rows: &[u64], fold_weights: &[i64], max_bins: usize) -> FeatureBins {
+    let total = rows.iter().sum::<u64>().max(1) as f64;
     let mut sample: Vec<f64> = Vec::new();
-    let mut covered = 0i64;
-    for (value, weight) in values.chunks(FOLDS + 1).flat_map(|category| &category[..FOLDS]).zip(fold_weights) {
-        covered += *weight;
-        sample.resize((covered as f64 / total * BIN_SAMPLE_SIZE) as usize, *value);
+    let mut covered = 0.0;
+    for ((values, weights), rows) in values.chunks(FOLDS + 1).zip(fold_weights.chunks(FOLDS)).zip(rows) {
+        let rows_per_weight = *rows as f64 / weights.iter().sum::<i64>().max(1) as f64;
+        for (value, weight) in values.iter().zip(weights) {
+            covered += *weight as f64 * rows_per_weight;
+            sample.resize((covered / total * BIN_SAMPLE_SIZE) as usize, *value);
+        }
     }
-    // Missing values are 0, and get enough weight for a bin of their own.
+    // Unseen categories are 0, and get enough weight for a bin of their own.
     let zeros = sample.iter().filter(|value| **value == 0.0).count() + 2 * sample.len() / max_bins + 1;
     sample.retain(|value| *value != 0.0);
     sample.sort_by(f64::total_cmp);

@@ -10,9 +10,11 @@ use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedSh
 use sheaf_numeric::math;
 
 use super::MAX_SHARD_ROWS;
+use super::category_folds::CopyEvidence;
 use super::exact_sum::ExactSum;
 use super::objective::{LinkFunction, TargetDomain, TreeObjective};
 use super::ranking_gradients::NO_QUERY;
+use super::weight_histogram::WeightHistogram;
 
 /// The minimum class frequency used for the base score, as in LightGBM.
 const MIN_CLASS_FRACTION: f64 = 1e-15;
@@ -61,6 +63,14 @@ pub struct TreeDatasetStatistics {
     pub category_counts: Vec<Vec<u64>>,
     /// An upper bound on each feature's number of training rows that are not zero.
     pub max_nonzeros: Vec<u64>,
+    /// Validation and test rows.
+    pub(super) held_out_rows: u64,
+    /// For each feature, those of them whose category is unknown. They only serve a warning.
+    pub(super) unseen_rows: Vec<u64>,
+    pub(super) weight_histogram: WeightHistogram,
+    pub(super) copy_evidence: CopyEvidence,
+    /// The effective number of training rows: (Σ |d|)² / Σ d² for the deviations d of each shard's targets from their mean.
+    pub(super) effective_rows: u64,
 }
 
 impl TreeDatasetStatistics {
@@ -80,7 +90,8 @@ impl TreeDatasetStatistics {
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[row]);
         let train = shard.range(DataSplit::Train);
-        let mut stats = Self { rows: train.len() as u64, shards: 1, ..Self::default() };
+        let mut stats =
+            Self { rows: train.len() as u64, shards: u32::from(shard.range(DataSplit::Validation).end > 0), ..Self::default() };
         let (mut weights, mut total_weight, mut target_sum, mut exposure) =
             (vec![0.0; objective.outputs().max(2)], 0.0, 0.0, 0.0);
         for row in train.clone() {
@@ -115,7 +126,30 @@ impl TreeDatasetStatistics {
         stats.category_counts =
             schema.features.iter().zip(&shard.columns).map(|(f, c)| count_categories(&f.kind, c, &train)).collect();
         stats.max_nonzeros = shard.columns.iter().map(|column| bound_nonzeros(column, train.clone())).collect();
+        stats.weight_histogram =
+            shard.weight.as_ref().map(|weights| WeightHistogram::new(&weights[train.clone()])).unwrap_or_default();
+        stats.held_out_rows = (shard.rows - train.end) as u64;
+        let count_unseen = |(column, counts): (&EncodedColumn, &Vec<u64>)| match column {
+            EncodedColumn::Code(codes) => codes[train.end..].iter().filter(|code| **code as usize >= counts.len()).count() as u64,
+            _ => 0,
+        };
+        stats.unseen_rows = shard.columns.iter().zip(&stats.category_counts).map(count_unseen).collect();
         Ok(stats)
+    }
+
+    /// Adds what only category statistics need to the statistics of a shard.
+    pub(super) fn inspect_rows(&mut self, shard: &EncodedShard) {
+        let Some(target) = &shard.target else { return };
+        let target = &target[shard.range(DataSplit::Train)];
+        let mean = target.iter().sum::<f64>() / target.len() as f64;
+        let [absolute, squares] = target.iter().map(|y| y - mean).fold([0.0; 2], |[a, b], d| [a + d.abs(), b + d * d]);
+        self.effective_rows = ((absolute * absolute / squares) as u64).min(self.rows);
+        self.copy_evidence = CopyEvidence::new(shard, &self.category_counts);
+    }
+
+    /// Returns the factor by which a few extreme weights inflate the mean weight. It is 1 if there are none.
+    pub(super) fn compute_weight_inflation(&self) -> f64 {
+        self.weight_histogram.compute_inflation(self.train_weight.value())
     }
 
     /// Replaces the row weights with query weights. Invalid validation rows are an error here, because their whole
@@ -164,6 +198,11 @@ impl TreeDatasetStatistics {
         self.exposure.merge(&other.exposure);
         self.validation_weight.merge(&other.validation_weight);
         self.validation_rows += other.validation_rows;
+        self.held_out_rows += other.held_out_rows;
+        self.unseen_rows.iter_mut().zip(other.unseen_rows).for_each(|(a, b)| *a += b);
+        self.weight_histogram.merge(other.weight_histogram);
+        self.copy_evidence.merge(&other.copy_evidence);
+        self.effective_rows += other.effective_rows;
         self.max_nonzeros.iter_mut().zip(other.max_nonzeros).for_each(|(a, b)| *a += b);
         for (a, b) in self.category_counts.iter_mut().zip(other.category_counts) {
             a.iter_mut().zip(b).for_each(|(a, b)| *a += b);

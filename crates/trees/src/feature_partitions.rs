@@ -537,7 +537,14 @@ mod tests {
                 bounds: [f64::NEG_INFINITY, f64::INFINITY],
                 path_features: vec![],
             };
-            let scale = GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0, l2: 0.0, min_gain_per_level: 0.0 };
+            let scale = GradientScale {
+                gradient: 1.0,
+                hessian: 1.0,
+                dispersion: 1.0,
+                l2: 0.0,
+                min_gain_per_level: 0.0,
+                row_hessian: None,
+            };
             let root = NodeQuery { tree: 3, scale, parent: None, nodes: vec![open_node(0, 0, 0, None)] };
             let total = |rows| Some(build_histogram(rows, &(0..8)).into_sums().total());
             let children = NodeQuery {

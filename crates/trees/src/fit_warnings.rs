@@ -1,10 +1,14 @@
 //! Warnings about a finished fit: why it ended early, why the model is constant, and which columns it could not use.
 
+use sheaf_learn_core::shard::FeatureKind;
+
 use super::boosting::{BoostingState, TreeBoosting};
 use super::params::SplitRegularization;
 
 /// The fewest categories of a column for which ignored ones are reported. Fewer indicate a tiny table instead.
 const MIN_REPORTED_CATEGORIES: usize = 20;
+/// Extreme weights are reported if they inflate the mean weight by this factor.
+const MIN_REPORTED_INFLATION: f64 = 10.0;
 
 impl TreeBoosting {
     /// Returns warnings that explain why training ended early or the model is constant. `rounds` is the number of
@@ -42,22 +46,44 @@ impl TreeBoosting {
         warnings
     }
 
-    /// Returns a warning for each column in which most rows have a category that is too rare to be split off.
-    pub(super) fn describe_ignored_categories(&self, state: &BoostingState) -> Vec<String> {
+    /// Returns whether a column has enough categories for the warnings about them.
+    pub(super) fn has_reported_categories(&self) -> bool {
+        let mut kinds = self.schema.features.iter().map(|feature| &feature.kind);
+        kinds.any(|kind| matches!(kind, FeatureKind::Categorical { names } if names.len() >= MIN_REPORTED_CATEGORIES))
+    }
+
+    /// Returns warnings about extreme weights, and about columns in which most rows have an ignored or unseen category.
+    pub(super) fn describe_data_problems(&self, state: &BoostingState) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let Some(stats) = &state.statistics else { return warnings };
+        if stats.compute_weight_inflation() >= MIN_REPORTED_INFLATION {
+            let text = "the heaviest 1% of the training rows have over 95% of the weight, so the other rows barely affect the \
+                 model; check `columns.weight`, or cap it in `prepare`";
+            warnings.push(text.into());
+        }
+
         let min_rows = self.settings.regularization.cat_smooth;
-        let category_counts = state.statistics.iter().flat_map(|stats| &stats.category_counts);
-        let encoded = self.list_encoded_features();
-        let describe = |(index, (name, counts)): (usize, (&String, &Vec<u64>))| {
-            let is_encoded = encoded.iter().any(|(feature, _)| *feature == index);
+        let encoded = self.list_encoded_features(stats);
+        for (index, counts) in
+            stats.category_counts.iter().enumerate().filter(|(_, counts)| counts.len() >= MIN_REPORTED_CATEGORIES)
+        {
+            let name = &self.schema.features[index].name;
             let total: u64 = counts.iter().sum();
-            let ignored: u64 = counts.iter().filter(|rows| (**rows as f64) < min_rows).sum();
-            (!is_encoded && counts.len() >= MIN_REPORTED_CATEGORIES && 2 * ignored > total).then(|| {
-                format!(
+            let ignored = self.count_rare_rows(counts);
+            let unseen = stats.unseen_rows[index];
+            if 2 * ignored > total && !encoded.iter().any(|(feature, _)| *feature == index) {
+                warnings.push(format!(
                     "{ignored} of {total} training rows have a category of `{name}` with fewer than {min_rows} rows, which the \
                      trees ignore; add the step `target_encode: {name}`, or exclude the column if it is an identifier"
-                )
-            })
-        };
-        self.schema.features.iter().map(|feature| &feature.name).zip(category_counts).enumerate().filter_map(describe).collect()
+                ));
+            } else if 2 * unseen > stats.held_out_rows && 2 * total > stats.rows {
+                warnings.push(format!(
+                    "{unseen} of {} held-out rows have a category of `{name}` that no training row has; list it in \
+                     `columns.ignore` if it is an identifier, or name it in `columns.group` if its rows belong together",
+                    stats.held_out_rows
+                ));
+            }
+        }
+        warnings
     }
 }

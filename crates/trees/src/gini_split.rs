@@ -300,10 +300,13 @@ impl<'a> GiniSplitSearch<'a> {
                 }
                 (FeatureBins::Categories { count, .. }, random_bits) => {
                     entries.sort_unstable_by_key(|entry| entry.bin);
-                    self.search_categorical(&mut scan, &evaluator, &entries, usize::from(*count), random_bits)
+                    let value_bins = usize::from(*count) - usize::from(self.bins.null_bins.contains_key(&feature));
+                    self.search_categorical(&mut scan, &evaluator, &entries, value_bins, random_bits)
                 }
             };
             let Some(GiniSplit { gain, rule, left_weight }) = candidate else { continue };
+            let weights = entries.iter().map(|entry| (entry.bin, entry.weight as i64));
+            let rule = categorical_split::route_unseen(rule, self.bins, feature, weights);
             // Convert the gain from quantized Hessian units back to weights.
             let gain = gain * evaluator.units[1];
             let has_enough_gain = self.regularization.min_split_gain == 0.0 || gain > self.regularization.min_split_gain;

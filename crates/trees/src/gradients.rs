@@ -358,7 +358,8 @@ mod tests {
 
     #[test]
     fn stochastic_rounding_is_unbiased() {
-        let scale = GradientScale { gradient: 7.3, hessian: 0.37, dispersion: 1.0, l2: 0.0, min_gain_per_level: 0.0 };
+        let scale =
+            GradientScale { gradient: 7.3, hessian: 0.37, dispersion: 1.0, l2: 0.0, min_gain_per_level: 0.0, row_hessian: None };
         let gradients: Vec<RowGradient> = (0..40_000).map(|i| [[7.3, -7.3, 0.0001, -0.0001][i % 4], 0.37]).collect();
         let mut first_output = Vec::new();
         for simd_level in SimdLevel::available() {

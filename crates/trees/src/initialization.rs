@@ -12,6 +12,7 @@ use super::bin_sample::{COLUMNS_PER_STEP, ColumnSample, sample_rows, value_of};
 use super::bins::{BinMappers, FeatureBins};
 use super::boosting::{BoostingState, TreeBoosting};
 use super::category_encoding::CrossFittedBins;
+use super::category_statistics::list_frequent_categories;
 use super::dataset_statistics::TreeDatasetStatistics;
 use super::partial::TreePartial;
 use super::quantile_leaves::weight_scale_for;
@@ -95,7 +96,8 @@ impl TreeBoosting {
     /// Computes the bins and base scores, unless more passes over the data are needed first.
     pub(super) fn initialize_if_ready(&self, state: &mut BoostingState) -> Result<AlgorithmProgress, LearnError> {
         // Sparse features and target statistics need a pass of their own, which comes last.
-        let needs_last_pass = self.schema.is_sparse() || !self.list_encoded_features().is_empty();
+        let has_statistics = state.statistics.as_ref().is_some_and(|stats| !self.list_encoded_features(stats).is_empty());
+        let needs_last_pass = self.schema.is_sparse() || has_statistics;
         if state.quantile_search.is_none() && self.next_columns(state).is_empty() && !needs_last_pass {
             self.initialize(state, &[])?;
         }
@@ -138,21 +140,34 @@ impl TreeBoosting {
         };
         let mut numeric_bins = std::mem::take(&mut state.numeric_bins).into_iter();
         // Each feature keeps its first bin column in schema order. Its extra columns go after those of all features.
-        let mut bins = BinMappers::default();
+        let mut bins = BinMappers { fold_rule: self.choose_fold_rule(stats), ..BinMappers::default() };
         let mut extra_columns = Vec::new();
-        let encoded_features = self.list_encoded_features();
+        let encoded_features = self.list_encoded_features(stats);
         for (j, (feature, category_counts)) in self.schema.features.iter().zip(&stats.category_counts).enumerate() {
             let sums = encoded_features.iter().zip(category_sums).find(|((index, _), _)| *index == j);
             let (mut columns, encodings): (Vec<FeatureBins>, Vec<CrossFittedBins>) = match (&feature.kind, sums) {
                 (FeatureKind::Numeric { .. }, _) => (Vec::from_iter(numeric_bins.next()), Vec::new()),
-                (_, Some((_, sums))) => self.bin_statistics(stats, sums).into_iter().unzip(),
+                (_, Some((_, sums))) => self.bin_statistics(stats, category_counts, sums).into_iter().unzip(),
                 _ => (
                     category_columns(category_counts, self.settings.max_bins, self.settings.regularization.cat_smooth),
                     Vec::new(),
                 ),
             };
+            if let Some((_, sums)) = sums {
+                let mut frequent = list_frequent_categories(category_counts, sums, bins.fold_rule);
+                frequent.truncate((1 + MAX_EXTRA_COLUMNS) * self.settings.max_bins);
+                // The columns have equal sizes, because one with very few categories would escape the penalties.
+                let column_count = frequent.len().div_ceil(self.settings.max_bins).max(1);
+                let chunks = frequent.chunks(frequent.len().div_ceil(column_count).max(1));
+                columns.extend(chunks.map(|chunk| bin_categories(category_counts.len(), chunk, chunk.len())));
+            }
+
             let next_extra_column = (self.schema.features.len() + bins.extra_sources.len()) as u32;
-            bins.encodings.extend(std::iter::once(j as u32).chain(next_extra_column..).zip(encodings));
+            let indices = std::iter::once(j as u32).chain(next_extra_column..);
+            let null_bins =
+                indices.clone().zip(&columns).filter_map(|(index, column)| Some((index, find_null_bin(&feature.kind, column)?)));
+            bins.null_bins.extend(null_bins);
+            bins.encodings.extend(indices.zip(encodings));
             bins.extra_sources.extend(std::iter::repeat_n(j as u32, columns.len() - 1));
             extra_columns.extend(columns.drain(1..));
             bins.features.append(&mut columns);
@@ -213,13 +228,6 @@ fn category_columns(counts: &[u64], max_bins: usize, min_count: f64) -> Vec<Feat
     let mut by_frequency: Vec<usize> = (0..counts.len()).collect();
     by_frequency.sort_by_key(|&i| (std::cmp::Reverse(counts[i]), i));
     let (top_categories, other_categories) = by_frequency.split_at(max_bins - 1);
-    let column = |categories: &[usize], default_bin: u8, count: usize| {
-        let mut bins = vec![default_bin; counts.len()];
-        let mut categories = categories.to_vec();
-        categories.sort_unstable();
-        categories.iter().enumerate().for_each(|(bin, &category)| bins[category] = bin as u8);
-        FeatureBins::Categories { bins, count: count as u16 }
-    };
     let target_rows = counts.iter().sum::<u64>() as f64 * CATEGORY_COVERAGE;
     let mut covered_rows = top_categories.iter().map(|&category| counts[category]).sum::<u64>();
     // Count the categories that get a bin in an extra column.
@@ -230,8 +238,24 @@ fn category_columns(counts: &[u64], max_bins: usize, min_count: f64) -> Vec<Feat
     });
     let extra = extra.count().min(MAX_EXTRA_COLUMNS * max_bins);
     let extra_columns =
-        other_categories[..extra].chunks(max_bins).map(|categories| column(categories, categories.len() as u8, categories.len()));
-    std::iter::once(column(top_categories, (max_bins - 1) as u8, max_bins)).chain(extra_columns).collect()
+        other_categories[..extra].chunks(max_bins).map(|categories| bin_categories(counts.len(), categories, categories.len()));
+    std::iter::once(bin_categories(counts.len(), top_categories, max_bins)).chain(extra_columns).collect()
+}
+
+/// Returns a column of `bin_count` bins in which each of `categories` has its own. The others share the next bin.
+fn bin_categories(category_count: usize, categories: &[usize], bin_count: usize) -> FeatureBins {
+    let mut bins = vec![categories.len() as u8; category_count];
+    let mut categories = categories.to_vec();
+    categories.sort_unstable();
+    categories.iter().enumerate().for_each(|(bin, &category)| bins[category] = bin as u8);
+    FeatureBins::Categories { bins, count: bin_count as u16 }
+}
+
+/// Returns the bin that holds only the category of missing values, if the column has one.
+fn find_null_bin(kind: &FeatureKind, column: &FeatureBins) -> Option<u8> {
+    let FeatureBins::Categories { bins, .. } = column else { return None };
+    let code = kind.null_code()?;
+    Some(bins[code]).filter(|bin| *bin != column.missing_bin() && !bins[..code].contains(bin))
 }
 
 #[cfg(test)]

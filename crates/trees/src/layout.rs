@@ -19,6 +19,7 @@ use super::BINS_PER_WORD;
 use super::binned_tree::BinnedSplit;
 use super::bins::{BinMappers, bin_column};
 use super::bundled_bins::BundledBins;
+use super::category_folds::ShardFolds;
 use super::partition::{PartitionSplit, RowPartition};
 use super::sparse_layout::SparseBins;
 
@@ -81,6 +82,7 @@ impl BinnedShard {
         }
         let features = bins.features.len();
         let mut columns = vec![0; rows * features];
+        let folds = ShardFolds::new(bins.fold_rule, shard);
         for (j, feature) in bins.features.iter().enumerate() {
             let out = &mut columns[j * rows..(j + 1) * rows];
             let source = bins.source_feature(j as u32) as usize;
@@ -88,7 +90,7 @@ impl BinnedShard {
                 return Err(LearnError::Data(format!("shard {} has only {} columns", shard.index, shard.columns.len())));
             };
             if let (Some(encoding), EncodedColumn::Code(codes)) = (bins.encodings.get(&(j as u32)), column) {
-                encoding.bin_rows(source, shard, codes, out);
+                encoding.bin_rows(&folds.assign(source), codes, out);
                 continue;
             }
             bin_column(simd_level, feature, column, out).map_err(|problem| {

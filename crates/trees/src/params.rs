@@ -53,6 +53,12 @@ pub struct SplitRegularization {
 const GROUP_SIZE_DIVISOR: u64 = 10;
 
 impl SplitRegularization {
+    /// Adapts the settings to the categorical splits of a feature with target statistics. Those splits are there for
+    /// interactions, so they accept categories with few rows in the node, but need clearer evidence that they differ.
+    pub(super) fn for_feature_with_statistics(&self) -> Self {
+        Self { cat_smooth: 0.3 * self.cat_smooth, cat_l2: 10.0 * self.cat_l2, monotone: Vec::new(), ..*self }
+    }
+
     /// Adapts the settings to `rows` training rows. Unless the user set `min_data_per_group`, it is capped at a tenth
     /// of the rows, or at `min_samples_leaf` if that is larger.
     #[must_use]
@@ -128,7 +134,7 @@ pub struct TreeSettings {
     pub max_leaves: u32,
     /// The maximum number of bins per feature.
     pub max_bins: usize,
-    /// Whether features with many categories are replaced by their target statistics.
+    /// Whether features with many or rare categories get target statistics.
     pub category_statistics: bool,
     /// The fraction of rows sampled for each tree.
     pub subsample: f64,

@@ -20,7 +20,7 @@ use super::shard_rows::{ShardRows, merge_shard_rows};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum TreePartial {
     /// The dataset statistics.
-    Statistics(TreeDatasetStatistics),
+    Statistics(Box<TreeDatasetStatistics>),
     /// The sampled values of each requested column.
     Sample(Vec<ColumnSample>),
     /// The gradient statistics and losses.
@@ -136,7 +136,7 @@ impl MergeablePartial for TreePartial {
             (TreePartial::Error(a), TreePartial::Error(b)) => keep_smallest_error(a, b),
             (TreePartial::Error(_), _) => {}
             (_, TreePartial::Error(message)) => *self = TreePartial::Error(message),
-            (TreePartial::Statistics(a), TreePartial::Statistics(b)) if a.has_same_shape(&b) => a.merge(b),
+            (TreePartial::Statistics(a), TreePartial::Statistics(b)) if a.has_same_shape(&b) => a.merge(*b),
             (TreePartial::Sample(a), TreePartial::Sample(b)) if a.len() == b.len() => {
                 a.iter_mut().zip(b).for_each(|(a, b)| a.merge(b));
             }

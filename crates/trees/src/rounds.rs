@@ -81,6 +81,8 @@ impl TreeBoosting {
         let weights = state.statistics.as_ref().map(|stats| stats.class_weights()).unwrap_or_default();
         let penalties = self.compute_class_penalties(state);
         let noise_penalty = self.settings.noise_penalty * (self.schema.count_inputs() as f64 / FULL_PENALTY_FEATURES).min(1.0);
+        let rows = state.statistics.as_ref().map_or(1, |stats| stats.rows) as f64;
+        let inflation = state.statistics.as_ref().map_or(1.0, |stats| stats.compute_weight_inflation());
         let scale = |(output, max): (usize, &[f32; 2])| {
             let is_absent_class = gradient_stats.max_abs.len() > 1 && weights.get(output).is_none_or(|&w| w == 0.0);
             let [gradient, hessian] = if is_absent_class { [0.0; 2] } else { max.map(f64::from) };
@@ -94,6 +96,7 @@ impl TreeBoosting {
                 dispersion: gradient_stats.dispersion(output),
                 l2: penalties.get(output).copied().unwrap_or(0.0),
                 min_gain_per_level: noise_penalty * unexplained * gradient_stats.dispersion(output),
+                row_hessian: (inflation > 1.0).then(|| gradient_stats.dispersion_sums[output][1].value() / rows / inflation),
             }
         };
         gradient_stats.max_abs.iter().enumerate().map(scale).collect()
@@ -109,13 +112,14 @@ impl TreeBoosting {
         };
         let weights = stats.scaled_class_weights(init.class_weight.as_deref());
         let total: f64 = weights.iter().sum();
+        let rows = stats.rows as f64 * stats.compute_weight_inflation();
         if !self.settings.penalizes_rare_classes {
-            return vec![self.settings.relative_l2 * total / stats.rows as f64; weights.len()];
+            return vec![self.settings.relative_l2 * total / rows; weights.len()];
         }
         let penalty = |weight: &f64| {
             let frequency = (weight / total).min(1.0 - weight / total);
             // The mean row weight makes the model independent of the unit of the weights.
-            MAX_RARE_CLASS_L2 * (1.0 - frequency / RARE_CLASS_FREQUENCY).max(0.0) * total / stats.rows as f64
+            MAX_RARE_CLASS_L2 * (1.0 - frequency / RARE_CLASS_FREQUENCY).max(0.0) * total / rows
         };
         weights.iter().map(penalty).collect()
     }
@@ -127,7 +131,8 @@ impl TreeBoosting {
         }
         // A round has one multiclass tree, whose histograms only sum weights.
         let weight = state.scales.iter().fold(0.0, |max, scale| if scale.hessian > max { scale.hessian } else { max });
-        vec![GradientScale { gradient: weight, hessian: weight, dispersion: 0.0, l2: 0.0, min_gain_per_level: 0.0 }]
+        let row_hessian = state.scales.iter().find_map(|scale| scale.row_hessian);
+        vec![GradientScale { gradient: weight, hessian: weight, dispersion: 0.0, l2: 0.0, min_gain_per_level: 0.0, row_hessian }]
     }
 
     /// Returns the next batch of trees, from one boosting round or from several rounds of a forest.

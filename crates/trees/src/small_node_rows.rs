@@ -441,7 +441,14 @@ mod tests {
             let totals = NodeTotals {
                 rows: node_rows.len() as u64,
                 total: sums[0].total(),
-                scale: GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0, l2: 0.0, min_gain_per_level: 0.0 },
+                scale: GradientScale {
+                    gradient: 1.0,
+                    hessian: 1.0,
+                    dispersion: 1.0,
+                    l2: 0.0,
+                    min_gain_per_level: 0.0,
+                    row_hessian: None,
+                },
                 bounds: [f64::NEG_INFINITY, f64::INFINITY],
             };
             for (variant, monotone) in variants.iter().flat_map(|p| [(p, 0), (p, 1), (p, -1)]) {

@@ -133,7 +133,15 @@ pub fn find_best_split(
             }
             FeatureBins::Categories { .. } => match random_bits(feature) {
                 Some(bits) => categorical_split::random_split(&evaluator, &occupied, feature_bins.count(), bits),
-                None => categorical_split::find_best_split(regularization, &evaluator, &occupied, feature_bins.count()),
+                None => {
+                    let value_bins = feature_bins.count() - usize::from(bins.null_bins.contains_key(&feature));
+                    let search = if bins.has_statistics(feature) {
+                        categorical_split::find_significant_split
+                    } else {
+                        categorical_split::find_best_split
+                    };
+                    search(regularization, &evaluator, &occupied, value_bins)
+                }
             },
         };
         let is_better = |candidate: &FeatureSplit| match &best {
@@ -141,6 +149,9 @@ pub fn find_best_split(
             Some(best) => candidate.gain > best.gain || (candidate.gain == best.gain && tie_breaker(feature) < best.tie_breaker),
         };
         if let Some(FeatureSplit { gain, rule, left, extra_l2 }) = candidate.filter(is_better) {
+            // A bin whose Hessians were all rounded to 0 still has rows.
+            let weights = occupied.iter().map(|(bin, sums)| (*bin, sums[1].max(i64::from(sums[0] != 0))));
+            let rule = categorical_split::route_unseen(rule, bins, feature, weights);
             let right = [evaluator.total[0] - left[0], evaluator.total[1] - left[1]];
             best = Some(SplitCandidate {
                 gain,

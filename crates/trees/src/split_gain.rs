@@ -59,6 +59,8 @@ pub struct SplitEvaluator {
     pub(super) l1: f64,
     pub(super) l2: f64,
     bounds: [f64; 2],
+    /// The number of rows among which the Hessian sum is assumed to be divided evenly.
+    equivalent_rows: f64,
 }
 
 impl SplitEvaluator {
@@ -70,9 +72,11 @@ impl SplitEvaluator {
     /// Creates an evaluator for a node.
     pub fn new(regularization: &SplitRegularization, node: &NodeTotals) -> Self {
         let units = node.scale.units();
+        let typical_rows = node.scale.row_hessian.map_or(0.0, |hessian| node.total[1] as f64 * units[1] / hessian);
+        let equivalent_rows = typical_rows.max(node.rows as f64);
         // A child is estimated to have at least r rows if its share of the Hessian sum is at least (r − 1/2) / rows.
         let hessian_for_min_rows =
-            (f64::from(regularization.min_samples_leaf) - 0.5) / node.rows.max(1) as f64 * node.total[1] as f64;
+            (f64::from(regularization.min_samples_leaf) - 0.5) / equivalent_rows.max(1.0) * node.total[1] as f64;
         let hessian_for_min_weight = regularization.min_child_weight / units[1];
         let min_hessian =
             if hessian_for_min_rows > hessian_for_min_weight { hessian_for_min_rows } else { hessian_for_min_weight };
@@ -88,6 +92,7 @@ impl SplitEvaluator {
             l1: regularization.l1,
             l2: regularization.l2 + node.scale.l2,
             bounds: node.bounds,
+            equivalent_rows,
         };
         evaluator.parent_score = evaluator.score(evaluator.total);
         // Quantization adds a variance of up to n / 4 squared units to a sum of n gradients. Ignore gains that this
@@ -139,7 +144,7 @@ impl SplitEvaluator {
 
     /// Estimates the number of rows with these sums, rounded to an integer.
     pub fn estimate_rows(&self, sums: GradientPair) -> f64 {
-        (self.rows as f64 * (sums[1] as f64 / self.total[1] as f64) + 0.5) as u64 as f64
+        (self.equivalent_rows * (sums[1] as f64 / self.total[1] as f64) + 0.5) as u64 as f64
     }
 
     /// Returns the gain of a split with these left sums, or `None` if a child is too small or the monotone constraint

@@ -5,6 +5,7 @@ use sheaf_learn_core::shard::EncodedShard;
 
 use super::binned_tree::{BinnedSplit, BinnedTree};
 use super::bins::BinMappers;
+use super::category_folds::FoldRule;
 use super::gradient_pair::GradientScale;
 use super::quantile_leaves::QuantilePass;
 
@@ -80,8 +81,15 @@ pub enum BoostingStepInput {
     },
     /// Return nothing, because the owners grow whole trees from the rows that they already have.
     Idle,
-    /// Sum the weights and targets of each category, after multiplying them by these two factors.
-    CategorySums([f64; 2]),
+    /// Sum the weights and targets of each category.
+    CategorySums {
+        /// The features, each with its number of sums.
+        features: Vec<(usize, usize)>,
+        /// The factors that convert weights and weighted targets to integers.
+        scales: [f64; 2],
+        /// The folds.
+        fold_rule: FoldRule,
+    },
 }
 
 /// A tree that is being grown, and the nodes that a step requests from it.

@@ -16,7 +16,7 @@ pub struct DecisionTree {
     pub feature: Vec<u32>,
     /// The threshold of each split: `x <= threshold` goes left. It is 0 for categorical splits.
     pub threshold: Vec<f64>,
-    /// Whether missing values go left. For categorical splits, this also applies to categories unseen in training.
+    /// Whether missing values go left. For categorical splits, this applies to all rows without a category.
     pub missing_left: Vec<bool>,
     /// The categories that go left, in ascending order. Empty for numeric splits.
     #[serde(rename = "slots")]
@@ -59,11 +59,21 @@ impl DecisionTree {
         }
         // In a binned tree, the children of split `i` are the nodes `2 * i + 1` and `2 * i + 2`.
         for (i, split) in binned.splits.iter().enumerate() {
-            tree.left.push(child_ids[2 * i + 1]);
-            tree.right.push(child_ids[2 * i + 2]);
+            let column = &bins.features[split.feature as usize];
+            // The rare categories of a feature with statistics go right, so that the split need not list them.
+            let sends_rare_left =
+                bins.has_statistics(split.feature) && split.rule.goes_left(column.missing_bin(), column.missing_bin());
+            let (rule, left, right) = match split.rule {
+                SplitRule::Categorical(set) if sends_rare_left => {
+                    (SplitRule::Categorical(set.map(|word| !word)), 2 * i + 2, 2 * i + 1)
+                }
+                rule => (rule, 2 * i + 1, 2 * i + 2),
+            };
+            tree.left.push(child_ids[left]);
+            tree.right.push(child_ids[right]);
             tree.gain.push(split.gain);
             tree.cover.push(binned.covers[split.node as usize]);
-            tree.push_rule(split.rule, &bins.features[split.feature as usize]);
+            tree.push_rule(rule, column);
             match (bins.encodings.keys().position(|column| *column == split.feature), split.rule) {
                 // The values of an encoding are its bins.
                 (Some(encoding), SplitRule::Threshold { bin, .. }) => {

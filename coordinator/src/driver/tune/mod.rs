@@ -4,6 +4,7 @@
 //! over the data where possible, and `leaderboard` collects the results. After a restart, the coordinator replays the
 //! same rounds and reuses the stored results.
 
+mod baseline;
 mod batches;
 mod leaderboard;
 mod saved_values;
@@ -77,11 +78,14 @@ pub async fn run(
         runner.run(&trial_context, &trials, &round, on_result).await?;
     }
     let mut tuning = leaderboard.result(&search)?;
+    let mut final_runner = super::stage_runner::StageRunner::single(driver, evaluation_data.dataset);
     if job.stacks() {
-        let mut stacking_runner = super::stage_runner::StageRunner::single(driver, evaluation_data.dataset);
-        Box::pin(stacking::run(&trial_context, &mut stacking_runner, &leaderboard, &mut tuning)).await?;
-        runner.timings.add(&stacking_runner.timings);
+        Box::pin(stacking::run(&trial_context, &mut final_runner, &leaderboard, &mut tuning)).await?;
     }
+    if job.has_baseline_trial() {
+        Box::pin(baseline::require_margin(&trial_context, &mut final_runner, &leaderboard, &mut tuning)).await?;
+    }
+    runner.timings.add(&final_runner.timings);
     tuning.summary.out_of_time = !within_budget;
     if tune.budget_s.is_some() {
         driver.warn(

@@ -89,7 +89,7 @@ pub(super) async fn run(
     for fold in (0..fold_count).filter(|_| !members.is_empty()) {
         let (pipeline, ensemble) = load_fold(context, &members, fold).await?;
         let (model, mut result) = (Model::Ensemble(ensemble), HoldoutResult::default());
-        if job.evaluate.needs_holdout() {
+        if job.evaluate.needs_holdout() || job.has_baseline_trial() {
             result.model = Some(context.driver.context.documents.put(&(&pipeline, &model)).await?);
         }
         let evaluator = HoldoutEvaluator::new(job, fold);

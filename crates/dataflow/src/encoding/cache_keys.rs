@@ -99,7 +99,7 @@ impl EncodingSpec {
             offset: self.offset.clone().filter(|_| is_selected(ShardPart::Offset)),
             query_id_column: self.query_id_column.clone().filter(|_| is_selected(ShardPart::Query)),
             row_ids: match self.row_ids {
-                RowIds::OfRows | RowIds::OfGroups(_) if !is_selected(ShardPart::RowIds) => RowIds::Omitted,
+                RowIds::OfRows | RowIds::OfGroups(_) | RowIds::OfPeriods(_) if !is_selected(ShardPart::RowIds) => RowIds::Omitted,
                 // ID columns also filter the rows, so they must be retained.
                 _ => self.row_ids.clone(),
             },

@@ -16,7 +16,7 @@ use sheaf_dataset::ranking_groups;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_formats::batches::as_string_dictionary;
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, ShardRowLayout};
-use sheaf_numeric::hash::ValueHasher;
+use sheaf_numeric::hash::{ValueHasher, time_id};
 use sheaf_statistics::profile::{abbreviate, needs_abbreviation};
 
 use crate::encoding::auxiliary::CompiledAuxiliaryColumn;
@@ -369,6 +369,9 @@ impl CompiledEncoding {
             RowIds::Omitted => Ok(None),
             RowIds::OfRows => Ok(Some(row_ids.to_vec())),
             RowIds::OfGroups(_) => Ok(Some(group_ids.to_vec())),
+            RowIds::OfPeriods(starts) => {
+                Ok(Some(row_ids.iter().map(|time| starts.partition_point(|start| time_id(*start) <= *time) as u128).collect()))
+            }
             RowIds::OfColumns(_) => {
                 let mut hashers = vec![ValueHasher::new(); batch.num_rows()];
                 for reader in &self.id_columns {

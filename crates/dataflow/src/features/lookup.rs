@@ -22,15 +22,23 @@ pub(crate) struct OneHotLookup {
     /// Whether an unknown category is an error.
     strict: bool,
     index: HashMap<String, u32>,
+    null_index: u32,
     /// The number of rows encoded so far that had an unknown category.
     unknown_rows: AtomicU64,
 }
 
 impl OneHotLookup {
     pub(crate) fn new(op: OneHotOp) -> Self {
+        let null_index = op.names.len().checked_sub(1).filter(|_| op.encodes_nulls).map_or(NO_INDEX, |last| last as u32);
         let mut index: HashMap<String, u32> = op.names.into_iter().zip(0..).collect();
         index.extend(op.dropped.map(|dropped_category| (dropped_category, NO_INDEX)));
-        Self { column: op.column, strict: op.unknown == UnknownCategoryPolicy::Error, index, unknown_rows: AtomicU64::new(0) }
+        Self {
+            column: op.column,
+            strict: op.unknown == UnknownCategoryPolicy::Error,
+            index,
+            null_index,
+            unknown_rows: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn column(&self) -> &str {
@@ -39,7 +47,7 @@ impl OneHotLookup {
 
     /// Returns the one-hot index of every row.
     pub(crate) fn encode(&self, array: &ArrayRef, ty: FeatureType) -> Result<Vec<u32>, FitError> {
-        let (indices, unknown) = look_up(&self.index, array, ty, NO_INDEX, NO_INDEX);
+        let (indices, unknown) = look_up(&self.index, array, ty, NO_INDEX, self.null_index);
         match unknown {
             Some((value, _)) if self.strict => {
                 Err(unknown_category_error(&self.column, &value, "set `unknown: zero` to encode it as all zeros"))

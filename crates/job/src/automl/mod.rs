@@ -24,13 +24,15 @@ use sheaf_table_spec::feature_type::FeatureType;
 
 use self::preprocessing::ColumnGroups;
 use crate::features::schema::{FeatureColumn, FeatureSchema};
-use crate::{Job, TrainSpec, TuneSpec};
+use crate::{Job, SplitSpec, TrainSpec, TuneSpec};
 
 /// An integer target with more distinct values than this is a quantity.
 const MAX_INTEGER_CLASSES: u64 = 10;
 
-/// With fewer rows in the minority class, a fold may have none of them, which leaves its AUC undefined.
-const MIN_ROWS_FOR_AUC: u64 = 100;
+/// With fewer held-out rows in the minority class, the AUC is mostly noise, and undefined in a fold without any.
+const MIN_ROWS_FOR_AUC: f64 = 100.0;
+/// The assumed number of validation rows per training row, if a column or a date selects them.
+const USUAL_VALIDATION_RATIO: f64 = 0.125;
 
 impl TrainSpec {
     /// Returns whether this is `algorithm: auto`.
@@ -86,6 +88,16 @@ fn reject_binary_metrics(job: &Job, metric: Option<&str>, target: &str) -> Resul
     Ok(())
 }
 
+/// Estimates the number of rows on which trials are compared, per training row.
+fn estimate_held_out_ratio(job: &Job) -> f64 {
+    match (&job.split, job.folds()) {
+        (Some(SplitSpec::Time(_)), Some(folds)) => (f64::from(folds) * USUAL_VALIDATION_RATIO).min(1.0),
+        (_, Some(_)) => 1.0,
+        (Some(SplitSpec::Random { test, validation, .. }), None) => validation / (1.0 - test - validation),
+        _ => USUAL_VALIDATION_RATIO,
+    }
+}
+
 /// Expands a job. `schema` has the columns after the job's own feature steps. Before the data is read, `profile` is empty,
 /// and the result serves only for validation.
 ///
@@ -102,7 +114,12 @@ pub fn expand(job: &Job, train: &TrainSpec, schema: &FeatureSchema, profile: &[C
         reject_binary_metrics(job, metric, target)?;
     }
     let default_metric = job.evaluate.metric_names(task).into_iter().next().unwrap_or_default();
-    let is_rare = |target: &ColumnProfile| target.top.first().is_some_and(|top| target.rows < top.rows + MIN_ROWS_FOR_AUC);
+    let is_rare = |target: &ColumnProfile| {
+        target
+            .top
+            .first()
+            .is_some_and(|top| target.rows.saturating_sub(top.rows) as f64 * estimate_held_out_ratio(job) < MIN_ROWS_FOR_AUC)
+    };
     let needs_log_loss = task == Binary && job.evaluate.metrics.is_empty() && target_profile.is_some_and(is_rare);
     let metric = metric.or(job.forecast.as_ref().map(|_| crate::forecast::DEFAULT_METRIC));
     let metric = metric.unwrap_or(if needs_log_loss { metrics::LOG_LOSS } else { &default_metric });
@@ -131,6 +148,7 @@ pub fn expand(job: &Job, train: &TrainSpec, schema: &FeatureSchema, profile: &[C
         seed: None,
         fixed_candidate: None,
         portfolio: Vec::new(),
+        has_baseline: false,
         stack: params.flag("stack").map_err(JobError::from_learn_error)?,
     };
     let columns = ColumnGroups::new(schema, &profiles);

@@ -7,7 +7,6 @@ use sheaf_learn::registry;
 use sheaf_learn::search::{SearchCandidate, SearchDimension, SearchDomain, SearchInterval};
 use sheaf_model_spec::task::PredictionTask;
 
-use super::boosting_defaults::suits_category_statistics;
 use super::preprocessing::ColumnGroups;
 use crate::{Job, TrainSpec, TuneSpec};
 
@@ -22,13 +21,9 @@ fn needs_export(job: &Job) -> bool {
 }
 
 /// Returns whether to try combinations of categories. They would change the inputs of an exported model, make
-/// permutation importance treat their columns as one, and add a statistic for each class.
+/// permutation importance treat their columns as one, and add a statistic for each class. Their means ignore an offset.
 fn suits_category_pairs(job: &Job, outputs: u64) -> bool {
-    suits_category_statistics(job)
-        && job.forecast.is_none()
-        && !needs_export(job)
-        && job.evaluate.explain.is_none()
-        && outputs <= 2
+    job.columns.offset.is_none() && job.forecast.is_none() && !needs_export(job) && job.evaluate.explain.is_none() && outputs <= 2
 }
 
 /// Adds the learners, the search space and the portfolio, for a task with this many rows and scores per row.
@@ -58,7 +53,7 @@ pub(super) fn fill(
     ];
     let boosting_params = json!({
         "trees": 2000, "early_stopping": {"rounds": 20}, "random_thresholds": 0.6, "noise_penalty": 1,
-        "category_statistics": suits_category_statistics(job),
+        "category_statistics": true,
     });
     // The number of leaves bounds the size of a forest.
     let forest_params = json!({"trees": 100, "max_leaves": (2048 / outputs.max(1)).max(128)});
@@ -68,7 +63,8 @@ pub(super) fn fill(
     let has_pairs = !columns.pair_steps.is_empty() && suits_category_pairs(job, outputs);
     let pair_steps = [columns.list_tree_steps(), columns.pair_steps.clone()].concat();
     let pair_space = boosting_space.iter().map(|(name, bounds, values)| (*name, *bounds, json!([values[0]]))).collect();
-    let learners: [(_, _, _, _, Vec<SearchedParameter>); 7] = [
+    let learners: [(_, _, _, _, Vec<SearchedParameter>); 8] = [
+        (dense > 0, boosting, json!({}), columns.list_tree_steps(), Vec::new()),
         (dense > 0, boosting, boosting_params.clone(), columns.list_tree_steps(), boosting_space),
         (columns.has_text(), linear, json!({}), numeric_steps(true), linear_space(0.3)),
         (dense > 0, linear, json!({"tolerance": 1e-5}), numeric_steps(false), linear_space(1.0)),
@@ -95,7 +91,9 @@ pub(super) fn fill(
             continue;
         }
         let learner = tune.learners.len();
-        for position in 0..space[0].2.as_array().map_or(0, Vec::len) {
+        // Only default boosting has nothing to search.
+        tune.has_baseline |= space.is_empty();
+        for position in 0..space.first().and_then(|(_, _, values)| values.as_array()).map_or(1, Vec::len) {
             let settings = space.iter().map(|(name, _, values)| (format!("train.{name}"), values[position].clone())).collect();
             portfolio.push((position, SearchCandidate { learner, settings }));
         }

@@ -144,7 +144,7 @@ pub struct AffineOp {
 }
 
 /// One-hot encoding of a column. The indicator columns are never materialized: each row stores the index of its
-/// category, and a null has no index.
+/// category, and a null has no index unless `encodes_nulls` is set.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct OneHotOp {
     /// The column, encoded in place.
@@ -155,6 +155,9 @@ pub struct OneHotOp {
     pub dropped: Option<String>,
     /// Handling of categories that were not seen in training.
     pub unknown: UnknownCategoryPolicy,
+    /// Whether the last name is an additional category, which stands for nulls.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encodes_nulls: bool,
 }
 
 /// Feature hashing of several columns into one sparse column.

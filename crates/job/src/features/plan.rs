@@ -187,7 +187,7 @@ impl FeaturePlanner<'_> {
         planned_steps.push(PlannedStep {
             id: CATEGORIES_STEP.into(),
             path: CATEGORIES_STEP.into(),
-            action: one_hot::plan_native_categories(CATEGORIES_STEP, columns),
+            action: one_hot::plan_native_categories(self.job, CATEGORIES_STEP, columns),
         });
     }
 

@@ -16,6 +16,7 @@ use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, t
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
 use sheaf_trees::boosting::TreeBoosting;
+pub use sheaf_trees::category_folds::FOLDS as CATEGORY_FOLDS;
 use sheaf_trees::objective::{
     AbsoluteObjective, BinaryObjective, GammaObjective, HuberObjective, LambdarankObjective, MapObjective, PairwiseParams,
     PoissonObjective, QuantileObjective, SoftmaxObjective, SquaredError, TreeObjective, TweedieObjective,
@@ -32,6 +33,9 @@ use crate::registry_entry::RegistryEntry;
 pub(super) const CLASSIFIER_HINT: &str = "with `task: binary` or `task: multiclass`";
 /// Hint that names the settings equivalent to another library's regressor.
 pub(super) const REGRESSOR_HINT: &str = "with `task: regression`";
+
+/// The name of the parameter that turns target statistics of categories on.
+pub const CATEGORY_STATISTICS: &str = "category_statistics";
 
 /// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
@@ -117,8 +121,8 @@ pub(super) const PARAMS: &[ParameterSpec] = {
         define_parameter("truncation_level", COUNT, Fixed("30"), "ranking objectives use only pairs in which at least one row is among this many top-ranked rows of its query").with_aliases(&["lambdarank_truncation_level"]),
         define_parameter("sigmoid", POSITIVE, Fixed("1"), "steepness of the sigmoid in the pairwise loss of ranking objectives"),
         define_parameter("lambdarank_norm", Boolean, Fixed("true"), "whether ranking objectives normalize the gradients of each query"),
-        define_parameter("trees", Integer(1, MAX_TREES as u64), Fixed("100"), "number of boosting rounds; for multiclass, each round adds one tree per class. If neither this nor \
-             `learning_rate` is set, both and the regularization adapt to the table, as `sheaf plan` shows").with_aliases(TREES_ALIASES),
+        define_parameter("trees", Integer(1, MAX_TREES as u64), Fixed("100"), "number of boosting rounds; for multiclass, each round adds one tree per class. Unless both this and \
+             `learning_rate` are set, the defaults adapt to the table, as `sheaf plan` shows").with_aliases(TREES_ALIASES),
         define_parameter("learning_rate", POSITIVE_FRACTION, Fixed("0.1"), "shrinkage factor applied to the leaf values of each tree").with_aliases(&["eta", "step_size", "shrinkage"]),
         define_parameter("growth", OneOf(&["leaf_wise", "depth_wise"]), Fixed("leaf_wise"), "tree growth policy: `leaf_wise` splits the leaf with the highest gain first, `depth_wise` grows level by level"),
         define_parameter("max_depth", Integer(1, MAX_DEPTH as u64), Depends("none; 6 with `depth_wise`"), "maximum depth of a tree"),
@@ -137,8 +141,8 @@ pub(super) const PARAMS: &[ParameterSpec] = {
         define_parameter("colsample_bytree", POSITIVE_FRACTION, Fixed("1"), "fraction of the features sampled for each tree").with_aliases(&["feature_fraction"]),
         define_parameter("colsample_bynode", POSITIVE_FRACTION, Fixed("1"), "fraction of the tree's features considered at each split").with_aliases(&["feature_fraction_bynode"]),
         define_parameter("max_bins", Integer(2, 255), Fixed("255"), "maximum number of histogram bins per feature; missing values get an additional bin").with_aliases(&["max_bin"]),
-        define_parameter("category_statistics", Boolean, Fixed("false"), "whether columns with more than 64 categories are split by the cross-fitted mean target and count of each \
-             category"),
+        define_parameter(CATEGORY_STATISTICS, Boolean, Fixed("false"), "whether columns with many or rare categories are also split by the cross-fitted mean target and count of each \
+             category; jobs turn it on unless it is set"),
         define_parameter("cat_smooth", NON_NEGATIVE, Fixed("10"), "smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be \
              considered"),
         define_parameter("cat_l2", NON_NEGATIVE, Fixed("10"), "additional L2 regularization in splits of features with many categories; it adapts to the data, up to 30 \

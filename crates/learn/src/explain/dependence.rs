@@ -55,7 +55,8 @@ pub fn partial_dependence(
             numeric_grid(column, rows.rows).into_iter().filter_map(grid_point).collect()
         }
         // A categorical feature, whose codes are indices into `names`.
-        (FeatureKind::Categorical { names }, EncodedColumn::Code(codes)) => {
+        (kind @ FeatureKind::Categorical { names }, EncodedColumn::Code(codes)) => {
+            let names = &names[..kind.null_code().unwrap_or(names.len())];
             let grid_point = |code: u32| {
                 Some((Value::from(names.get(code as usize)?.as_str()), codes.iter().position(|other| *other == code)?))
             };

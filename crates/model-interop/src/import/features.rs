@@ -261,9 +261,13 @@ fn lower_step(step: &PreprocessingStep, from: &str, to: &str, data_type: Feature
             sql_op(format!("CASE WHEN {is_present} THEN {x} END"), from, to, FeatureType::Float64)
         }
         PreprocessingStep::MissingIndicator => FeatureOp::MissingIndicator { column, output: to.to_owned() },
-        PreprocessingStep::CategoryIndex(names) => {
-            FeatureOp::OneHot(OneHotOp { column, names: names.clone(), dropped: None, unknown: UnknownCategoryPolicy::Zero })
-        }
+        PreprocessingStep::CategoryIndex(names) => FeatureOp::OneHot(OneHotOp {
+            column,
+            names: names.clone(),
+            dropped: None,
+            unknown: UnknownCategoryPolicy::Zero,
+            encodes_nulls: false,
+        }),
         PreprocessingStep::Lookup { numbers, unseen, missing, strict } => {
             let (names, numbers) = numbers.iter().cloned().unzip();
             let output = (from != to).then(|| to.to_owned());

@@ -339,7 +339,10 @@ fn metadata(artifact: &ModelArtifact) -> Result<Vec<StringStringEntryProto>, Exp
     let schema = &artifact.pipeline.schema;
     let sha256 = artifact.sha256().map_err(|e| ExportError(e.to_string()))?;
     let describe_feature = |feature: &sheaf_learn_core::shard::EncodedFeature| match &feature.kind {
-        FeatureKind::Categorical { names } => json!({"name": feature.name, "kind": "category", "values": names}),
+        FeatureKind::Categorical { names } => {
+            let values = &names[..feature.kind.null_code().unwrap_or(names.len())];
+            json!({"name": feature.name, "kind": "category", "values": values})
+        }
         _ => json!({"name": feature.name, "kind": "number"}),
     };
     let model = json!({

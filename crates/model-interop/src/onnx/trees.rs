@@ -89,7 +89,8 @@ fn add_tree_ensemble(
 ) -> Result<TensorName, ExportError> {
     let sets = collect_category_sets(model);
     let thresholds = if needs_f64_input(model) { collect_thresholds(model) } else { Thresholds::new() };
-    let inputs = add_encodings(graph, model, features);
+    let features = fill_null_codes(graph, schema, model.input_type(), features);
+    let inputs = add_encodings(graph, model, &features);
     let input_count = schema.features.len() + model.encodings.len();
     let (columns, derived_offsets) = add_derived_columns(graph, &sets, &thresholds, schema, &inputs, input_count);
     let mut arrays = EnsembleArrays { thresholds, ..EnsembleArrays::default() };
@@ -106,6 +107,18 @@ fn add_tree_ensemble(
         return Err(ExportError("a leaf value exceeds the range of a 32-bit float; scale the target and retrain".to_owned()));
     }
     Ok(graph.ml_node("TreeEnsembleRegressor", &[&columns], arrays.into_attributes(model.outputs(), base), "scores"))
+}
+
+/// Replaces NaN with the code of missing values, in the features that have one.
+fn fill_null_codes(graph: &mut OnnxGraphBuilder, schema: &EncodedSchema, element_type: i32, features: &TensorName) -> TensorName {
+    let codes: Vec<f64> =
+        schema.features.iter().map(|feature| feature.kind.null_code().map_or(f64::NAN, |code| code as f64)).collect();
+    if codes.iter().all(|code| code.is_nan()) {
+        return features.clone();
+    }
+    let codes = graph.float_constant("null_codes", element_type, &[codes.len()], &codes);
+    let is_null = graph.node("IsNaN", &[features], Vec::new(), "is_null");
+    graph.node("Where", &[&is_null, &codes, features], Vec::new(), "filled_features")
 }
 
 /// Appends one column per category encoding to the features.

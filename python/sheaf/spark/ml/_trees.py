@@ -234,6 +234,7 @@ def _choose_learner(op: Operator, frame: Frame, task: str) -> dict[str, Any]:
         return learner | {"algorithm": "random_forest", "trees": op["numTrees"]}
     learner |= {"algorithm": "gradient_boosting", "growth": "depth_wise", "trees": op["maxIter"], "l2": 0}
     learner |= {"subsample": op["subsamplingRate"], "colsample_bytree": 1, "early_stopping": False}
+    learner["category_statistics"] = False
     # Spark's losses are twice the usual ones, and so are its steps.
     return learner | {"learning_rate": min(2 * op["stepSize"], 1)}
 

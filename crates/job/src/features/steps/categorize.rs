@@ -52,8 +52,15 @@ impl StepArguments for Categorize {
         for name in &names {
             planner.encode(name, FeatureColumnKind::OneHot);
         }
-        let unfitted_op =
-            |column: &String| FeatureOp::OneHot(OneHotOp { column: column.clone(), names: Vec::new(), dropped: None, unknown });
+        let unfitted_op = |column: &String| {
+            FeatureOp::OneHot(OneHotOp {
+                column: column.clone(),
+                names: Vec::new(),
+                dropped: None,
+                unknown,
+                encodes_nulls: false,
+            })
+        };
         let ops = names.iter().map(unfitted_op).collect();
         vec![StepAction::fit_constants(
             "categorize",

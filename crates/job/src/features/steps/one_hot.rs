@@ -2,8 +2,11 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use sheaf_learn::registry;
+use sheaf_learn_core::shard::NULL_CATEGORY;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
+use crate::Job;
 use crate::features::op::{FeatureOp, OneHotOp, UnknownCategoryPolicy};
 use crate::features::planner::FeaturePlanner;
 use crate::features::schema::FeatureColumnKind;
@@ -66,13 +69,21 @@ impl StepArguments for OneHot {
         for name in &names {
             planner.encode(name, FeatureColumnKind::OneHot);
         }
-        vec![plan_one_hot("one_hot", names, None, self.drop_first, self.unknown)]
+        vec![plan_one_hot("one_hot", names, None, self.drop_first, self.unknown, /* encodes_nulls */ false)]
     }
 }
 
-/// Plans the encoding of native categorical features. A category not seen in training is treated as a missing value.
-pub fn plan_native_categories(label: &str, columns: Vec<String>) -> StepAction {
-    plan_one_hot(label, columns, Some(TOO_MANY_CATEGORIES_HINT), /* drop_first */ false, UnknownCategoryPolicy::Zero)
+/// Plans the encoding of native categorical features. For trees, nulls get a category, so that they differ from unseen ones.
+pub fn plan_native_categories(job: &Job, label: &str, columns: Vec<String>) -> StepAction {
+    let has_trees = job.train.iter().any(|train| registry::learner(&train.algorithm).is_ok_and(|entry| entry.is_tree_learner));
+    plan_one_hot(
+        label,
+        columns,
+        Some(TOO_MANY_CATEGORIES_HINT),
+        /* drop_first */ false,
+        UnknownCategoryPolicy::Zero,
+        has_trees,
+    )
 }
 
 /// Plans a one-hot encoding. `limit_hint` is the hint to show if a column has too many categories.
@@ -82,16 +93,21 @@ fn plan_one_hot(
     limit_hint: Option<&'static str>,
     drop_first: bool,
     unknown: UnknownCategoryPolicy,
+    encodes_nulls: bool,
 ) -> StepAction {
-    let unfitted_op =
-        |column: &String| FeatureOp::OneHot(OneHotOp { column: column.clone(), names: Vec::new(), dropped: None, unknown });
+    let unfitted_op = |column: &String| {
+        FeatureOp::OneHot(OneHotOp { column: column.clone(), names: Vec::new(), dropped: None, unknown, encodes_nulls: false })
+    };
     let ops = columns.iter().map(unfitted_op).collect();
     let statistic = FeatureStatistic::DistinctValues { limit: MAX_CATEGORIES, hint: limit_hint };
     StepAction::fit_constants(label, statistic, columns, ops, move |op, statistics| {
         if let FeatureOp::OneHot(one_hot) = op {
-            one_hot.names = statistics.distinct_values(&one_hot.column)?.values.iter().map(|(value, _)| value.clone()).collect();
+            let counts = statistics.distinct_values(&one_hot.column)?;
+            one_hot.names = counts.values.iter().map(|(value, _)| value.clone()).collect();
             one_hot.names.sort_unstable();
             one_hot.dropped = drop_first.then(|| one_hot.names.remove(0));
+            one_hot.encodes_nulls = encodes_nulls && counts.nulls > 0;
+            one_hot.names.extend(one_hot.encodes_nulls.then(|| NULL_CATEGORY.to_owned()));
         }
         Ok(())
     })

@@ -132,6 +132,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: Option<&YamlNode>, learners: V
         seed: fields.get("seed").and_then(|n| reader.integer(n, "tune.seed", 0, u64::MAX.into())).map(|seed| seed as u64),
         fixed_candidate: None,
         portfolio: Vec::new(),
+        has_baseline: false,
         stack: fields.get("stack").and_then(|n| reader.boolean(n, "tune.stack")).unwrap_or(false),
     };
     if let Some(node) = fields.get("space") {
