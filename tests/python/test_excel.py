@@ -114,8 +114,15 @@ class Workbooks(FormatCase):
         rows = [[day, day, f"{day:%d.%m.%Y}", f"{day:%d/%m/%Y}"] for day in days]
         self.save("days.xlsx", rows=[list("abcd"), *rows, [datetime.time(0), 0]])
         found, warnings = self.query("SELECT * FROM t ORDER BY a", "days.xlsx")
-        self.assertEqual(found, [dict.fromkeys("abcd", day) for day in [*days, None]])
+        self.assertEqual(found, [dict(zip("abcd", row, strict=True)) for row in [*rows, [None] * 4]])
+        self.assertIn("column `c` holds dates, but is read as text", warnings)
         self.assertIn("the date column `a` holds 0 in row 4", warnings)
+
+        table = {"path": "days.xlsx", "schema": {"c": "date", "d": "date"}}
+        self.write("days", tables={"t": table}, prepare="SELECT * FROM t", write={"prepared": "days/"})
+        self.sheaf("run days.yaml --workers 1")
+        declared = pq.read_table(self.folder / "days").select(list("abcd")).sort_by("a").to_pylist()
+        self.assertEqual(declared, [dict.fromkeys("abcd", day) for day in [*days, None]])
 
     def test_a_distant_cell_needs_little_memory(self):
         book = openpyxl.Workbook()

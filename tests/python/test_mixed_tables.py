@@ -93,7 +93,7 @@ class MixedTables(Case):
 
         def spell(value):
             if isinstance(value, dt.datetime):
-                return value.strftime("%d/%m/%Y" if is_german else "%Y-%m-%d")
+                return value.strftime("%d/%m/%Y" if is_german and kind == "csv" else "%Y-%m-%d")
             if isinstance(value, float):
                 text = f"{value:,}".removesuffix(".0")
                 return text.translate(str.maketrans(",.", ".,")) if is_german else text.replace(",", "")
@@ -139,6 +139,30 @@ class MixedTables(Case):
                         rows = self.query(table, f"{select} WHERE {condition}").to_pylist()
                         found = [{name: normalize(value) for name, value in row.items()} for row in rows]
                         self.assertCountEqual(found, list(filter(keeps, written)))
+
+    def test_pruning_changes_no_stored_type(self):
+        for kind, write in [("parquet", pq.write_table), ("arrow", feather.write_feather)]:
+            for month, value in [(1, 7), (2, 2.5)]:
+                write(pa.table({"v": [value]}), self.place(f"typed-{kind}/m={month}/a.{kind}"))
+            found = self.query(f"typed-{kind}", "SELECT CAST(v AS VARCHAR) AS v FROM t WHERE m = 1")
+            self.assertEqual(found.to_pydict(), {"v": ["7.0"]})
+
+    def test_json_warnings_suggest_declarations_that_work(self):
+        rows = [
+            {"ids": [2**53 + 1, None], "small": [2**53], "at": "1/30/2024 9:30 PM"},
+            {"ids": [2.0], "small": [0.12345678901234568], "at": "2/1/2024 8:00 AM"},
+        ]
+        self.place("events.json").write_text(json.dumps(rows, indent=1))
+        messages = self.messages("events.json")
+        self.assertIn("{ids: list(int64)}", messages)
+        self.assertIn("{at: timestamp}", messages)
+        self.assertNotIn("`small`", messages)
+
+        table = {"path": "events.json", "schema": {"ids": "list(int64)", "at": "timestamp"}}
+        self.write("events", tables={"t": table}, prepare="SELECT * FROM t", write={"prepared": "events/"})
+        found = self.cluster.query("SELECT * FROM t ORDER BY at", "--job", "events.yaml").to_pydict()
+        self.assertEqual(found["ids"], [[2**53 + 1, None], [2]])
+        self.assertEqual(normalize(found["at"][1]), dt.datetime(2024, 2, 1, 8))
 
     def test_a_partition_column_that_only_some_files_store(self):
         for kind in ["parquet", "csv"]:

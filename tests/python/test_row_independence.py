@@ -61,9 +61,10 @@ class RowIndependence(Case):
             values |= {"flag": str(flag).lower(), "code": code, "y": int(compute_target(x, n, day.month, flag, code))}
             rows.append({column: str(value) for column, value in values.items()})
         impute = {"columns": ["x", "n", "month", "flag"], "strategy": "constant", "fill_value": 0}
+        path = self.save(name, rows, delimiter)
         self.write(
             name,
-            tables={"t": self.save(name, rows, delimiter)},
+            tables={"t": path if delimiter else {"path": path, "schema": {"day": "date"}}},
             prepare=QUERY,
             columns={"target": "y", "key": "id"},
             features=[{"impute": impute}, {"one_hot": {"columns": ["code"], "drop": "first"}}],

@@ -64,7 +64,7 @@ pub use parsed_columns::{estimate_parsed_bytes, read_unit};
 pub use quote_scanner::check_quotes;
 use quote_style::FileQuoting;
 pub(crate) use sniff::{DetectedDecoding, SniffTask, detect_csv_options};
-pub(crate) use type_inference::{FileReadings, TypeInference, infer_date_order};
+pub(crate) use type_inference::{FileReadings, TypeInference, infer_date_order, is_long_integer};
 
 /// The maximum number of columns of a table in a text format. No query may be wider.
 pub(crate) const MAX_COLUMNS: usize = 20_000;

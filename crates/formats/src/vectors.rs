@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Float64Builder, ListArray, ListBuilder, StringArray, StructArray};
+use arrow::array::{Array, ArrayRef, AsArray, Float64Builder, Int64Builder, ListArray, ListBuilder, StringArray, StructArray};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
+use arrow::compute::num_cast;
 use arrow::datatypes::{Field, Float64Type, Int8Type, Int32Type};
 use arrow::error::ArrowError;
 
@@ -53,11 +54,16 @@ pub fn to_dense(vectors: &StructArray) -> Result<ArrayRef, String> {
 /// Parses a string such as `[1, 2.5]` or `1 2.5`, in which `null` and `nan` are missing values. Returns `None` if it is
 /// not a vector.
 fn parse_vector(text: &str) -> Option<Vec<Option<f64>>> {
+    parse_list(text, |token| token.parse().ok().map(Some))
+}
+
+/// Like [`parse_vector`], for any element type. `parse_number` returns `None` if its token is not a number.
+fn parse_list<T>(text: &str, parse_number: impl Fn(&str) -> Option<Option<T>>) -> Option<Vec<Option<T>>> {
     let text = text.trim();
     let inner = text.strip_prefix('[').map_or(Some(text), |text| text.strip_suffix(']'))?.trim();
     let parse_element = |token: &str| match token {
         "null" | "None" | "nan" | "NaN" => Some(None),
-        token => token.parse::<f64>().ok().map(Some),
+        token => parse_number(token),
     };
     if inner.is_empty() {
         return Some(Vec::new());
@@ -82,6 +88,19 @@ pub(crate) fn parse_vectors(strings: &StringArray) -> ArrayRef {
             Some(numbers) => builder.append_value(numbers),
             None => builder.append_null(),
         }
+    }
+    Arc::new(builder.finish())
+}
+
+/// Like [`parse_vectors`] followed by a cast to integers, but keeps all digits of those beyond 2^53.
+pub(crate) fn parse_integer_lists(strings: &StringArray) -> ArrayRef {
+    let parse_integer = |token: &str| match token.parse::<i64>() {
+        Ok(integer) => Some(Some(integer)),
+        Err(_) => token.parse::<f64>().ok().map(num_cast::<f64, i64>),
+    };
+    let mut builder = ListBuilder::new(Int64Builder::new());
+    for text in strings {
+        builder.append_option(text.and_then(|text| parse_list(text, parse_integer)));
     }
     Arc::new(builder.finish())
 }

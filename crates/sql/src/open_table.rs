@@ -3,7 +3,6 @@
 //! Pinning records the current version of a file, so that a later read fails if the file has changed.
 
 mod pruning;
-mod text_dates;
 
 use std::collections::BTreeSet;
 
@@ -87,7 +86,7 @@ async fn open_files(
         }
     }
     let (mut opened_table, skipped) = match pruned {
-        Some(pruned) => match pruning::open_small_text_table(context, &listing, &file_table, &job_path).await {
+        Some(pruned) => match pruning::open_small_table(context, &listing, &file_table, &job_path).await {
             Some(whole) if !pruning::reads_alike(&pruned.0, &whole, &partition_columns) => (whole, 0),
             _ => pruned,
         },

@@ -21,7 +21,7 @@ use sheaf_table_spec::TableFormat;
 use super::avro::{SYNC_MARKER_BYTES, measure_header};
 use super::{FileBytes, RowFormat, UNTYPED_KEY, WARNINGS_KEY, file_format, json, read_raw_batches, value_parse_options};
 use crate::schema_tasks::{FilePass, InputError, RangeSummary, read_partial_record};
-use crate::text::{DetectedDecoding, MAX_COLUMNS, TypeInference};
+use crate::text::{DetectedDecoding, MAX_COLUMNS, TypeInference, is_long_integer};
 use crate::{types, vectors};
 
 /// The extensions of compressed files, which cannot be read from the middle.
@@ -94,6 +94,9 @@ pub(super) struct TextValueSummary {
     has_string_batch: bool,
     /// Whether any value is not written like a list of numbers.
     has_non_lists: bool,
+    /// Whether a list has an integer beyond 2^53. It is meaningful only if all values are lists.
+    #[serde(default)]
+    pub(super) has_long_elements: bool,
 }
 
 impl TextValueSummary {
@@ -115,6 +118,10 @@ impl TextValueSummary {
             self.has_string_batch |= !is_unquoted;
             self.has_strings |= field.metadata().contains_key(json::HAS_STRINGS_KEY);
             self.has_non_lists = self.has_non_lists || !strings.iter().flatten().all(vectors::is_vector_literal);
+            if !self.has_non_lists && !self.has_long_elements {
+                let mut elements = strings.iter().flatten().flat_map(|list| list.trim_matches(['[', ']']).split(','));
+                self.has_long_elements = elements.any(|element| is_long_integer(element.trim_ascii()));
+            }
         }
         self.inference.observe_batch(strings, &value_parse_options(None));
     }
@@ -125,6 +132,7 @@ impl TextValueSummary {
         self.has_strings |= next.has_strings;
         self.has_string_batch |= next.has_string_batch;
         self.has_non_lists |= next.has_non_lists;
+        self.has_long_elements |= next.has_long_elements;
     }
 }
 

@@ -114,9 +114,10 @@ pub(crate) async fn infer_table(
         readings: &table.readings,
         common_types: &table.common_types,
     };
-    let columns = columns.into_iter().map(|(column, _)| chooser.choose_type(column, &mut warnings)).collect();
+    let columns: Vec<ColumnSpec> = columns.into_iter().map(|(column, _)| chooser.choose_type(column, &mut warnings)).collect();
+    let is_temporal = |column: &ColumnSpec| types::parse(&column.kind).is_some_and(|data_type| data_type.is_temporal());
     // The order is stored with each file, so that every process reads the same dates.
-    if dates.is_some() && matches!(format, TableFormat::Json | TableFormat::Excel) {
+    if dates.is_some() && matches!(format, TableFormat::Json | TableFormat::Excel) && columns.iter().any(is_temporal) {
         for decoding in files.iter_mut().map(|file| file.decoding.get_or_insert_default()) {
             decoding.dates = dates;
             if format == TableFormat::Excel {
@@ -222,7 +223,15 @@ impl TypeChooser<'_> {
                 let recorded = self.hints.training_types.get(name).cloned();
                 settle_type(name, ColumnTypes { in_files, common, recorded, range: ValueRange::Unknown }, warnings)
             }
-            TypeEvidence::Inferred(values) if values.are_vectors() && may_be_vector => VECTOR_TYPE_NAME.to_owned(),
+            TypeEvidence::Inferred(values) if values.are_vectors() && may_be_vector => {
+                if values.has_long_elements {
+                    warnings.push(format!(
+                        "column `{name}` is read as lists of floats, so its integers beyond 2^53 may be rounded; declare \
+                         `schema: {{{name}: list(int64)}}` or `schema: {{{name}: utf8}}` for the table to keep their digits"
+                    ));
+                }
+                VECTOR_TYPE_NAME.to_owned()
+            }
             TypeEvidence::Inferred(values) => types::name(&self.infer_type(name, values, warnings)),
         };
         ColumnSpec {
@@ -235,9 +244,22 @@ impl TypeChooser<'_> {
         }
     }
 
-    /// Returns the type and adds the warning that a column of a CSV file would get, except that quoted numbers stay strings.
+    /// Returns the type and adds the warning that a column of a CSV file would get, except that quoted numbers and
+    /// dates with the year last stay strings.
     fn infer_type(&self, name: &str, values: &TextValueSummary, warnings: &mut Vec<String>) -> DataType {
         let inferred = self.hints.data_type(name, &values.inference, &self.options);
+        // Existing jobs compare such dates as strings, take them apart or use them as categories.
+        if inferred.is_temporal()
+            && !self.hints.training_types.get(name).is_some_and(DataType::is_temporal)
+            && self.hints.data_type(name, &values.inference, &value_parse_options(None)) == DataType::Utf8
+        {
+            let kind = if inferred == DataType::Date32 { "date" } else { "timestamp" };
+            warnings.push(format!(
+                "column `{name}` holds dates, but is read as text, so it sorts as text; declare `schema: {{{name}: {kind}}}` for \
+                 the table, or convert it with to_{kind} in the query"
+            ));
+            return DataType::Utf8;
+        }
         // Dates are inferred from strings, because JSON cannot write them in any other way.
         if !values.has_unquoted && !self.hints.is_declared(name) && !inferred.is_temporal() {
             match (self.format, &inferred) {

@@ -24,7 +24,8 @@ use crate::types;
 use accounting::FormattedAmounts;
 pub(crate) use ambiguity::FileReadings;
 use hints::{conversion_hint, is_totals_label};
-use literals::{exceeds_nanosecond_range, is_code, is_iso_date, is_iso_timestamp, is_long_integer, is_plain_float, is_plain_int};
+pub(crate) use literals::is_long_integer;
+use literals::{exceeds_nanosecond_range, is_code, is_iso_date, is_iso_timestamp, is_plain_float, is_plain_int};
 pub(crate) use locale::infer_date_order;
 pub(super) use locale::{infer_locale, inherit_locale, presume_training_locale};
 

@@ -343,6 +343,9 @@ fn cast_or_null(strings: &ArrayRef, target_type: &DataType) -> Result<ArrayRef, 
             cast_with_options(&naive, target_type, &options)
         }
         DataType::Float64 if *strings.data_type() == DataType::Utf8 => Ok(Arc::new(parse_floats(strings.as_string()).0)),
+        DataType::List(item) if *item.data_type() == DataType::Int64 => {
+            cast_with_options(&vectors::parse_integer_lists(strings.as_string::<i32>()), target_type, &options)
+        }
         DataType::List(_) => cast_with_options(&vectors::parse_vectors(strings.as_string::<i32>()), target_type, &options),
         _ => cast_with_options(strings, target_type, &options),
     }

@@ -2,7 +2,7 @@
 //!
 //! The predicates stay in the query. Each is also turned into a *probe*: a small query that DataFusion runs over a
 //! table of the partition values, and that returns the indexes of the matching files. The schema is then inferred from
-//! the remaining files; if those leave any doubt about it, all files are opened. In a text format, any value can
+//! the remaining files; if those leave any doubt about it, all files are opened. Any skipped file can
 //! change a column's type, so the result is also compared with that of all files if they are small. Files of a Delta table
 //! are also skipped by the statistics in its log, and the log alone determines its schema.
 
@@ -31,7 +31,6 @@ use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::sql_models::SqlModels;
 use sheaf_table_spec::{JobParam, SqlQuery, TableFormat, TableSpec};
 
-use super::text_dates::keep_parsed_dates_as_text;
 use crate::execution_context::ExecutionContext;
 use crate::models::with_model_functions;
 use crate::open_table::open_pruned;
@@ -39,9 +38,11 @@ use crate::session::create_session;
 use crate::sql::partition_predicates::{self, FILE_INDEX_COLUMN, TableMention};
 use crate::sql::{self, SqlTable, SqlView};
 
-/// The size and the number of files up to which the types of a text table are inferred from its skipped files too.
+/// The size and the number of files up to which the types of a table are inferred from its skipped files too.
 const MAX_VERIFIED_BYTES: u64 = 64 << 20;
 const MAX_VERIFIED_FILES: usize = 1000;
+/// The number of Parquet files up to which their size does not matter, because their types are in their footers.
+const MAX_VERIFIED_FOOTERS: usize = 100;
 
 /// The query whose predicates are used for pruning, with its views and parameters.
 pub struct PruningQuery<'q> {
@@ -73,11 +74,9 @@ pub fn open_for_query<'a>(
     // The future is boxed because it is large, and would otherwise be embedded in the future of every caller.
     Box::pin(async move {
         let (mut open_tables, mut pruned_tables) = (NamedTables::new(), Vec::new());
-        let queries: Vec<&SqlQuery> = query.views.iter().map(|view| &view.sql).chain([query.sql]).collect();
         for table in tables {
             let pruner = FilePruner::for_table(table, query);
-            let (mut opened, skipped) = open_pruned(execution.inference(), table, pruner.as_ref()).await?;
-            keep_parsed_dates_as_text(&mut opened, table, &queries);
+            let (opened, skipped) = open_pruned(execution.inference(), table, pruner.as_ref()).await?;
             if skipped > 0 {
                 pruned_tables.push((open_tables.len(), skipped));
             }
@@ -93,7 +92,6 @@ pub fn open_for_query<'a>(
                 table.warnings.push(format!("tables.{name}: {warning}; column types are inferred from the other files only"));
             } else {
                 *table = super::open_table(execution.inference(), tables[index]).await?;
-                keep_parsed_dates_as_text(table, tables[index], &queries);
             }
         }
         let uses_spark = sql::spark::is_used(query.views, query.sql);
@@ -144,22 +142,23 @@ pub(super) fn determines_schema(opened_table: &OpenTable, table: &TableSpec, par
         && table.types.iter().all(|(name, kind)| has_column(name, kind))
 }
 
-/// Opens all files of a table whose types depend on its values, if that is cheap.
+/// Opens all files of a table, if that is cheap.
 ///
 /// Returns `None` after an error, because a file that the query excludes must not fail it. The warning about skipped files
 /// then says where the types come from.
-pub(super) async fn open_small_text_table(
+pub(super) async fn open_small_table(
     context: InferenceContext<'_>,
     listing: &TableFiles,
     table: &TableSpec,
     job_path: &str,
 ) -> Option<OpenTable> {
-    let is_text = matches!(listing.format, TableFormat::Csv | TableFormat::Json | TableFormat::Excel | TableFormat::Libsvm);
-    if !is_text || listing.files.len() > MAX_VERIFIED_FILES {
+    let has_fixed_schema = matches!(listing.format, TableFormat::Files | TableFormat::Text);
+    if has_fixed_schema || listing.files.len() > MAX_VERIFIED_FILES {
         return None;
     }
     let files = pin_files(context.stores, listing.files.clone(), &listing.objects).await.ok()?;
-    if files.iter().map(|file| file.size).sum::<u64>() > MAX_VERIFIED_BYTES {
+    let has_few_footers = listing.format == TableFormat::Parquet && files.len() <= MAX_VERIFIED_FOOTERS;
+    if !has_few_footers && files.iter().map(|file| file.size).sum::<u64>() > MAX_VERIFIED_BYTES {
         return None;
     }
     file_format(listing.format).open(context, files, table, job_path).await.ok()
@@ -167,9 +166,11 @@ pub(super) async fn open_small_text_table(
 
 /// Returns whether the files that remain after pruning have the same types and options as they have in the whole table.
 pub(super) fn reads_alike(pruned: &OpenTable, whole: &OpenTable, partition_columns: &[ColumnSpec]) -> bool {
+    // A partition column that only some files store is read from the directories either way.
+    let uses_directories = |name: &String| whole.column(name).is_none() || whole.incomplete_columns.contains(name);
     pruned.source == whole.source
         && pruned.columns.iter().all(|column| whole.column(&column.name) == Some(column))
-        && partition_columns.iter().all(|column| whole.column(&column.name).is_none())
+        && partition_columns.iter().all(|column| uses_directories(&column.name))
 }
 
 /// Returns the files whose indexes are in `selected`.

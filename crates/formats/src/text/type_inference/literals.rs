@@ -29,7 +29,7 @@ pub(super) fn is_plain_int(value: &str) -> bool {
 pub(super) const MAX_EXACT_DIGITS: usize = 15;
 
 /// Returns whether a value is an integer whose magnitude exceeds 2^53.
-pub(super) fn is_long_integer(value: &str) -> bool {
+pub(crate) fn is_long_integer(value: &str) -> bool {
     let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
     digits.len() > MAX_EXACT_DIGITS
         && digits.bytes().all(|b| b.is_ascii_digit())
