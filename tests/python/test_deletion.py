@@ -156,6 +156,16 @@ class Deletion(ManagedClusterCase):
         self.assertIn("job cancelled", (self.folder / f".sheaf/jobs/{job}/log.jsonl").read_text())
         self.assertIsNone(self.ask(CLEAN)["held_by"])
 
+    def test_down_needs_the_same_settings_if_the_record_names_no_file(self):
+        file = self.start_cluster()
+        record = json.loads((self.home / "cluster.json").read_text())
+        del record["source"]
+        (self.home / "cluster.json").write_text(json.dumps(record))
+        self.write("trial.yaml", json.dumps(file | {"workers": {"max": 2}}))
+        refused = self.sheaf("cluster down trial.yaml --yes", codes=(2,))
+        self.assertIn(f"run `sheaf cluster down {self.home.name}`", refused.stderr)
+        self.sheaf("cluster down cluster.yaml --yes")
+
     def test_down_ends_only_its_own_jobs_without_a_coordinator(self):
         self.start_cluster()
         # `up` passes no crash point on, so its coordinator is replaced by one that has it.

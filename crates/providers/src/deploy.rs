@@ -104,6 +104,8 @@ impl ManagedCluster {
         let difference = match (other_key, self.source()) {
             (Some((key, _)), _) => format!("has another `{key}`"),
             (None, Some(source)) if !is_copy && !self.was_created_from(path) => format!("has the settings of {source}"),
+            // Records from Sheaf 0.4 and earlier do not name their file.
+            (None, None) if !is_copy => "has other settings".to_owned(),
             (None, _) => return Ok(()),
         };
         let name = saved.name();
