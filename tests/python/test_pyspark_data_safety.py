@@ -94,6 +94,24 @@ class Tables(SessionCase):
         for action in (self.spark.table, self.rows.write.mode("overwrite").saveAsTable):
             self.assertRaisesRegex(PySparkException, "table .*/t has format version 2", action, "t")
         self.assertRaisesRegex(PySparkException, "format version 2", self.spark.sql, "DROP TABLE t")
+        for form in ("parquet", "csv", "json", "delta"):
+            for mode in ("overwrite", "append"):
+                with self.assertRaisesRegex(PySparkException, "format version 2"):
+                    self.rows.write.save(str(self.warehouse / "t"), form, mode)
+        self.assertEqual(os.listdir(self.warehouse / "t"), [".sheaf-table-v2"])
+
+    def test_an_append_keeps_the_partitioning(self):
+        rows = self.spark.sql("SELECT 1 AS id, 'a' AS p, 'b' AS q")
+        rows.write.saveAsTable("flat")
+        rows.write.saveAsTable("t", partitionBy=["p", "q"])
+        for name, columns in [("flat", ["p"]), ("t", ["p"]), ("t", ["q", "p"])]:
+            with self.assertRaisesRegex(AnalysisException, "partition columns"):
+                rows.write.saveAsTable(name, mode="append", partitionBy=columns)
+        # Spark also rejects an append without partitionBy, but release 0.4.0 accepted it.
+        for columns in (None, ["P", "q"]):
+            rows.write.saveAsTable("t", mode="append", partitionBy=columns)
+        self.assertEqual([file.parent.name for file in self.warehouse.glob("t/**/*.parquet")], ["q=b"] * 3)
+        self.assertEqual(self.spark.table("t").collect(), [(1, "a", "b")] * 3)
 
     def test_the_working_directory_is_not_an_output(self):
         notes = put("project/notes.txt")

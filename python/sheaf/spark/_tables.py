@@ -10,7 +10,9 @@ import re
 import tarfile
 import uuid
 import warnings
+from collections.abc import Sequence
 from pathlib import Path
+from urllib.parse import unquote
 
 from .._versions import check_format
 from ._directories import remove_directory, sync
@@ -59,6 +61,21 @@ def check_table_location(directory: Path) -> None:
             f"[LOCATION_ALREADY_EXISTS] Cannot write the table `{directory.name}`, because {directory} exists and is "
             f"not a table. Choose another name, or make it a table by creating the empty file {_TABLE_MARKER} in it."
         )
+
+
+def match_partitioning(directory: Path, requested: Sequence[str]) -> Sequence[str]:
+    """Returns the partition columns for an append to a table, and fails if others are requested."""
+    # Release 0.4.0 could append files to the root of a partitioned table, so the directories come first.
+    file = next(directory.glob("*=*/**/*.parquet"), None) or next(directory.glob("*.parquet"), None)
+    if file is None:
+        return requested
+    existing = [unquote(part.partition("=")[0]) for part in file.parent.relative_to(directory).parts if "=" in part]
+    if requested and [name.lower() for name in requested] != [name.lower() for name in existing]:
+        raise AnalysisError(
+            f"Cannot append to the table `{directory.name}` with the partition columns [{', '.join(requested)}], "
+            f"because it has [{', '.join(existing)}]. Remove partitionBy, or overwrite the table."
+        )
+    return existing
 
 
 def prepare_write(directory: Path, mode: str, *, as_table: bool) -> str | None:

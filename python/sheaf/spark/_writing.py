@@ -21,7 +21,7 @@ from ._errors import AnalysisError, PathExistsError, UnsupportedError
 from ._frame import SINGLE_PARTITION, Column, Frame
 from ._options import Options
 from ._steps import new_name
-from ._tables import check_table_location, is_table, prepare_write
+from ._tables import check_table_format, check_table_location, is_table, match_partitioning, prepare_write
 from ._text import quote
 from ._text_formats import format_lines
 
@@ -55,6 +55,10 @@ def write(engine: Engine, frame: Frame, target: Target) -> None:
     target.options.reject_unused(target.form)
     if target.is_table:
         check_table_location(Path(target.location))
+        if target.mode == "append":
+            target = replace(target, partition_by=match_partitioning(Path(target.location), target.partition_by))
+    elif target.mode in ("append", "overwrite") and "://" not in target.location:
+        check_table_format(Path(target.location))
     is_remote = _is_remote(engine, target.location)
     exists = is_table if target.is_table else os.path.exists
     try:
