@@ -81,10 +81,22 @@ class Thresholds(Fits):
             [rows.assign(shop=rows["shop"].mask(position < rare, name(10 + position % 20))) for rare in (10, 11)], 1.3
         )
 
+    def test_categories_that_are_one_group(self):
+        tables = [generate_shops(140, rows, level=3)[: 140 * rows] for rows in (9, 10)]
+        new_shops = [rows.assign(owner=rows["shop"]).sort_values("shop") for rows in tables]
+        self.assert_no_cliff(new_shops, 3.5, roles={"group": "owner"})
+
     def test_known_categories_that_are_one_group(self):
         tables = [generate_shops(shops, 30, level=3) for shops in (64, 65)]
         owned = [rows.assign(owner=rows["shop"]) for rows in tables]
         self.assert_no_cliff(owned, 1.4, roles={"group": "owner"}, trees=100)
+
+    def test_categories_that_are_copies_of_one_row(self):
+        rows = generate_shops(70, 1, level=3)[:70]
+        tables = [pd.concat([rows] * 2 * copies, ignore_index=True) for copies in (99, 100)]
+        # Only the test rows have noise, since the training rows must be copies.
+        noisy = [t.assign(y=t["y"] + (t.index >= len(t) / 2) * (t.index // 70 % 2 * 2 - 1)) for t in tables]
+        self.assert_no_cliff(noisy, 1.4, trees=100)
 
     def test_classes(self):
         # The shop determines the class of four rows in five, and a constant has the log loss 3.

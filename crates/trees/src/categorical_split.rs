@@ -120,24 +120,37 @@ pub fn random_split(
 
 /// Sends unseen categories to the child with more weight of known categories, so that they do not follow missing values.
 ///
+/// Where whole groups or periods keep their splits, most scored rows may be unseen, and the heavier child would bias them
+/// in the same direction in every tree. The child is then drawn in proportion to its weight, with `seed`.
+///
 /// `weights` are those of the node's occupied bins. The rule is unchanged if training rows share the unseen categories' bin.
 pub(super) fn route_unseen(
     rule: SplitRule,
     bins: &BinMappers,
     column: u32,
     weights: impl Iterator<Item = (u8, i64)>,
+    seed: u64,
 ) -> SplitRule {
     let SplitRule::Categorical(mut bitset) = rule else { return rule };
-    let Some(&null_bin) = bins.null_bins.get(&column) else { return rule };
+    let null_bin = bins.null_bins.get(&column).copied();
+    let draws_child = bins.has_statistics(column) && !bins.fold_rule.joins_copies;
+    if null_bin.is_none() && !draws_child {
+        return rule;
+    }
+
     let unseen_bin = bins.features[column as usize].missing_bin();
-    let mut left_excess = 0;
-    for (bin, weight) in weights.filter(|(bin, weight)| *bin != null_bin && *weight > 0) {
+    let mut left = 0;
+    let mut total = 0;
+    for (bin, weight) in weights.filter(|(bin, weight)| Some(*bin) != null_bin && *weight > 0) {
         if bin == unseen_bin {
             return rule;
         }
-        left_excess += if contains_bin(&bitset, bin) { weight } else { -weight };
+        left += if contains_bin(&bitset, bin) { weight } else { 0 };
+        total += weight;
     }
-    if contains_bin(&bitset, unseen_bin) != (left_excess > 0) {
+
+    let threshold = if draws_child { (splitmix64(seed, 0) % total.max(1) as u64) as i64 } else { total / 2 };
+    if contains_bin(&bitset, unseen_bin) != (left > threshold) {
         bitset[usize::from(unseen_bin) / 64] ^= 1 << (unseen_bin % 64);
     }
     SplitRule::Categorical(bitset)

@@ -4,8 +4,8 @@
 //! random, except that the copies of a row stay together.
 //!
 //! A feature may determine all others, as a product determines its attributes. Each of its categories is then one row with
-//! its copies, and the rows to score may have either known categories or new ones. Half of the categories stay together,
-//! and so look new. The rows of the others get random folds, from which the trees learn to use a known category's mean.
+//! its copies, and the rows to score may have either known categories or new ones. Its folds are random, and half of the
+//! rows get the statistics of an unseen category, so that the trees learn both cases.
 
 use serde::{Deserialize, Serialize};
 use sheaf_learn_core::kernels::random::generate_bits;
@@ -54,17 +54,11 @@ impl<'a> ShardFolds<'a> {
         if let Some(ids) = &self.shard.row_ids {
             return ids[rows].iter().map(|id| *id as usize % FOLDS).collect();
         }
-
-        let stream = RandomStream::new(self.rule.seed, "category folds", u64::from(self.shard.index), feature as u64);
-        let mut folds: Vec<usize> =
-            generate_bits(stream, rows.len() as u32).into_iter().map(|bits| bits as usize % FOLDS).collect();
-        let is_key = self.rule.key_feature == Some(feature);
-        for (fold, hash) in folds.iter_mut().zip(self.row_hashes.iter().flatten()) {
-            if !is_key || hash.is_multiple_of(2) {
-                *fold = splitmix64(*hash, feature as u64) as usize % FOLDS;
-            }
+        if let Some(hashes) = self.row_hashes.as_ref().filter(|_| self.rule.key_feature != Some(feature)) {
+            return hashes.iter().map(|hash| splitmix64(*hash, feature as u64) as usize % FOLDS).collect();
         }
-        folds
+        let stream = RandomStream::new(self.rule.seed, "category folds", u64::from(self.shard.index), feature as u64);
+        generate_bits(stream, rows.len() as u32).into_iter().map(|bits| bits as usize % FOLDS).collect()
     }
 }
 

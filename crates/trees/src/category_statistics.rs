@@ -52,10 +52,11 @@ impl TreeBoosting {
 
     pub(super) fn choose_fold_rule(&self, stats: &TreeDatasetStatistics) -> FoldRule {
         let largest_feature = (0..stats.category_counts.len()).max_by_key(|feature| stats.category_counts[*feature].len());
+        let joins_copies = stats.copy_evidence.indicates_copies();
         FoldRule {
             seed: self.settings.seed,
-            joins_copies: stats.copy_evidence.indicates_copies(),
-            key_feature: largest_feature.filter(|_| stats.copy_evidence.indicates_key()),
+            joins_copies,
+            key_feature: largest_feature.filter(|_| joins_copies && stats.copy_evidence.indicates_key()),
         }
     }
 

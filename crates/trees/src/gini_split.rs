@@ -306,7 +306,7 @@ impl<'a> GiniSplitSearch<'a> {
             };
             let Some(GiniSplit { gain, rule, left_weight }) = candidate else { continue };
             let weights = entries.iter().map(|entry| (entry.bin, entry.weight as i64));
-            let rule = categorical_split::route_unseen(rule, self.bins, feature, weights);
+            let rule = categorical_split::route_unseen(rule, self.bins, feature, weights, gain.to_bits());
             // Convert the gain from quantized Hessian units back to weights.
             let gain = gain * evaluator.units[1];
             let has_enough_gain = self.regularization.min_split_gain == 0.0 || gain > self.regularization.min_split_gain;

@@ -90,7 +90,7 @@ impl BinnedShard {
                 return Err(LearnError::Data(format!("shard {} has only {} columns", shard.index, shard.columns.len())));
             };
             if let (Some(encoding), EncodedColumn::Code(codes)) = (bins.encodings.get(&(j as u32)), column) {
-                encoding.bin_rows(&folds.assign(source), codes, out);
+                encoding.bin_rows(&folds.assign(source), bins.fold_rule.key_feature == Some(source), codes, out);
                 continue;
             }
             bin_column(simd_level, feature, column, out).map_err(|problem| {

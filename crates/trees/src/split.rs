@@ -151,7 +151,7 @@ pub fn find_best_split(
         if let Some(FeatureSplit { gain, rule, left, extra_l2 }) = candidate.filter(is_better) {
             // A bin whose Hessians were all rounded to 0 still has rows.
             let weights = occupied.iter().map(|(bin, sums)| (*bin, sums[1].max(i64::from(sums[0] != 0))));
-            let rule = categorical_split::route_unseen(rule, bins, feature, weights);
+            let rule = categorical_split::route_unseen(rule, bins, feature, weights, left[0] as u64);
             let right = [evaluator.total[0] - left[0], evaluator.total[1] - left[1]];
             best = Some(SplitCandidate {
                 gain,
