@@ -234,7 +234,8 @@ class MixedTables(Case):
                 self.assertIn(f"Apache {name} table", self.messages(name + path, code=2))
             for path in ["/**/*.parquet", "/t/data/*/*.parquet", "/t/data/day=1/a.parquet"]:
                 self.assertRegex(self.messages(name + path), f"warning.*Apache {name} table")
-        self.place("plain/metadata/sales.metadata.json").write_text("{}")
+        for name in ["sales", "2024_sales", "2024-01-31"]:
+            self.place(f"plain/metadata/{name}.metadata.json").write_text("{}")
         pq.write_table(pa.table({"x": [1]}), self.place("plain/data/a.parquet"))
         self.assertNotIn("warning", self.messages("plain/data"))
 

@@ -57,7 +57,9 @@ fn is_iceberg_metadata(name: &str) -> bool {
     let is_id = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
     match name.split_once('.') {
         Some((stem, "metadata.json" | "gz.metadata.json" | "metadata.json.gz")) => {
-            stem.trim_start_matches('v').starts_with(|first: char| first.is_ascii_digit()) || is_id(stem)
+            // A version has at least five digits before its UUID, which tells it from a date.
+            let version = stem.strip_prefix('v').or(stem.split('-').next().filter(|start| start.len() > 4));
+            version.is_some_and(is_id) && is_id(stem.trim_start_matches('v'))
         }
         Some((stem, "avro")) => stem.strip_prefix("snap-").or(stem.strip_suffix("-m0")).is_some_and(is_id),
         _ => false,
