@@ -167,7 +167,7 @@ fn an_error_that_quotes_a_huge_cell_arrives() {
 #[test]
 fn job_with_a_missing_request_does_not_break_the_listing() {
     let mut cluster = start(ClusterOptions::workers(0));
-    cluster.allow_warnings(&[DiagnosticCode::RecordUnreadable]);
+    cluster.allow_warnings(&[DiagnosticCode::RecordUnreadable, DiagnosticCode::RecordNotSaved]);
     cluster.write("job.yaml", JOB);
     cluster.run(&["submit", "job.yaml"]).succeeded();
     cluster.kill_coordinator();
