@@ -106,6 +106,17 @@ class Thresholds(Fits):
         tables = [pd.DataFrame({"shop": name(shop), "y": label % classes}) for classes in (20, 21)]
         self.assert_no_cliff(tables, 1.5, task="multiclass", trees=12)
 
+    def test_the_budget_of_statistics(self):
+        # With 255 classes, it ends at 4,096 shops. The shop determines one of four frequent classes: ln 4 is 1.39.
+        def generate(shops):
+            row = np.arange(10 * shops)
+            return pd.DataFrame({"shop": name(row % shops), "y": np.where(row < 255, row, row % shops % 4)})
+
+        self.assert_no_cliff([generate(4095), generate(4097)], 1, task="multiclass", trees=3)
+
+    def test_the_number_of_categories_with_splits(self):
+        self.assert_no_cliff([generate_shops(shops, 16, level=3) for shops in (4070, 4090)], 1.3)
+
     def test_features(self):
         random = np.random.default_rng(0)
         rows = pd.DataFrame(random.normal(size=(2000, 33))).add_prefix("x")

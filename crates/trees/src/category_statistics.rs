@@ -60,7 +60,12 @@ impl TreeBoosting {
         }
     }
 
-    /// Returns the features that get statistics, each with its number of sums.
+    pub(super) fn sums_per_category(&self) -> usize {
+        (1 + self.objective.outputs()) * FOLDS
+    }
+
+    /// Returns the features that get statistics, each with its number of sums. If the budget ends within a feature, its
+    /// remaining categories get the statistics of an unseen one.
     pub(super) fn list_encoded_features(&self, stats: &TreeDatasetStatistics) -> Vec<(usize, usize)> {
         let mut encoded = Vec::new();
         if !self.settings.category_statistics {
@@ -68,9 +73,9 @@ impl TreeBoosting {
         }
         let mut budget = MAX_SUMS;
         for (index, counts) in stats.category_counts.iter().enumerate().filter(|(_, counts)| counts.len() > MAX_CAT_TO_ONEHOT) {
-            let sums = (1 + self.objective.outputs()) * counts.len() * FOLDS;
+            let sums = self.sums_per_category() * counts.len().min(budget / self.sums_per_category());
             let has_rare_rows = self.count_rare_rows(counts) as f64 > MAX_IGNORED_FRACTION * stats.rows as f64;
-            if (counts.len() > MANY_CATEGORIES || has_rare_rows) && sums <= budget {
+            if (counts.len() > MANY_CATEGORIES || has_rare_rows) && sums > 0 {
                 budget -= sums;
                 encoded.push((index, sums));
             }
@@ -133,6 +138,8 @@ impl TreeBoosting {
         rows: &[u64],
         sums: &[i64],
     ) -> Vec<(FeatureBins, CrossFittedBins)> {
+        let categories = rows.len();
+        let rows = &rows[..sums.len() / self.sums_per_category()];
         let (fold_weights, fold_targets) = sums.split_at(rows.len() * FOLDS);
         let mean_weight = stats.train_weight.value() * stats.choose_sum_scales()[0] / stats.rows as f64;
         let row_weight = mean_weight / stats.compute_weight_inflation();
@@ -147,7 +154,8 @@ impl TreeBoosting {
             }
             let values: Vec<f64> = values.into_iter().map(|value| f64::from(round_up(value))).collect();
             let feature_bins = choose_bins(&values, rows, fold_weights, self.settings.max_bins);
-            let bins = values.iter().map(|value| find_bin(&feature_bins, *value)).collect();
+            let mut bins: Vec<u8> = values.iter().map(|value| find_bin(&feature_bins, *value)).collect();
+            bins.resize((categories + 1) * (FOLDS + 1), find_bin(&feature_bins, 0.0));
             (feature_bins, CrossFittedBins { bins })
         };
 
@@ -174,9 +182,12 @@ fn count_rows_outside_folds(rows: &[u64], sums: &[i64]) -> Vec<f64> {
 }
 
 /// Returns the categories that keep their splits, the most frequent first.
-pub(super) fn list_frequent_categories(rows: &[u64], sums: &[i64], rule: FoldRule) -> Vec<usize> {
+pub(super) fn list_frequent_categories(rows: &[u64], fold_weights: &[i64], rule: FoldRule) -> Vec<usize> {
     let large = if rule.joins_copies { LARGE_CATEGORY_COPIES } else { LARGE_CATEGORY_ROWS };
-    let outside_rows = count_rows_outside_folds(rows, sums);
+    let mut outside_rows = count_rows_outside_folds(rows, fold_weights);
+    // The folds of the categories beyond the budget are unknown.
+    let without_sums = &rows[outside_rows.len()..];
+    outside_rows.extend(without_sums.iter().map(|rows| *rows as f64));
     let is_frequent = |category: &usize| outside_rows[*category] >= MIN_SPLIT_ROWS || rows[*category] >= large;
     let mut categories: Vec<usize> = (0..rows.len()).filter(is_frequent).collect();
     categories.sort_by_key(|category| std::cmp::Reverse(rows[*category]));

@@ -69,9 +69,10 @@ impl TreeBoosting {
         {
             let name = &self.schema.features[index].name;
             let total: u64 = counts.iter().sum();
-            let ignored = self.count_rare_rows(counts);
+            let sums = encoded.iter().find(|(feature, _)| *feature == index).map_or(0, |(_, sums)| *sums);
+            let ignored = self.count_rare_rows(&counts[sums / self.sums_per_category()..]);
             let unseen = stats.unseen_rows[index];
-            if 2 * ignored > total && !encoded.iter().any(|(feature, _)| *feature == index) {
+            if 2 * ignored > total {
                 warnings.push(format!(
                     "{ignored} of {total} training rows have a category of `{name}` with fewer than {min_rows} rows, which the \
                      trees ignore; add the step `target_encode: {name}`, or exclude the column if it is an identifier"

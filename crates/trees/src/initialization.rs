@@ -154,7 +154,8 @@ impl TreeBoosting {
                 ),
             };
             if let Some((_, sums)) = sums {
-                let mut frequent = list_frequent_categories(category_counts, sums, bins.fold_rule);
+                let fold_weights = &sums[..sums.len() / (1 + self.objective.outputs())];
+                let mut frequent = list_frequent_categories(category_counts, fold_weights, bins.fold_rule);
                 frequent.truncate((1 + MAX_EXTRA_COLUMNS) * self.settings.max_bins);
                 // The columns have equal sizes, because one with very few categories would escape the penalties.
                 let column_count = frequent.len().div_ceil(self.settings.max_bins).max(1);

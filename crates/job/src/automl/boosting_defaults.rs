@@ -128,3 +128,18 @@ impl Job {
         job
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parameters_are_equal_just_below_and_above_each_limit() {
+        let train = TrainSpec { algorithm: gradient_boosting::ENTRY.name.to_owned(), params: BTreeMap::new(), features: None };
+        for (limit, is_forecast) in SIZE_LIMITS.map(|limit| (limit, false)).into_iter().chain([(LARGE_FORECAST_ROWS, true)]) {
+            let [below, above, far] = [limit - 1, limit + 1, 2 * limit].map(|rows| list_parameters(&train, rows, is_forecast));
+            assert_eq!(below, above, "{limit}");
+            assert_ne!(below, far, "{limit}");
+        }
+    }
+}
