@@ -25,7 +25,7 @@ class TreesSameAsDense(DenseComparison):
     def test_boosting_with_missing_values_weights_and_row_sampling(self) -> None:
         dense, target = small_matrix(1)
         dense[::9, 1] = np.nan
-        boosted = estimators.GradientBoostingClassifier(trees=3, min_samples_leaf=5, subsample=0.8)
+        boosted = estimators.GradientBoostingClassifier(trees=3, learning_rate=0.1, min_samples_leaf=5, subsample=0.8)
         self.assert_same(boosted, dense, target > 0, "predict_proba", sample_weight=np.arange(len(dense)) % 3 + 1)
 
     def test_extra_trees(self) -> None:

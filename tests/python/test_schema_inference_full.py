@@ -10,9 +10,9 @@ class LargeTextFiles(ClusterCase):
     def test_a_csv_file_is_read_in_ranges(self):
         self.check("plain.csv", create_csv("0.5"), {"id": "int64", "value": "double", "note": "string"}, tasks=4)
 
-    def test_a_csv_file_that_cannot_be_split_is_read_by_one_worker(self):
+    def test_a_csv_file_is_split_despite_inch_marks_but_not_if_it_is_compressed(self):
         types = {"id": "int64", "value": "string", "note": "string"}
-        self.check("inches.csv", create_csv('5" pipe'), types, tasks=5)
+        self.check("inches.csv", create_csv('5" pipe'), types, tasks=4)
         self.check("packed.csv.gz", gzip.compress(create_csv("none at all").encode(), 0), types, tasks=2)
 
     def test_json_and_libsvm_files_are_read_in_ranges(self):

@@ -190,7 +190,6 @@ write: {prepared: more/prepared/, features: more/features/}\n";
 fn training_resumes_from_a_checkpoint_with_cached_shards() {
     let mut cluster = cluster(1, &job(NARROW, 150));
     cluster.kill_coordinator();
-    cluster.allow_warnings(&[DiagnosticCode::RecordUnreadable]);
     cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", "after-pointer#2")]);
     let job = cluster.submit("job.yaml", &[]);
     cluster.coordinator().wait(DEFAULT_TIMEOUT);
@@ -211,6 +210,7 @@ fn a_damaged_checkpoint_is_noticed_and_none_is_left_behind() {
     let mut cluster = cluster(2, &job(WIDE, 60));
     let expected = undisturbed(&mut cluster);
     cluster.kill_coordinator();
+    cluster.allow_warnings(&[DiagnosticCode::RecordUnreadable]);
     for (point, damaged) in [("after-pointer#2", true), ("after-checkpoint-object#2", false)] {
         cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", point)]);
         let job = cluster.submit("job.yaml", &[]);

@@ -25,7 +25,12 @@ const MAX_UNDETECTED_FLIPS: usize = 40;
 /// Starts a coordinator that writes a checkpoint after every step, and one worker.
 fn start_cluster(config: &ScenarioConfig, workload: &TrainingWorkload, setup: ClusterOptions) -> TestCluster {
     let mut cluster = TestCluster::start(&config.program, setup.with_coordinator_arguments(&["--checkpoint-every", "1ms"]));
-    cluster.allow_warnings(&[DiagnosticCode::RecordUnreadable, DiagnosticCode::ShardFailed, DiagnosticCode::StoreUnavailable]);
+    cluster.allow_warnings(&[
+        DiagnosticCode::RecordUnreadable,
+        DiagnosticCode::RecordNotSaved,
+        DiagnosticCode::ShardFailed,
+        DiagnosticCode::StoreUnavailable,
+    ]);
     workload.write(cluster.folder());
     cluster
 }

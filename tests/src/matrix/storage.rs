@@ -25,6 +25,7 @@ pub fn spill_disk_full(config: &ScenarioConfig) -> ScenarioMeasurements {
     let mut cluster =
         TestCluster::start(&config.program, ClusterOptions { memory: "64KiB".to_owned(), ..ClusterOptions::workers(1) });
     cluster.allow_warnings(&[
+        DiagnosticCode::StateSpilled,
         DiagnosticCode::SpillFailed,
         DiagnosticCode::ShardFailed,
         DiagnosticCode::ShardRetried,
