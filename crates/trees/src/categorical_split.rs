@@ -120,7 +120,7 @@ pub fn random_split(
 
 /// Sends unseen categories to the child with more weight of known categories, so that they do not follow missing values.
 ///
-/// Where whole groups or periods keep their splits, most scored rows may be unseen, and the heavier child would bias them
+/// If whole groups or periods keep their splits, most scored rows may be unseen, and the heavier child would bias them
 /// in the same direction in every tree. The child is then drawn in proportion to its weight, with `seed`.
 ///
 /// `weights` are those of the node's occupied bins. The rule is unchanged if training rows share the unseen categories' bin.

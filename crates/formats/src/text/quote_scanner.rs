@@ -10,7 +10,7 @@ use sheaf_table_spec::CsvOptions;
 /// The maximum number of bytes of a field that a message shows.
 const MAX_EXCERPT_BYTES: usize = 40;
 
-/// What a scan has found in a text. It does not depend on how the text is divided into chunks.
+/// The result of scanning a text. It does not depend on how the text is divided into chunks.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct QuoteEvidence {
     /// The number of quotes that neither begin nor end a field.

@@ -29,7 +29,7 @@ pub(super) fn detects_style(options: &CsvOptions, decoding: Option<&FileDecoding
     options.lenient && options.escape.is_none() && decoding.is_none_or(|decoding| decoding.quote_rewrite.is_none())
 }
 
-/// How one file uses quotes.
+/// The quote style of one file.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct FileQuoting {
     pub(super) evidence: QuoteEvidence,

@@ -18,7 +18,7 @@ use crate::schema_workers::InferenceContext;
 /// A cache of the dialects of the tables that this process opened most recently.
 static DIALECTS: InferenceCache<TableDialect> = InferenceCache::new();
 
-/// What the first bytes of all files show.
+/// The evidence from the first bytes of all files.
 struct TableDialect {
     decodings: Vec<Option<FileDecoding>>,
     options: CsvOptions,

@@ -12,7 +12,7 @@ use super::super::SchemaHints;
 use super::super::value::normalize_for_cast;
 use super::TypeInference;
 
-/// How each file of a table would be read on its own, by column name.
+/// The interpretation of each file of a table on its own, by column name.
 #[derive(Default)]
 pub(crate) struct FileReadings(HashMap<String, ColumnReadings>);
 
